@@ -6,13 +6,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use synod_console::cluster::{ClusterFlags, check_listen};
+use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
 use synod_console::{Stop, fail, println};
 use synod_gateway::import::Import;
 use synod_gateway::{Door, ready};
+use synod_link::{KeysError, check_gateway_keys};
 
 /// Where clients connect if the cluster file names no gateway.
 const USUAL: &str = "127.0.0.1:2379";
+/// Exit code after a wrong configuration: starting again won't help.
+const STARTED_WRONGLY: u8 = 2;
 
 /// Let etcd's clients use a Synod cluster: `etcdctl`, client libraries, and systems built on them
 #[derive(Debug, Parser)]
@@ -23,19 +26,24 @@ struct Flags {
     /// Where clients connect [default: the first of the cluster file's `gateways`]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    /// Stop when standard input ends, so that this process doesn't outlive its supervisor
+    #[arg(long)]
+    lifeline: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
 
 const AFTER: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags (--name, --data-dir, --listen-client-urls, ...) and starts a small \
-                     cluster in that directory: for programs and tests that start an etcd.";
+                     cluster in that directory: for programs and tests that start an etcd.\n\n\
+                     Exit codes: 0 stopped as asked, 1 failed, 2 started wrongly; after 2, starting it again won't help.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Copy keys and their leases from a running etcd, and follow its changes until Ctrl-C, so that
     /// clients can move without a stop
     Import {
-        /// Where that etcd listens, for instance 10.0.0.7:2379
+        /// Where that etcd listens, for instance 10.0.0.7:2379. It must ask for neither TLS nor a
+        /// login
         endpoint: String,
         /// Only keys that begin like this
         #[arg(default_value = "")]
@@ -56,7 +64,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             fail("synod-gateway", error.as_ref());
-            ExitCode::FAILURE
+            let is_wrong = error.is::<ClusterFileError>() || error.is::<KeysError>();
+            if is_wrong { ExitCode::from(STARTED_WRONGLY) } else { ExitCode::FAILURE }
         }
     }
 }
@@ -64,6 +73,9 @@ fn main() -> ExitCode {
 async fn run(flags: Flags) -> Result<()> {
     let cluster = flags.cluster.load(&[])?;
     let mut asked = Stop::listen()?;
+    if flags.lifeline {
+        asked.hold_lifeline();
+    }
     if let Some(Command::Import { endpoint, prefix }) = flags.command {
         let import = async { Import::prepare(cluster, &endpoint, prefix.into()).await?.run().await };
         return asked.before(import).await.unwrap_or(Ok(()));
@@ -72,6 +84,7 @@ async fn run(flags: Flags) -> Result<()> {
     if cluster.gateway_tls.is_none() {
         check_listen(&cluster, &listen)?;
     }
+    check_gateway_keys(&cluster)?;
     let door = Door::open(&cluster, &listen).await;
     let door =
         door.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;

@@ -92,6 +92,15 @@ pub fn certified_until(cluster: &Cluster, node: NodeId) -> Result<Option<u64>, K
     Ok(keys(cluster, &holder(node))?.and_then(|keys| keys.end).map(|end| end.as_secs()))
 }
 
+/// Checks the certificates of a gateway: the one for the cluster, and the one for etcd's clients.
+///
+/// # Errors
+/// If it needs one that is missing or doesn't work.
+pub fn check_gateway_keys(cluster: &Cluster) -> Result<(), KeysError> {
+    keys(cluster, &holder(ClientId(0).into()))?;
+    gateway_keys(cluster).map(drop)
+}
+
 /// The keys that `holder` uses now, if the cluster's connections are encrypted.
 pub(crate) fn keys(cluster: &Cluster, holder: &str) -> Result<Option<Keys>, KeysError> {
     let Protection::Tls(directory) = &cluster.protection else { return Ok(None) };

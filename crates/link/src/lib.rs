@@ -21,7 +21,8 @@ pub use handshake::{
     Arrival, Caller, LinkError, Stream, arrive, ask_back, dial, members, serve, stop, within,
 };
 pub use keys::{
-    AUTHORITY, GATEWAY, KeysError, certified_name, certified_until, holder, own_user, user_holder,
+    AUTHORITY, GATEWAY, KeysError, certified_name, certified_until, check_gateway_keys, holder, own_user,
+    user_holder,
 };
 pub use members::present;
 pub use outbox::Outbox;

@@ -116,6 +116,21 @@ async fn a_snapshot_is_one_of_etcds_own() {
 }
 
 #[test]
+fn a_gateway_ends_with_2_only_if_starting_again_is_in_vain() {
+    let daemons = Daemons::prepare("wrong-gateway", (1, 1, 1), "");
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let code = |file: &Path, flags: &[&str]| {
+        let mut gateway = command("synod-gateway");
+        gateway.args(["--listen", &address, "--cluster"]).arg(file).args(flags);
+        gateway.output().unwrap().status.code()
+    };
+    assert_eq!(code(Path::new("no-such-file.toml"), &[]), Some(2));
+    assert_eq!(code(&daemons.file, &["--tls", "no-such-keys"]), Some(2));
+    assert_eq!(code(&daemons.file, &[]), Some(1), "the port may become free");
+}
+
+#[test]
 fn clients_come_with_the_certificates_that_their_etcd_had() {
     let (ports, folder) = (Block::claim(), new_folder("etcds-certificates"));
     let keys = folder.join("keys");
