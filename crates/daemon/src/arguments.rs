@@ -102,7 +102,7 @@ pub enum ConfigError {
     #[error("{0}; nothing was started")]
     Keys(#[from] KeysError),
     /// `--set` without `=`.
-    #[error("--set {0}: must be KEY=VALUE, such as heartbeat_ms=40; nothing was started")]
+    #[error("--set {0}: must be KEY=VALUE, such as thrifty_ms=5; nothing was started")]
     Set(String),
     /// The cluster file has no process with this id.
     #[error(

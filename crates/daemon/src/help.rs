@@ -20,9 +20,9 @@ pub(crate) fn after(kind: Kind) -> String {
         "Example:\n  synod-{name} --cluster deploy/local.toml --id 1{data_dir}\n\n\
          Settings come from the flag, then the environment, then the cluster file. Every tuning key\n\
          can be set by --set KEY=VALUE, by the variable SYNOD_<KEY> in capitals\n\
-         (SYNOD_HEARTBEAT_MS=20), or under [tuning] in the file. Unknown keys are refused\n\
-         in flags and file; unknown variables are named in the log. Quorums and [limits]\n\
-         are fixed when the cluster is formed: the file alone sets them.\n\n\
+         (SYNOD_THRIFTY_MS=5), or under [tuning] in the file. Unknown keys are refused\n\
+         in flags and file; unknown variables are named in the log. [limits] are fixed when\n\
+         the cluster is formed. `synod admin change` changes members and quorums.\n\n\
          SIGTERM and SIGINT stop the process cleanly. Exit codes: 0 stopped as asked, 1 failed,\n\
          2 started wrongly, 3 its data can't be used; after 2 and 3, starting it again won't help.\n\
          Log lines go to standard error; \"{READY}\" means that it is ready.\n\n\

@@ -32,16 +32,16 @@ use commands::store;
 struct Flags {
     #[command(flatten)]
     daemon: Arguments,
-    /// Run as an observer: an extra learner for reads, which no quorum counts. N must be above the
-    /// ids of all configured learners, and each observer needs its own. Also give --listen, unless
-    /// the cluster file lists the observer under [[observers]]
+    /// Run as an observer: an extra learner for reads, which no quorum counts. N is an id that no
+    /// learner and no other observer has. Also give --listen, unless the cluster file lists the
+    /// observer under [[observers]]
     #[arg(long, env = "SYNOD_OBSERVER", value_name = "N", conflicts_with = "id")]
     observer: Option<u16>,
     /// Directory for this learner's state; created if missing. Each learner needs its own
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
     /// Where the keys are: in memory, with checkpoints on disk; or on disk, for data larger than
-    /// memory. Learners of one cluster may differ
+    /// memory. Learners of one cluster may differ. Another engine needs an empty --data-dir
     #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Memory)]
     engine: Engine,
 }

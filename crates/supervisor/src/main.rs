@@ -30,7 +30,7 @@ struct Flags {
 }
 
 const AFTER: &str = "Every process's output is in DIR/logs/, an acceptor's votes are in DIR/a1 ..., and the timeline, as JSON lines, in \
-                     DIR/timeline.jsonl, where DIR is --data-dir.\nVariables such as SYNOD_HEARTBEAT_MS or SYNOD_LOG are passed on to the \
+                     DIR/timeline.jsonl, where DIR is --data-dir.\nVariables such as SYNOD_THRIFTY_MS or SYNOD_LOG are passed on to the \
                      daemons.\nExit codes: 0 stopped as asked (demo: verdict PASS), 1 failed (demo: verdict FAIL), 2 usage.";
 
 #[derive(Debug, Subcommand)]

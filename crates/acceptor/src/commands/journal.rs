@@ -21,6 +21,7 @@ pub(crate) const WORD: &str = "journal";
 #[derive(Debug, Parser)]
 #[command(
     name = "synod-acceptor journal",
+    bin_name = "synod-acceptor journal",
     version,
     about = "Looks at an acceptor's journal while the acceptor is down; never changes anything"
 )]

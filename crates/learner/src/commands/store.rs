@@ -20,6 +20,7 @@ pub(crate) const WORD: &str = "store";
 #[derive(Debug, Parser)]
 #[command(
     name = "synod-learner store",
+    bin_name = "synod-learner store",
     version,
     about = "Checks a learner's store while the learner is stopped; never changes anything"
 )]

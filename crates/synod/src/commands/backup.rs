@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use synod::backup::{self, Made, Target, Verified};
-use synod::restore;
 use synod_console::{Output, Stop, eprintln, println};
+use synod_operator::backup::{self, Made, Target, Verified};
+use synod_operator::restore;
 use synod_protocol::Slot;
 use synod_protocol::message::Consistency;
 
@@ -23,8 +23,8 @@ const STANDARD: &str = "-";
 /// The state is that of one slot, at or after every write that was acknowledged before the command
 /// began; clients are served meanwhile. The file is checksummed, and gets its name only when it is
 /// whole and synced. On standard output, one that breaks off has no end mark, the exit code isn't
-/// 0, and `verify-backup` and `restore` refuse it. Sessions are of no use in another cluster and
-/// aren't restored.
+/// 0, and `verify-backup` and `restore` refuse it. Sessions, leases and the keys with a lease
+/// aren't restored: they belong to clients of the old cluster.
 #[derive(Debug, Args)]
 pub(super) struct Backup {
     /// The file to write, or - for standard output

@@ -28,10 +28,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use synod::ask::AskError;
 use synod_client::{CallError, Client, Failure, Options};
 use synod_console::cluster::ClusterFlags;
 use synod_console::fail;
+use synod_operator::ask::AskError;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Override;
 use synod_protocol::tuning::Tuning;
@@ -56,7 +56,7 @@ Examples:
   synod put --explain greeting hello          # and show the way of this put through the cluster
   synod top                                   # the same, live
   synod workload --clients 64 --seconds 10
-  synod role grant reader read config/        # and `synod user` says who has the role
+  synod role grant reader read config/        # and `synod user list` says who has the role
   synod backup monday.backup                  # of a running cluster
   synod --cluster new.toml restore monday.backup
 
