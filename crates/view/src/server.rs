@@ -62,7 +62,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/draw.js", "text/javascript; charset=utf-8", include_str!("page/draw.js")),
     ("/live.js", "text/javascript; charset=utf-8", include_str!("page/live.js")),
     ("/recording.js", "text/javascript; charset=utf-8", include_str!("page/recording.js")),
-    ("/preact.js", "text/javascript; charset=utf-8", include_str!("page/preact.js")),
+    ("/dom.js", "text/javascript; charset=utf-8", include_str!("page/dom.js")),
 ];
 
 /// Opens a port on this machine, for nobody else. Port 0 takes any that is free.

@@ -42,6 +42,8 @@ impl Browser {
             "--headless=new",
             "--no-sandbox",
             "--disable-gpu",
+            "--disable-background-networking",
+            "--disable-component-update",
             "--disable-dev-shm-usage",
             "--window-size=1400,900",
         ];

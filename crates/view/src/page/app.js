@@ -1,7 +1,7 @@
 // The page: keeps a list of moments, and asks the server what comes of them. The address holds the
 // same list, so Back, sharing and reloading need nothing else.
 // @ts-check
-import { html, render, useEffect, useRef, useState } from "./preact.js";
+import { html, render, useEffect, useRef, useState } from "./dom.js";
 import { Board, Legend, rich, Track } from "./board.js";
 import { Live, NoCluster } from "./live.js";
 import { minute, Opener, Recorded } from "./recording.js";
@@ -71,7 +71,8 @@ function App({ contents: { lessons, live, version } }) {
   }
   /** Steps through the last minute of the live cluster, or through the one in a file. */
   const record = async file => {
-    setRecorded(await minute(file));
+    const found = await minute(file);
+    setRecorded(({ number = 0 }) => ({ ...found, number: number + 1 }));
     location.hash = "recording";
   };
   const open = async hash => {
@@ -114,7 +115,7 @@ function App({ contents: { lessons, live, version } }) {
   }, []);
 
   if (scene.tab === "recording") return html`<${Top} tab="recording" />${recorded.recording
-    ? html`<${Recorded} key=${recorded.recording.file} recording=${recorded.recording} height=${height} />`
+    ? html`<${Recorded} key=${recorded.number} recording=${recorded.recording} height=${height} />`
     : html`<main class="words"><h1>A recorded minute</h1>${recorded.trouble && html`<p class="trouble">${recorded.trouble}</p>`}
       <p>Live cluster has a button to step through its last minute, and to save it.</p><${Opener} record=${record} /></main>`}`;
   if (scene.tab === "live") return html`<${Top} tab="live" />${live ? html`<${Live} height=${height} record=${record} />` : html`<${NoCluster} />`}`;

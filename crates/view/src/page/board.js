@@ -1,6 +1,6 @@
 // The parts around the lanes: who says what, what is on the disks, and the moments.
 // @ts-check
-import { html, useEffect, useRef, useState } from "./preact.js";
+import { html, useEffect, useRef, useState } from "./dom.js";
 import { caption, colours, Lanes, layout } from "./draw.js";
 
 /** Text with `**bold**` parts. */

@@ -1,7 +1,7 @@
 // The lanes: a pure function of the picture. Time runs to the right, up to the black line, which is
 // now. Behind it each message waits in the lane of its receiver.
 // @ts-check
-import { html } from "./preact.js";
+import { html } from "./dom.js";
 
 /** Width of the column in which messages wait. */
 const DOOR = 192;

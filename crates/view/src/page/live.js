@@ -1,7 +1,7 @@
 // A live cluster: the verdict first, then the same lanes over the last minutes. The server sends a
 // picture four times a second; this only draws it.
 // @ts-check
-import { html, useEffect, useRef, useState } from "./preact.js";
+import { html, useEffect, useRef, useState } from "./dom.js";
 import { caption, cross, layout } from "./draw.js";
 import { POWER } from "./board.js";
 

@@ -1,7 +1,7 @@
 // A minute of a real cluster, stepped through like a lesson. The whole picture is here at once, and
 // is cut off at the moment that is shown: neither server nor cluster is asked.
 // @ts-check
-import { html, useEffect, useRef, useState } from "./preact.js";
+import { html, useEffect, useRef, useState } from "./dom.js";
 import { Board, Legend, Track } from "./board.js";
 
 /** Slots that the table has room for. */
