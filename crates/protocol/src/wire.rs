@@ -11,6 +11,9 @@ mod payload;
 mod release;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
+use bincode::de::{Decode, Decoder};
+use bincode::error::DecodeError;
+use bincode::serde::Compat;
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -39,12 +42,8 @@ pub const ANSWER: u8 = b'!';
 
 const MAGIC: [u8; 8] = *b"SYNOD\r\n\0";
 
-type Config<const LIMIT: usize> = Configuration<LittleEndian, Fixint, Limit<LIMIT>>;
-const HEAD: Config<CAP_PEER> = limited();
-
-const fn limited<const LIMIT: usize>() -> Config<LIMIT> {
-    bincode::config::standard().with_little_endian().with_fixed_int_encoding().with_limit::<LIMIT>()
-}
+const HEAD: Configuration<LittleEndian, Fixint, Limit<CAP_PEER>> =
+    bincode::config::standard().with_little_endian().with_fixed_int_encoding().with_limit();
 
 /// Why bytes were refused.
 #[derive(Debug, thiserror::Error)]
@@ -275,22 +274,24 @@ fn decode_head<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 /// length up to the limit, before it looks whether the bytes are there. Also returns how many bytes
 /// were read.
 fn decode_within<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), WireError> {
-    const SMALL: usize = 4 << 10;
-    const MIDDLE: usize = 64 << 10;
-    const LARGE: usize = 1 << 20;
-    let decoded = if bytes.len() <= SMALL {
-        bincode::serde::decode_from_slice(bytes, limited::<SMALL>())
-    } else if bytes.len() <= MIDDLE {
-        bincode::serde::decode_from_slice(bytes, limited::<MIDDLE>())
-    } else if bytes.len() <= LARGE {
-        bincode::serde::decode_from_slice(bytes, limited::<LARGE>())
-    } else {
-        bincode::serde::decode_from_slice(bytes, HEAD)
-    };
-    decoded.map_err(malformed)
+    let unused = CAP_PEER.saturating_sub(bytes.len() + CAP_BEFORE_HELLO);
+    let decoded = bincode::decode_from_slice_with_context(bytes, HEAD, unused);
+    decoded.map(|(Within(value), read)| (value, read)).map_err(malformed)
 }
 
-fn malformed(error: bincode::error::DecodeError) -> WireError {
+/// Uses up a part of the limit before it decodes a `T`. bincode's limit is a part of the decoder's
+/// type: several limits would compile every decoder several times.
+struct Within<T>(T);
+
+impl<T: DeserializeOwned> Decode<usize> for Within<T> {
+    fn decode<D: Decoder<Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let unused = *decoder.context();
+        decoder.claim_bytes_read(unused)?;
+        Compat::decode(decoder).map(|Compat(value)| Within(value))
+    }
+}
+
+fn malformed(error: DecodeError) -> WireError {
     WireError::Malformed(error.to_string())
 }
 
