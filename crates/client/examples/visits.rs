@@ -4,17 +4,14 @@
 use std::error::Error;
 
 use synod_client::txn::{Action, Is, Test, Txn};
-use synod_client::{Client, Keys, Options};
-use synod_protocol::Cluster;
-use synod_protocol::message::Consistency;
+use synod_client::{Client, Cluster, Consistency, Keys, Options, tokio};
 
 const VISITS: &str = "visits";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let file = std::env::args().nth(1).ok_or("which cluster? Name its file")?;
-    let cluster = Cluster::parse(&std::fs::read_to_string(file)?, &[])?;
-    let client = Client::connect(cluster, Options::default());
+    let client = Client::connect(Cluster::read(file)?, Options::default());
     println!("visit {}", count(&client).await?);
     client.close().await?;
     Ok(())

@@ -1,10 +1,10 @@
 //! Synod's client: the session that numbers and retries calls, and a workload of such calls.
 //!
 //! ```no_run
-//! # async fn example(cluster: synod_protocol::Cluster) -> Result<(), synod_client::CallError> {
-//! use synod_client::{Client, Options};
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use synod_client::{Client, Cluster, Options};
 //!
-//! let client = Client::connect(cluster, Options::default());
+//! let client = Client::connect(Cluster::read("deploy/local.toml")?, Options::default());
 //! client.put("greeting", "hello").await?;
 //! assert_eq!(client.get("greeting").await?.value.as_deref(), Some(&b"hello"[..]));
 //! client.close().await?;
@@ -30,14 +30,19 @@ mod users;
 mod watch;
 pub mod workload;
 
+pub use bytes::Bytes;
 pub use client::{Client, Options};
 pub use lease::Lease;
 pub use list::List;
 pub use outcome::{At, CallError, Committed, Ended, Failure, Known, Results, Told};
 pub use recipes::{Counter, Leader, Leadership, Line, Lock, Observer, RecipeError, Turn};
-pub use synod_protocol::LeaseId;
-pub use synod_protocol::message::{Event, Found, Granted, Keys, Place};
-pub use synod_protocol::rights;
-pub use synod_protocol::txn;
+/// The messages that a [`session`] takes and gives, and all else that Synod's processes share.
+pub use synod_protocol as protocol;
+pub use synod_protocol::cluster::{self, Cluster, ClusterError, Limits, Override, Protection, ReadError};
+pub use synod_protocol::command::{Outcome, Record, Refusal, Stamp};
+pub use synod_protocol::message::{Consistency, Event, Found, Granted, Keys, Part, Place};
+pub use synod_protocol::{AcceptorId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot, rights, txn};
+/// The runtime that a client needs, for programs that have none of their own.
+pub use tokio;
 pub use users::Password;
 pub use watch::Watch;

@@ -73,7 +73,7 @@ impl List {
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
     /// use synod_client::Keys;
-    /// use synod_protocol::message::Consistency;
+    /// use synod_client::Consistency;
     ///
     /// let known = client.list(Keys::prefix("service/")).with(Consistency::Stale).next().await?;
     /// # Ok(())

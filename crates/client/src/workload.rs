@@ -133,7 +133,7 @@ fn lock(recorder: &Shared) -> MutexGuard<'_, Recorder> {
 /// Runs a workload. Calls `live` each second. When `asked` completes, clients begin no new call.
 ///
 /// ```no_run
-/// # async fn example(cluster: synod_protocol::Cluster) {
+/// # async fn example(cluster: synod_client::Cluster) {
 /// use synod_client::workload::{self, Config};
 ///
 /// let live = |second: &workload::Second| println!("{} ok", second.ok);

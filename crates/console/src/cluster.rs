@@ -99,21 +99,13 @@ impl ClusterFlags {
     }
 }
 
-/// Reads a cluster file. Returns its text too. Directories of certificates are relative to the
-/// file.
+/// Like [`Cluster::read`], with overrides. Returns the file's text too.
 pub fn read(path: &Path, overrides: &[Override]) -> Result<(Cluster, String), ClusterFileError> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| ClusterFileError::Unreadable { path: path.into(), error })?;
-    let mut cluster = Cluster::parse(&text, overrides)
+    let cluster = Cluster::parse(&text, overrides)
         .map_err(|error| ClusterFileError::Wrong { path: path.into(), error })?;
-    let own = match &mut cluster.protection {
-        Protection::Tls(directory) => Some(directory),
-        Protection::OwnHost | Protection::Insecure => None,
-    };
-    for directory in own.into_iter().chain(&mut cluster.gateway_tls) {
-        *directory = path.parent().unwrap_or(path).join(&directory);
-    }
-    Ok((cluster, text))
+    Ok((cluster.beside(path), text))
 }
 
 /// Refuses an address to listen at if others could read what goes there.

@@ -5,6 +5,7 @@
 //! present ones ([`Cluster::with`]). Unknown keys are refused, and each error says what to do.
 //! Upholds a part of S12: identity and hello contain a hash of the [`Limits`].
 
+mod file;
 mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use crate::times::{RoundTrips, Times};
 use crate::tuning::{RETIRED, Tuning};
 use crate::wire;
 
+pub use file::ReadError;
 pub use nodes::is_own_host;
 use nodes::{check_address, nodes};
 
