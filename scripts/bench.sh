@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds Synod's programs in release mode, then measures clusters of them on this host: speed, latency, and what a call costs.
 #   scripts/bench.sh                     puts of 256 bytes with 5 acceptors at 1, 64, 256 and 1,024 calls in flight
+#   scripts/bench.sh --count             instructions and allocations for a put and a get, by role; needs valgrind
 #   scripts/bench.sh --against etcd      the same, with etcd (from PATH) in the same rounds, and ratios
 #   scripts/bench.sh --against etcd --gateway     Synod's callers speak etcd's protocol too
 #   scripts/bench.sh --against tls        what encrypted connections cost
@@ -12,13 +13,7 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
-if ! command -v cargo >/dev/null; then
-    echo "bench.sh: cargo not found; install Rust (https://rustup.rs), then run this again" >&2
-    exit 1
-fi
-
-packages=(synod-acceptor synod-proposer synod-learner synod-gateway synod-bench)
-target=${CARGO_TARGET_DIR:-$root/target}
-echo "building ${packages[*]} (release) into $target; the first time takes a few minutes" >&2
-cargo build --release --manifest-path "$root/Cargo.toml" "${packages[@]/#/--package=}"
-exec "$target/release/synod-bench" "$@"
+programs=(synod-acceptor synod-proposer synod-learner synod-bench)
+if [[ " $* " == *" --count "* ]]; then programs+=(synod-rounds); else programs+=(synod-gateway); fi
+bin=$("$root/scripts/build.sh" release "${programs[@]}")
+exec "$bin/synod-bench" "$@"

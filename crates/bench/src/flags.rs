@@ -10,7 +10,7 @@ use synod_bench::shape::{Calls, Case, Engine, Shape};
 /// Measures a Synod cluster on this host: speed, latency, and what a call costs
 #[derive(Debug, Parser)]
 #[command(name = "synod-bench", version, after_help = AFTER)]
-#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members"]))]
+#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count"]))]
 pub(crate) struct Flags {
     /// Kinds of calls; several give several cases
     #[arg(long = "case", value_enum, value_delimiter = ',', default_value = "puts")]
@@ -90,6 +90,10 @@ pub(crate) struct Flags {
     /// Instead: measure what puts notice while all members are replaced and move
     #[arg(long, conflicts_with_all = ["against", "cases", "rounds"])]
     pub(crate) members: bool,
+    /// Instead: count instructions and allocations for a put and a get, by role, beside those of
+    /// commit 0ec2317; needs valgrind
+    #[arg(long, conflicts_with_all = ["against", "cases", "rounds", "in_flight", "value_bytes", "acceptors", "learners", "engine", "keys", "gateway"])]
+    pub(crate) count: bool,
     /// With --join: fail if puts fall by more than so many percent while a learner joins, or after
     #[arg(long, value_name = "PERCENT", requires = "join", value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) most_dip: Option<u8>,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
-use synod::ask;
+use synod_operator::ask;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{LearnerStatus, Status};
 use tokio::task::JoinHandle;

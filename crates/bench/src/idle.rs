@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use synod::ask;
 use synod_client::{Client, Options};
+use synod_operator::ask;
 use synod_protocol::Cluster;
 use synod_protocol::message::Status;
 use tokio::io::AsyncReadExt;

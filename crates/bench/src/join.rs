@@ -14,8 +14,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use synod::ask;
 use synod_console::println;
+use synod_operator::ask;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{LearnerStatus, Status};
 use tokio::time::{Instant, sleep};

@@ -7,11 +7,12 @@
 //! [`result`] sums up and compares rounds. Other questions have modules of their own: [`gap`] (the
 //! leader is killed), [`growth`] (the cluster is old, or has lost something), [`overload`] (more
 //! calls than it can answer), [`join`] (a learner comes back or joins), [`members`] (they change),
-//! [`builds`] (is this build as fast as another one). Absent on purpose: any figure that isn't
-//! measured in the run.
+//! [`builds`] (is this build as fast as another one), [`count`] (instructions and allocations).
+//! Absent on purpose: any time that isn't measured in the run.
 
 pub mod builds;
 pub mod calls;
+pub mod count;
 pub mod etcd;
 pub mod gap;
 pub mod growth;

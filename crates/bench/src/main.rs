@@ -12,6 +12,7 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 use serde::Serialize;
 use synod_bench::builds::{Builds, Turns, executables};
+use synod_bench::count::{self, Count};
 use synod_bench::growth::{self, Condition, Growth};
 use synod_bench::join::{self, Join};
 use synod_bench::members::{self, Noticed};
@@ -81,6 +82,9 @@ async fn measure(flags: &Flags, places: (&Path, PathBuf)) -> Result<()> {
     if let Some(Peer::Build(other)) = &flags.against {
         return run_builds(flags, other, places).await;
     }
+    if flags.count {
+        return run_count(flags, places).await;
+    }
     if flags.join {
         return run_join(flags, places).await;
     }
@@ -148,6 +152,16 @@ async fn run_rounds(flags: &Flags, (bin_dir, folder): (&Path, PathBuf)) -> Resul
         }
     }
     Ok(())
+}
+
+async fn run_count(flags: &Flags, (bin_dir, folder): (&Path, PathBuf)) -> Result<()> {
+    let profiles = folder.with_file_name("profiles");
+    let counts = cleared(count::run(bin_dir, &folder, &profiles).await, &folder)?;
+    if !flags.json {
+        println!("`callgrind_annotate {}/put-64-learner` tells where they are spent", profiles.display());
+        println!("{}", Count::HEAD);
+    }
+    counts.iter().try_for_each(|count| tell(flags, count, count.row()))
 }
 
 async fn run_join(flags: &Flags, (bin_dir, folder): (&Path, PathBuf)) -> Result<()> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
-use synod::members::{self, Edit, Place};
+use synod_operator::members::{self, Edit, Place};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
-use synod::{admin, ask, certificates, members};
 use synod_client::{Client, Options};
+use synod_operator::{admin, ask, certificates, members};
 use synod_protocol::cluster::Protection;
 use synod_protocol::message::{PhaseName, ProposerStatus, Status};
 use synod_protocol::{Cluster, NodeId, ProposerId, Rosters};
