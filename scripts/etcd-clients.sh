@@ -20,8 +20,7 @@ fail() {
 
 command -v etcdctl >/dev/null || fail "etcdctl not found; install Debian's package etcd-client, then run this again"
 
-packages=(synod-acceptor synod-proposer synod-learner synod-supervisor synod-gateway)
-cargo build --release --manifest-path "$root/Cargo.toml" "${packages[@]/#/--package=}"
+"$root/scripts/build.sh" release synod-{acceptor,proposer,learner,supervisor,gateway} >/dev/null
 mkdir -p "$work"
 
 # Starts a new cluster with this command, since some suites count all keys. Its clients connect at port 2379.

@@ -10,21 +10,16 @@ set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
-if ! command -v cargo >/dev/null; then
-    echo "supervisor.sh: cargo not found; install Rust (https://rustup.rs), then run this again" >&2
-    exit 1
-fi
-
-packages=(synod-acceptor synod-proposer synod-learner synod synod-supervisor)
-target=${CARGO_TARGET_DIR:-$root/target}
+programs=(synod-acceptor synod-proposer synod-learner synod synod-supervisor)
+profile=release
+case ${1:-} in
 # The torture wants programs with their debug assertions, whose disks forget what isn't synced.
-profile=release folder=release
-if [ "${1:-}" = torture ]; then
-    profile=dev folder=debug
-fi
-echo "building ${packages[*]} ($profile) into $target; the first time takes a few minutes" >&2
-cargo build --profile "$profile" --manifest-path "$root/Cargo.toml" "${packages[@]/#/--package=}"
+torture) profile=dev ;;
+# A cluster that stays lets etcd's clients in.
+up | chaos) programs+=(synod-gateway) ;;
+esac
+bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
 export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
-exec "$target/$folder/synod-supervisor" "$@"
+exec "$bin/synod-supervisor" "$@"

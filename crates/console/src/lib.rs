@@ -16,7 +16,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
-pub use stop::Stop;
+pub use stop::{Stop, on_end_of_input};
 
 /// Exit code after the reader has closed the pipe: the one that a shell shows for SIGPIPE.
 const UNREAD: i32 = 141;

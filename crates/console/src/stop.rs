@@ -32,6 +32,11 @@ impl Stop {
         Ok(stop)
     }
 
+    /// Makes the end of standard input a request to stop.
+    pub fn hold_lifeline(&self) {
+        on_end_of_input(|| TOLD.notify_one());
+    }
+
     /// Whether some part of the program listens.
     pub fn is_awaited() -> bool {
         LISTENS.load(Ordering::Relaxed)
@@ -59,6 +64,15 @@ impl Drop for Stop {
     fn drop(&mut self) {
         LISTENS.store(false, Ordering::Relaxed);
     }
+}
+
+/// Calls `ended` when standard input ends, or can't be read.
+pub fn on_end_of_input(ended: impl FnOnce() + Send + 'static) {
+    // A thread of its own: this read can't be interrupted, and must not delay the program's end.
+    std::thread::spawn(move || {
+        let _ended = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        ended();
+    });
 }
 
 /// Asks the program to stop. Returns whether it listens.

@@ -154,7 +154,7 @@ fn cluster_file(flags: &Flags) -> Result<(u16, String)> {
         if !is_own_host(&address) {
             bail!(
                 "--initial-cluster: {address} is on another host: nothing was started; such a cluster is only for one host; for several, start \
-                 Synod's daemons (deploy/README.md)"
+                 Synod's daemons (deploy/docs/install.md)"
             );
         }
         // A member may have several URLs.

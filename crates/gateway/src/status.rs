@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures::future::select_ok;
-use synod::ask;
 use synod_client::Keys;
+use synod_operator::ask;
 use synod_protocol::LearnerId;
 use synod_protocol::message::{self, Consistency};
 use tonic::Status;

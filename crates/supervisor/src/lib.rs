@@ -15,6 +15,7 @@
 pub mod demo;
 pub mod fault;
 pub mod fleet;
+mod gateways;
 pub mod layout;
 pub mod meter;
 pub mod network;

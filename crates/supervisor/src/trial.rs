@@ -1,22 +1,19 @@
 //! A run with a new cluster, as demo, soak and torture need it.
 
-use std::convert::Infallible;
-use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use rand::RngExt;
-use synod::admin;
 use synod_console::{cluster, println};
-use synod_gateway::Door;
+use synod_operator::admin;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use synod_protocol::message::{Formation, Status};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use crate::gateways::open_gateways;
 use crate::layout::{self, Layout};
 use crate::session::{Session, State};
 use crate::timeline::Event;
@@ -103,24 +100,6 @@ pub async fn form(session: &Session, layout: &Layout) -> Result<()> {
     layout.formed().context("cannot note that the cluster is formed")?;
     session.tell(&Event::Formed { cluster: formed.cluster.to_string() });
     Ok(())
-}
-
-/// Lets etcd's clients in, once the cluster has a leader, for as long as the result is kept.
-///
-/// # Errors
-/// If an address of the cluster file's gateways was taken meanwhile.
-pub async fn open_gateways(session: &Session, layout: &Layout) -> Result<JoinSet<io::Result<Infallible>>> {
-    let (mut open, gateways) = (JoinSet::new(), layout.gateways());
-    for address in &gateways {
-        let door = Door::open(&layout.cluster, address).await;
-        let door = door.with_context(|| format!("cannot let etcd's clients in at {address}"))?;
-        open.spawn(async move { door.take().await });
-    }
-    if !open.is_empty() {
-        session.until(State::leader).await;
-        println!("{}", synod_gateway::ready(&gateways));
-    }
-    Ok(open)
 }
 
 /// Copies the cluster file for this run, with other ports if its own are taken.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use synod::ask::{self, AskError};
+use synod_operator::ask::{self, AskError};
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::{Ballot, Cluster, NodeId};
 use tokio::sync::mpsc;

@@ -1,18 +1,4 @@
-//! What the `synod` command does beside calls. Other programs use this too, to form clusters and to
-//! ask processes for their status. [`certificates`] makes certificates for encryption.
-//!
-//! [`ask`] asks a single process. [`status`], [`admin`], [`members`] and [`journey`] use it.
-//! [`watch`] keeps asking, and makes a picture of the answers. [`backup`] writes a cluster's state
-//! to a file, and [`restore`] brings it into a new cluster. Absent on purpose: printing, arguments
-//! and exit codes (the command has them).
+//! All of [`synod_operator`], for programs that take it from this package.
 
-pub mod admin;
-pub mod ask;
-pub mod backup;
-pub mod certificates;
-pub mod journey;
-pub mod members;
-pub mod restore;
-pub mod status;
-pub mod text;
-pub mod watch;
+pub use synod_operator::explain as journey;
+pub use synod_operator::*;

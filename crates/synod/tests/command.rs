@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use support::fake::{Fake, prepared};
-use synod::admin;
+use synod_operator::admin;
 use synod_protocol::AcceptorId;
 use synod_protocol::message::Formation;
 

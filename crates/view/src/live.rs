@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use synod::journey::{self, Journey};
-use synod::watch::{Scene, Watch};
+use synod_operator::explain::{self, Journey};
+use synod_operator::watch::{Scene, Watch};
 use synod_protocol::{Cluster, NodeId, Slot};
 use synod_supervisor::session::Session;
 
@@ -72,7 +72,7 @@ impl Live {
     pub(crate) async fn journey(&self) -> Result<Journey, String> {
         let chosen = self.watch.scene().leader.map(|leader| leader.chosen);
         let slot = chosen.filter(|chosen| *chosen > 0).ok_or("nothing was chosen yet")?;
-        journey::journey(&self.cluster, Slot(slot), journey::Watch::start(), None)
+        explain::journey(&self.cluster, Slot(slot), explain::Watch::start(), None)
             .await
             .map_err(|error| error.to_string())
     }
@@ -84,7 +84,7 @@ impl Live {
         // A slot may hold many writes.
         let slots = scene.leader.map_or(writes, |leader| leader.chosen.min(writes));
         let every = (slots / SLOTS).clamp(1, MOST_EVERY).next_power_of_two();
-        let minute = journey::minute(&self.cluster, every).await.map_err(|error| error.to_string())?;
+        let minute = explain::minute(&self.cluster, every).await.map_err(|error| error.to_string())?;
         Ok(Recording::new(&minute))
     }
 

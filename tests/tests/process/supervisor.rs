@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use synod_protocol::{LearnerId, NodeId};
-use synod_tests::{Daemons, binary, command};
+use synod_tests::{Block, Daemons, binary, command};
 
 /// A supervisor whose output goes to a file. It is killed when the test ends.
 pub(crate) struct Supervisor {
@@ -134,6 +134,27 @@ async fn a_supervisor_killed_with_kill_9_leaves_no_orphan() {
     daemons
         .wait_for("every process to end", async |_| pids.values().all(|pid| has_ended(*pid)).then_some(()))
         .await;
+}
+
+#[tokio::test]
+async fn a_gateway_is_started_again_and_ends_with_its_supervisor() {
+    let (daemons, ports) = (Daemons::prepare("supervisor-gateway", (1, 1, 1), ""), Block::claim());
+    let address = ports.addresses().next().unwrap();
+    let text = std::fs::read_to_string(&daemons.file).unwrap();
+    std::fs::write(&daemons.file, format!("gateways = [{address:?}]\n{text}")).unwrap();
+    let supervisor = Supervisor::start(&daemons, &["up"]);
+    let gateway_after = async |line: &str| {
+        daemons.wait_for(line, async |_| supervisor.printed().find(line)).await;
+        TcpStream::connect(&address).unwrap();
+        let children = format!("/proc/{0}/task/{0}/children", supervisor.child.id());
+        let children = std::fs::read_to_string(children).unwrap();
+        let mut children = children.split_whitespace().map(|pid| pid.parse::<u32>().unwrap());
+        children.find(|pid| supervisor.pids().values().all(|role| role != pid)).unwrap()
+    };
+    send(gateway_after("ready to serve").await, Signal::KILL);
+    let second = gateway_after("listens again").await;
+    supervisor.signal(Signal::KILL);
+    daemons.wait_for("the gateway to end", async |_| has_ended(second).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -35,11 +35,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("learner", &["protocol", "journal", "store", "engine", "daemon", "console", "planted"]),
     ("client", &["protocol", "link", "planted"]),
     // The store defines the format of backups, for `synod backup` and `synod restore`.
-    ("synod", &["protocol", "link", "store", "client", "console"]),
+    ("operator", &["protocol", "link", "store", "client"]),
+    ("synod", &["protocol", "link", "operator", "client", "console"]),
     // These form clusters or ask processes how they are, as the `synod` command does.
-    ("supervisor", &["protocol", "client", "synod", "checker", "console", "gateway"]),
-    ("bench", &["protocol", "client", "synod", "console", "journal", "store", "acceptor"]),
-    ("gateway", &["protocol", "link", "client", "synod", "console"]),
+    ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
+    ("bench", &["protocol", "client", "operator", "console"]),
+    ("gateway", &["protocol", "link", "client", "operator", "console"]),
     (
         "simulator",
         &[
@@ -51,7 +52,17 @@ const ARROWS: &[(&str, &[&str])] = &[
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",
-        &["protocol", "store", "acceptor", "proposer", "learner", "client", "synod", "supervisor", "console"],
+        &[
+            "protocol",
+            "store",
+            "acceptor",
+            "proposer",
+            "learner",
+            "client",
+            "operator",
+            "supervisor",
+            "console",
+        ],
     ),
 ];
 

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use synod::admin;
-use synod::members::{self, Edit};
+use synod_operator::admin;
+use synod_operator::members::{self, Edit};
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, LearnerId, NodeId, Slot};
 use tokio::time::timeout;

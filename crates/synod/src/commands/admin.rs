@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
-use synod::certificates::{self, AUTHORITY_KEY};
-use synod::members::{self, Edit, Place, node_of};
-use synod::{admin, status};
 use synod_console::{eprintln, println};
+use synod_operator::certificates::{self, AUTHORITY_KEY};
+use synod_operator::members::{self, Edit, Place, node_of};
+use synod_operator::{admin, status};
 use synod_protocol::{AcceptorId, NodeId};
 
 use super::{Exit, Invocation};

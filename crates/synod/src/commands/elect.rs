@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use synod::text;
 use synod_console::{Stop, eprintln, println};
+use synod_operator::text;
 
 use super::{Exit, Invocation};
 

@@ -1,7 +1,7 @@
 //! explain.
 
 use clap::Args;
-use synod::journey::{Watch, journey};
+use synod_operator::explain::{Watch, journey};
 use synod_protocol::Slot;
 
 use super::output::Form;

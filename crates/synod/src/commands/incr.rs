@@ -1,8 +1,8 @@
 //! incr: adds to a counter.
 
 use clap::Args;
-use synod::text;
 use synod_console::println;
+use synod_operator::text;
 
 use super::{Exit, Invocation};
 

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use anyhow::bail;
 use clap::Args;
-use synod::text;
 use synod_client::Keys;
 use synod_console::{eprintln, println};
+use synod_operator::text;
 use synod_protocol::Revision;
 
 use super::output::Form;

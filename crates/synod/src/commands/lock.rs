@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use synod::text;
 use synod_console::{Stop, eprintln};
+use synod_operator::text;
 use tokio::process::Child;
 
 use super::{Exit, Invocation};

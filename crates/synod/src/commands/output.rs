@@ -6,9 +6,9 @@ use std::io::Write;
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value, json};
-use synod::text;
 use synod_client::Found;
 use synod_console::{Output, println};
+use synod_operator::text;
 
 /// The form of what a command prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -16,7 +16,7 @@ pub(super) struct Status {
 impl Status {
     /// Ends as no quorum when the acceptors that are up can't choose anything.
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let status = synod::status::status(&invocation.cluster).await;
+        let status = synod_operator::status::status(&invocation.cluster).await;
         self.output.report(&status)?;
         Ok(match status {
             _ if status.mismatch => Exit::Usage,

@@ -1,6 +1,6 @@
 //! top: the cluster's last five minutes, drawn in the terminal.
 //!
-//! The facts and sentences are those of [`synod::watch`]. Here are the keys and the terminal, which
+//! The facts and sentences are those of [`synod_operator::watch`]. Here are the keys and the terminal, which
 //! is left as it was however the command ends. [`screen`] draws.
 
 mod lanes;
@@ -14,8 +14,8 @@ use clap::Args;
 use jiff::ZonedDateTime;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
-use synod::watch::{Scene, Watch};
 use synod_console::{Stop, fail};
+use synod_operator::watch::{Scene, Watch};
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};

@@ -6,10 +6,10 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use synod::text;
 use synod_client::txn::{Action, Done, Is, Test, Txn};
 use synod_client::{Committed, Keys};
 use synod_console::{eprintln, println};
+use synod_operator::text;
 use synod_protocol::Revision;
 
 use super::output::{Form, object};

@@ -5,10 +5,10 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
-use synod::text;
 use synod_client::rights::{Access, Change, Rights, Secret};
 use synod_client::{Keys, Password};
 use synod_console::{eprintln, println};
+use synod_operator::text;
 
 use super::output::Form;
 use super::{Exit, Invocation, list};

@@ -9,7 +9,7 @@ mod elections;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use synod::journey::{Gone, MINUTE_US, Minute, Passed};
+use synod_operator::explain::{Gone, MINUTE_US, Minute, Passed};
 use synod_protocol::brief::Brief;
 use synod_protocol::sentences::{Said, said};
 use synod_protocol::{Ballot, NodeId, Slot};

@@ -54,7 +54,7 @@ pub(super) fn plain_beginning(key: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use synod::text;
+    use synod_operator::text;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Span;
-use synod::watch::{self, Doing, Lane, Role, Scene};
+use synod_operator::watch::{self, Doing, Lane, Role, Scene};
 
 /// Blue, orange and violet, in turn: neighbours differ for the colour-blind too, and all can be
 /// read on dark and on light.

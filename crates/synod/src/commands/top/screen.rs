@@ -9,8 +9,8 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Paragraph, Wrap};
-use synod::status::grouped;
-use synod::watch::{Doing, Happened, Lane, Mood, Role, Scene, milliseconds};
+use synod_operator::status::grouped;
+use synod_operator::watch::{Doing, Happened, Lane, Mood, Role, Scene, milliseconds};
 
 use super::lanes::{self, Paint, SLOTS};
 
@@ -189,7 +189,7 @@ fn line(
 
 /// What a process did at a moment.
 fn past(lane: &Lane, back_ms: u64) -> String {
-    let at = |span: &&synod::watch::Span| span.from_ms + SAME_MS >= back_ms;
+    let at = |span: &&synod_operator::watch::Span| span.from_ms + SAME_MS >= back_ms;
     let Some(span) = lane.spans.iter().take_while(at).last() else { return "not known".into() };
     let ballot = span.ballot.as_deref().unwrap_or_default();
     match (span.doing, lane.role) {

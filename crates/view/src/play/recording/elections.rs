@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use synod::journey::{Minute, Passed};
+use synod_operator::explain::{Minute, Passed};
 use synod_protocol::brief::Brief;
 use synod_protocol::{Ballot, NodeId};
 

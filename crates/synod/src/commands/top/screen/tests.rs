@@ -3,7 +3,7 @@
 use jiff::civil::time;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
-use synod::watch::{Ballot, Column, Happened, Span, Verdict, Work};
+use synod_operator::watch::{Ballot, Column, Happened, Span, Verdict, Work};
 
 use super::*;
 
