@@ -61,7 +61,7 @@ Examples:
   synod admin change --replace a2                     # a2's disk was lost; it runs with an empty directory
   synod admin change --replace a2=a4@h4.example:7101  # a4 runs there, with an empty directory
   synod admin change --add a4@h4:7101,a5@h5:7101      # grow from three acceptors to five
-  synod admin change --remove a4,a5                   # and shrink again
+  synod admin change --remove a4,a5 --survive 1       # and shrink again
   synod admin change --add l4@h4:7301 --remove l2
   synod admin change --move p1@h9:7201                # start it there afterwards";
 
