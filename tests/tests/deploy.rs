@@ -10,6 +10,10 @@ use synod_protocol::cluster::Limits;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{Cluster, NodeId};
 
+/// The settings outside `[tuning]`.
+const OTHER_KEYS: &str =
+    "name members tls gateways gateway_tls phase1 phase2 key_bytes value_bytes session_window sessions";
+
 fn text(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -44,8 +48,35 @@ fn the_local_file_shows_every_setting_with_its_default() {
     for (key, _, _) in Tuning::KEYS {
         assert!(uncommented.lines().any(|line| line.starts_with(&format!("{key} = "))), "{key} isn't shown");
     }
-    for key in ["key_bytes", "value_bytes", "session_window", "sessions", "phase1", "phase2"] {
+    for key in OTHER_KEYS.split(' ') {
         assert!(uncommented.lines().any(|line| line.starts_with(&format!("{key} = "))), "{key} isn't shown");
+    }
+}
+
+/// A number as the manual writes it: `250`, `5,000` or `64 MiB`.
+fn number(text: &str) -> u64 {
+    let (digits, unit) = text.split_once(' ').unwrap_or((text, ""));
+    let power = ["", "KiB", "MiB", "GiB"].iter().position(|known| *known == unit).unwrap();
+    digits.replace(',', "").parse::<u64>().unwrap() << (10 * power)
+}
+
+#[test]
+fn the_manual_explains_every_setting_with_its_default() {
+    let page = text("docs/settings.md");
+    for (key, default, _) in Tuning::KEYS {
+        let row = page.lines().find(|line| line.starts_with(&format!("| `{key}` | ")));
+        assert_eq!(row.and_then(|row| row.split(" | ").nth(1)).map(number), Some(*default), "{key}");
+    }
+    for key in OTHER_KEYS.split(' ') {
+        assert!(page.contains(&format!("| `{key}` | ")), "{key} isn't explained");
+    }
+}
+
+/// Clusters were formed from these files, and refuse processes with other limits.
+#[test]
+fn the_examples_keep_their_limits() {
+    for file in ["five-servers.toml", "kubernetes/cluster.toml"] {
+        assert_eq!(Cluster::parse(&text(file), &[]).unwrap().limits, Limits::default(), "{file}");
     }
 }
 

@@ -1,9 +1,10 @@
-//! Every shell block of every README works. A block that isn't run has a line above it that says
-//! why: `<!-- not run: it takes minutes -->`.
+//! Every shell block of every page works. A block that isn't run has a line above it that says
+//! why: `<!-- not run: it takes minutes -->`. One that needs another program names it there:
+//! `<!-- needs: etcdctl -->`.
 //!
 //! The blocks of a page run one after the other, in one shell. Its directory looks like the
 //! project's top, but the cluster files have other ports, so that the page's cluster meets no
-//! other.
+//! other. If a page links to the cluster that is started by hand, that cluster is started first.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
@@ -14,6 +15,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use synod_tests::{Block, DEADLINE, bin_dir, new_folder};
 
 const NOT_RUN: &str = "<!-- not run: ";
+const NEEDS: &str = "<!-- needs: ";
+const INSTALL: &str = include_str!("../../../deploy/docs/install.md");
+/// The link to the cluster that the manual's examples use, and the heading that it leads to.
+const BY_HAND: (&str, &str) = ("(install.md#start-a-cluster-by-hand)", "Start a cluster by hand\n");
 
 /// Programs that a reader needn't have: a `cargo` for programs that are built already, `up` as if
 /// in another terminal, and a `pgrep` that sees only the processes of that `up`.
@@ -34,6 +39,18 @@ until target/release/synod --cluster deploy/local.toml status >status.log 2>&1; 
     ),
 ];
 
+/// Whether the block below this line is run.
+fn is_run(above: &str) -> bool {
+    let Some(needed) = above.strip_prefix(NEEDS) else { return !above.starts_with(NOT_RUN) };
+    let program = needed.trim_end_matches(" -->");
+    let path = std::env::var_os("PATH").unwrap();
+    let is_there = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    if !is_there {
+        println!("SKIPPED: a block needs {program}");
+    }
+    is_there
+}
+
 /// The shell blocks of a page that must run, and the number of the others.
 fn blocks(page: &str) -> (Vec<String>, usize) {
     let (mut run, mut left_out, mut above) = (Vec::new(), 0, "");
@@ -41,7 +58,7 @@ fn blocks(page: &str) -> (Vec<String>, usize) {
     while let Some(line) = lines.next() {
         if line.trim() == "```sh" {
             let block: Vec<&str> = lines.by_ref().take_while(|line| line.trim() != "```").collect();
-            if above.trim().starts_with(NOT_RUN) { left_out += 1 } else { run.push(block.join("\n")) }
+            if is_run(above.trim()) { run.push(block.join("\n")) } else { left_out += 1 }
         }
         above = line;
     }
@@ -50,7 +67,8 @@ fn blocks(page: &str) -> (Vec<String>, usize) {
 
 /// The text with `addresses` in place of the cluster files' own.
 fn on_ports(text: &str, addresses: &[String]) -> String {
-    let own = [(7100, 5), (7200, 3), (7300, 3), (7306, 1), (2378, 1)];
+    // 2379 comes first: a port that was put in, such as 23791, may begin like it.
+    let own = [(2378, 1), (7100, 6), (7200, 3), (7300, 3), (7306, 1)];
     let own = own.into_iter().flat_map(|(base, count)| (1..=count).map(move |id| base + id));
     own.zip(addresses)
         .fold(text.to_string(), |text, (port, address)| text.replace(&format!("127.0.0.1:{port}"), address))
@@ -107,22 +125,41 @@ fn run(name: &str, page: &str) {
     std::fs::remove_dir_all(folder).unwrap();
 }
 
-#[test]
-fn the_first_page_does_what_it_says() {
-    run("readme", include_str!("../../../README.md"));
+/// The pages in and below `folder`, without build output and version control.
+fn pages(folder: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        if name.ends_with(".md") {
+            found.push(entry.path());
+        } else if entry.file_type().unwrap().is_dir() && !name.starts_with("target") && name != ".git" {
+            found.extend(pages(&entry.path()));
+        }
+    }
+    found.sort();
+    found
 }
 
 #[test]
-fn a_cluster_is_run_as_its_page_says() {
-    run("readme-deploy", include_str!("../../../deploy/README.md"));
+fn every_page_does_what_it_says() {
+    let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let (link, heading) = BY_HAND;
+    let by_hand = INSTALL.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let pages = pages(project);
+    assert!(pages.len() > 10, "the walk found only {pages:?}");
+    for path in pages {
+        let page = std::fs::read_to_string(&path).unwrap();
+        let first = if page.contains(link) { by_hand } else { "" };
+        let name = path.strip_prefix(project).unwrap().to_str().unwrap().replace('/', "-");
+        run(&name, &format!("{first}\n{page}"));
+    }
 }
 
 /// These commands need networks of their own, which not every system lets a user make.
 #[test]
 fn its_three_commands_lead_to_five_hosts() {
-    let page = include_str!("../../../deploy/README.md");
-    let from = page.find("<!-- not run: it needs networks").expect("the page still has them");
-    let (_, block) = page[from..].split_once("```sh\n").expect("a block begins there");
+    let from = INSTALL.find("<!-- not run: it needs networks").expect("the page still has them");
+    let (_, block) = INSTALL[from..].split_once("```sh\n").expect("a block begins there");
     let (commands, _) = block.split_once("```").expect("it ends");
     let can = Command::new("unshare").args(["--user", "--map-root-user", "--net", "true"]).status();
     if !can.is_ok_and(|ended| ended.success()) {
@@ -134,11 +171,4 @@ fn its_three_commands_lead_to_five_hosts() {
         curl -sf http://s1.example:7101/livez
         test $(curl -s -o answer -w %{http_code} http://s1.example:7101/metrics) = 403'";
     run("readme-hosts", &format!("```sh\n{} {there}\n```", commands.trim_end()));
-}
-
-#[test]
-fn other_pages_say_which_of_their_blocks_are_not_run() {
-    run("readme-map", include_str!("../../../crates/README.md"));
-    run("readme-bench", include_str!("../../../crates/bench/README.md"));
-    run("readme-tests", include_str!("../../README.md"));
 }

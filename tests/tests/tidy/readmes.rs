@@ -1,10 +1,13 @@
-//! What must stay true of the READMEs: each safety rule has a line and a test, each link leads
+//! What must stay true of the pages: each safety rule has a line and a test, each link leads
 //! somewhere, and the first pages stay short.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::files::{Files, code_of};
 use crate::{hold, rust_files};
+
+/// The folder of the manual.
+const MANUAL: &str = "deploy/docs/";
 
 /// Most lines and words of the pages that a newcomer reads first.
 const SHORT: &[(&str, usize, usize)] = &[("README.md", 90, 700), ("crates/README.md", 130, 1_000)];
@@ -69,18 +72,61 @@ fn target(page: &str, link: &str) -> String {
     folders.join("/")
 }
 
+/// The anchors of a page's headings: `a-learners-disk` for `## A learner's disk`.
+fn anchors(text: &str) -> Vec<String> {
+    let prose = text.split("```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#'));
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        words.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
+    };
+    headings.map(anchor).collect()
+}
+
 fn links_lead_somewhere(files: &Files) -> Vec<String> {
-    let pages: BTreeMap<_, _> = files.iter().filter(|(path, _)| path.ends_with("README.md")).collect();
-    let linked = pages.iter().flat_map(|(page, text)| links(text).map(move |link| (page, link)));
-    let lost = linked.filter(|(page, link)| !files.contains_key(&target(page, link)));
-    lost.map(|(page, link)| format!("{page}: nothing lies at {link}")).collect()
+    let mut complaints = Vec::new();
+    for (page, text) in files.iter().filter(|(path, _)| path.ends_with(".md")) {
+        for link in links(text) {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let path = if path.is_empty() { page.clone() } else { target(page, path) };
+            let Some(there) = files.get(&path) else {
+                complaints.push(format!("{page}: nothing lies at {link}"));
+                continue;
+            };
+            if !anchor.is_empty() && !anchors(there).contains(&anchor.to_string()) {
+                complaints.push(format!("{page}: {path} has no heading for {link}"));
+            }
+            if page.starts_with(MANUAL) && !path.starts_with("deploy/") {
+                complaints.push(format!("{page}: releases ship this page without {path}"));
+            }
+        }
+    }
+    complaints
 }
 
 #[test]
-fn every_link_of_a_readme_leads_to_a_file() {
+fn every_link_leads_to_a_file_and_its_heading() {
     let page = "[a](../README.md), [b](src/lib.rs), [c](https://rustup.rs), [d]\n\n[d]: src/none.rs";
-    let bad = [("README.md", "[a](b/README.md)"), ("b/README.md", page), ("b/src/lib.rs", "//! B.")];
-    hold(links_lead_somewhere, &bad, 1);
+    let manual = "## A learner's disk\n```sh\n# no\n```\n[a](#a-learners-disk) [b](#no) [c](../../README.md)";
+    let bad = [
+        ("README.md", "[a](b/README.md) [b](deploy/docs/a.md#a-learners-disk) [c](deploy/docs/a.md#none)"),
+        ("b/README.md", page),
+        ("b/src/lib.rs", "//! B."),
+        ("deploy/docs/a.md", manual),
+    ];
+    hold(links_lead_somewhere, &bad, 4);
+}
+
+fn pages_without_a_way_in(files: &Files) -> Vec<String> {
+    let linked: BTreeSet<&str> = links(&files["README.md"]).collect();
+    let lost = files.keys().filter(|path| path.starts_with(MANUAL) && !linked.contains(path.as_str()));
+    lost.map(|path| format!("README.md: its table lacks {path}")).collect()
+}
+
+#[test]
+fn the_readme_leads_to_every_page_of_the_manual() {
+    let bad = [("README.md", "[a](deploy/docs/a.md)"), ("deploy/docs/a.md", ""), ("deploy/docs/b.md", "")];
+    hold(pages_without_a_way_in, &bad, 1);
 }
 
 fn first_pages_are_short(files: &Files) -> Vec<String> {
