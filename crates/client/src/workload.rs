@@ -18,6 +18,7 @@ use futures::stream::{self, StreamExt};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use synod_protocol::Cluster;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::outcome::CallError;
@@ -168,7 +169,7 @@ pub async fn run(
                 value_bytes: config.value_bytes.max(LABEL_BYTES),
                 writes: 0,
             };
-            tokio::spawn(actor.run(config.mix, until, config.calls, Arc::clone(&recorder)))
+            actor.spawn(config, until, Arc::clone(&recorder))
         })
         .collect();
     let all = join_all(running);
@@ -226,6 +227,12 @@ impl Finished {
 }
 
 impl Actor {
+    /// Not inlined: so the task is compiled in this crate, however the caller is optimized.
+    #[inline(never)]
+    fn spawn(self, config: &Config, until: Instant, recorder: Shared) -> JoinHandle<Actor> {
+        tokio::spawn(self.run(config.mix, until, config.calls, recorder))
+    }
+
     async fn run(mut self, mix: Mix, until: Instant, calls: Option<u64>, recorder: Shared) -> Actor {
         while Instant::now() < until && !lock(&recorder).is_enough(calls) {
             let key = self.random.random_range(0..self.ledger.len());
