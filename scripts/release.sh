@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes a release: an archive to unpack in /usr/local, a container image, and their checksums. The programs are static, so they run
-# on every Linux with this kind of processor.
+# on every Linux with this kind of processor. Their symbols and line tables are in a second archive, to unpack in the same place.
 #   scripts/release.sh        builds the programs
 #   scripts/release.sh DIR    packs those in DIR
 set -euo pipefail
@@ -17,8 +17,8 @@ if [ -n "$bin" ] && [ ! -x "$bin/synod" ]; then
 fi
 if [ -z "$bin" ]; then
     command -v cargo-sbom >/dev/null || cargo install --locked cargo-sbom
-    RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked --target "$host" "${programs[@]/#/--package=}"
-    bin=$target/$host/release
+    RUSTFLAGS="-C target-feature=+crt-static -C opt-level=3" cargo build --profile dist --locked --target "$host" "${programs[@]/#/--package=}"
+    bin=$target/$host/dist
 fi
 version=$("$bin/synod" --version | cut -d' ' -f2)
 out=$target/release-files
@@ -33,13 +33,22 @@ pack() { tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$when" "$
 name=synod-$version-${host%%-*}-linux
 tree=$out/$name
 mkdir -p "$tree"/{bin,lib/{systemd/system,sysusers.d},share/{synod,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}}
-install -m 755 "${programs[@]/#/$bin/}" "$tree/bin"
+# Backtraces, debuggers and profilers look in .debug beside a program for the file that it names.
+tables=$out/tables/$name/bin/.debug
+mkdir -p "$tables"
+for program in "${programs[@]}"; do
+    objcopy --only-keep-debug "$bin/$program" "$tables/$program.debug"
+    objcopy --strip-all --add-gnu-debuglink="$tables/$program.debug" "$bin/$program" "$tree/bin/$program"
+done
+chmod 755 "$tree"/bin/*
+chmod 644 "$tables"/*
+pack -C "$out/tables" -czf "$out/$name-debug.tar.gz" "$name"
 for role in acceptor proposer learner; do
     cat deploy/systemd/{role@.service,hardened.conf} >"$tree/lib/systemd/system/synod-$role@.service"
 done
 cat deploy/systemd/{gateway.service,hardened.conf} >"$tree/lib/systemd/system/synod-gateway.service"
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
-cp -r LICENSE-* deploy/{README.md,*.toml,metrics,kubernetes} "$tree/share/synod"
+cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes} "$tree/share/synod"
 "$bin/synod" man "$tree/share/man/man1"
 "$bin/synod" completions bash >"$tree/share/bash-completion/completions/synod"
 "$bin/synod" completions zsh >"$tree/share/zsh/site-functions/_synod"
@@ -77,7 +86,7 @@ echo "[{\"Config\": \"blobs/sha256/$(digest_of "$config")\", \"RepoTags\": [\"sy
     \"Layers\": [\"blobs/sha256/$(digest_of "$layer")\"]}]" >"$image/manifest.json"
 pack -C "$image" -cf "$out/synod-$version-image.tar" .
 
-rm -r "$tree" "$image"
+rm -r "$tree" "$image" "$out/tables"
 (cd "$out" && sha256sum -- * >SHA256SUMS)
 echo "made in $out:"
 ls -sh "$out"

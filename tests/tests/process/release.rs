@@ -73,6 +73,9 @@ impl Drop for Running {
 #[test]
 fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     let root = unpacked();
+    assert!(root.join("share/synod/docs/install.md").is_file());
+    let sections = succeeds(Command::new("readelf").arg("-SW").arg(root.join("bin/synod")));
+    assert!(sections.contains(".gnu_debuglink") && !sections.contains(".symtab"), "{sections}");
     let daemons = Daemons::prepare("services", (3, 1, 1), "");
     std::fs::create_dir_all(root.join("etc/synod")).unwrap();
     std::fs::copy(&daemons.file, root.join("etc/synod/cluster.toml")).unwrap();
