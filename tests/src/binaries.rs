@@ -10,20 +10,26 @@ use std::sync::OnceLock;
 
 /// Directory of the programs.
 pub fn bin_dir() -> &'static Path {
-    static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
-    BIN_DIR.get_or_init(|| {
+    &built().0
+}
+
+/// Directory of the programs, and cargo's JSON line about each thing that it has built.
+fn built() -> &'static (PathBuf, String) {
+    static BUILT: OnceLock<(PathBuf, String)> = OnceLock::new();
+    BUILT.get_or_init(|| {
         let own = std::env::current_exe().unwrap();
         let folder = own.ancestors().nth(2).expect("tests lie in <target>/<profile>/deps").to_path_buf();
-        build(&folder);
-        folder
+        let lines = build(&folder);
+        (folder, lines)
     })
 }
 
-fn build(folder: &Path) {
+fn build(folder: &Path) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml");
     command.args(["build", "--quiet", "--offline", "--manifest-path"]).arg(manifest);
+    command.arg("--message-format=json-render-diagnostics");
     command.arg("--target-dir").arg(folder.parent().expect("profiles lie in the target folder"));
     let profile = folder.file_name().and_then(|name| name.to_str()).expect("profiles have plain names");
     // The directory of the profile `dev` is named debug.
@@ -35,6 +41,26 @@ fn build(folder: &Path) {
     let output = command.stdin(Stdio::null()).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "the programs under test could not be built:\n{errors}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Compiles a program into `folder`, as one outside the workspace: it can name only `dependencies`.
+/// They are compiled already, so this takes seconds where cargo would take minutes.
+pub fn compile(source: &str, dependencies: &[&str], folder: &Path) -> PathBuf {
+    let (file, program) = (folder.join("program.rs"), folder.join("program"));
+    std::fs::write(&file, source).unwrap();
+    let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
+    rustc.arg(file).args(["--edition=2024", "-o"]).arg(&program);
+    rustc.arg(format!("-Ldependency={}/deps", bin_dir().display()));
+    for line in built().1.lines() {
+        let made: serde_json::Value = serde_json::from_str(line).unwrap();
+        if let Some(name) = made["target"]["name"].as_str().filter(|name| dependencies.contains(name)) {
+            rustc.arg(format!("--extern={name}={}", made["filenames"][0].as_str().unwrap()));
+        }
+    }
+    let output = rustc.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    program
 }
 
 /// The path of a program.

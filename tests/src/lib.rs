@@ -25,7 +25,7 @@ use synod_protocol::cluster::Protection;
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 
-pub use binaries::{bin_dir, binary, command};
+pub use binaries::{bin_dir, binary, command, compile};
 pub use ports::Block;
 pub use probe::{connect, dial_as, status};
 

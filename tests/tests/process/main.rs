@@ -34,6 +34,7 @@ mod mounted;
 mod page;
 mod readmes;
 mod release;
+mod released;
 mod replaced;
 mod service;
 mod steady;

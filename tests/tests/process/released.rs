@@ -1,0 +1,104 @@
+//! What releases promise each other: programs go on working, and data opens whole.
+//!
+//! Each directory of `tests/released` has what one release left behind, and is never changed: a
+//! program, the data of three acceptors and two learners, a backup, and what must be found in them.
+
+use std::fs::read_to_string;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use synod_protocol::{Cluster, LearnerId};
+use synod_tests::{Daemons, compile};
+
+use crate::command::synod;
+
+const LIST: &[&str] = &["list", "--output", "json"];
+
+fn releases() -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
+    let releases: Vec<_> = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!releases.is_empty());
+    releases
+}
+
+/// What `synod` prints. It must succeed.
+async fn said(daemons: &Daemons, arguments: &[&str]) -> String {
+    let output = synod(&daemons.file, arguments, b"").await;
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// What a program prints that has only these dependencies. It runs far from the cluster file.
+fn printed(daemons: &Daemons, source: &str, dependencies: &[&str]) -> String {
+    let mut program = Command::new(compile(source, dependencies, &daemons.folder));
+    let output = program.arg(&daemons.file).env("SYNOD_CLUSTER", &daemons.file).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn programs_of_earlier_releases_compile_and_work() {
+    for release in releases() {
+        let daemons = Daemons::formed("released-program", (3, 1, 1)).await;
+        let source = read_to_string(release.join("client.rs")).unwrap();
+        assert_eq!(printed(&daemons, &source, &["synod_client", "synod_protocol", "tokio"]), "right\n");
+    }
+}
+
+#[tokio::test]
+async fn the_manuals_program_needs_one_dependency_and_finds_certificates_beside_the_cluster_file() {
+    let mut daemons = Daemons::prepare("one-dependency", (1, 1, 1), "");
+    daemons.encrypt();
+    daemons.start_all();
+    daemons.form().await;
+    daemons.wait_until_serving().await;
+    let blocks = include_str!("../../../deploy/docs/client.md").split("```rust
+").skip(1);
+    let mut blocks = blocks.map(|rest| rest.split_once("```").unwrap().0);
+    // The first block is a program. The others are only compiled.
+    let mut source = blocks.next().unwrap().to_string();
+    source.extend(blocks.enumerate().map(|(number, block)| format!("mod block{number} {{ {block} }}")));
+    assert!(printed(&daemons, &source, &["synod_client"]).contains("hello"));
+}
+
+/// Each learner answers alone, so that it can't take the other one's state.
+#[tokio::test]
+async fn data_of_earlier_releases_opens_whole_with_each_engine() {
+    for release in releases() {
+        for (learner, other, engine) in [(1, 2, "memory"), (2, 1, "disk")] {
+            let mut daemons = Daemons::prepare("released-data", (3, 1, 2), "[tuning]");
+            let text = read_to_string(&daemons.file).unwrap().replace("process-test", "released");
+            std::fs::write(&daemons.file, &text).unwrap();
+            daemons.cluster = Cluster::parse(&text, &[]).unwrap();
+            let mut unpack = Command::new("tar");
+            unpack.arg("xJf").arg(release.join("data.tar.xz")).current_dir(&daemons.folder);
+            assert!(unpack.status().unwrap().success());
+            for node in daemons.nodes().into_iter().filter(|node| *node != LearnerId(other).into()) {
+                let flags: &[&str] =
+                    if node == LearnerId(learner).into() { &["--engine", engine] } else { &[] };
+                daemons.start_with(node, flags);
+            }
+            daemons.wait_until_serving().await;
+            for (file, arguments) in
+                [("list.json", LIST), ("users.txt", &["user", "list"]), ("roles.txt", &["role", "list"])]
+            {
+                assert_eq!(said(&daemons, arguments).await, read_to_string(release.join(file)).unwrap());
+            }
+            assert!(said(&daemons, &["lease", "list"]).await.contains("1 keys"));
+            said(&daemons, &["put", "after", "it"]).await;
+            assert_eq!(said(&daemons, &["get", "after"]).await, "it");
+        }
+    }
+}
+
+#[tokio::test]
+async fn backups_of_earlier_releases_are_restored() {
+    for release in releases() {
+        let daemons = Daemons::formed("released-backup", (3, 1, 1)).await;
+        said(&daemons, &["restore", release.join("backup").to_str().unwrap()]).await;
+        // A backup leaves out keys with a lease.
+        let all = read_to_string(release.join("list.json")).unwrap();
+        let wanted: Vec<_> = all.lines().filter(|line| !line.contains("\"leased\"")).collect();
+        assert_eq!(said(&daemons, LIST).await.lines().collect::<Vec<_>>(), wanted);
+    }
+}
