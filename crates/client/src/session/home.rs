@@ -89,7 +89,10 @@ impl Home {
     /// The home has answered.
     pub(crate) fn praise(&mut self, now: Duration) {
         self.fruitless = 0;
-        self.left.clear();
+        // Clearing costs time even if it is empty, and each answer comes here.
+        if !self.left.is_empty() {
+            self.left.clear();
+        }
         self.connected(now);
     }
 

@@ -120,13 +120,14 @@ impl<T> Reads<T> {
     /// Removes places of ended reads, so that a slow read doesn't keep the places of thousands
     /// behind it (I14).
     fn give_up_places(&mut self) {
-        while let Some(front) = self.reads.front() {
-            if front.is_some() && self.reads.len() <= HOLES + 2 * self.count {
+        while let (places, Some(front)) = (self.reads.len(), self.reads.front_mut()) {
+            if front.is_some() && places <= HOLES + 2 * self.count {
                 break;
             }
-            if let Some(read) = self.reads.pop_front().flatten() {
-                self.slow.insert(self.first, read);
+            if front.is_some() {
+                self.slow.extend(front.take().map(|read| (self.first, read)));
             }
+            self.reads.pop_front();
             self.first += 1;
         }
         if self.count == 0 {
