@@ -9,6 +9,7 @@
 //! held prefix advances only over slots voted at the ballot whose leader states it), S11 (which
 //! slots are dropped) and S12 (identity). No message and no file is known here.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
@@ -187,7 +188,13 @@ impl Durable {
 
     /// The vote for `slot`.
     pub fn vote(&self, slot: Slot) -> Option<&Voted> {
-        self.votes.get(&slot)
+        // Most questions are about the newest slot or a later one. They need no search.
+        let (newest, vote) = self.votes.last_key_value()?;
+        match slot.cmp(newest) {
+            Ordering::Greater => None,
+            Ordering::Equal => Some(vote),
+            Ordering::Less => self.votes.get(&slot),
+        }
     }
 
     /// The votes above `slot`, in slot order.

@@ -154,7 +154,7 @@ impl Clients {
                 waiting.push(Read { key, ..read });
             } else {
                 let retry_ms = state.config.tuning.times.busy_retry_ms;
-                self.outgoing.busy(from, read.id, state.as_of(), retry_ms);
+                self.outgoing.reads(from, 1).busy(read.id, state.as_of(), retry_ms);
             }
         }
         self.wait(from, waiting.finish());
@@ -172,24 +172,23 @@ impl Clients {
     fn answer<S: Storage>(&mut self, client: ClientId, reads: &[Read<'_>], state: &State<S>) {
         let (as_of, retry_ms, answers) =
             (state.as_of(), state.config.tuning.times.busy_retry_ms, answers(state));
-        let (outgoing, acting) = (&mut self.outgoing, &self.acting);
-        outgoing.expect(client, reads.len());
+        let (outgoing, acting) = (self.outgoing.reads(client, reads.len()), &self.acting);
         let keys: Vec<&[u8]> = reads.iter().map(|read| read.key).collect();
         state.machine.storage().show(&keys, |number, record| {
             let Read { id, key, .. } = reads[number];
-            if outgoing.is_full_for(client) || !answers {
-                return outgoing.busy(client, id, as_of, retry_ms);
+            if outgoing.is_full() || !answers {
+                return outgoing.busy(id, as_of, retry_ms);
             }
             if let Err(refusal) = acting.check(client, [Need::Key(key, Access::Read)], &state.machine)
                 && !synod_planted::is(Bug::ReadsUnguarded)
             {
-                return outgoing.refused(client, id, as_of, refusal);
+                return outgoing.refused(id, as_of, refusal);
             }
             // A key over the limit was cut, so a record found for it isn't the one asked for.
             let record = record.filter(|_| key.len() as u64 <= state.config.limits.key_bytes);
             let leases = state.machine.leases();
             let record = record.map(|record| (record.stamp, record.value, leases.of(key)));
-            outgoing.read_reply(client, id, as_of, record);
+            outgoing.found(id, as_of, record);
         });
     }
 

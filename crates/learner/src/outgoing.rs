@@ -16,20 +16,44 @@ const REPLY_BYTES: u64 = 64;
 
 /// Read replies for one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct ForReads {
+pub(crate) struct ForReads {
     /// Complete frames.
     full: Vec<ReadReplies>,
     /// Their bytes.
     full_bytes: u64,
     open: ReadRepliesBuilder,
+    /// Most bytes of all frames in one batch.
+    most_bytes: u64,
 }
 
 impl ForReads {
-    fn bytes(&self) -> u64 {
-        self.full_bytes + self.open.bytes() as u64
+    /// Whether the replies leave no room for another in this batch.
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.full_bytes + self.open.bytes() as u64 >= self.most_bytes
+    }
+
+    /// The reply to a read: the key's record, if it has one.
+    #[inline]
+    pub(crate) fn found(&mut self, id: u64, as_of: AsOf, record: Option<(Stamp, &[u8], Option<LeaseId>)>) {
+        self.make_room(record.map_or(0, |(_, value, _)| value.len()));
+        self.open.push(id, as_of, record);
+    }
+
+    /// A read can't be answered now. The client may ask again after `retry_ms`.
+    pub(crate) fn busy(&mut self, id: u64, as_of: AsOf, retry_ms: u64) {
+        self.make_room(0);
+        self.open.push_busy(id, as_of, retry_ms);
+    }
+
+    /// The client may not read that.
+    pub(crate) fn refused(&mut self, id: u64, as_of: AsOf, refusal: Refusal) {
+        self.make_room(0);
+        self.open.push_refused(id, as_of, refusal);
     }
 
     /// Closes the open frame if it has no room for a value of `value_bytes`.
+    #[inline]
     fn make_room(&mut self, value_bytes: usize) {
         let bytes = (self.open.bytes() + ReadRepliesBuilder::REPLY_BYTES + value_bytes) as u64;
         if bytes > FRAME_BYTES && !self.open.is_empty() {
@@ -54,45 +78,17 @@ impl Outgoing {
         Outgoing { replies: BTreeMap::new(), reads: BTreeMap::new(), ended: Vec::new(), reads_bytes }
     }
 
+    #[inline]
     pub(crate) fn reply(&mut self, client: ClientId, reply: Reply) {
         self.replies.entry(client).or_default().push(reply);
     }
 
-    /// Whether a client's read replies leave no room for another in this batch.
-    pub(crate) fn is_full_for(&self, client: ClientId) -> bool {
-        self.reads.get(&client).is_some_and(|reads| reads.bytes() >= self.reads_bytes)
-    }
-
-    /// `replies` more read replies for this client will follow.
-    pub(crate) fn expect(&mut self, client: ClientId, replies: usize) {
-        self.reads.entry(client).or_default().open.expect(replies);
-    }
-
-    /// The reply to a read: the key's record, if it has one.
-    pub(crate) fn read_reply(
-        &mut self,
-        client: ClientId,
-        id: u64,
-        as_of: AsOf,
-        record: Option<(Stamp, &[u8], Option<LeaseId>)>,
-    ) {
+    /// The read replies for a client, of which `replies` more will follow.
+    pub(crate) fn reads(&mut self, client: ClientId, replies: usize) -> &mut ForReads {
         let reads = self.reads.entry(client).or_default();
-        reads.make_room(record.map_or(0, |(_, value, _)| value.len()));
-        reads.open.push(id, as_of, record);
-    }
-
-    /// A read can't be answered now. The client may ask again after `retry_ms`.
-    pub(crate) fn busy(&mut self, client: ClientId, id: u64, as_of: AsOf, retry_ms: u64) {
-        let reads = self.reads.entry(client).or_default();
-        reads.make_room(0);
-        reads.open.push_busy(id, as_of, retry_ms);
-    }
-
-    /// The client may not read that.
-    pub(crate) fn refused(&mut self, client: ClientId, id: u64, as_of: AsOf, refusal: Refusal) {
-        let reads = self.reads.entry(client).or_default();
-        reads.make_room(0);
-        reads.open.push_refused(id, as_of, refusal);
+        reads.most_bytes = self.reads_bytes;
+        reads.open.expect(replies);
+        reads
     }
 
     pub(crate) fn ended(&mut self, client: ClientId, session: SessionId) {
@@ -101,6 +97,9 @@ impl Outgoing {
 
     /// Sends everything.
     pub(crate) fn flush(&mut self, effects: &mut Out) {
+        if self.replies.is_empty() && self.reads.is_empty() && self.ended.is_empty() {
+            return;
+        }
         for (client, mut replies) in std::mem::take(&mut self.replies) {
             let most = (FRAME_BYTES / REPLY_BYTES) as usize;
             while replies.len() > most {

@@ -74,6 +74,7 @@ pub enum Command<'a> {
 
 impl<'a> Command<'a> {
     /// The command itself, and for whom it was signed. Nothing if users may not send it.
+    #[inline]
     pub fn unsigned(self) -> Option<(Option<Actor<&'a str>>, Command<'a>)> {
         let Command::Signed { actor, command } = self else { return Some((None, self)) };
         match wire::decode_command(command).ok()? {

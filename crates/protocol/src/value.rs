@@ -62,7 +62,7 @@ impl Value {
 
     /// 128-bit XXH3 of the bytes.
     pub fn digest(&self) -> u128 {
-        xxhash_rust::xxh3::xxh3_128(self.bytes())
+        twox_hash::XxHash3_128::oneshot(self.bytes())
     }
 
     /// Whether there are no bytes; the same as [`Value::is_noop`].

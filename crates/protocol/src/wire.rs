@@ -8,6 +8,7 @@
 //! golden bytes in the tests make it possible to replace bincode without changing the format.
 
 mod payload;
+mod put;
 mod release;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
@@ -24,6 +25,7 @@ use crate::hello::Greeting;
 use crate::message::Message;
 use crate::value::Value;
 pub use payload::Payload;
+pub(crate) use put::decode_put;
 pub use release::{Release, SPOKEN, Versions, as_next_release, decode_message};
 
 /// Most bytes of a frame before the hello.

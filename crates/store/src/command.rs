@@ -140,6 +140,7 @@ impl<S: Storage> State<'_, S> {
 }
 
 /// The key that a command will look up. The storage looks up all keys of a slot together.
+#[inline]
 pub(crate) fn touches<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     match command.unsigned()?.1 {
         Command::Call(call) => call.operation.content().map(|(key, _)| key),

@@ -106,8 +106,9 @@ impl Leases {
     }
 
     /// The lease of a key.
+    #[inline]
     pub fn of(&self, key: &[u8]) -> Option<LeaseId> {
-        self.of_keys.get(key).copied()
+        if self.of_keys.is_empty() { None } else { self.of_keys.get(key).copied() }
     }
 
     /// Whether there are none.

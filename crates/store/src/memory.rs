@@ -89,6 +89,7 @@ impl MemoryStorage {
         MemoryStorage { seed, spare_bytes: SPARE_BYTES, ..MemoryStorage::default() }
     }
 
+    #[inline]
     fn hash_of(&self, key: &[u8]) -> u32 {
         (xxh3_64_with_seed(key, self.seed) >> 32) as u32
     }

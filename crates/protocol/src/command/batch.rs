@@ -10,6 +10,9 @@ use crate::wire;
 /// Bytes of the length before each command of a batch.
 const LENGTH: usize = 4;
 
+/// Bytes within which most commands stay.
+const USUAL_BYTES: usize = 512;
+
 /// A batch under construction.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
@@ -20,6 +23,8 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// Appends a command.
     pub fn push(&mut self, command: &Command<'_>) {
+        // Without this, a lone command would grow the buffer several times.
+        self.bytes.reserve(USUAL_BYTES);
         let start = self.bytes.len() + LENGTH;
         self.bytes.extend_from_slice(&[0; LENGTH]);
         wire::encode_command(command, &mut self.bytes);
@@ -119,10 +124,11 @@ pub fn commands(batch: &Bytes) -> impl Iterator<Item = Option<Command<'_>>> {
             return Some(None);
         };
         rest = after;
-        Some(wire::decode_command(command).ok())
+        Some(wire::decode_put(command).or_else(|| wire::decode_command(command).ok()))
     })
 }
 
+#[inline]
 fn split_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)

@@ -144,6 +144,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
 impl<'a> Operation<&'a [u8]> {
     /// The operation's key and new value, if it has any. A transaction counts as a value, and so do
     /// the ids of leases, and a change of users.
+    #[inline]
     pub fn content(self) -> Option<(&'a [u8], &'a [u8])> {
         match self {
             Operation::Put { key, value } | Operation::Restore { key, value, .. } => Some((key, value)),
@@ -162,6 +163,7 @@ impl<'a> Operation<&'a [u8]> {
 
     /// Refuses keys and values over the limits. Clients check this before they send, and the state
     /// machine before it applies.
+    #[inline]
     pub fn check(self, limits: &Limits) -> Result<(), Refusal> {
         if let Operation::Txn { body }
         | Operation::Renew { leases: body }
@@ -174,6 +176,7 @@ impl<'a> Operation<&'a [u8]> {
     }
 
     /// Whether `outcome` fits the operation. Not for refusals.
+    #[inline]
     pub fn ends_as(self, outcome: Outcome) -> bool {
         match self {
             Operation::Put { .. } => matches!(outcome, Outcome::Put { .. }),
@@ -191,6 +194,7 @@ impl<'a> Operation<&'a [u8]> {
 }
 
 /// Refuses a key or a value that is longer than the cluster allows.
+#[inline]
 pub fn check_lengths(limits: &Limits, key: &[u8], value: &[u8]) -> Result<(), Refusal> {
     if key.len() as u64 > limits.key_bytes {
         return Err(Refusal::KeyTooLong { limit: limits.key_bytes });

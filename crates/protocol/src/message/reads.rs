@@ -262,6 +262,7 @@ impl ReadRepliesBuilder {
 
     /// Adds the reply to a read: the key's record with its lease, if it has one. Limits keep a
     /// value under 4 GiB.
+    #[inline]
     pub fn push(&mut self, id: u64, as_of: AsOf, record: Option<(Stamp, &[u8], Option<LeaseId>)>) {
         let found = match record {
             None => Found::Nothing,
@@ -288,6 +289,7 @@ impl ReadRepliesBuilder {
         self.push_found(id, as_of, Found::Refused(refusal));
     }
 
+    #[inline]
     fn push_found(&mut self, id: u64, as_of: AsOf, found: Found) {
         self.answered.push(Answered { id, as_of, found });
     }
@@ -308,6 +310,7 @@ impl ReadRepliesBuilder {
     }
 }
 
+#[inline]
 fn length_of(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("limits keep keys and values under 4 GiB")
 }

@@ -61,6 +61,7 @@ pub(super) struct Packed<'a> {
 
 impl<'a> Packed<'a> {
     /// The record at the start of `bytes`. Other records may follow.
+    #[inline]
     pub(super) fn at(bytes: &'a [u8]) -> Packed<'a> {
         let (head, behind) = bytes.split_first_chunk().expect("a record begins where a cell tells");
         let alone = Packed { head, rest: &[] };
@@ -101,10 +102,12 @@ impl<'a> Packed<'a> {
         }
     }
 
+    #[inline]
     pub(super) fn key(self) -> &'a [u8] {
         &self.rest[..self.key_length()]
     }
 
+    #[inline]
     pub(super) fn record(self) -> RecordRef<'a> {
         RecordRef { stamp: self.stamp(), value: &self.rest[self.key_length()..] }
     }
