@@ -11,7 +11,7 @@ mod nodes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::ids::{AcceptorId, LearnerId, ProposerId};
 use crate::quorum::{QuorumError, QuorumSystem};
@@ -19,6 +19,7 @@ use crate::times::{RoundTrips, Times};
 use crate::tuning::{RETIRED, Tuning};
 use crate::wire;
 
+pub use crate::limits::Limits;
 pub use file::ReadError;
 pub use nodes::is_own_host;
 use nodes::{check_address, nodes};
@@ -65,26 +66,6 @@ pub enum Protection {
     Insecure,
     /// By TLS, with the certificates in this directory: `tls` in the file.
     Tls(PathBuf),
-}
-
-/// Limits that decide whether a command is refused. Fixed at formation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    /// Most bytes of a key.
-    pub key_bytes: u64,
-    /// Most bytes of a value.
-    pub value_bytes: u64,
-    /// Most unanswered calls of one session.
-    pub session_window: u64,
-    /// Most open sessions.
-    pub sessions: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Limits { key_bytes: 4 << 10, value_bytes: 1 << 20, session_window: 8_192, sessions: 100_000 }
-    }
 }
 
 /// Why a cluster file was refused.
@@ -250,13 +231,6 @@ impl Cluster {
     /// Hash of the limits, which are fixed at formation.
     pub fn limits_hash(&self) -> u64 {
         self.limits.digest()
-    }
-}
-
-impl Limits {
-    /// A hash of them.
-    pub fn digest(&self) -> u64 {
-        wire::hash_of(self) as u64
     }
 }
 

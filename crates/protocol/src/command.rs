@@ -10,10 +10,10 @@
 mod batch;
 mod operation;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LeaseId, Revision, Slot};
+use crate::ids::{LeaseId, Slot};
+pub use crate::keys::{Record, Stamp};
 use crate::rights::Actor;
 use crate::wire;
 pub use batch::{BatchBuilder, commands, count, join, pieces, signed};
@@ -97,29 +97,6 @@ pub struct Call<'a> {
     /// What to do.
     #[serde(borrow)]
     pub operation: Operation<&'a [u8]>,
-}
-
-/// A key's revisions and version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Stamp {
-    /// The revision that created the key. A key that was deleted and set again is created anew.
-    pub created: Revision,
-    /// The revision that set its value.
-    pub modified: Revision,
-    /// How often it was set since it was created, the first time included.
-    pub version: u64,
-}
-
-/// A key's value, with its revisions and version.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Record {
-    /// Its revisions and version.
-    pub stamp: Stamp,
-    /// The value.
-    pub value: Bytes,
-    /// The lease that the key is attached to. Storage doesn't keep it with the value: whoever tells
-    /// a client of a record adds it.
-    pub lease: Option<LeaseId>,
 }
 
 /// The reply to a call. It is kept while the client may ask again (S9).

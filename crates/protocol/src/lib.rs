@@ -28,6 +28,8 @@ pub mod durations;
 pub mod events;
 pub mod hello;
 pub mod ids;
+mod keys;
+mod limits;
 pub mod message;
 pub mod positions;
 pub mod pulse;

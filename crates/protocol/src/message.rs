@@ -31,11 +31,12 @@ use crate::roster::{Known, Rosters};
 use crate::txn::Done;
 use crate::value::{Entry, Value};
 
+pub use crate::keys::{Found, Keys};
 pub use address::{Address, Message};
 pub use attach::{Attach, AttachState};
 pub use change::{Change, Progress, Wish};
 pub use formation::{FormStep, Formation, Founding};
-pub use look::{Event, Found, Granted, Keys, Look, Part, Place, Seen, Sight, Want, Watch};
+pub use look::{Event, Granted, Look, Part, Place, Seen, Sight, Want, Watch};
 pub use reads::{
     AsOf, Consistency, Read, ReadOutcome, ReadReplies, ReadRepliesBuilder, ReadReply, Reads, ReadsBuilder,
 };

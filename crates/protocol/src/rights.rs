@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::message::Keys;
+use crate::keys::Keys;
 
 /// The user without whom nobody can be required to log in, and the role that may do everything.
 pub const ROOT: &str = "root";

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use synod_planted::Bug;
 
-use crate::cluster::{Cluster, Limits};
 use crate::ids::{AcceptorId, Ballot, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
+use crate::limits::Limits;
 use crate::quorum::QuorumSystem;
 use crate::wire;
 
@@ -34,12 +34,6 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// The first roster, from a cluster file.
-    pub fn first(cluster: &Cluster, disks: BTreeMap<AcceptorId, DiskId>) -> Roster {
-        let addresses = cluster.nodes().map(|(node, address)| (node, address.into())).collect();
-        Roster { number: 1, quorums: cluster.quorums.clone(), disks, addresses }
-    }
-
     /// Before any is known: nobody is a member, so nothing can be counted.
     fn unknown() -> Roster {
         let quorums = QuorumSystem::nobody();

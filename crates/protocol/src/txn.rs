@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LeaseId, Revision};
-use crate::message::Keys;
+use crate::keys::{Found, Keys};
 use crate::wire;
 
 /// Conditions, or steps, in one list at most.
@@ -249,7 +249,7 @@ pub enum Done {
     /// So many keys are gone.
     Deleted(u64),
     /// What was there.
-    Read(Vec<crate::message::Found>),
+    Read(Vec<Found>),
     /// Whether the conditions held.
     Txn(bool),
 }

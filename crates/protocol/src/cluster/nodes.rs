@@ -5,8 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{Cluster, ClusterError, Node};
-use crate::ids::{LearnerId, NodeId};
+use crate::ids::{AcceptorId, DiskId, LearnerId, NodeId};
 use crate::roster::{Roster, Rosters};
+
+impl Roster {
+    /// The first roster, from a cluster file.
+    pub fn first(cluster: &Cluster, disks: BTreeMap<AcceptorId, DiskId>) -> Roster {
+        let addresses = cluster.nodes().map(|(node, address)| (node, address.into())).collect();
+        Roster { number: 1, quorums: cluster.quorums.clone(), disks, addresses }
+    }
+}
 
 impl Cluster {
     /// The address of a node in the file. Clients have none.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::Stamp;
-use crate::cluster::Limits;
 use crate::ids::{LeaseId, Revision};
+use crate::limits::Limits;
 use crate::rights::Unfit;
 
 /// The operation of a call. `B` holds keys and values: `Bytes` in a client, which may send them
