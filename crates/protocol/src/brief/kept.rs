@@ -16,25 +16,35 @@ pub enum Kept {
 
 impl Brief {
     /// How long a process remembers it.
+    #[inline]
     pub fn kept(&self) -> Kept {
-        match self {
-            Brief::Accept { .. }
-            | Brief::Accepted { .. }
-            | Brief::Chosen { .. }
-            | Brief::Fetch { .. }
-            | Brief::Fetched { .. }
-            | Brief::Settle { .. }
-            | Brief::Propose
-            | Brief::Forward
-            | Brief::Refused { .. }
-            | Brief::Replies { .. } => Kept::AsWork,
+        self.facts().0
+    }
+
+    /// The slots that it is about, if it names any.
+    #[inline]
+    pub fn slots(&self) -> Option<SlotRange> {
+        self.facts().1
+    }
+
+    #[inline]
+    fn facts(&self) -> (Kept, Option<SlotRange>) {
+        match *self {
+            Brief::Accept { slots, .. }
+            | Brief::Accepted { slots, .. }
+            | Brief::Chosen { slots, .. }
+            | Brief::Replies { slots, .. } => (Kept::AsWork, Some(slots)),
+            Brief::Fetch { first, last } => (Kept::AsWork, SlotRange::new(first, last)),
+            Brief::Fetched { slots } => (Kept::AsWork, slots),
+            Brief::Settle { slot } => (Kept::AsWork, Some(SlotRange { first: slot, last: slot })),
+            Brief::Propose | Brief::Forward | Brief::Refused { .. } => (Kept::AsWork, None),
             Brief::Prepare { .. }
             | Brief::Promise { .. }
             | Brief::Nack { .. }
             | Brief::Full { .. }
             | Brief::Rosters { .. }
             | Brief::Change { .. }
-            | Brief::Form => Kept::AsRare,
+            | Brief::Form => (Kept::AsRare, None),
             Brief::Heartbeat { .. }
             | Brief::Follows { .. }
             | Brief::Probe
@@ -58,54 +68,7 @@ impl Brief {
             | Brief::Changes
             | Brief::Formed
             | Brief::AskStatus
-            | Brief::Status => Kept::Never,
-        }
-    }
-
-    /// The slots that it is about, if it names any.
-    pub fn slots(&self) -> Option<SlotRange> {
-        match *self {
-            Brief::Accept { slots, .. }
-            | Brief::Accepted { slots, .. }
-            | Brief::Chosen { slots, .. }
-            | Brief::Replies { slots, .. } => Some(slots),
-            Brief::Fetch { first, last } => SlotRange::new(first, last),
-            Brief::Fetched { slots } => slots,
-            Brief::Settle { slot } => Some(SlotRange { first: slot, last: slot }),
-            Brief::Prepare { .. }
-            | Brief::Promise { .. }
-            | Brief::Nack { .. }
-            | Brief::Heartbeat { .. }
-            | Brief::Follows { .. }
-            | Brief::Full { .. }
-            | Brief::Probe
-            | Brief::ProbeReply { .. }
-            | Brief::QuorumRead
-            | Brief::QuorumReadReply { .. }
-            | Brief::Subscribe { .. }
-            | Brief::Propose
-            | Brief::Forward
-            | Brief::Refused { .. }
-            | Brief::Attach { .. }
-            | Brief::Attached
-            | Brief::Opened
-            | Brief::Read { .. }
-            | Brief::ReadReplies { .. }
-            | Brief::Look
-            | Brief::Watch
-            | Brief::Seen
-            | Brief::SnapshotFetch
-            | Brief::SnapshotChunk { .. }
-            | Brief::NoSnapshot
-            | Brief::Chains
-            | Brief::Rosters { .. }
-            | Brief::Reached { .. }
-            | Brief::Change { .. }
-            | Brief::Changes
-            | Brief::Form
-            | Brief::Formed
-            | Brief::AskStatus
-            | Brief::Status => None,
+            | Brief::Status => (Kept::Never, None),
         }
     }
 
