@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use synod::members::{self, Edit, Place};
-use synod_protocol::cluster::Protection;
+use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::Status;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+use synod_protocol::{Cluster, NodeId, ProposerId};
 
 pub use binaries::{bin_dir, binary, command, compile};
 pub use ports::Block;
@@ -70,18 +70,12 @@ pub fn new_folder(name: &str) -> PathBuf {
 }
 
 /// A cluster file with so many processes of each kind, on `ports`, and with `rest` at its end.
-pub fn cluster_text(ports: &Block, (acceptors, proposers, learners): (u16, u16, u16), rest: &str) -> String {
-    let mut text = String::from("name = \"process-test\"\n");
+pub fn cluster_text(ports: &Block, sizes: (u16, u16, u16), rest: &str) -> String {
     let mut next = ports.addresses();
-    for (table, count) in [("acceptors", acceptors), ("proposers", proposers), ("learners", learners)] {
-        for id in 1..=count {
-            let address = next.next().expect("a block has ports for every test's cluster");
-            text += &format!("[[{table}]]\nid = {id}\naddress = \"{address}\"\n");
-        }
-    }
+    let tables = tables(sizes, |_| next.next().expect("a block has ports for every test's cluster"));
     // Small segments: a new acceptor must fill one with zeros before it votes.
     let tuning = if rest.contains("[tuning]") { "" } else { "[tuning]\nsegment_bytes = 1048576\n" };
-    text + rest + "\n" + tuning
+    format!("name = \"process-test\"\n{tables}{rest}\n{tuning}")
 }
 
 impl Daemons {
@@ -206,20 +200,9 @@ impl Daemons {
     /// The command that starts a node with this cluster file and data directory (proposers have
     /// none). Its output goes to its log.
     pub fn daemon(&self, node: NodeId, file: &Path, data_dir: &Path) -> Command {
-        let (name, id) = match node {
-            NodeId::Acceptor(AcceptorId(id)) => ("synod-acceptor", id),
-            NodeId::Proposer(ProposerId(id)) => ("synod-proposer", id),
-            NodeId::Learner(LearnerId(id)) => ("synod-learner", id),
-            NodeId::Client(_) => panic!("{node} is no daemon"),
-        };
+        let (name, arguments) = synod::launch::daemon(&self.cluster, node, data_dir);
         let mut command = command(name);
-        let is_observer = name == "synod-learner" && self.cluster.observers.contains_key(&LearnerId(id));
-        let who = if is_observer { "--observer" } else { "--id" };
-        command.args(["--cluster".as_ref(), file.as_os_str(), who.as_ref(), id.to_string().as_ref()]);
-        command.args(["--lifeline", "--log", "info"]);
-        if name != "synod-proposer" {
-            command.arg("--data-dir").arg(data_dir);
-        }
+        command.arg("--cluster").arg(file).args(arguments).args(["--log", "info"]);
         let log = self.append_to_log(node);
         command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
         command

@@ -13,11 +13,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use synod_operator::admin;
-use synod_protocol::Cluster;
+use synod_operator::{admin, launch};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use crate::process::{free_ports, write_file};
+use crate::process::write_file;
+use crate::synod::{FILE, cluster_text};
 use callgrind::Counted;
 
 /// What `--count --json` printed for the programs of commit 0ec2317.
@@ -96,22 +97,21 @@ pub async fn run(bin_dir: &Path, folder: &Path, profiles: &Path) -> Result<Vec<C
 
 /// Starts and forms a cluster. Returns its processes in the order of [`ROLES`].
 async fn start(bin_dir: &Path, folder: &Path) -> Result<[Counted; 4]> {
-    let mut text = format!("name = \"count\"\n{TUNING}");
-    for (role, port) in ROLES[1..].iter().zip(free_ports(3)?) {
-        text += &format!("[[{role}s]]\nid = 1\naddress = \"127.0.0.1:{port}\"\n");
-    }
-    write_file(&folder.join("cluster.toml"), &text)?;
-    let daemon = |name: &str, more: &[&str]| {
-        let arguments = [&["--cluster", "cluster.toml", "--id", "1", "--lifeline"], more].concat();
+    let text = cluster_text((1, 1, 1))? + TUNING;
+    write_file(&folder.join(FILE), &text)?;
+    let cluster = Cluster::parse(&text, &[])?;
+    let daemon = |node: NodeId| {
+        let (name, mut arguments) = launch::daemon(&cluster, node, Path::new(&node.to_string()));
+        arguments.extend(["--cluster".into(), FILE.into()]);
         Counted::start(&bin_dir.join(name), &arguments, folder)
     };
     let processes = [
-        Counted::start(&bin_dir.join("synod-rounds"), &["cluster.toml"], folder)?,
-        daemon("synod-proposer", &[])?,
-        daemon("synod-acceptor", &["--data-dir", "a1"])?,
-        daemon("synod-learner", &["--data-dir", "l1"])?,
+        Counted::start(&bin_dir.join("synod-rounds"), &[FILE.into()], folder)?,
+        daemon(ProposerId(1).into())?,
+        daemon(AcceptorId(1).into())?,
+        daemon(LearnerId(1).into())?,
     ];
-    admin::form(&Cluster::parse(&text, &[])?, PATIENCE, |_, _| {}).await?;
+    admin::form(&cluster, PATIENCE, |_, _| {}).await?;
     Ok(processes)
 }
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use synod_client::{Client, Options};
-use synod_operator::{admin, ask, certificates, members};
-use synod_protocol::cluster::Protection;
+use synod_operator::{admin, ask, certificates, launch, members};
+use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::{PhaseName, ProposerStatus, Status};
-use synod_protocol::{Cluster, NodeId, ProposerId, Rosters};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId, Rosters};
 use tokio::time::sleep;
 
 use crate::process::{Part, Started, free_ports, write_file};
@@ -26,7 +26,7 @@ const ANSWER: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Name of the cluster file in its directory.
-const FILE: &str = "cluster.toml";
+pub(crate) const FILE: &str = "cluster.toml";
 
 /// A running cluster.
 #[derive(Debug)]
@@ -49,18 +49,8 @@ impl Synod {
     /// # Errors
     /// If a daemon can't be started, or the cluster doesn't answer in time.
     pub async fn start(shape: &Shape, bin_dir: &Path, folder: &Path) -> Result<Synod> {
-        let tables = [
-            ("acceptors", Part::Acceptor, shape.acceptors),
-            ("proposers", Part::Proposer, shape.proposers),
-            ("learners", Part::Learner, shape.learners),
-        ];
-        let mut ports = free_ports(tables.iter().map(|(_, _, count)| count).sum())?.into_iter();
-        let mut text = String::from("name = \"bench\"\n");
-        for (table, _, count) in &tables {
-            for (id, port) in (1..=*count).zip(&mut ports) {
-                text += &format!("[[{table}]]\nid = {id}\naddress = \"127.0.0.1:{port}\"\n");
-            }
-        }
+        let sizes = (shape.acceptors.try_into()?, shape.proposers.try_into()?, shape.learners.try_into()?);
+        let mut text = cluster_text(sizes)?;
         std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         let file = folder.join(FILE);
         let mut cluster = Cluster::parse(&text, &[]).context("the benchmark's cluster file")?;
@@ -71,15 +61,17 @@ impl Synod {
             cluster.protection = Protection::Tls(keys);
         }
         write_file(&file, &text)?;
-        let mut processes = Vec::new();
-        for (_, part, count) in &tables {
-            for id in 1..=*count {
-                processes.push(daemon(*part, id, shape.engine, (bin_dir, folder), None)?);
-            }
-        }
         let (bin_dir, folder) = (bin_dir.to_path_buf(), folder.to_path_buf());
         let elsewhere = BTreeMap::new();
-        let synod = Synod { processes, cluster, engine: shape.engine, bin_dir, folder, elsewhere };
+        let mut synod =
+            Synod { processes: Vec::new(), cluster, engine: shape.engine, bin_dir, folder, elsewhere };
+        for (part, count) in [
+            (Part::Acceptor, shape.acceptors),
+            (Part::Proposer, shape.proposers),
+            (Part::Learner, shape.learners),
+        ] {
+            (1..=count).try_for_each(|id| synod.start_again(part, id))?;
+        }
         synod.form().await?;
         Ok(synod)
     }
@@ -149,8 +141,25 @@ impl Synod {
     /// # Errors
     /// If it can't be started.
     pub fn start_again(&mut self, part: Part, id: usize) -> Result<()> {
-        let address = self.elsewhere.get(&(part, id)).map(String::as_str);
-        self.processes.push(daemon(part, id, self.engine, (&self.bin_dir, &self.folder), address)?);
+        let node: NodeId = match part {
+            Part::Acceptor => AcceptorId(id.try_into()?).into(),
+            Part::Proposer => ProposerId(id.try_into()?).into(),
+            Part::Learner => LearnerId(id.try_into()?).into(),
+            Part::Gateway | Part::Member | Part::Client => bail!("{} is no daemon", part.name()),
+        };
+        let data_dir = self.folder.join(node.to_string());
+        let (name, arguments) = launch::daemon(&self.cluster, node, &data_dir);
+        let binary = self.bin_dir.join(name);
+        let mut command = Command::new(&binary);
+        command.arg("--cluster").arg(self.file()).args(arguments);
+        if let Some(address) = self.elsewhere.get(&(part, id)) {
+            command.args(["--listen", address]);
+        }
+        if part == Part::Learner {
+            command.args(["--engine", self.engine.name()]);
+        }
+        let started = Started::start(part, id, command, &data_dir.with_extension("log"));
+        self.processes.push(started.with_context(|| missing(&binary))?);
         Ok(())
     }
 
@@ -233,33 +242,10 @@ impl Synod {
     }
 }
 
-fn daemon(
-    part: Part,
-    id: usize,
-    engine: Engine,
-    (bin_dir, folder): (&Path, &Path),
-    listen: Option<&str>,
-) -> Result<Started> {
-    let (name, letter) = match part {
-        Part::Acceptor => ("synod-acceptor", 'a'),
-        Part::Proposer => ("synod-proposer", 'p'),
-        Part::Learner => ("synod-learner", 'l'),
-        Part::Gateway | Part::Member | Part::Client => bail!("{} is no daemon", part.name()),
-    };
-    let binary: PathBuf = bin_dir.join(name);
-    let mut command = Command::new(&binary);
-    command.arg("--cluster").arg(folder.join(FILE)).arg("--id").arg(id.to_string()).arg("--lifeline");
-    if part != Part::Proposer {
-        command.arg("--data-dir").arg(folder.join(format!("{letter}{id}")));
-    }
-    if let Some(address) = listen {
-        command.args(["--listen", address]);
-    }
-    if part == Part::Learner {
-        command.args(["--engine", engine.name()]);
-    }
-    let log = folder.join(format!("{letter}{id}.log"));
-    Started::start(part, id, command, &log).with_context(|| missing(&binary))
+/// A cluster file with so many acceptors, proposers and learners, on free ports.
+pub(crate) fn cluster_text(sizes: (u16, u16, u16)) -> Result<String> {
+    let mut ports = free_ports((sizes.0 + sizes.1 + sizes.2).into())?;
+    Ok(format!("name = \"bench\"\n{}", tables(sizes, |_| format!("127.0.0.1:{}", ports.remove(0)))))
 }
 
 fn missing(binary: &Path) -> String {

@@ -45,12 +45,7 @@ struct Driver {
 }
 
 fn cluster() -> Cluster {
-    let node = |table, id| format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
-    let nodes: String = (1..=5)
-        .map(|id| node("acceptors", id))
-        .chain((1..=3).flat_map(|id| [node("proposers", id), node("learners", id)]))
-        .collect();
-    Cluster::parse(&format!("name = \"test\"\n{nodes}"), &[]).unwrap()
+    Cluster::example((5, 3, 3), "")
 }
 
 /// The first members: each acceptor has its own id as disk.

@@ -11,6 +11,7 @@ pub mod ask;
 pub mod backup;
 pub mod certificates;
 pub mod explain;
+pub mod launch;
 pub mod members;
 pub mod restore;
 pub mod status;

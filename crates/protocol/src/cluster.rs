@@ -7,6 +7,7 @@
 
 mod file;
 mod nodes;
+mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ pub use crate::limits::Limits;
 pub use file::ReadError;
 pub use nodes::is_own_host;
 use nodes::{check_address, nodes};
+pub use text::tables;
 
 /// The cluster file's content, which every process knows.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -138,13 +138,7 @@ mod tests {
     use crate::tuning::Tuning;
 
     fn members() -> Arc<Roster> {
-        let node =
-            |table: &str, id: u16, port: u16| format!("[[{table}]]\nid = {id}\naddress = \"h:{port}\"\n");
-        let mut text = "name = \"far\"\n".to_string();
-        (1..=5).for_each(|id| text += &node("acceptors", id, 100 + id));
-        (1..=3).for_each(|id| text += &node("proposers", id, 200 + id));
-        text += &node("learners", 1, 301);
-        Arc::new(Roster::first(&Cluster::parse(&text, &[]).unwrap(), BTreeMap::new()))
+        Arc::new(Roster::first(&Cluster::example((5, 3, 1), ""), BTreeMap::new()))
     }
 
     /// Acceptor n answers after n * 10 ms, and proposer n after n * 100 ms.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use synod_console::cluster::{self, ClusterFileError};
+use synod_operator::launch;
 use synod_protocol::cluster::{Protection, is_own_host};
 use synod_protocol::{AcceptorId, Cluster, NodeId};
 
@@ -242,26 +243,17 @@ impl Layout {
     /// The program for each process of the cluster.
     pub fn programs(&self) -> Vec<Program> {
         let program = |(node, address): (NodeId, &str)| {
-            let (kind, id) = match node {
-                NodeId::Acceptor(id) => (Kind::Acceptor, id.0),
-                NodeId::Proposer(id) => (Kind::Proposer, id.0),
-                NodeId::Learner(id) => (Kind::Learner, id.0),
-                NodeId::Client(_) => return None,
-            };
-            let mut arguments = vec!["--id".into(), id.to_string().into(), "--lifeline".into()];
-            if kind != Kind::Proposer {
-                arguments.extend(["--data-dir".into(), self.data_of(node).into()]);
-            }
-            Some(Program {
+            let (name, arguments) = launch::daemon(&self.cluster, node, &self.data_of(node));
+            Program {
                 node,
                 address: address.to_string(),
-                binary: self.binary(kind),
+                binary: self.bin_dir.join(name),
                 cluster_file: self.cluster_file.clone(),
                 arguments,
                 log: self.logs().join(format!("{node}.log")),
-            })
+            }
         };
-        self.cluster.nodes().filter(|(node, _)| runs_here(*node, self.only)).filter_map(program).collect()
+        self.cluster.nodes().filter(|(node, _)| runs_here(*node, self.only)).map(program).collect()
     }
 
     /// Whether the acceptors must be formed into a new cluster: all their directories are new, or

@@ -52,8 +52,12 @@ async fn the_manuals_program_needs_one_dependency_and_finds_certificates_beside_
     daemons.start_all();
     daemons.form().await;
     daemons.wait_until_serving().await;
-    let blocks = include_str!("../../../deploy/docs/client.md").split("```rust
-").skip(1);
+    let blocks = include_str!("../../../deploy/docs/client.md")
+        .split(
+            "```rust
+",
+        )
+        .skip(1);
     let mut blocks = blocks.map(|rest| rest.split_once("```").unwrap().0);
     // The first block is a program. The others are only compiled.
     let mut source = blocks.next().unwrap().to_string();

@@ -1,5 +1,6 @@
 //! A process under valgrind's callgrind, which counts its instructions and its calls.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -24,7 +25,7 @@ pub(super) struct Counted {
 
 impl Counted {
     /// Starts `program` in `folder`, with pipes as standard input and output.
-    pub(super) fn start(program: &Path, arguments: &[&str], folder: &Path) -> Result<Counted> {
+    pub(super) fn start(program: &Path, arguments: &[OsString], folder: &Path) -> Result<Counted> {
         ensure!(program.is_file(), "{} is missing: scripts/bench.sh --count builds it", program.display());
         let name = program.file_name().unwrap_or_default();
         let stem = std::path::absolute(folder.join(name))?;

@@ -29,13 +29,7 @@ const PUT: Outcome = Outcome::Put { revision: Revision(9) };
 const SESSION: SessionId = SessionId { slot: Slot(7), position: 0 };
 
 pub(super) fn cluster() -> Cluster {
-    let mut text = String::from("name = \"test\"\n[limits]\nsession_window = 4\nvalue_bytes = 1000\n");
-    for (table, port) in [("acceptors", 7100), ("proposers", 7200), ("learners", 7300)] {
-        for id in 1..=3 {
-            text += &format!("[[{table}]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", port + id);
-        }
-    }
-    Cluster::parse(&text, &[]).unwrap()
+    Cluster::example((3, 3, 3), "[limits]\nsession_window = 4\nvalue_bytes = 1000")
 }
 
 fn p(id: u16) -> NodeId {

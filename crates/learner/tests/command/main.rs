@@ -30,9 +30,9 @@ impl Site {
         let site = Site(path, ALONE.lock().unwrap_or_else(PoisonError::into_inner));
         std::fs::create_dir_all(site.data()).unwrap();
         let mut text = String::from("name = \"test\"\n");
-        for (table, port) in [("acceptors", 1), ("proposers", 2), ("learners", 3)] {
-            text += &format!("[[{table}]]\nid = 1\naddress = \"127.0.0.1:{port}\"\n");
-        }
+        let mut ports = 1..;
+        text +=
+            &synod_protocol::cluster::tables((1, 1, 1), |_| format!("127.0.0.1:{}", ports.next().unwrap()));
         let (key, value) = (LIMITS.key_bytes, LIMITS.value_bytes);
         let (window, sessions) = (LIMITS.session_window, LIMITS.sessions);
         text += &format!(

@@ -14,9 +14,7 @@ fn disk(id: u16) -> DiskId {
 }
 
 fn cluster() -> Cluster {
-    let nodes = [("acceptors", 1), ("acceptors", 2), ("acceptors", 3), ("proposers", 1), ("learners", 1)];
-    let table = |(table, id)| format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
-    Cluster::parse(&format!("name = \"test\"\n{}", nodes.map(table).concat()), &[]).unwrap()
+    Cluster::example((3, 1, 1), "")
 }
 
 /// The members of a formation of these acceptors.

@@ -5,13 +5,7 @@ use synod_protocol::message::{AcceptorStatus, ProposerStatus};
 use synod_protocol::{AcceptorId, Ballot, DiskId, LearnerId, ProposerId, Slot};
 
 fn cluster() -> Cluster {
-    let mut text = String::from("name = \"test\"\n");
-    for (table, count, port) in [("acceptors", 5, 7100), ("proposers", 2, 7200), ("learners", 1, 7300)] {
-        for id in 1..=count {
-            text += &format!("[[{table}]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", port + id);
-        }
-    }
-    Cluster::parse(&text, &[]).unwrap()
+    Cluster::example((5, 2, 1), "")
 }
 
 fn ballot(round: u64, proposer: u16) -> Ballot {

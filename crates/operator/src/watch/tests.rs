@@ -25,13 +25,7 @@ struct Play {
 
 impl Play {
     fn new() -> Play {
-        let mut text = String::from("name = \"test\"\n");
-        for (table, count, port) in [("acceptors", 5, 7100), ("proposers", 3, 7200), ("learners", 1, 7300)] {
-            for id in 1..=count {
-                text += &format!("[[{table}]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", port + id);
-            }
-        }
-        let history = History::new(Cluster::parse(&text, &[]).unwrap());
+        let history = History::new(Cluster::example((5, 3, 1), ""));
         let (leader, lacks) = (Some((2, 4)), [0; 5]);
         let delays = Durations::default();
         Play { history, now: 0, leader, chosen: 100_000, pace: 250, lacks, down: Vec::new(), delays }

@@ -4,15 +4,7 @@ use super::*;
 use synod_protocol::{AcceptorId, ProposerId};
 
 fn cluster(acceptors: u16, proposers: u16, learners: u16) -> Cluster {
-    let mut text = String::from("name = \"test\"\n");
-    for (table, count, base) in
-        [("acceptors", acceptors, 100), ("proposers", proposers, 200), ("learners", learners, 300)]
-    {
-        for id in 1..=count {
-            text += &format!("[[{table}]]\nid = {id}\naddress = \"127.0.0.1:{}\"\n", base + id);
-        }
-    }
-    Cluster::parse(&text, &[]).unwrap()
+    Cluster::example((acceptors, proposers, learners), "")
 }
 
 fn wishes(kinds: &[Kind]) -> Wishes {
