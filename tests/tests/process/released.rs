@@ -2,11 +2,14 @@
 //!
 //! Each directory of `tests/released` has what one release left behind, and is never changed: a
 //! program, the data of three acceptors and two learners, a backup, and what must be found in them.
+//! `log.tar.xz` is a lone acceptor's whole log; `chain.txt` has its last slot, and the hash chain
+//! that the release's learner had there.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use synod_protocol::message::Status;
 use synod_protocol::{Cluster, LearnerId};
 use synod_tests::{Daemons, compile};
 
@@ -19,6 +22,12 @@ fn releases() -> Vec<PathBuf> {
     let releases: Vec<_> = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(!releases.is_empty());
     releases
+}
+
+fn unpack(archive: &Path, daemons: &Daemons) {
+    assert!(
+        Command::new("tar").arg("xJf").arg(archive).current_dir(&daemons.folder).status().unwrap().success()
+    );
 }
 
 /// What `synod` prints. It must succeed.
@@ -74,9 +83,7 @@ async fn data_of_earlier_releases_opens_whole_with_each_engine() {
             let text = read_to_string(&daemons.file).unwrap().replace("process-test", "released");
             std::fs::write(&daemons.file, &text).unwrap();
             daemons.cluster = Cluster::parse(&text, &[]).unwrap();
-            let mut unpack = Command::new("tar");
-            unpack.arg("xJf").arg(release.join("data.tar.xz")).current_dir(&daemons.folder);
-            assert!(unpack.status().unwrap().success());
+            unpack(&release.join("data.tar.xz"), &daemons);
             for node in daemons.nodes().into_iter().filter(|node| *node != LearnerId(other).into()) {
                 let flags: &[&str] =
                     if node == LearnerId(learner).into() { &["--engine", engine] } else { &[] };
@@ -92,6 +99,23 @@ async fn data_of_earlier_releases_opens_whole_with_each_engine() {
             said(&daemons, &["put", "after", "it"]).await;
             assert_eq!(said(&daemons, &["get", "after"]).await, "it");
         }
+    }
+}
+
+#[tokio::test]
+async fn s7_logs_of_earlier_releases_lead_to_the_same_hash_chain() {
+    for release in releases() {
+        let mut daemons = Daemons::prepare("released-log", (1, 1, 1), "");
+        unpack(&release.join("log.tar.xz"), &daemons);
+        daemons.start_all();
+        let wanted = read_to_string(release.join("chain.txt")).unwrap();
+        let last: u64 = wanted.split(' ').next().unwrap().parse().unwrap();
+        let at_end = async |daemons: &Daemons| match daemons.status(LearnerId(1)).await? {
+            Status::Learner(status) => Some(status).filter(|status| status.applied.0 >= last),
+            Status::Acceptor(_) | Status::Proposer(_) => None,
+        };
+        let status = daemons.wait_for("the end of the log", at_end).await;
+        assert_eq!(format!("{} {:016x}\n", status.applied.0, status.chain), wanted);
     }
 }
 
