@@ -30,7 +30,6 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Outcome, Refusal, SessionId, check_lengths};
 use synod_protocol::message::{Consistency, Message, ToLearner};
@@ -346,7 +345,7 @@ impl<T> Session<T> {
     /// Ends a call without a reply: failed for certain if every message with it was refused,
     /// otherwise unknown.
     fn end_unanswered(&mut self, call: calls::Call<T>, now: Duration) {
-        let error = if call.unresolved > 0 && !synod_planted::is(Bug::UnknownCalledFailed) {
+        let error = if call.unresolved > 0 {
             CallError::Unknown
         } else if call.busy || (call.sequence.is_none() && self.congestion.is_busy()) {
             Failure::Busy.into()

@@ -75,9 +75,6 @@ impl Outbox {
                 values.push(value.bytes().clone());
             }
         });
-        if synod_planted::is_next_release() {
-            wire::as_next_release(&mut self.heads, start);
-        }
         self.queue_heads(start);
         for value in values {
             self.queued_bytes += value.len();

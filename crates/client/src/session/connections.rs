@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use synod_planted::Bug;
 use synod_protocol::NodeId;
 use synod_protocol::message::{Message, ToLearner};
 use synod_protocol::pulse::Beat;
@@ -65,7 +64,6 @@ impl<T> Session<T> {
             match beat {
                 Beat::Wait => {}
                 Beat::Ask => self.effects.push(Effect::Ask(node)),
-                Beat::Silent if synod_planted::is(Bug::SilentLinkTrusted) => {}
                 Beat::Silent => {
                     self.hang_up(node);
                     self.leader.silent(node);

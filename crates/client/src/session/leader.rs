@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use synod_planted::Bug;
 use synod_protocol::{LearnerId, NodeId, ProposerId};
 
 use super::links::{Links, Usable};
@@ -32,7 +31,7 @@ pub(crate) enum Route {
 
 /// Whether to follow hints after `rounds` rounds in which all proposers refused.
 fn follows(rounds: u32) -> bool {
-    rounds.is_multiple_of(2) || synod_planted::is(Bug::HintsAlwaysFollowed)
+    rounds.is_multiple_of(2)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

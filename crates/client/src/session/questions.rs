@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use synod_planted::Bug;
 use synod_protocol::Revision;
 use synod_protocol::message::{Consistency, Keys, Look, Message, Place, ToLearner, Want, Watch};
 
@@ -157,11 +156,9 @@ impl<T> Questions<T> {
     /// learner would have said so.
     pub(crate) fn level(&mut self, id: u64, revision: Revision) {
         self.answered = self.answered.max(id);
-        let late = u64::from(synod_planted::is(Bug::WatchResumedLate));
-        let level = Revision(revision.0 + late);
         // Somebody may have looked at the past.
-        if id > self.level.0 && level >= self.level.1 {
-            self.level = (id, level);
+        if id > self.level.0 && revision >= self.level.1 {
+            self.level = (id, revision);
         }
     }
 
