@@ -64,8 +64,10 @@ run() {
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
     doc) RUSTDOCFLAGS="-D warnings" step doc cargo doc --locked --workspace --no-deps ;;
     test)
-        # README's command, with the long proofs. Tests of real processes mostly wait: so more run at once than there are cores.
-        SYNOD_SIMULATION_SEEDS=1000 step test cargo test --locked --workspace --no-fail-fast -- --include-ignored \
+        # One build: a copy of the code with the planted bugs behind switches. All tests run in it, with
+        # the long proofs and no bug. Beside them, each bug is switched on for its catchers.
+        # Tests of real processes mostly wait: so more run at once than there are cores.
+        SYNOD_SIMULATION_SEEDS=1000 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
             --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
         ;;
     *) fail "no step called $1; there are fmt, clippy, doc, test" ;;

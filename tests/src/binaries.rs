@@ -35,8 +35,7 @@ fn build(folder: &Path) -> String {
     // The directory of the profile `dev` is named debug.
     command.args(["--profile", if profile == "debug" { "dev" } else { profile }]);
     // Name a test of the workspace: then all crates keep the features with which they were
-    // compiled. Other features would compile them all again. So these programs have the planted
-    // bugs in them, switched off; released ones don't.
+    // compiled. Other features would compile them all again.
     command.args(["--workspace", "--bins", "--examples", "--test", "process"]);
     let output = command.stdin(Stdio::null()).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
-use synod_planted::Bug;
 use synod_protocol::message::Formation;
 use synod_protocol::value::Entry;
 use synod_protocol::wire::Payload;
@@ -90,12 +89,9 @@ impl Head {
                 self.promised = *ballot;
             }
             Record::Voted { ballot, held, entries } => {
-                let lower = *ballot < self.promised && !planted_lower_ballot();
-                assert!(!lower, "S1: vote at {ballot:?} after promise {:?}", self.promised);
+                assert!(*ballot >= self.promised, "S1: vote at {ballot:?} after promise {:?}", self.promised);
                 assert!(*held >= self.held, "S6: held prefix falls from {} to {held}", self.held);
-                if !synod_planted::is(Bug::AcceptRaisesNoPromise) {
-                    self.promised = self.promised.max(*ballot);
-                }
+                self.promised = self.promised.max(*ballot);
                 self.held = *held;
                 let highest = entries.iter().map(|entry| entry.slot).max();
                 self.highest = highest.map_or(self.highest, |slot| slot.max(self.highest));
@@ -105,9 +101,7 @@ impl Head {
                 self.floor = *floor;
                 // All slots below the floor are chosen and voted on by a quorum, even if this
                 // acceptor has no votes for them.
-                if !synod_planted::is(Bug::HeldNotRaisedWithFloor) {
-                    self.held = self.held.max(floor.previous());
-                }
+                self.held = self.held.max(floor.previous());
                 self.highest = self.highest.max(floor.previous());
             }
             Record::Readmitted { admit } => self.admitted(*admit),
@@ -128,14 +122,6 @@ impl Head {
 impl Payload for Head {
     fn values<'a>(&'a self, _visit: &mut dyn FnMut(&'a Value)) {}
     fn values_mut(&mut self, _visit: &mut dyn FnMut(&mut Value)) {}
-}
-
-/// Whether a bug is planted that votes at lower ballots. The invariants have to find it, not these
-/// assertions.
-fn planted_lower_ballot() -> bool {
-    [Bug::AcceptBelowPromise, Bug::EqualBallotPromisedTwice, Bug::AcceptRaisesNoPromise]
-        .into_iter()
-        .any(synod_planted::is)
 }
 
 /// An acceptor's durable state. Two are equal if the votes are, whether their values are in memory
@@ -205,7 +191,7 @@ impl Durable {
     /// Chosen values of the slots from `first` to `last`, without a gap, and only within the held
     /// prefix (S6: no others may be served).
     pub fn held_values(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, &Kept)> {
-        let last = if synod_planted::is(Bug::FetchServesUnchosen) { last } else { last.min(self.head.held) };
+        let last = last.min(self.head.held);
         let mut next = first.max(Slot::FIRST);
         std::iter::from_fn(move || {
             let slot = next;
@@ -218,13 +204,8 @@ impl Durable {
     /// The held prefix after votes for `entries` at `ballot`, whose leader states `chosen` (S6).
     pub fn held_after(&self, ballot: Ballot, chosen: Slot, entries: &[Entry]) -> Slot {
         let fresh: BTreeSet<Slot> = entries.iter().map(|entry| entry.slot).collect();
-        let at_ballot = |slot| {
-            fresh.contains(&slot)
-                || self
-                    .votes
-                    .get(&slot)
-                    .is_some_and(|vote| vote.ballot == ballot || synod_planted::is(Bug::HeldOverOtherBallots))
-        };
+        let at_ballot =
+            |slot| fresh.contains(&slot) || self.votes.get(&slot).is_some_and(|vote| vote.ballot == ballot);
         let mut held = self.head.held;
         while held < chosen && at_ballot(held.next()) {
             held = held.next();
@@ -259,8 +240,7 @@ impl Durable {
         if let Record::Voted { ballot, held, .. } = record {
             for slot in SlotRange::new(held_before.next(), *held).into_iter().flat_map(SlotRange::slots) {
                 let vote = self.votes.get(&slot).map(|vote| vote.ballot);
-                let held_rightly = vote == Some(*ballot) || synod_planted::is(Bug::HeldOverOtherBallots);
-                assert!(held_rightly, "S6: slot {slot} held at {ballot:?}, but voted at {vote:?}");
+                assert!(vote == Some(*ballot), "S6: slot {slot} held at {ballot:?}, but voted at {vote:?}");
             }
         }
     }
@@ -289,8 +269,7 @@ impl Durable {
                     self.evicted = self.evicted.min(slot.previous());
                     let old = self.votes.insert(slot, Voted { ballot: *ballot, value });
                     assert!(
-                        old.as_ref().is_none_or(|old| old.ballot < *ballot || old.value.is(&entry.value))
-                            || planted_lower_ballot(),
+                        old.as_ref().is_none_or(|old| old.ballot < *ballot || old.value.is(&entry.value)),
                         "S1: two values for slot {slot} at {ballot:?}: {old:?}, then {:?}",
                         entry.value
                     );

@@ -6,7 +6,6 @@
 //! its coming impossible. Absent on purpose: which votes count, and whom the heir has. An acceptor
 //! votes for whoever has the ballot.
 
-use synod_planted::Bug;
 use synod_protocol::message::Formation;
 use synod_protocol::role::Misdirected;
 use synod_protocol::{ProposerId, Rosters};
@@ -25,7 +24,7 @@ impl Acceptor {
         if let Some((ballot, heir)) = &told.heir {
             own_ballot(from, *ballot)?;
             let Head { promised, rosters, .. } = self.durable.head();
-            if ballot < promised && !synod_planted::is(Bug::HeirDespitePromise) {
+            if ballot < promised {
                 self.refuse(from, *ballot, effects);
                 return Ok(());
             }
@@ -69,11 +68,12 @@ impl Acceptor {
 impl Head {
     pub(crate) fn succeed(&mut self, rosters: &Rosters) {
         if let Some((ballot, _)) = &rosters.heir {
-            let lower = *ballot < self.promised && !synod_planted::is(Bug::HeirDespitePromise);
-            assert!(!lower, "M2: votes for an heir at {ballot:?} after promise {:?}", self.promised);
-            if !synod_planted::is(Bug::HeirRaisesNoPromise) {
-                self.promised = self.promised.max(*ballot);
-            }
+            assert!(
+                *ballot >= self.promised,
+                "M2: votes for an heir at {ballot:?} after promise {:?}",
+                self.promised
+            );
+            self.promised = self.promised.max(*ballot);
         }
         assert!(
             rosters.known() > self.rosters.known(),

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use synod_journal::{Capacity, Disk, Journal, Options, Place, Preparation, Recovery};
-use synod_planted::Bug;
 use synod_protocol::hello::NEW_DISK;
 use synod_protocol::role::Persist;
 use synod_protocol::wire;
@@ -113,8 +112,9 @@ impl<D: Disk> Keeper<D> {
         let head = durable.head().clone();
         let through = recovery.summary().batches;
         let mut journal = recovery.start(&blob(through, &head))?;
-        let carried = journal.last_place().filter(|_| !synod_planted::is(Bug::CarriedPlaceForgotten));
-        carried.into_iter().for_each(|place| index.moved(place));
+        if let Some(carried) = journal.last_place() {
+            index.moved(carried);
+        }
         // On a full disk, a restart must still be able to write the last batch again.
         journal.keep_reserve(options.segment_bytes);
         let mut keeper = Keeper {
@@ -205,7 +205,6 @@ impl<D: Disk> Keeper<D> {
         let bytes = bytes.saturating_sub(self.reserve_bytes());
         match self.full {
             true => Space::DiskFull(bytes),
-            false if synod_planted::is(Bug::RoomUnprepared) => Space::Unlimited,
             false => Space::Free { bytes, more_bytes: self.growth_bytes },
         }
     }
@@ -260,7 +259,7 @@ impl<D: Disk> Keeper<D> {
     fn release(&mut self) {
         let next = self.journal.position() + 1;
         let needed = self.index.lowest_batch().unwrap_or(next);
-        self.journal.release(if synod_planted::is(Bug::ReleasedTooMuch) { next } else { needed });
+        self.journal.release(needed);
     }
 
     fn read_back(&mut self, slot: Slot) -> Result<Value, KeeperError> {
@@ -270,17 +269,13 @@ impl<D: Disk> Keeper<D> {
             for record in self.journal.read(place)? {
                 let record = wire::decode_frame(record).map_err(ForeignJournal::Record)?;
                 if let Record::Voted { entries, .. } = record {
-                    let first = synod_planted::is(Bug::FirstVoteOfBatchServed).then(|| values.clone());
                     values.extend(entries.into_iter().map(|entry| (entry.slot, entry.value)));
-                    values.extend(first.into_iter().flatten());
                 }
             }
             self.read = Some((place, values));
         }
-        let values = self.read.iter().flat_map(|(_, values)| values);
-        let wanted = |found: Slot| found == slot || synod_planted::is(Bug::WrongSlotServed);
-        let value = values.into_iter().find(|(found, _)| wanted(**found)).map(|(_, value)| value.clone());
-        value.ok_or(KeeperError::NotThere { slot })
+        let value = self.read.as_ref().and_then(|(_, values)| values.get(&slot));
+        value.cloned().ok_or(KeeperError::NotThere { slot })
     }
 }
 
@@ -313,11 +308,7 @@ impl<D: Disk> Persist<Record> for Keeper<D> {
         self.journal.commit(|| blob(through, &self.head))?;
         let place = self.journal.last_place();
         for record in &records {
-            let left_out =
-                matches!(record, Record::Positions { .. }) && synod_planted::is(Bug::PositionsNotInHeads);
-            if !left_out && !synod_planted::is(Bug::HeadNotAdvanced) {
-                self.head.apply(record);
-            }
+            self.head.apply(record);
             place.into_iter().for_each(|place| self.index.take(record, place));
             if matches!(record, Record::Truncated { .. }) {
                 // The risen floor may free space on a full disk at once.

@@ -18,7 +18,6 @@ mod room;
 mod telling;
 pub mod vote;
 
-use synod_planted::Bug;
 use synod_protocol::cluster::{Cluster, Limits};
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Accept, Accepted, Status, ToAcceptor, ToClient, ToLearner, ToProposer};
@@ -115,23 +114,7 @@ impl Acceptor {
 
     fn record(&mut self, record: Record, effects: &mut Out) {
         self.durable.apply(&record);
-        let forgotten = match record {
-            Record::Promised { .. } => synod_planted::is(Bug::PromiseNotPersisted),
-            Record::Voted { .. } => synod_planted::is(Bug::VoteNotPersisted),
-            Record::Positions { .. } => synod_planted::is(Bug::PositionsNotRecorded),
-            Record::Prepared { .. }
-            | Record::Opened { .. }
-            | Record::Truncated { .. }
-            | Record::Readmitted { .. }
-            | Record::Reached { .. }
-            | Record::Replaced { .. }
-            | Record::Entered { .. }
-            | Record::Joined { .. }
-            | Record::Rosters { .. } => false,
-        };
-        if !forgotten {
-            effects.persist(record);
-        }
+        effects.persist(record);
     }
 
     /// Its disk, which must exist, and the disk's position once this batch is durable.
@@ -142,7 +125,7 @@ impl Acceptor {
 
     fn on_prepare(&mut self, from: ProposerId, ballot: Ballot, after: Slot, effects: &mut Out) {
         let promised = self.durable.head().promised;
-        if ballot < promised && !self.is_equal_by_mistake(ballot) {
+        if ballot < promised {
             return self.refuse(from, ballot, effects);
         }
         if ballot > promised {
@@ -158,13 +141,7 @@ impl Acceptor {
     fn on_accept(&mut self, from: ProposerId, accept: Accept, effects: &mut Out) {
         let Accept { ballot, chosen, floor, mut entries } = accept;
         let promised = self.durable.head().promised;
-        let below = ballot < promised
-            && !synod_planted::is(Bug::AcceptBelowPromise)
-            && !self.is_equal_by_mistake(ballot);
-        if below || (ballot == promised && synod_planted::is(Bug::AcceptOnlyAbovePromise)) {
-            if synod_planted::is(Bug::FloorOfRefusedAccept) {
-                self.raise_floor(floor, effects);
-            }
+        if ballot < promised {
             return self.refuse(from, ballot, effects);
         }
         if self.answer.as_ref().is_some_and(|answer| answer.ballot != ballot) {
@@ -205,11 +182,6 @@ impl Acceptor {
             debug!(%floor, "drops the votes below this slot");
             self.record(Record::Truncated { floor }, effects);
         }
-    }
-
-    /// For a planted bug only.
-    fn is_equal_by_mistake(&self, ballot: Ballot) -> bool {
-        synod_planted::is(Bug::EqualBallotPromisedTwice) && ballot.round == self.durable.head().promised.round
     }
 
     fn refuse(&self, from: ProposerId, ballot: Ballot, effects: &mut Out) {

@@ -9,7 +9,6 @@
 //! finds only positions that the disk had reached before it promised the candidate's ballot. Absent
 //! on purpose: judging other disks. Whoever counts their answers does that.
 
-use synod_planted::Bug;
 use synod_protocol::hello::NEW_DISK;
 use synod_protocol::{Ballot, DiskAt, Positions, ProposerId};
 use tracing::{debug, error};
@@ -36,7 +35,7 @@ impl Acceptor {
             error!(%from, %known, %position, "S12: this disk went back; stops");
             return effects.halt(why);
         }
-        if ballot != *promised && !synod_planted::is(Bug::PositionsOfAnyBallot) {
+        if ballot != *promised {
             return debug!(%ballot, %promised, %from, "ignored positions of another ballot");
         }
         let positions = positions.raised_by(&told.without(own.id));

@@ -8,7 +8,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use synod_journal::{Replayed, Verdict};
-use synod_planted::Bug;
 use synod_protocol::hello::NEW_DISK;
 use synod_protocol::wire::{self, Payload, WireError};
 use synod_protocol::{AcceptorId, Value};
@@ -123,7 +122,7 @@ impl Replay {
             Replayed::Record { place, record } => {
                 let record: Record = wire::decode_frame(record)?;
                 let repeated = self.through.is_some_and(|through| place.batch() <= through);
-                if repeated && !synod_planted::is(Bug::HeadRepeatedBatch) {
+                if repeated {
                     self.durable.restore(&record);
                 } else {
                     self.durable.replay(&record);
@@ -142,10 +141,8 @@ impl Replay {
         }
         if self.through.is_none() {
             self.through = Some(through);
-            if !synod_planted::is(Bug::FirstHeadForgotten) {
-                self.index = Index::at(head.floor);
-                self.durable = Durable::at(head);
-            }
+            self.index = Index::at(head.floor);
+            self.durable = Durable::at(head);
             return Ok(());
         }
         check_head(&self.durable, &head)

@@ -8,7 +8,6 @@
 //! another leader can take over, and old votes are dropped. [`crate::keeper`] sets the room after
 //! each batch.
 
-use synod_planted::Bug;
 use synod_protocol::Value;
 
 /// Most bytes that a vote takes on disk beside its value.
@@ -79,7 +78,6 @@ impl Room {
         let (Space::Free { bytes: left, .. } | Space::DiskFull(left)) = &mut self.left else { return true };
         match left.checked_sub(needed_bytes) {
             Some(less) => *left = less,
-            None if synod_planted::is(Bug::RoomIgnored) => {}
             None => {
                 *left = 0;
                 self.full = self.is_disk_full();

@@ -5,7 +5,6 @@
 //! (only the held prefix is served). A value that is on disk only becomes a hole in the message,
 //! with the slot that fills it.
 
-use synod_planted::Bug;
 use synod_protocol::message::{AcceptorStatus, Fetch, Fetched, Promise, ToLearner, Vote};
 use synod_protocol::roster::Known;
 use synod_protocol::{Ballot, LearnerId, Slot};
@@ -19,10 +18,7 @@ impl Acceptor {
     /// The votes above `after` and the held prefix, as many as fit a chunk, and the slots whose
     /// values are on disk. The promise names the range that it covers (S4).
     pub(crate) fn promise_chunk(&self, ballot: Ballot, after: Slot) -> (Promise, Fills) {
-        let (mut floor, mut held) = (self.durable.head().floor, self.durable.head().held);
-        if synod_planted::is(Bug::DroppedSlotsToldAsFree) {
-            (floor, held) = (Slot::FIRST, Slot::ZERO);
-        }
+        let (floor, held) = (self.durable.head().floor, self.durable.head().held);
         let after = after.max(held);
         let mut promise = Promise {
             ballot,
@@ -39,7 +35,7 @@ impl Acceptor {
         let (mut bytes, mut fills) = (0, Fills::new());
         for (slot, voted) in self.durable.votes_above(after) {
             if bytes >= self.config.chunk_bytes {
-                promise.complete = synod_planted::is(Bug::CappedPromise);
+                promise.complete = false;
                 break;
             }
             bytes += voted.value.bytes() + 64;

@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 
 use crate::explain::wrong_order;
-use crate::flaw::{self, Flaw};
 use crate::history::{Call, History, Operation};
 use crate::keys::{ABSENT, Effect, Item, Key, split};
 use crate::search::{DEFAULT_BOUND, decide};
@@ -48,9 +47,6 @@ fn places(history: &History) -> Result<Vec<Option<u64>>, Rejected> {
     let place = |operation: &Operation| match (operation.is_ok(), operation.slot()) {
         (true, None) => Err(wrong_order(&[operation], "it was answered without a slot")),
         (true, Some(slot)) if operation.call != Call::Get => Ok(Some(slot.saturating_mul(2))),
-        (true, Some(slot)) if flaw::is(Flaw::ReadsComeFirst) => {
-            Ok(Some(slot.saturating_mul(2).saturating_sub(1)))
-        }
         (true, Some(slot)) => Ok(Some(slot.saturating_mul(2).saturating_add(1))),
         (false, _) => Ok(None),
     };
@@ -80,7 +76,7 @@ fn keeps_to_real_time(history: &History, places: &[Option<u64>]) -> Result<Vec<u
         let Some((place, before)) = highest else { continue };
         floors[number] = place.next_multiple_of(2);
         let late = places[number].is_some_and(|own| own < place);
-        if late && !flaw::is(Flaw::SlotsIgnoreRealTime) && !flaw::is(Flaw::IgnoresRealTime) {
+        if late {
             let pair = [&operations[before], &operations[number]];
             return Err(wrong_order(&pair, "it comes before a call that was answered before it began"));
         }
@@ -100,7 +96,7 @@ fn one_get_a_slot(history: &History, key: &Key<'_>, items: Vec<Item>) -> Result<
         let other = *first.entry(place).or_insert(item);
         if other.number == item.number {
             kept.push(item);
-        } else if other.effect != item.effect && !flaw::is(Flaw::ReadsMayDiffer) {
+        } else if other.effect != item.effect {
             let pair = [&history.operations()[other.number], &history.operations()[item.number]];
             let mut violation = wrong_order(&pair, "another get at the same slot found something else");
             if let Rejected::Violation(violation) = &mut violation {

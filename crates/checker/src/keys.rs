@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use crate::flaw::{self, Flaw};
 use crate::history::{Call, History, Operation, Outcome, Reply};
 use crate::verdict::Stats;
 
@@ -81,10 +80,7 @@ impl Key<'_> {
         let item = |number: &usize| {
             let operation = &history.operations()[*number];
             let (effect, maybe) = self.effect(operation)?;
-            let (start, end) = match moments(*number, operation) {
-                _ if flaw::is(Flaw::IgnoresRealTime) => ((0, 0), (u64::MAX, u64::MAX)),
-                moments => moments,
-            };
+            let (start, end) = moments(*number, operation);
             Some(Item { start, end: (!maybe).then_some(end), effect, number: *number })
         };
         self.numbers.iter().filter_map(item).collect()
@@ -92,18 +88,10 @@ impl Key<'_> {
 
     /// What a call does, and whether it may never have happened; `None` if it has no effect.
     fn effect(&self, operation: &Operation) -> Option<(Effect, bool)> {
-        let maybe = match &operation.outcome {
-            Outcome::Ok { reply, .. } => {
-                return Some((self.effect_of(&operation.call, Some(reply)), false));
-            }
-            Outcome::Unknown => !flaw::is(Flaw::UnknownIsOk),
-            Outcome::Failed if flaw::is(Flaw::FailedIsUnknown) => true,
-            Outcome::Failed => return None,
-        };
-        match operation.call {
-            Call::Get => None,
-            _ if flaw::is(Flaw::UnknownNeverHappens) => None,
-            Call::Put(_) | Call::Delete => Some((self.effect_of(&operation.call, None), maybe)),
+        match (&operation.outcome, &operation.call) {
+            (Outcome::Ok { reply, .. }, call) => Some((self.effect_of(call, Some(reply)), false)),
+            (Outcome::Failed, _) | (Outcome::Unknown, Call::Get) => None,
+            (Outcome::Unknown, call) => Some((self.effect_of(call, None), true)),
         }
     }
 
@@ -112,9 +100,7 @@ impl Key<'_> {
             (Call::Put(value), _) => Effect::Put(self.values.get(value).copied().unwrap_or(UNSEEN)),
             (_, Some(Reply::Found(Some(value)))) => Effect::Get(self.values[value]),
             (_, Some(Reply::Found(None))) => Effect::Get(ABSENT),
-            (_, Some(Reply::Deleted { existed })) if !flaw::is(Flaw::IgnoresExisted) => {
-                Effect::Delete(Some(*existed))
-            }
+            (_, Some(Reply::Deleted { existed })) => Effect::Delete(Some(*existed)),
             (Call::Delete | Call::Get, _) => Effect::Delete(None),
         }
     }
@@ -125,8 +111,7 @@ pub(crate) fn split(history: &History) -> Vec<Key<'_>> {
     let mut found: HashMap<&Bytes, usize> = HashMap::new();
     let mut keys: Vec<Key<'_>> = Vec::new();
     for (number, operation) in history.operations().iter().enumerate() {
-        let merged = flaw::is(Flaw::MergesKeys) && !keys.is_empty();
-        let at = if merged { 0 } else { *found.entry(&operation.key).or_insert(keys.len()) };
+        let at = *found.entry(&operation.key).or_insert(keys.len());
         if at == keys.len() {
             keys.push(Key { key: &operation.key, numbers: Vec::new(), values: HashMap::new() });
         }

@@ -26,7 +26,6 @@
 
 mod certificate;
 mod explain;
-mod flaw;
 mod history;
 mod keys;
 mod order;

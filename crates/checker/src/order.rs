@@ -15,7 +15,6 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::flaw::{self, Flaw};
 use crate::keys::{ABSENT, Effect, Item, Moment, ValueId};
 
 /// The result of a search.
@@ -181,7 +180,7 @@ impl<'a> Search<'a> {
     /// The first call of a class that isn't taken, if it may come already (rule 3).
     fn available(&self, value: ValueId, limit: Moment) -> Option<usize> {
         let class = *self.class_of.get(&value)?;
-        let used = if flaw::is(Flaw::UnknownHappensOften) { 0 } else { self.used_of(class) };
+        let used = self.used_of(class);
         let start = self.classes[class].starts.get(used)?;
         (*start <= limit).then_some(class)
     }
@@ -233,7 +232,7 @@ impl<'a> Search<'a> {
             self.taken.push(Taken::Maybe(class, self.value));
             *self.used.entry(class).or_default() += 1;
             self.value = self.classes[class].value;
-            self.sources[self.value as usize] -= usize::from(!flaw::is(Flaw::UnknownHappensOften));
+            self.sources[self.value as usize] -= 1;
         }
         self.take(next.call);
         self.settle();
@@ -286,7 +285,7 @@ impl<'a> Search<'a> {
                     self.value = value;
                 }
                 Some(Taken::Maybe(class, value)) => {
-                    self.sources[self.value as usize] += usize::from(!flaw::is(Flaw::UnknownHappensOften));
+                    self.sources[self.value as usize] += 1;
                     *self.used.entry(class).or_default() -= 1;
                     self.value = value;
                 }
@@ -299,17 +298,14 @@ impl<'a> Search<'a> {
     /// the calls of unknown outcome taken.
     fn is_new(&mut self) -> bool {
         let first = self.next[self.calls.len()];
-        let value = if flaw::is(Flaw::MemoryForgetsValue) { 0 } else { self.value };
-        let mut state = vec![(first as u64) << 32 | u64::from(value), 0];
+        let mut state = vec![(first as u64) << 32 | u64::from(self.value), 0];
         state.extend(&self.done[first / 64..=self.highest.max(first) / 64]);
         while state.len() > 2 && state.last() == Some(&0) {
             state.pop();
         }
         state[1] = state.len() as u64;
-        if !flaw::is(Flaw::MemoryForgetsUnknown) {
-            let used = self.used.iter().filter(|(_, used)| **used > 0);
-            state.extend(used.map(|(class, used)| (*class as u64) << 32 | *used as u64));
-        }
+        let used = self.used.iter().filter(|(_, used)| **used > 0);
+        state.extend(used.map(|(class, used)| (*class as u64) << 32 | *used as u64));
         self.tried.insert(state.into_boxed_slice())
     }
 }

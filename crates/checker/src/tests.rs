@@ -1,5 +1,4 @@
-//! Tests the checks on histories with known verdicts, and tests these histories on checkers with
-//! known mistakes.
+//! Tests the checks on histories with known verdicts.
 //!
 //! There are three kinds of histories: some made by hand, tiny random ones judged by an oracle that
 //! tries every order, and long ones from a true execution. `SYNOD_CHECKER_SEED` repeats the random
@@ -15,23 +14,7 @@ use std::time::Instant;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::flaw::{Flaw, plant};
 use crate::{History, Rejected, certificate, search, search_within};
-
-const FLAWS: [Flaw; 12] = [
-    Flaw::IgnoresRealTime,
-    Flaw::UnknownNeverHappens,
-    Flaw::UnknownIsOk,
-    Flaw::UnknownHappensOften,
-    Flaw::FailedIsUnknown,
-    Flaw::MergesKeys,
-    Flaw::IgnoresExisted,
-    Flaw::MemoryForgetsValue,
-    Flaw::MemoryForgetsUnknown,
-    Flaw::ReadsComeFirst,
-    Flaw::ReadsMayDiffer,
-    Flaw::SlotsIgnoreRealTime,
-];
 
 /// Seed of the random histories.
 fn seed() -> u64 {
@@ -123,18 +106,8 @@ fn long_histories_of_a_true_execution_are_accepted_and_what_is_certified_is_line
 }
 
 #[test]
-fn every_flawed_checker_fails_the_calibration() {
-    for flaw in FLAWS {
-        plant(Some(flaw));
-        let by_hand = hand_made::all_agree();
-        let by_oracle = agree_with_oracle(7, 20_000);
-        plant(None);
-        println!("{flaw:?}: by hand {}, by the oracle {}", by_hand.is_err(), by_oracle.is_err());
-        // Mistakes of the search's memory show in few histories, all others in many.
-        let of_memory = matches!(flaw, Flaw::MemoryForgetsValue | Flaw::MemoryForgetsUnknown);
-        let (by_hand, by_oracle) = (by_hand.is_err(), by_oracle.is_err());
-        assert!(by_hand && by_oracle || of_memory && (by_hand || by_oracle), "{flaw:?} is taken for right");
-    }
+fn an_oracle_agrees_on_histories_that_are_always_the_same() {
+    agree_with_oracle(7, 20_000).unwrap();
 }
 
 #[test]

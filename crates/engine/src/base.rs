@@ -15,7 +15,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
-use synod_planted::Bug;
 
 use crate::error::{EngineError, TOLD};
 use crate::manifest::{self, Manifest};
@@ -147,7 +146,7 @@ impl Base {
     /// No snapshot needs overwritten values below this number.
     fn unseen(&self) -> SeqNo {
         let snapshots = lock(&self.0.snapshots);
-        let oldest = snapshots.keys().next().filter(|_| !synod_planted::is(Bug::SnapshotsNotHeld));
+        let oldest = snapshots.keys().next();
         oldest.copied().unwrap_or(self.0.visible.get()).saturating_sub(1)
     }
 

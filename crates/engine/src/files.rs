@@ -14,7 +14,6 @@ mod recovery;
 use std::io;
 
 use synod_journal::Disk;
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId};
 use synod_store::{Changes, Cursor, Image, Mark, MemorySnapshot};
@@ -170,7 +169,7 @@ impl<D: Disk> Keeper<D> {
     fn is_whole_due(&self) -> bool {
         let Some((whole, changes)) = self.kept.split_first() else { return true };
         let changed_bytes: u64 = changes.iter().map(|kept| kept.bytes).sum();
-        changed_bytes >= whole.bytes && !synod_planted::is(Bug::WholeNeverDue)
+        changed_bytes >= whole.bytes
     }
 
     /// Handles a failure. If the disk is full, gives the checkpoint up and removes its file, which
@@ -207,19 +206,15 @@ impl<D: Disk> Keeper<D> {
     /// Renames the finished file: it becomes the latest checkpoint.
     fn name(&mut self, made: Kept) -> Result<(), KeeperError> {
         let obsolete = if made.head.on.is_none() { std::mem::take(&mut self.kept) } else { Vec::new() };
-        let remove =
-            |disk: &mut D| obsolete.iter().try_for_each(|kept| disk.remove(&name_of(kept.head.number)));
-        let removing = || KeeperError::io("remove an older checkpoint");
-        if synod_planted::is(Bug::OldCheckpointRemovedFirst) {
-            remove(&mut self.disk).and_then(|()| self.disk.sync_directory()).map_err(removing())?;
-        }
         let name = name_of(made.head.number);
         self.disk.rename(UNFINISHED, &name).map_err(KeeperError::io("name a checkpoint"))?;
         self.disk.sync_directory().map_err(KeeperError::io("sync the directory"))?;
         self.number = made.head.number;
         self.kept.push(made);
-        if !synod_planted::is(Bug::OldCheckpointRemovedFirst) {
-            remove(&mut self.disk).map_err(removing())?;
+        for kept in &obsolete {
+            self.disk
+                .remove(&name_of(kept.head.number))
+                .map_err(KeeperError::io("remove an older checkpoint"))?;
         }
         Ok(())
     }

@@ -12,7 +12,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, TryGetError};
-use synod_planted::Bug;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use crate::error::EngineError;
@@ -71,7 +70,7 @@ pub(crate) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
     };
     let name = format!("v{number}");
     let bytes = std::fs::read(folder.join(&name)).map_err(EngineError::io("read", folder.join(&name)))?;
-    if xxh3_128(&bytes) != checksum && !synod_planted::is(Bug::ManifestUnchecked) {
+    if xxh3_128(&bytes) != checksum {
         return Err(damaged(format!("the checksum of manifest {name} differs")));
     }
     let unread = || damaged(format!("manifest {name} has an unknown format"));

@@ -5,7 +5,6 @@ use std::iter::Peekable;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_store::Record;
 
 use crate::record;
@@ -24,9 +23,8 @@ impl<'a> Merged<'a> {
     pub(crate) fn new(snapshot: &'a DiskSnapshot, first: Bound<&'a [u8]>) -> Merged<'a> {
         let owned = |(key, record): (&Bytes, &Option<Record>)| (key.clone(), record.clone());
         let live: Box<dyn Iterator<Item = _>> = Box::new(snapshot.live.from(first).map(owned));
-        let frozen = snapshot.frozen.iter().filter(|_| !synod_planted::is(Bug::FrozenOverlayForgotten));
         let frozen: Box<dyn Iterator<Item = _>> =
-            Box::new(frozen.flat_map(move |layer| layer.from(first)).map(owned));
+            Box::new(snapshot.frozen.iter().flat_map(move |layer| layer.from(first)).map(owned));
         let base: Box<dyn Iterator<Item = _>> = Box::new(base(snapshot, first));
         Merged { layers: [live.peekable(), frozen.peekable(), base.peekable()] }
     }

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
 
-use synod_planted::Bug;
 use synod_store::{Record, RecordRef, Snapshot, Stamp, Storage};
 
 use crate::base::{Base, BaseSnapshot};
@@ -60,14 +59,9 @@ impl DiskStorage {
         self.live.bytes() + self.frozen.as_ref().map_or(0, Layer::bytes)
     }
 
-    fn frozen(&self) -> Option<&Layer> {
-        self.frozen.as_ref().filter(|_| !synod_planted::is(Bug::FrozenOverlayForgotten))
-    }
-
     fn set(&mut self, key: &[u8], record: Option<Record>) {
         self.live.set(key, record);
-        let free = !self.kept || synod_planted::is(Bug::SpillAfterCheckpoint);
-        if free && self.frozen.is_none() && self.live.bytes() > self.spill_at_bytes {
+        if !self.kept && self.frozen.is_none() && self.live.bytes() > self.spill_at_bytes {
             self.spill();
         }
     }
@@ -96,7 +90,7 @@ impl Storage for DiskStorage {
     type Snapshot = DiskSnapshot;
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        if let Some(known) = self.live.get(key).or_else(|| self.frozen()?.get(key)) {
+        if let Some(known) = self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key)) {
             return known.cloned();
         }
         let found = self.base.get(&record::record_key(key));

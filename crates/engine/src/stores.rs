@@ -12,7 +12,6 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use synod_journal::{Directory, Disk, DiskFile};
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Image, StateMachine};
@@ -275,9 +274,6 @@ impl Keep for Stores {
         let owner = Owned { learner: self.learner, cluster, number };
         if self.owner == Some(owner) {
             return Ok(Step::Over(Some(image.applied())));
-        }
-        if synod_planted::is(Bug::OldStoreRemovedFirst) {
-            self.remove_before(number)?;
         }
         self.naming = Some((image.applied(), owner));
         Ok(Step::Wrote(0))

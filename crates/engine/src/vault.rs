@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_store::{Cursor, Image, RecordRef};
 
 use crate::base::{Base, Write};
@@ -45,7 +44,6 @@ impl Vault {
         let rest =
             (0..).zip(&pieces).map(|(number, piece)| (record::rest_key(number).into(), Some(piece.to_vec())));
         let head = std::iter::once((record::ABOUT.into(), Some(about.bytes()))).chain(rest);
-        let head = head.filter(|_| !synod_planted::is(Bug::CheckpointNotWhole));
         self.told(self.base.write(head.chain(snapshot.frozen.iter().flat_map(writes))))
     }
 

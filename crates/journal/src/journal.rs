@@ -7,7 +7,6 @@
 //! Absent on purpose: timers, threads and the decision when to commit, seal or prepare.
 
 use bytes::Bytes;
-use synod_planted::Bug;
 
 use crate::format::{Head, align};
 use crate::next_files::NextFiles;
@@ -251,25 +250,13 @@ impl<D: Disk> Journal<D> {
         let number = self.position + 1;
         let Active { file, name, head, offset } = &mut self.active;
         let mut parts = self.staged.batch(head, *offset, number);
-        let written = match synod_planted::is(Bug::SyncSkipped) {
-            true => file.write_at(*offset, &mut parts),
-            false => file.write_synced_at(*offset, &mut parts),
-        };
-        written
-            .or_else(
-                |source| {
-                    if synod_planted::is(Bug::FailedSyncRetried) { file.sync() } else { Err(source) }
-                },
-            )
+        file.write_synced_at(*offset, &mut parts)
             .map_err(|source| Error::io("write and sync a batch in", name, source))?;
         self.last_place = Some(Place { batch: number, segment: head.segment, offset: *offset });
         *offset += align(self.staged.entry_bytes(), head.block_bytes);
         self.position = number;
         // This batch was written after those before it were synced, so it proves that they are.
         self.sealed_through = self.sealed_through.max(number - 1);
-        if synod_planted::is(Bug::SealSkipped) {
-            self.sealed_through = number;
-        }
         self.staged.clear();
         Ok(())
     }
@@ -300,9 +287,8 @@ impl<D: Disk> Journal<D> {
         let head = &self.active.head;
         let newer = self.next_files.old_segments.first_batches();
         let newer = newer.chain([(head.segment, head.first_batch), (head.segment + 1, self.position + 1)]);
-        let needed_from = self.needed_from + u64::from(synod_planted::is(Bug::ReleasedOneTooMany));
         newer
-            .filter(|(_, first_batch)| *first_batch <= needed_from)
+            .filter(|(_, first_batch)| *first_batch <= self.needed_from)
             .map(|(segment, _)| segment)
             .fold(head.oldest_segment, u64::max)
     }
@@ -340,10 +326,7 @@ impl<D: Disk> Journal<D> {
 
     /// The first segment that is needed, as a synced head or seal says.
     fn unneeded_before(&self) -> u64 {
-        match synod_planted::is(Bug::SegmentDroppedEarly) {
-            true => self.oldest_needed(),
-            false => self.active.head.oldest_segment,
-        }
+        self.active.head.oldest_segment
     }
 
     fn check_poison(&self) -> Result<(), Error> {
@@ -353,7 +336,6 @@ impl<D: Disk> Journal<D> {
     fn poison_on_failure<T>(&mut self, outcome: Result<T, Error>) -> Result<T, Error> {
         if let Err(error) = &outcome
             && !error.is_no_space()
-            && !synod_planted::is(Bug::FailureForgotten)
         {
             self.poison = Some(error.clone());
         }

@@ -4,8 +4,6 @@
 //! unneeded segments are removed before a request for space is refused. Rules upheld: S11 (the
 //! caller tells which segments a synced head calls unneeded). Absent on purpose: when to prepare.
 
-use synod_planted::Bug;
-
 use crate::format::segment_name;
 use crate::old_segments::OldSegments;
 use crate::spare::Spare;
@@ -93,7 +91,7 @@ impl<F: DiskFile> NextFiles<F> {
         let failed = |action| move |source| Error::io(action, name, source);
         let file = disk.open(name).map_err(failed("open"))?;
         let size = file.size().map_err(failed("read the size of"))?;
-        if size == options.segment_bytes || synod_planted::is(Bug::ShortSegmentRecycled) {
+        if size == options.segment_bytes {
             self.spare.adopt(disk, name, (file, options.segment_bytes))?;
         } else {
             disk.remove(name).map_err(failed("remove"))?;

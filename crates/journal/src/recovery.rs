@@ -11,7 +11,6 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 
 use crate::format::{Head, segment_name, segment_of};
 use crate::next_files::NextFiles;
@@ -109,12 +108,7 @@ impl<D: Disk> Recovery<D> {
         mut replay: impl FnMut(Replayed) -> Verdict,
     ) -> Result<Recovery<D>, Error> {
         options.check()?;
-        let names = disk
-            .names()
-            .or_else(|source| {
-                if synod_planted::is(Bug::UnreadableTakenForEmpty) { Ok(Vec::new()) } else { Err(source) }
-            })
-            .map_err(|source| Error::io("list", "the journal's directory", source))?;
+        let names = disk.names().map_err(|source| Error::io("list", "the journal's directory", source))?;
         let mut present: Vec<u64> = names.iter().filter_map(|name| segment_of(name)).collect();
         present.sort_unstable();
         let (mut old_segments, segments) = open_chain(&mut disk, &present)?;
@@ -127,9 +121,7 @@ impl<D: Disk> Recovery<D> {
             replay_head(&segment, &mut replay)?;
             let end = scan::entries(&segment, |batch| {
                 // If the next segment has this batch too, it is replayed from there.
-                if next.is_some_and(|next| batch.number >= next.first_batch)
-                    && !synod_planted::is(Bug::CarriedBatchReplayedTwice)
-                {
+                if next.is_some_and(|next| batch.number >= next.first_batch) {
                     return Ok(());
                 }
                 summary.records += batch.records;
@@ -166,11 +158,7 @@ impl<D: Disk> Recovery<D> {
     /// # Errors
     /// [`Error::NoSpace`] or [`Error::Io`]; the journal on the disk is still whole.
     pub fn start(mut self, blob: &[u8]) -> Result<Journal<D>, Error> {
-        if !synod_planted::is(Bug::NamesNotSyncedAtStart) {
-            self.disk
-                .sync_directory()
-                .map_err(|source| Error::io("sync", "the journal's directory", source))?;
-        }
+        self.disk.sync_directory().map_err(|source| Error::io("sync", "the journal's directory", source))?;
         let mut next_files = NextFiles::new(self.old_segments);
         let mut plan = Plan {
             segment: 1,
@@ -187,7 +175,7 @@ impl<D: Disk> Recovery<D> {
                 // A seal is written only after its batch was synced, so what it says is true. But
                 // its own sync may have failed, so that it is in memory only. A later batch would
                 // then follow a gap. So the seal is written again.
-                if let Some(offset) = final_seal.filter(|_| !synod_planted::is(Bug::SealNotRewritten)) {
+                if let Some(offset) = final_seal {
                     active.offset = offset;
                     active.write_seal(self.summary.batches, active.head.oldest_segment)?;
                 }
@@ -196,9 +184,8 @@ impl<D: Disk> Recovery<D> {
             None => segment::create(&mut self.disk, &mut next_files, &self.options, (&plan, 0))?,
             Some(Tail { active, unsealed, clean: false, .. }) => {
                 plan.segment = active.head.segment + 1;
-                let forgets = synod_planted::is(Bug::OlderSegmentsForgotten);
-                plan.oldest_segment = if forgets { plan.segment } else { active.head.oldest_segment };
-                plan.carried = unsealed.as_ref().filter(|_| !synod_planted::is(Bug::TailNotRewritten));
+                plan.oldest_segment = active.head.oldest_segment;
+                plan.carried = unsealed.as_ref();
                 let unneeded = active.head.oldest_segment;
                 next_files.old_segments.push(&active.head);
                 let active =
@@ -241,9 +228,6 @@ fn open_chain<D: Disk>(disk: &mut D, present: &[u64]) -> Result<Chain<D::File>, 
     let mut segments = Vec::new();
     for segment in oldest..*last {
         if present.binary_search(&segment).is_err() {
-            if synod_planted::is(Bug::MissingSegmentSkipped) {
-                continue;
-            }
             return Err(Error::Missing { name: segment_name(segment) });
         }
         segments.push(Segment::open(disk, segment)?);
@@ -294,7 +278,7 @@ fn refused(name: &str, offset: u64, reason: Box<dyn StdError + Send + Sync>) -> 
 fn check_joint<F>(segment: &Segment<F>, end: &End, next: &Head) -> Result<(), Error> {
     let synced = next.first_batch - 1;
     let allowed = next.sealed_through;
-    if end.last < synced && !synod_planted::is(Bug::JointNotChecked) {
+    if end.last < synced {
         let what = format!(
             "batch {} is not sound, but batches up to {synced} were synced (so says {})",
             end.last + 1,
@@ -316,12 +300,11 @@ fn check_joint<F>(segment: &Segment<F>, end: &End, next: &Head) -> Result<(), Er
 /// What follows the last sound entry of the last segment: nothing, a torn tail, or damage that
 /// stops recovery.
 fn judge_tail<F>(segment: &Segment<F>, end: &End) -> Result<Option<Cut>, Error> {
-    if end.last < segment.head.sealed_through && !synod_planted::is(Bug::HeadSealIgnored) {
+    if end.last < segment.head.sealed_through {
         let what = format!("batch {} is not sound, but it was synced with the head", end.last + 1);
         return Err(Error::damaged(&segment.name, end.offset, what));
     }
-    if let Some(later) = end.later_entry(&segment.head).filter(|_| !synod_planted::is(Bug::DamageTakenForEnd))
-    {
+    if let Some(later) = end.later_entry(&segment.head) {
         let what = format!(
             "batch {} is not sound, but it was synced: a later entry stands at offset {later}",
             end.last + 1

@@ -6,7 +6,6 @@
 //! and any write.
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::{BadHead, Entry, FORMAT, HEAD_BYTES, HEADER_BYTES, Head, align, segment_name};
@@ -37,7 +36,7 @@ impl<F: DiskFile> Segment<F> {
             return Err(Error::damaged(&name, size, "the file is shorter than a segment's head"));
         }
         file.read_at(0, &mut fixed).map_err(unreadable)?;
-        let mut head = Head::decode(&fixed).map_err(|bad| match bad {
+        let head = Head::decode(&fixed).map_err(|bad| match bad {
             BadHead::Damaged => Error::damaged(&name, 0, "the head is not a segment's head"),
             BadHead::Format(found) => Error::Format { name: name.clone(), found, supported: FORMAT },
         })?;
@@ -54,9 +53,6 @@ impl<F: DiskFile> Segment<F> {
         }
         if !head.makes_sense() {
             return Err(Error::damaged(&name, 0, "the head contradicts itself, though its checksum matches"));
-        }
-        if synod_planted::is(Bug::ShortSegmentAccepted) {
-            head.prepared_bytes = head.prepared_bytes.min(size);
         }
         if size < head.prepared_bytes {
             let what = format!("the file ends here, but it was prepared with {} bytes", head.prepared_bytes);
@@ -149,9 +145,7 @@ pub(crate) fn read_batch<F: DiskFile>(
     };
     let mut payload = vec![0; payload_bytes as usize];
     file.read_at(offset + HEADER_BYTES as u64, &mut payload).map_err(unreadable)?;
-    let sound = xxh3_64_with_seed(&payload, head.seed(offset)) == payload_checksum
-        || synod_planted::is(Bug::ReadBackUnchecked);
-    if !sound {
+    if xxh3_64_with_seed(&payload, head.seed(offset)) != payload_checksum {
         return Err(damaged("was synced here, and its checksum does not match"));
     }
     split(&payload.into(), records).ok_or_else(|| damaged("does not add up, though its checksum matches"))
@@ -289,5 +283,5 @@ fn payload_at(content: &[u8], head: &Head, offset: u64, bytes: u64, checksum: u6
     let payload = content.get(start..end)?;
     let sound = xxh3_64_with_seed(payload, head.seed(offset)) == checksum;
     // Copy it: otherwise a record that the caller keeps would keep the whole segment in memory.
-    (sound || synod_planted::is(Bug::TornTailNotCut)).then(|| Bytes::copy_from_slice(payload))
+    sound.then(|| Bytes::copy_from_slice(payload))
 }

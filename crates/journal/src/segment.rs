@@ -3,7 +3,6 @@
 use std::io::IoSlice;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::{Entry, HEADER_BYTES, Head, align, segment_name};
@@ -32,7 +31,7 @@ impl<F> Active<F> {
 
     /// The size of the largest entry that fits.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let for_a_seal = if synod_planted::is(Bug::SealWithoutRoom) { 0 } else { self.head.block_bytes };
+        let for_a_seal = self.head.block_bytes;
         self.head.prepared_bytes.saturating_sub(self.offset + for_a_seal)
     }
 }
@@ -92,7 +91,6 @@ pub(crate) fn create<D: Disk>(
 ) -> Result<Active<D::File>, Error> {
     while next_files.recycle_oldest(disk, options, unneeded)? {}
     let block = options.block_bytes;
-    let overstated = u64::from(synod_planted::is(Bug::HeadSealsTooMuch));
     let carried_bytes =
         plan.carried.map_or(0, |carried| align((HEADER_BYTES + carried.payload.len()) as u64, block));
     let mut head = Head {
@@ -100,14 +98,13 @@ pub(crate) fn create<D: Disk>(
         segment: plan.segment,
         prepared_bytes: 0,
         first_batch: plan.carried.map_or(plan.next_batch, |carried| carried.number),
-        sealed_through: plan.carried.map_or(plan.next_batch - 1 + overstated, |carried| carried.number),
+        sealed_through: plan.carried.map_or(plan.next_batch - 1, |carried| carried.number),
         oldest_segment: plan.oldest_segment,
         recycled: next_files.spare.is_recycled(),
         blob_bytes: plan.blob.len() as u64,
         checksum: 0,
     };
-    let room_for_carried = if synod_planted::is(Bug::CarriedBatchWithoutRoom) { 0 } else { carried_bytes };
-    let needed_bytes = head.end() + room_for_carried + align(plan.entry_bytes, block) + block;
+    let needed_bytes = head.end() + carried_bytes + align(plan.entry_bytes, block) + block;
     head.prepared_bytes = needed_bytes.max(options.segment_bytes);
     let prepared = next_files.prepare_all(disk, options, unneeded, head.prepared_bytes);
     let NextFiles { spare, reserve, .. } = next_files;

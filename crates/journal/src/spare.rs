@@ -9,8 +9,6 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 
-use synod_planted::Bug;
-
 use crate::format::{RESERVE, SPARE};
 use crate::{Disk, DiskFile, Error};
 
@@ -126,16 +124,10 @@ impl<F: DiskFile> Spare<F> {
         // If a later step fails, the file is filled with zeros again before any use.
         *self = Spare::new();
         let failed = |action| move |source| space_or_io(action, SPARE, size, source);
-        let written = match synod_planted::is(Bug::HeadNotSynced) {
-            true => file.write_at(0, parts),
-            false => file.write_synced_at(0, parts),
-        };
-        written.map_err(failed("write and sync the head of"))?;
+        file.write_synced_at(0, parts).map_err(failed("write and sync the head of"))?;
         // Sync the head before the rename: then a segment without a valid head can only be damage.
         disk.rename(SPARE, name).map_err(failed("rename"))?;
-        if !synod_planted::is(Bug::DirectoryNotSynced) {
-            disk.sync_directory().map_err(|source| Error::io("sync the directory of", name, source))?;
-        }
+        disk.sync_directory().map_err(|source| Error::io("sync the directory of", name, source))?;
         Ok(file)
     }
 }
@@ -143,9 +135,6 @@ impl<F: DiskFile> Spare<F> {
 /// Renames a file to [`SPARE`], durably.
 fn take_name<D: Disk>(disk: &mut D, from: &str) -> Result<(), Error> {
     disk.rename(from, SPARE).map_err(|source| Error::io("rename", from, source))?;
-    if synod_planted::is(Bug::SpareNameNotSynced) {
-        return Ok(());
-    }
     disk.sync_directory().map_err(|source| Error::io("sync the directory of", SPARE, source))
 }
 

@@ -12,7 +12,6 @@
 //! Of two learners neither is a majority, so both stop; three can tell who is right. Observers
 //! compare too, but vouch for nobody.
 
-use synod_planted::Bug;
 use synod_protocol::message::{Chains, ToLearner};
 use synod_protocol::role::Delay;
 use synod_protocol::{LearnerId, Slot};
@@ -89,8 +88,7 @@ impl Alarm {
         effects: &mut Out,
     ) -> bool {
         asked.truncate(MOST);
-        let moved =
-            !synod_planted::is(Bug::DivergenceIgnored) && self.comparison.take(from, &told, &self.history);
+        let moved = self.comparison.take(from, &told, &self.history);
         let told: Vec<_> = asked.iter().filter_map(|slot| Some((*slot, self.history.at(*slot)?))).collect();
         // Ask again at once only if this answer brought the search on. Otherwise two learners could
         // ask each other for ever.
@@ -134,10 +132,7 @@ impl Alarm {
         };
         let differing = state.peers().filter_map(differs).count();
         let own = usize::from(!state.is_observer());
-        let mut agreeing = state.peers().filter(vouches).count() + own;
-        if synod_planted::is(Bug::ObserverVouches) {
-            agreeing += state.linked_observers().filter(vouches).count();
-        }
+        let agreeing = state.peers().filter(vouches).count() + own;
         let count = state.peers().count() + own;
         let majority = count / 2 + 1;
         if agreeing >= majority {

@@ -6,7 +6,6 @@
 //! side: a slot is reported as synced only once a checkpoint of it is. Absent on purpose: files and
 //! threads.
 
-use synod_planted::Bug;
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClusterId, Slot};
@@ -102,9 +101,7 @@ impl Checkpoints {
     /// Bytes of applied slots after which a checkpoint is due. Never more than acceptors have room
     /// for: they may drop only slots that are in a checkpoint (S11).
     fn interval_bytes(&self, tuning: &Tuning) -> u64 {
-        let room_bytes =
-            if synod_planted::is(Bug::CheckpointIgnoresRoom) { u64::MAX } else { self.room_bytes };
-        tuning.checkpoint_bytes.min(room_bytes)
+        tuning.checkpoint_bytes.min(self.room_bytes)
     }
 
     /// Whether there are applied slots that no checkpoint holds, and a checkpoint can begin.
@@ -116,9 +113,6 @@ impl Checkpoints {
     /// Begins a checkpoint, if it can.
     pub(crate) fn begin<S: Storage>(&mut self, state: &mut State<S>) -> Option<Checkpoint<S::Snapshot>> {
         let cluster = state.cluster.filter(|_| self.may_begin(state))?;
-        if synod_planted::is(Bug::SyncedBeforeSync) {
-            self.synced = state.machine.applied();
-        }
         (self.stage, self.since_bytes) = (Stage::Writing, 0);
         let is_other = std::mem::take(&mut self.is_other);
         Some(Checkpoint { image: state.machine.checkpoint(), cluster, is_other })

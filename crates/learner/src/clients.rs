@@ -1,7 +1,6 @@
 //! How a learner serves clients: attachments, replies to their calls (S9), reads (S10), forwarded
 //! commands, expiry of sessions and leases.
 
-use synod_planted::Bug;
 use synod_protocol::command::{self, BatchBuilder, Command, Opened, Outcome, SessionId};
 use synod_protocol::message::{
     Attach, AttachState, Consistency, Look, NotTaken, Propose, Read, ReadsBuilder, ToClient, ToProposer,
@@ -39,7 +38,7 @@ pub(crate) struct Clients {
 
 /// Whether clients are answered: not while the state may be wrong (S7).
 pub(crate) fn answers<S: Storage>(state: &State<S>) -> bool {
-    !state.in_doubt || synod_planted::is(Bug::AnswersInDoubt)
+    !state.in_doubt
 }
 
 impl Clients {
@@ -133,9 +132,7 @@ impl Clients {
 
     pub(crate) fn on_read<S: Storage>(&mut self, from: ClientId, reads: message::Reads, state: &State<S>) {
         let most_key_bytes = usize::try_from(state.config.limits.key_bytes).unwrap_or(usize::MAX);
-        let waits = |read: &Read<'_>| {
-            read.consistency == Consistency::Linearizable && !synod_planted::is(Bug::ReadWithoutRound)
-        };
+        let waits = |read: &Read<'_>| read.consistency == Consistency::Linearizable;
         let is_plain = |read: Read<'_>| waits(&read) && read.key.len() <= most_key_bytes;
         if reads.len() as u64 <= self.reads.room() && reads.iter().all(is_plain) {
             return self.wait(from, reads);
@@ -179,9 +176,7 @@ impl Clients {
             if outgoing.is_full() || !answers {
                 return outgoing.busy(id, as_of, retry_ms);
             }
-            if let Err(refusal) = acting.check(client, [Need::Key(key, Access::Read)], &state.machine)
-                && !synod_planted::is(Bug::ReadsUnguarded)
-            {
+            if let Err(refusal) = acting.check(client, [Need::Key(key, Access::Read)], &state.machine) {
                 return outgoing.refused(id, as_of, refusal);
             }
             // A key over the limit was cut, so a record found for it isn't the one asked for.

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::{LearnerId, Slot};
 use tracing::{debug, warn};
 
@@ -40,8 +39,7 @@ impl Following {
     pub(crate) fn note_progress(&mut self, peer: LearnerId, slot: Slot, tail: Slot) {
         let Some(applied) = self.peers.get_mut(&peer) else { return };
         *applied = slot.max(*applied);
-        let early = u64::from(synod_planted::is(Bug::FollowerLeftOneEarly));
-        if applied.next().plus(early) >= tail {
+        if applied.next() >= tail {
             debug!(%peer, %slot, "this learner keeps all the log that the peer needs: pins nothing for it");
             self.peers.remove(&peer);
         }

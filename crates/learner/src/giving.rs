@@ -13,7 +13,6 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToClient, ToLearner};
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::{NodeId, Slot, wire};
@@ -202,11 +201,9 @@ impl<S: Storage> Giving<S> {
 
     /// The slot above which acceptors must keep the log, for a transfer or for followers.
     pub(crate) fn pinned(&self) -> Option<Slot> {
-        let followed = self.following.lowest().filter(|_| !synod_planted::is(Bug::FollowerUnpinned));
         let given = self.given.as_ref().filter(|given| given.is_pinned);
         let given = given.map(|given| given.image.applied());
-        let lowest = given.into_iter().chain(followed).min();
-        lowest.filter(|_| !synod_planted::is(Bug::PinIgnored))
+        given.into_iter().chain(self.following.lowest()).min()
     }
 }
 

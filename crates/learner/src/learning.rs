@@ -2,7 +2,6 @@
 //! machine in slot order (S7). Or a peer's state replaces the learner's. Here the parts of a
 //! learner work together.
 
-use synod_planted::Bug;
 use synod_protocol::message::{Chains, Chosen, Fetch, Fetched, Subscribe, ToLearner, ToProposer, Wants};
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::{Ballot, LearnerId, NodeId, ProposerId, Slot, Value};
@@ -159,7 +158,7 @@ impl<S: Storage> Learner<S> {
         let (before, slot) = (self.state.machine.applied(), machine.applied());
         self.catch_up.note_learned();
         self.receiving.end(self.log.known());
-        if slot <= before && !synod_planted::is(Bug::SnapshotOverNewer) {
+        if slot <= before {
             return self.ignore_older_snapshot(slot);
         }
         info!(%before, %slot, "installed a peer's state");
@@ -172,9 +171,7 @@ impl<S: Storage> Learner<S> {
         self.looking.clear();
         self.watching.on_installed(&self.state, effects);
         self.giving.following.clear();
-        if !synod_planted::is(Bug::HistoryOfOlderState) {
-            self.alarm.note_installed(slot, chain);
-        }
+        self.alarm.note_installed(slot, chain);
         self.clients.on_installed(&self.state, effects);
         self.learn_waiting(effects);
     }

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use synod_planted::Bug;
 use synod_protocol::message::{Fetch, Fetched};
 use synod_protocol::{Slot, SlotRange, Value};
 
@@ -81,8 +80,7 @@ impl Log {
     pub(crate) fn note_fetched(&mut self, bytes: u64, slots: u64) {
         let lacking = self.gap().map_or(0, |gap| gap.last.0 - gap.first.0 + 1);
         let slot_bytes = bytes / slots.max(1) + SLOT_BYTES;
-        self.is_far &=
-            synod_planted::is(Bug::FarForEver) || lacking.saturating_mul(slot_bytes) > self.buffer_bytes / 8;
+        self.is_far &= lacking.saturating_mul(slot_bytes) > self.buffer_bytes / 8;
     }
 
     /// Takes in a chosen value. A slot that was learned before changes nothing.
@@ -107,10 +105,8 @@ impl Log {
 
     /// Hands out the next slot, if its value is here.
     pub(crate) fn take_next(&mut self) -> Option<(Slot, Value)> {
-        let over_gap = || self.waiting.first_key_value().map(|(slot, _)| *slot);
-        let from = if synod_planted::is(Bug::AppliedOverGap) { over_gap()? } else { self.next };
-        let value = self.waiting.remove(&from)?;
         let slot = self.next;
+        let value = self.waiting.remove(&slot)?;
         self.waiting_bytes -= cost(&value);
         self.next = slot.next();
         self.tail_bytes += cost(&value);

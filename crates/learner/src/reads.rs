@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use synod_planted::Bug;
 use synod_protocol::message::{Look, Reads, ToAcceptor, ToProposer};
 use synod_protocol::role::Delay;
 use synod_protocol::{AcceptorId, ClientId, DiskAt, Positions, Rosters, Slot, Voter};
@@ -101,7 +100,7 @@ impl Rounds {
     pub(crate) fn new(life: u64, most: u64) -> Rounds {
         Rounds {
             arrived: Vec::new(),
-            round: if synod_planted::is(Bug::ReadRoundReusedAfterRestart) { 0 } else { life },
+            round: life,
             in_flight: VecDeque::new(),
             positions: Positions::default(),
             unsettled: BTreeMap::new(),
@@ -125,10 +124,7 @@ impl Rounds {
     /// Takes in reads. The caller has checked that there is room.
     pub(crate) fn arrive(&mut self, reads: Waiting) {
         self.count += reads.count();
-        match self.in_flight.back_mut() {
-            Some(round) if synod_planted::is(Bug::ReadJoinsRunningRound) => round.reads.push(reads),
-            Some(_) | None => self.arrived.push(reads),
-        }
+        self.arrived.push(reads);
     }
 
     /// Begins a round for all reads that have arrived, unless too many rounds are in flight.
@@ -144,9 +140,6 @@ impl Rounds {
 
     /// The members have changed, or may soon: rounds in flight begin again, under new numbers.
     pub(crate) fn begin_anew<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
-        if synod_planted::is(Bug::ReadRoundKept) {
-            return;
-        }
         for round in &mut self.in_flight {
             self.round = self.round.wrapping_add(1);
             (round.number, round.answers) = (self.round, BTreeMap::new());
@@ -236,10 +229,7 @@ impl Rounds {
         }
         current.answers.insert(from, (disk, highest));
         let voters: Vec<Voter> = current.answers.iter().map(|(id, (disk, _))| (*id, disk.id)).collect();
-        let now_alone = synod_planted::is(Bug::ReadIgnoresHeir) && rosters.now.is_phase1(&voters);
-        let too_few = synod_planted::is(Bug::ReadRoundOfTooFew)
-            && voters.len() + 1 >= rosters.now.quorums.phase1().max(2);
-        if rosters.is_phase1(&voters) || now_alone || too_few {
+        if rosters.is_phase1(&voters) {
             let round = self.in_flight.remove(at).expect("it was found there");
             let slot = round.answers.values().map(|(_, highest)| *highest).max().unwrap_or_default();
             if !round.reads.is_empty() {
@@ -252,7 +242,6 @@ impl Rounds {
     /// Takes out the reads whose slot is applied.
     pub(crate) fn take_ready(&mut self, applied: Slot) -> Vec<Waiting> {
         let mut ready = Vec::new();
-        let applied = if synod_planted::is(Bug::ReadBeforeApplied) { Slot(u64::MAX) } else { applied };
         while let Some(entry) = self.unsettled.first_entry().filter(|entry| *entry.key() <= applied) {
             ready.append(&mut entry.remove());
         }

@@ -16,7 +16,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToLearner, Transfer};
 use synod_protocol::role::Delay;
 use synod_protocol::{LearnerId, Slot};
@@ -143,7 +142,7 @@ impl<S: Storage> Receiving<S> {
     pub(crate) fn note_learned(&mut self, applied: Slot) {
         let Some(under_way) = &self.under_way else { return };
         let is_needed = under_way.building.as_ref().is_some_and(|(slot, _)| applied < *slot);
-        if !is_needed && !synod_planted::is(Bug::SnapshotOverNewer) {
+        if !is_needed {
             info!(%applied, "learned its next slot from the log after all: needs no snapshot");
             self.under_way = None;
             self.joining.end();
@@ -250,7 +249,7 @@ impl<S: Storage> Receiving<S> {
             return None;
         };
         let is_wanted = match &under_way.building {
-            Some((slot, _)) => *slot == chunk.slot || synod_planted::is(Bug::ChunkOfAnotherSlot),
+            Some((slot, _)) => *slot == chunk.slot,
             None => chunk.slot >= under_way.least && chunk.slot > applied,
         };
         if !is_wanted || chunk.cursor != under_way.cursor {

@@ -9,7 +9,6 @@ mod waiting;
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
-use synod_planted::Bug;
 use synod_protocol::command::SessionId;
 use synod_protocol::message::{Event, Keys, Place, Sight, Watch};
 use synod_protocol::rights::Access;
@@ -163,10 +162,7 @@ impl Watching {
             let Some(sight) = self.changes(keys, (*after).max(behind(before)), state).flatten() else {
                 continue;
             };
-            let sight = match allowed {
-                Err(refusal) if !synod_planted::is(Bug::WatchGuardedAtItsStart) => Sight::Refused(refusal),
-                Ok(()) | Err(_) => sight,
-            };
+            let sight = allowed.map_or_else(Sight::Refused, |()| sight);
             self.stop_waiting(asked);
             tell(asked.0, asked.1, sight, state, effects);
         }

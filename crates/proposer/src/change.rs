@@ -19,7 +19,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use synod_planted::Bug;
 use synod_protocol::message::{Change, Progress, ToAcceptor, ToClient, ToLearner, Wish};
 use synod_protocol::roster::Known;
 use synod_protocol::tuning::Tuning;
@@ -192,10 +191,8 @@ impl Leading {
             }
             Some(mark) if !change.asks => {
                 let is_held = self.held_by(&heir, heir.quorums.phase2()) >= mark;
-                let synced = !self.learners_differ(change)
-                    || reports.synced_by(&heir) >= mark
-                    || synod_planted::is(Bug::HeirLearnersUnsynced);
-                if (is_held || synod_planted::is(Bug::HeirNotCaughtUp)) && synced {
+                let synced = !self.learners_differ(change) || reports.synced_by(&heir) >= mark;
+                if is_held && synced {
                     info!(%ballot, number = heir.number, "asks acceptors to vote for new members");
                     if let Some(change) = &mut self.members.change {
                         (change.is_final, change.asks) = (true, true);
@@ -208,8 +205,7 @@ impl Leading {
                 let known = self.members.known.iter().filter(|(_, known)| **known == voted);
                 let voters: Vec<Voter> =
                     known.filter_map(|(id, _)| Some((*id, self.disk_of(*id)?))).collect();
-                let enough = self.rosters.now.is_phase2(&voters);
-                if enough || (synod_planted::is(Bug::HeirByOneVote) && !voters.is_empty()) {
+                if self.rosters.now.is_phase2(&voters) {
                     self.succeed(heir, tuning, effects);
                     for learner in subscribers.all() {
                         effects.send(learner, ToLearner::Rosters(Box::new(self.rosters.clone())));
@@ -310,7 +306,6 @@ impl Leading {
         if let Some(fault) = wish.heir.fault() {
             return Change::Refused { why: format!("these members can't work: {fault}") };
         }
-        let may_replace = synod_planted::is(Bug::HeirReplaced) && self.members.change.is_some();
         match &mut self.members.change {
             Some(change) if *change.heir == wish.heir => {
                 (change.unasked, change.without) = (0, wish.without);
@@ -318,11 +313,11 @@ impl Leading {
             _ if wish.heir.number != self.rosters.now.number + 1 => {
                 return Change::Other(Box::new(self.rosters.in_force()));
             }
-            Some(change) if !may_replace => {
+            Some(change) => {
                 let heir = Some((self.ballot, Arc::clone(&change.heir)));
                 return Change::Other(Box::new(Rosters { heir, ..self.rosters.clone() }));
             }
-            Some(_) | None => {
+            None => {
                 self.rosters.heir = None;
                 self.begin_change(wish, tuning, effects);
             }

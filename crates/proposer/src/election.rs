@@ -7,7 +7,6 @@
 //! used twice. [`crate::phase`] adds up the replies; [`crate::safe_value`] says what to propose
 //! afterwards.
 
-use synod_planted::Bug;
 use synod_protocol::message::{Promise, ToAcceptor};
 use synod_protocol::role::Delay;
 use synod_protocol::{AcceptorId, Ballot, Slot, Voter};
@@ -30,9 +29,6 @@ impl Proposer {
                 // An acceptor seemed far away, but was only paused.
                 wait(probing, jitter_ms, effects);
             }
-        }
-        if synod_planted::is(Bug::ProbeAnswersDropped) {
-            probing.next_probe();
         }
         self.send_probe(effects);
     }
@@ -97,9 +93,7 @@ impl Proposer {
         let round = self.highest_round + 1;
         let ballot = Ballot { round, proposer: self.config.id, life: self.config.life };
         assert!(ballot > self.highest_ballot, "S5: {ballot:?} is not above {:?}", self.highest_ballot);
-        if !synod_planted::is(Bug::BallotReusedAfterStepDown) {
-            self.heard_of(ballot);
-        }
+        self.heard_of(ballot);
         info!(%ballot, "prepares");
         let positions = self.positions.clone();
         self.phase = Phase::Preparing(Preparing::new(ballot, &self.rosters, positions, floor));
@@ -159,9 +153,6 @@ impl Proposer {
     pub(crate) fn on_heal(&mut self, effects: &mut Out) {
         let Phase::Leading(leading) = &mut self.phase else { return };
         effects.set_timer(Timer::Heal, Delay::exactly(self.config.tuning.times.heal_ms));
-        if synod_planted::is(Bug::HealingForgotten) {
-            return;
-        }
         if leading.heal(&self.config.tuning, effects) {
             let floor = leading.highest_floor();
             warn!(ballot = %leading.ballot, %floor, "acceptors have dropped slots that it needs: runs Phase 1 again");

@@ -15,7 +15,6 @@
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::{LearnerId, Roster, Rosters, Slot};
 
 /// What learners have reported.
@@ -51,28 +50,19 @@ impl Reports {
 
     /// One more than f_l learners of `roster` have synced every slot up to here.
     pub(crate) fn synced_by(&self, roster: &Roster) -> Slot {
-        let counts = |id: &LearnerId| roster.has(*id) || synod_planted::is(Bug::FloorOfObservers);
         let mut synced: Vec<Slot> =
-            self.synced.iter().filter(|(id, _)| counts(id)).map(|(_, synced)| *synced).collect();
+            self.synced.iter().filter(|(id, _)| roster.has(**id)).map(|(_, synced)| *synced).collect();
         synced.sort_unstable_by(|a, b| b.cmp(a));
-        let count = roster.learners().count();
-        let mut needed = count.saturating_sub(1) / 2 + 1;
-        if synod_planted::is(Bug::FloorOfOneReport) {
-            needed = 1;
-        } else if synod_planted::is(Bug::FloorOfAllReports) {
-            needed = count;
-        }
+        let needed = roster.learners().count().saturating_sub(1) / 2 + 1;
         synced.get(needed - 1).copied().unwrap_or_default()
     }
 
     /// The leader's floor, given its floor so far and its chosen prefix. It never falls.
     pub fn floor(&self, so_far: Slot, chosen: Slot, rosters: &Rosters) -> Slot {
-        let counted = rosters.all().take(if synod_planted::is(Bug::FloorOfOldLearners) { 1 } else { 2 });
-        let enough = counted.map(|roster| self.synced_by(roster)).min().unwrap_or_default();
+        let enough = rosters.all().map(|roster| self.synced_by(roster)).min().unwrap_or_default();
         let counts = |id: &LearnerId| rosters.all().any(|roster| roster.has(*id));
         let pinned = self.pinned.iter().filter(|(id, _)| counts(id)).map(|(_, slot)| *slot).min();
-        let pinned = pinned.filter(|_| !synod_planted::is(Bug::FloorAbovePin)).unwrap_or(enough);
-        let chosen = if synod_planted::is(Bug::FloorAboveChosen) { enough } else { chosen };
+        let pinned = pinned.unwrap_or(enough);
         so_far.max(enough.min(pinned).min(chosen).next())
     }
 }

@@ -10,7 +10,6 @@ mod room;
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::message::{Accept, Accepted, Chosen, Fetch, ToAcceptor, ToLearner};
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
@@ -259,10 +258,9 @@ impl Leading {
         self.stream_late(subscribers, effects);
         self.stated = self.pipeline.chosen();
         let positions = &self.latest_positions;
-        let tells = !positions.is_empty() && !synod_planted::is(Bug::PositionsNotTold);
         for acceptor in self.everyone() {
             self.send_accept(acceptor, Vec::new(), effects);
-            if tells {
+            if !positions.is_empty() {
                 let positions = positions.clone();
                 effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot, positions });
             }

@@ -22,7 +22,6 @@ pub mod thrifty;
 
 use std::sync::Arc;
 
-use synod_planted::Bug;
 use synod_protocol::cluster::Cluster;
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Accepted, Fetched, NotTaken, ToAcceptor, ToProposer};
@@ -112,10 +111,7 @@ pub struct Proposer {
 
 impl Proposer {
     /// A proposer that knows nothing yet.
-    pub fn new(mut config: Config) -> Proposer {
-        if synod_planted::is(Bug::BallotReusedAfterRestart) {
-            config.life = 0;
-        }
+    pub fn new(config: Config) -> Proposer {
         Proposer {
             reports: Reports::default(),
             phase: Phase::Probing(Probing::after(0)),
@@ -138,7 +134,7 @@ impl Proposer {
     /// Whether a learner that counts is subscribed. Observers don't count.
     fn is_heard(&self) -> bool {
         let now = &self.rosters().now;
-        self.subscribers.all().any(|learner| now.has(learner) || synod_planted::is(Bug::ObserverHeard))
+        self.subscribers.all().any(|learner| now.has(learner))
     }
 
     /// The leader, as far as this proposer knows: clients are referred to it.
@@ -196,9 +192,7 @@ impl Proposer {
 
     fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, effects: &mut Out) {
         match &mut self.phase {
-            Phase::Leading(leading)
-                if leading.ballot == accepted.ballot || synod_planted::is(Bug::AcksOfTwoBallotsMixed) =>
-            {
+            Phase::Leading(leading) if leading.ballot == accepted.ballot => {
                 leading.on_accepted(from, accepted, &self.config.tuning);
                 if let Some(positions) = leading.reached(accepted.disk) {
                     self.positions.merge(positions);
@@ -218,9 +212,6 @@ impl Proposer {
     fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
         match &mut self.phase {
             Phase::Leading(leading) => {
-                if synod_planted::is(Bug::ChosenPrefixFromHearsay) {
-                    leading.pipeline.believe(fetched.held);
-                }
                 leading.healing.take_fetched(from, fetched);
             }
             Phase::Probing(_) | Phase::Preparing(_) => ignore_stale(from, "values for an earlier lead"),
@@ -317,9 +308,7 @@ impl Role for Proposer {
                 Phase::Probing(_) => {}
                 Phase::Preparing(_) => self.ask_for_promises(effects),
                 Phase::Leading(leading) => {
-                    if !synod_planted::is(Bug::ResendForgotten) {
-                        leading.resend(effects);
-                    }
+                    leading.resend(effects);
                     effects.set_timer(Timer::Resend, Delay::exactly(self.config.tuning.times.resend_ms));
                 }
             },

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::message::Promise;
 use synod_protocol::{AcceptorId, Ballot, DiskAt, Positions, Rosters, Slot, Voter};
 
@@ -94,7 +93,8 @@ impl Preparing {
     /// Takes in a chunk of a promise for this ballot. Repeated and reordered chunks are harmless:
     /// votes can't change at a promised ballot.
     pub fn take(&mut self, from: AcceptorId, promise: Promise) -> Step {
-        self.learn(&promise.rosters);
+        // M5: the promise may tell of newer members, or of an heir.
+        self.rosters.learn(&promise.rosters);
         self.positions.merge(&promise.positions);
         if self.positions.went_back(promise.disk).is_some() {
             self.reports.remove(&from);
@@ -131,43 +131,20 @@ impl Preparing {
         self.finish()
     }
 
-    /// Takes in the rosters that a promise tells (M5).
-    fn learn(&mut self, told: &Rosters) {
-        let is_later = self.rosters.heir.is_some() && told.now.number == self.rosters.now.number;
-        if !is_later || !synod_planted::is(Bug::OlderHeirHeeded) {
-            self.rosters.learn(told);
-        }
-    }
-
     fn finish(&self) -> Step {
-        let counted = |progress: &Progress| {
-            let is_complete = progress.complete || synod_planted::is(Bug::IncompletePromiseCounts);
-            is_complete && self.positions.went_back(progress.disk).is_none()
-        };
+        let counted =
+            |progress: &Progress| progress.complete && self.positions.went_back(progress.disk).is_none();
         let complete = self.reports.iter().filter(|(_, progress)| counted(progress));
         let voters: Vec<Voter> = complete.clone().map(|(id, progress)| (*id, progress.disk.id)).collect();
-        let mut rosters = self.rosters.clone();
-        if synod_planted::is(Bug::HeirUnheeded) {
-            rosters.heir = None;
-        }
-        if synod_planted::is(Bug::FoundHeirInForce)
-            && let Some((since, heir)) = rosters.heir.take()
-        {
-            rosters = Rosters { now: heir, since, heir: None };
-        }
-        let old_alone = synod_planted::is(Bug::HeirNotAsked) && rosters.now.is_phase1(&voters);
-        let too_few =
-            synod_planted::is(Bug::PromisesOfTooFew) && voters.len() + 1 >= rosters.now.quorums.phase1();
-        if !rosters.is_phase1(&voters) && !old_alone && !too_few {
+        let rosters = self.rosters.clone();
+        if !rosters.is_phase1(&voters) {
             return Step::Waiting;
         }
-        if rosters.since > self.ballot && !synod_planted::is(Bug::CountsBeforeSince) {
+        if rosters.since > self.ballot {
             return Step::Overtaken;
         }
         // Others weren't asked for votes up to there.
-        let known =
-            if synod_planted::is(Bug::HeldOfIncompletePromiseIgnored) { Slot::ZERO } else { self.known };
-        let mut inheritance = inherit(known, complete.map(|(_, progress)| &progress.report));
+        let mut inheritance = inherit(self.known, complete.map(|(_, progress)| &progress.report));
         inheritance.floor = inheritance.floor.max(self.floor);
         Step::Done(Box::new(Found { inheritance, rosters, positions: self.positions.clone() }))
     }

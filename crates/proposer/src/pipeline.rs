@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use synod_planted::Bug;
 use synod_protocol::message::{Accepted, NotTaken};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
@@ -28,7 +27,7 @@ struct InFlight {
 
 impl InFlight {
     fn vote(&mut self, voter: Voter) {
-        if !self.voters.contains(&voter) || synod_planted::is(Bug::DuplicateAcksCounted) {
+        if !self.voters.contains(&voter) {
             self.voters.push(voter);
         }
     }
@@ -104,14 +103,6 @@ impl Pipeline {
     /// The last slot that was sent, or is known to be chosen.
     pub fn last_opened(&self) -> Slot {
         self.in_flight.last_key_value().map_or(self.chosen, |(slot, _)| *slot)
-    }
-
-    /// For a planted bug only: believes another process about what is chosen.
-    pub(crate) fn believe(&mut self, prefix: Slot) {
-        self.chosen = self.chosen.max(prefix);
-        self.next = self.next.max(self.chosen.next());
-        self.due = self.due.split_off(&self.chosen.next());
-        self.in_flight = self.in_flight.split_off(&self.chosen.next());
     }
 
     /// Slots in flight.
@@ -274,8 +265,7 @@ impl Pipeline {
     pub fn settle(&mut self, slot: Slot, tuning: &Tuning) {
         let slot = slot.min(self.chosen.plus(tuning.slots_in_flight()));
         if slot >= self.next {
-            let first = if synod_planted::is(Bug::SettleOverVotes) { self.chosen.next() } else { self.next };
-            self.due.extend((first.0..=slot.0).map(|number| (Slot(number), Value::NOOP)));
+            self.due.extend((self.next.0..=slot.0).map(|number| (Slot(number), Value::NOOP)));
             self.next = slot.next();
         }
     }
@@ -318,7 +308,7 @@ impl Pipeline {
         self.waiting_bytes = 0;
         self.waiting
             .drain(..)
-            .filter(|waiting| waiting.first || synod_planted::is(Bug::PartlyTakenRefused))
+            .filter(|waiting| waiting.first)
             .map(|waiting| (waiting.from, waiting.tag))
             .collect()
     }

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::{AcceptorId, Ballot, DiskId, Rosters, Voter};
 
 /// Watching the leader through the acceptors.
@@ -67,8 +66,7 @@ impl Probing {
             let counted = self.replies.iter().filter(|(_, (_, _, silent))| all || *silent);
             counted.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect()
         };
-        let reached = rosters.is_phase2(&voters(true)) || synod_planted::is(Bug::StandsWithoutPhase2Quorum);
-        rosters.is_phase1(&voters(false)) && reached
+        rosters.is_phase1(&voters(false)) && rosters.is_phase2(&voters(true))
     }
 
     /// The highest ballot whose leader some acceptor hears.

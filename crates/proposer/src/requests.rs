@@ -4,7 +4,6 @@
 //! Upholds I14 (clients are told Busy over a limit, and while too few acceptors have room). Upholds
 //! S11 through [`crate::floor`].
 
-use synod_planted::Bug;
 use synod_protocol::message::{
     Chosen, NotTaken, PhaseName, Propose, ProposerStatus, Status, Subscribe, ToClient, ToLearner, Wants,
 };
@@ -45,9 +44,6 @@ impl Proposer {
         }
         self.reports.note(from, synced, pinned);
         if let Phase::Leading(leading) = &mut self.phase {
-            if synod_planted::is(Bug::ChosenPrefixFromHearsay) {
-                leading.pipeline.believe(synced);
-            }
             leading.raise_floor(&self.reports);
             let withheld_bytes = self.subscribers.withheld_bytes(from);
             let chosen = leading.chosen_from(next, self.config.tuning.chunk_bytes);

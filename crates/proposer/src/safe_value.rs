@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use synod_planted::Bug;
 use synod_protocol::value::Entry;
 use synod_protocol::{Ballot, Slot, Value};
 
@@ -25,9 +24,6 @@ pub struct Report {
 impl Report {
     /// Every slot up to here is chosen, by this report alone: the slot is held, or below the floor.
     pub fn known_chosen(&self) -> Slot {
-        if self.floor > Slot::FIRST && synod_planted::is(Bug::NewSlotsBelowFloor) {
-            return Slot::ZERO;
-        }
         self.held.max(self.floor.previous())
     }
 }
@@ -69,26 +65,21 @@ pub fn inherit<'a>(known: Slot, reports: impl Iterator<Item = &'a Report> + Clon
         // 3. Of several votes for a slot, the one at the highest ballot counts. Its leader picked
         //    the value by this same rule, so if any value was chosen up to that ballot, it is this
         //    one. A ballot has one value for a slot (S1), so equal ballots mean equal values.
-        let decides = *ballot > best.0 && !synod_planted::is(Bug::FirstReportedValue);
-        if decides || synod_planted::is(Bug::LastReportedValue) {
+        if *ballot > best.0 {
             *best = (*ballot, value);
         }
     }
 
     // 4. New values start above every vote and every chosen slot, and so not below any floor (step
     //    1).
-    let highest_vote = highest.last_key_value().filter(|_| !synod_planted::is(Bug::NewSlotsOverVotes));
-    let next = highest_vote.map_or(chosen, |(slot, _)| *slot).next();
+    let next = highest.last_key_value().map_or(chosen, |(slot, _)| *slot).next();
 
     // 5. Free slots in between are filled with noops, so that learners can pass them.
     let entries = (chosen.next().0..next.0)
         .map(Slot)
         .map(|slot| Entry {
             slot,
-            value: highest
-                .get(&slot)
-                .filter(|_| !synod_planted::is(Bug::OwnValueDespiteVote))
-                .map_or(Value::NOOP, |(_, value)| (*value).clone()),
+            value: highest.get(&slot).map_or(Value::NOOP, |(_, value)| (*value).clone()),
         })
         .collect();
     Inheritance { chosen, floor, entries, next }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use synod_planted::Bug;
 
 use crate::ids::DiskId;
 use crate::roster::Rosters;
@@ -28,11 +27,7 @@ pub struct DiskAt {
 impl DiskAt {
     /// A disk with so many synced records.
     pub fn new(id: DiskId, records: u64) -> DiskAt {
-        let rounded = match synod_planted::is(Bug::PositionRoundedUp) {
-            true => records.next_multiple_of(POSITION_STEP),
-            false => records - records % POSITION_STEP,
-        };
-        DiskAt { id, position: rounded }
+        DiskAt { id, position: records - records % POSITION_STEP }
     }
 }
 
@@ -109,7 +104,7 @@ impl Positions {
     /// *after* these positions: an earlier answer is merely late.
     pub fn went_back(&self, disk: DiskAt) -> Option<u64> {
         let known = self.of(disk.id);
-        (disk.position < known && !synod_planted::is(Bug::PositionIgnored)).then_some(known)
+        (disk.position < known).then_some(known)
     }
 }
 

@@ -10,8 +10,6 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use synod_planted::Bug;
-
 use crate::hello::Standing;
 use crate::ids::{ClusterId, NodeId, Slot};
 use crate::message::{Address, Message};
@@ -255,10 +253,7 @@ impl<R, T> Effects<R, T> {
             fill_hole(&mut self.messages[fill.message].1, fill, value);
         }
         if !self.records.is_empty() {
-            let persisted = persist.persist(self.records);
-            if !synod_planted::is(Bug::ReplyBeforeSync) {
-                persisted?;
-            }
+            persist.persist(self.records)?;
         }
         Ok(Released { messages: self.messages, timers: self.timers, halt: self.halt })
     }

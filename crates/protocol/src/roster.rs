@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use synod_planted::Bug;
 
 use crate::ids::{AcceptorId, Ballot, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
 use crate::limits::Limits;
@@ -79,8 +78,7 @@ impl Roster {
 
     /// Whether this disk of this acceptor is a member (M1).
     pub fn is_member(&self, (acceptor, disk): Voter) -> bool {
-        let seat = self.disks.get(&acceptor);
-        seat.is_some_and(|member| *member == disk || synod_planted::is(Bug::MemberByName))
+        self.disks.get(&acceptor) == Some(&disk)
     }
 
     fn count<'a>(&self, voters: impl IntoIterator<Item = &'a Voter>) -> usize {
@@ -190,15 +188,7 @@ impl Rosters {
 
     /// Whether `voters`, each named once, contain a Phase-2 quorum of each roster (M4).
     pub fn is_phase2(&self, voters: &[Voter]) -> bool {
-        let old = || self.now.is_phase2(voters) || synod_planted::is(Bug::VotesOfHeirAlone);
-        match &self.heir {
-            None if synod_planted::is(Bug::VotesOfTooFew) => {
-                self.now.count(voters) + 1 >= self.now.quorums.phase2().max(2)
-            }
-            None => self.now.is_phase2(voters),
-            Some(_) if synod_planted::is(Bug::VotesOfOldAlone) => self.now.is_phase2(voters),
-            Some((_, heir)) => old() && heir.is_phase2(voters),
-        }
+        self.now.is_phase2(voters) && self.heir.as_ref().is_none_or(|(_, heir)| heir.is_phase2(voters))
     }
 }
 

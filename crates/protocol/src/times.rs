@@ -7,8 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use synod_planted::Bug;
-
 use crate::ids::NodeId;
 use crate::roster::Roster;
 
@@ -93,8 +91,7 @@ pub struct Times {
 impl Times {
     /// The waits for an election timeout on one host, and for these round trips.
     pub fn new(election_timeout_ms: u64, trips: RoundTrips) -> Times {
-        let one_host = synod_planted::is(Bug::WaitsOfOneHost);
-        let RoundTrips { quorum_ms, farthest_ms } = if one_host { RoundTrips::default() } else { trips };
+        let RoundTrips { quorum_ms, farthest_ms } = trips;
         let part = |of: u64| (election_timeout_ms / of).max(1);
         Times {
             heartbeat_ms: part(6),

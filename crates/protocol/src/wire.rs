@@ -207,7 +207,7 @@ pub fn encode_greeting(greeting: &Greeting, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&MAGIC);
-    let Versions { oldest, newest } = release::spoken();
+    let Versions { oldest, newest } = SPOKEN;
     out.extend_from_slice(&newest.to_le_bytes());
     out.extend_from_slice(&oldest.to_le_bytes());
     encode(greeting, out);

@@ -9,7 +9,6 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{SessionId, check_lengths};
 use synod_protocol::rights::Rights;
@@ -199,15 +198,8 @@ impl<S: Storage> Builder<S> {
 
     /// The state, equal to the one from which the image was taken.
     pub fn finish(self) -> Result<StateMachine<S>, ImageError> {
-        let incomplete = ImageError::Incomplete { items: self.items };
-        let opening = match self.stage {
-            Stage::Ended(opening) => opening,
-            Stage::Keys(opening) | Stage::Sessions(opening, _)
-                if synod_planted::is(Bug::ImageEndNotAwaited) =>
-            {
-                opening
-            }
-            Stage::Opening | Stage::Sessions(..) | Stage::Keys(_) => return Err(incomplete),
+        let Stage::Ended(opening) = self.stage else {
+            return Err(ImageError::Incomplete { items: self.items });
         };
         let Builder { limits, sessions, leases, guard, storage, .. } = self;
         let beside = Beside { leases, guard: Arc::new(guard) };
@@ -355,8 +347,7 @@ impl<S: Storage> Builder<S> {
     }
 
     fn compare(&self, digest: u64) -> Result<(), ImageError> {
-        let same = digest == self.digest || synod_planted::is(Bug::ImageDigestIgnored);
-        if same { Ok(()) } else { Err(ImageError::Digest { items: self.items }) }
+        if digest == self.digest { Ok(()) } else { Err(ImageError::Digest { items: self.items }) }
     }
 
     fn check(&self, holds: bool, what: &'static str) -> Result<(), ImageError> {

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Command, Operation, Outcome, Refusal, SessionId, Stamp};
 use synod_protocol::rights::Actor;
@@ -65,7 +64,7 @@ impl<S: Storage> State<'_, S> {
         operation: Operation<&[u8]>,
     ) -> Result<Outcome, Refusal> {
         operation.check(self.limits)?;
-        if let Some(actor) = actor.filter(|_| !synod_planted::is(Bug::CallsUnguarded)) {
+        if let Some(actor) = actor {
             self.guard.check(actor, needs(operation), self.leases)?;
         }
         match operation {
@@ -110,7 +109,7 @@ impl<S: Storage> State<'_, S> {
         let (witness, leases) = (&mut *self.witness, [self.leases.of(key), lease]);
         let stamp = self.storage.put(key, value, |before| {
             let stamp = before.map_or(made, |RecordRef { stamp, .. }| Stamp {
-                created: if synod_planted::is(Bug::CreatedOverwritten) { revision } else { stamp.created },
+                created: stamp.created,
                 modified: revision,
                 version: stamp.version + 1,
             });

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::command::{Operation, Refusal};
 use synod_protocol::message::{Keys, Want};
 use synod_protocol::rights::{Access, Actor, Change, Grants, ROOT, Rights, Unfit, User};
@@ -57,9 +56,7 @@ fn of_txn(body: &[u8]) -> Vec<Need<'_>> {
     // One that can't be read isn't done.
     let Ok(program) = wire::decode_command::<Program<&[u8]>>(body) else { return vec![Need::User] };
     let mut needs = vec![Need::User];
-    if !synod_planted::is(Bug::ConditionsUnguarded) {
-        needs.extend(program.conditions.iter().map(|condition| Need::Keys(condition.keys, Access::Read)));
-    }
+    needs.extend(program.conditions.iter().map(|condition| Need::Keys(condition.keys, Access::Read)));
     for step in &program.steps {
         match step {
             Action::Put { key, value: _, lease } => {
@@ -136,7 +133,7 @@ impl Guard {
             Actor::Login { user, since } => {
                 let user = users.get(user);
                 let is_over = since.is_some() && *since != user.map(|user| user.since);
-                if is_over && !synod_planted::is(Bug::OldLoginCounts) {
+                if is_over {
                     return Err(Refusal::LoginOver);
                 }
                 user.ok_or(Refusal::Denied)?
@@ -152,9 +149,7 @@ impl Guard {
         match need {
             Need::Key(key, access) => self.end(user, key, access).is_some(),
             Need::Keys(keys, access) => self.may_all(user, keys, access),
-            Need::Attached(lease, access) => {
-                synod_planted::is(Bug::LeaseUnguarded) || self.may_attached(user, lease, access, leases)
-            }
+            Need::Attached(lease, access) => self.may_attached(user, lease, access, leases),
             Need::AnyWrite => self.spans_of(user, Access::Write).any(|spans| !spans.is_empty()),
             Need::User => true,
             Need::Root => false,
@@ -191,7 +186,6 @@ impl Guard {
                 None => return false,
                 Some(None) => return true,
                 Some(Some(end)) if keys.end.is_some_and(|last| last <= &end[..]) => return true,
-                Some(Some(_)) if synod_planted::is(Bug::RangeGuardedAtItsStart) => return true,
                 Some(Some(end)) => at = end.clone(),
             }
         }

@@ -19,7 +19,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::SessionId;
 use synod_protocol::rights::Rights;
@@ -177,13 +176,7 @@ impl<T: Snapshot> Image<T> {
     }
 
     fn opening(&self, older: Option<&Older<T>>) -> Opening {
-        let mut progress = self.progress;
-        if synod_planted::is(Bug::ImageWithOlderChain) {
-            progress.chain = older.map_or(0, |older| older.progress.chain);
-        }
-        if synod_planted::is(Bug::ImageWithoutRevision) {
-            progress.revision = Revision::ZERO;
-        }
+        let progress = self.progress;
         let base = older.map(|older| Base { applied: older.progress.applied, chain: older.progress.chain });
         Opening { limits: self.limits, progress, base, sessions: self.sessions.len(), keys: self.keys.len() }
     }
@@ -206,7 +199,6 @@ impl<T: Snapshot> Image<T> {
                 }
                 Section::Start => Section::Opening,
                 Section::Opening if !self.fill_rights(writer) => return ControlFlow::Break(Section::Opening),
-                Section::Opening if synod_planted::is(Bug::ImageWithoutSessions) => Section::Leases(None),
                 Section::Opening => Section::Sessions(None),
                 Section::Sessions(after) => {
                     self.fill_sessions(older, writer, after)?;
@@ -236,7 +228,7 @@ impl<T: Snapshot> Image<T> {
     /// Writes users and roles, if there are any. Returns whether they fitted.
     fn fill_rights(&self, writer: &mut Writer) -> bool {
         let rights = self.beside.guard.rights();
-        *rights == Rights::default() || synod_planted::is(Bug::RightsNotInImage) || writer.rights(rights)
+        *rights == Rights::default() || writer.rights(rights)
     }
 
     fn fill_sessions(
@@ -262,7 +254,7 @@ impl<T: Snapshot> Image<T> {
 
     fn fill_leases(&self, writer: &mut Writer, mut after: Option<LeaseId>) -> ControlFlow<Section> {
         for (id, lease) in self.beside.leases.after(after) {
-            if !synod_planted::is(Bug::LeasesNotInImage) && !writer.lease(id, lease) {
+            if !writer.lease(id, lease) {
                 return ControlFlow::Break(Section::Leases(after));
             }
             after = Some(id);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use synod_planted::Bug;
 use synod_protocol::command::{SessionId, Stamp};
 use synod_protocol::rights::{Actor, Rights};
 use synod_protocol::{LeaseId, Revision, Slot, wire};
@@ -136,9 +135,6 @@ impl Writer {
             writer.out.extend_from_slice(&session.nonce.to_le_bytes());
             writer.number(session.renewed.0);
             writer.number(session.lowest);
-            if synod_planted::is(Bug::RepliesNotInImage) {
-                return writer.number(0);
-            }
             writer.number(session.replies.len());
             for (sequence, KeptReply { slot, outcome }) in session.replies.iter() {
                 let (kind, detail) = outcome::parts(outcome);

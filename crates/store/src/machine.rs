@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Call, Command, Opened, Outcome, Record, Refusal, Reply, SessionId, commands};
 use synod_protocol::rights::Actor;
@@ -129,9 +128,8 @@ impl<S: Storage> StateMachine<S> {
     ) -> Reply {
         let Call { session: id, sequence, lowest, operation } = *call;
         let reply = |slot, outcome| Reply { session: id, sequence, slot, outcome };
-        let is_theirs = signed.is_none()
-            || synod_planted::is(Bug::ForeignSessionUsed)
-            || self.sessions.get(id).is_some_and(|session| session.is_of(signed));
+        let is_theirs =
+            signed.is_none() || self.sessions.get(id).is_some_and(|session| session.is_of(signed));
         let Some(session) = self.sessions.get_mut(id).filter(|_| is_theirs) else {
             return reply(slot, Outcome::Refused(Refusal::NoSession));
         };
@@ -146,7 +144,7 @@ impl<S: Storage> StateMachine<S> {
         let outcome = outcome.unwrap_or_else(Outcome::Refused);
         if outcome == Outcome::Closed {
             self.sessions.end(id);
-        } else if !synod_planted::is(Bug::RepliesNotKept) {
+        } else {
             session.keep(sequence, KeptReply { slot, outcome });
         }
         reply(slot, outcome)

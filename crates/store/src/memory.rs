@@ -13,7 +13,6 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 use imbl::OrdSet;
-use synod_planted::Bug;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::storage::{Record, RecordRef, Stamp, Storage};
@@ -135,10 +134,7 @@ impl MemoryStorage {
     /// If too many bytes are unused, moves the used records out of one block and frees it.
     fn tidy(&mut self) {
         let Some((number, block)) = self.arena.choose(self.spare_bytes) else { return };
-        let is_used = |(at, packed): &(At, Packed<'_>)| {
-            let now = self.cells.get(packed.cell() as usize).at;
-            now == *at || (now != At::NOWHERE && synod_planted::is(Bug::DeadRecordMoved))
-        };
+        let is_used = |(at, packed): &(At, Packed<'_>)| self.cells.get(packed.cell() as usize).at == *at;
         // Read all cells before changing any: then their waits for memory overlap.
         let used: Vec<Packed<'_>> =
             arena::records(number, &block).filter(is_used).map(|(_, packed)| packed).collect();
@@ -205,7 +201,6 @@ impl Storage for MemoryStorage {
                 let packed = match likely {
                     Some(packed) if packed.key() == *key => Some(packed),
                     // Another key with the same hash.
-                    Some(_) if synod_planted::is(Bug::HashTakenForKey) => likely,
                     Some(_) => self.find(key, hash).map(|cell| self.in_cell(cell)),
                     None => None,
                 };
@@ -240,14 +235,11 @@ impl Storage for MemoryStorage {
         let stamp = stamp(Some(self.arena.packed(at).record()));
         let record = RecordRef { stamp, value };
         let cell_now = self.cells.get_mut(cell as usize);
-        let is_rewritten = self.arena.rewrite(at, key, record);
-        if !is_rewritten {
+        if !self.arena.rewrite(at, key, record) {
             cell_now.at = self.arena.add(cell, key, record);
             self.arena.forget(at);
         }
-        if !(is_rewritten && synod_planted::is(Bug::OverwriteNotCheckpointed)) {
-            cell_now.write = self.writes;
-        }
+        cell_now.write = self.writes;
         self.tidy();
         stamp
     }

@@ -11,7 +11,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use synod_planted::Bug;
 use synod_protocol::Slot;
 use synod_protocol::command::{Outcome, SessionId};
 use synod_protocol::rights::Actor;
@@ -115,7 +114,7 @@ impl Session {
             self.lowest = lowest;
             self.replies.forget_below(lowest);
         }
-        let fenced = sequence < self.lowest && !synod_planted::is(Bug::FencedCallApplied);
+        let fenced = sequence < self.lowest;
         if fenced || sequence.saturating_sub(self.lowest) >= window {
             return Admission::Outside;
         }

@@ -2,11 +2,11 @@
 //! back.
 //!
 //! Until a release has a successor, its own programs play one: they send longer messages, and new
-//! ones ([`synod_planted::is_next_release`]).
+//! ones. That is the edit `next-release` of `tests/mutants/bugs.toml`, so the test needs the copy
+//! with switches: `cargo run -p synod-mutants -- --test -- updates`.
 
 use std::process::Command;
 
-use synod_planted::NEXT_RELEASE;
 use synod_tests::{Daemons, command};
 
 use crate::steady::Steady;
@@ -22,10 +22,13 @@ fn synod(daemons: &Daemons, release: fn(&mut Command), arguments: &[&str]) -> St
 
 #[tokio::test]
 async fn a_cluster_is_updated_process_by_process_and_back() {
+    if std::env::var_os("SYNOD_ORIGINAL").is_none() {
+        return println!("SKIPPED: only the copy with switches can play the next release");
+    }
     let mut daemons = Daemons::formed("updates", (3, 2, 2)).await;
     let clients = Steady::start(&daemons).await;
     let this: fn(&mut Command) = |_| {};
-    let next: fn(&mut Command) = |command| _ = command.env(NEXT_RELEASE, "1");
+    let next: fn(&mut Command) = |command| _ = command.env("SYNOD_MUTANT", "next-release");
     for (to, from) in [(next, this), (this, next)] {
         for node in daemons.nodes() {
             daemons.stop(node).await;

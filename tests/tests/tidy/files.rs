@@ -15,6 +15,9 @@ pub(crate) fn project() -> &'static Files {
     PROJECT.get_or_init(|| {
         let top =
             Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests package lies one below the top");
+        // In the copy with switches, the rules are about the code that it was made from.
+        let original = std::env::var_os("SYNOD_ORIGINAL");
+        let top = original.as_ref().map_or(top, Path::new);
         let mut files = Files::new();
         collect(top, "", &mut files);
         assert!(files.len() > 50, "the walk found only {} files under {}", files.len(), top.display());

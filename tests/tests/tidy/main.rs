@@ -21,19 +21,18 @@ const PROSE_COLUMNS: usize = 100;
 
 /// The crates that each crate may use, also in its `main.rs`.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("planted", &[]),
     ("checker", &[]),
-    ("protocol", &["planted"]),
+    ("protocol", &[]),
     ("console", &["protocol"]),
-    ("journal", &["planted"]),
-    ("store", &["protocol", "planted"]),
-    ("link", &["protocol", "planted"]),
-    ("engine", &["protocol", "journal", "store", "planted"]),
+    ("journal", &[]),
+    ("store", &["protocol"]),
+    ("link", &["protocol"]),
+    ("engine", &["protocol", "journal", "store"]),
     ("daemon", &["protocol", "link", "journal", "console"]),
-    ("acceptor", &["protocol", "journal", "daemon", "console", "planted"]),
-    ("proposer", &["protocol", "daemon", "planted"]),
-    ("learner", &["protocol", "journal", "store", "engine", "daemon", "console", "planted"]),
-    ("client", &["protocol", "link", "planted"]),
+    ("acceptor", &["protocol", "journal", "daemon", "console"]),
+    ("proposer", &["protocol", "daemon"]),
+    ("learner", &["protocol", "journal", "store", "engine", "daemon", "console"]),
+    ("client", &["protocol", "link"]),
     // The store defines the format of backups, for `synod backup` and `synod restore`.
     ("operator", &["protocol", "link", "store", "client"]),
     ("synod", &["protocol", "link", "operator", "client", "console"]),
@@ -45,10 +44,9 @@ const ARROWS: &[(&str, &[&str])] = &[
         "simulator",
         &[
             "protocol", "journal", "store", "engine", "acceptor", "proposer", "learner", "client", "checker",
-            "console", "planted",
+            "console",
         ],
     ),
-    ("mutants", &["console"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",

@@ -8,6 +8,11 @@ use crate::trials::{
 #[test]
 fn s2_power_loss_at_every_operation_loses_nothing_that_was_persisted() {
     every_power_loss(voting);
+    println!("{} journals opened", take_runs());
+}
+
+#[test]
+fn s11_power_loss_while_the_floor_rises_loses_nothing() {
     every_power_loss(truncating);
     println!("{} journals opened", take_runs());
 }

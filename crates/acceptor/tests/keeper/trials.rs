@@ -2,7 +2,7 @@
 //! damaged at every possible place. The state that is opened afterwards must be the last one
 //! persisted, or the one that was being written.
 //!
-//! The keeper's tests and those of planted bugs run these trials.
+//! The tests are in `faults.rs`.
 
 use std::cell::Cell;
 
@@ -333,7 +333,6 @@ pub(crate) fn a_carried_vote() {
 
 /// S3: on a full disk, a process is killed before it has sealed its last vote. The next process has
 /// room to write that vote again.
-#[allow(dead_code, reason = "no planted bug is tried with it")]
 pub(crate) fn a_kill_on_a_full_disk() {
     let (disk, mut known) = (MemoryDisk::new(), Known::nothing());
     disk.limit(Some(8 * 1024));

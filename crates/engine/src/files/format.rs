@@ -17,7 +17,6 @@ use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes};
 use synod_journal::DiskFile;
-use synod_planted::Bug;
 use synod_protocol::{ClusterId, LearnerId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -113,8 +112,7 @@ impl Head {
 /// The checksum of bytes at `offset` of checkpoint `number`. So a block that was written to the
 /// wrong place is noticed.
 fn checksum(number: u64, offset: u64, bytes: &[u8]) -> u64 {
-    let place =
-        if synod_planted::is(Bug::CheckpointPlaceIgnored) { 0 } else { number.rotate_left(32) ^ offset };
+    let place = number.rotate_left(32) ^ offset;
     xxh3_64_with_seed(bytes, place)
 }
 
@@ -158,9 +156,7 @@ impl<F: DiskFile> Writer<F> {
         self.frame(END, &self.totals());
         let at = self.offset - self.waiting.len() as u64;
         self.file.write_at(at, &mut [IoSlice::new(&self.waiting)])?;
-        if !synod_planted::is(Bug::CheckpointNotSynced) {
-            self.file.sync()?;
-        }
+        self.file.sync()?;
         Ok(self.offset)
     }
 
@@ -216,9 +212,6 @@ impl<F: DiskFile> Reader<F> {
         let damaged = |offset, what| Err(Flaw::Damaged { offset, what });
         let mut frame = [0; FRAME_BYTES];
         let at = self.offset;
-        if at == self.size && synod_planted::is(Bug::CheckpointEndNotAwaited) {
-            return Ok(None);
-        }
         read(&self.file, self.size, at, &mut frame)?;
         let mut frame = frame.as_slice();
         let (length, told) = (frame.get_u32_le(), frame.get_u64_le());

@@ -7,7 +7,6 @@
 //! same result (I16).
 
 use synod_journal::{Disk, DiskFile};
-use synod_planted::Bug;
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Builder, ImageError, MemoryStorage, StateMachine};
@@ -78,7 +77,6 @@ pub(super) fn open<D: Disk>(mut disk: D, options: Options) -> Result<(Keeper<D>,
     let mut numbers = numbers_of(&names);
     // Never use a number twice, so that a renamed file never replaces another.
     let aside = names.iter().filter_map(|name| number_of(name.strip_prefix(ASIDE)?));
-    let aside = aside.filter(|_| !synod_planted::is(Bug::NumberOfSetAsideReused));
     let number = numbers.iter().copied().chain(aside).max().unwrap_or(0);
     let mut set_aside = Vec::new();
     loop {
@@ -86,12 +84,7 @@ pub(super) fn open<D: Disk>(mut disk: D, options: Options) -> Result<(Keeper<D>,
             read_latest(&mut disk, Some(options.learner), (options.limits, options.seed), &numbers)?;
         if let Some((flawed, why)) = flaw {
             let (name, renamed) = (name_of(flawed), format!("{ASIDE}{}", name_of(flawed)));
-            let moved = if synod_planted::is(Bug::DamagedCheckpointRemoved) {
-                disk.remove(&name)
-            } else {
-                disk.rename(&name, &renamed)
-            };
-            moved.map_err(KeeperError::io(format!("set {name} aside")))?;
+            disk.rename(&name, &renamed).map_err(KeeperError::io(format!("set {name} aside")))?;
             set_aside.push(SetAside { name, renamed, why });
             numbers.retain(|number| *number != flawed);
             continue;

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use synod_planted::Bug;
 
 use super::Consistency;
 use crate::command::Refusal;
@@ -50,9 +49,7 @@ pub struct Look {
 impl Look {
     /// Turns to what follows this part, at the same revision. False if nothing does.
     pub fn go_on(&mut self, part: &Part) -> bool {
-        if !synod_planted::is(Bug::ListOfManyRevisions) {
-            self.revision = Some(part.revision);
-        }
+        self.revision = Some(part.revision);
         self.limit = self.limit.saturating_sub(part.count);
         let next = part.next.clone().filter(|_| self.limit > 0);
         let goes_on = next.is_some();

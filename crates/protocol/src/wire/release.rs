@@ -42,26 +42,19 @@ pub enum Release {
     Neighbour,
 }
 
-/// The versions that this process speaks.
-pub(super) fn spoken() -> Versions {
-    Versions { newest: SPOKEN.newest + u32::from(synod_planted::is_next_release()), ..SPOKEN }
-}
-
 /// Reads how a greeting begins. Returns its sender's release, and the rest.
 pub(super) fn split_versions(body: &[u8]) -> Result<(Release, &[u8]), WireError> {
     let rest = body.strip_prefix(&MAGIC).ok_or(WireError::NotSynod)?;
     let (newest, rest) = rest.split_first_chunk::<4>().ok_or(WireError::NotSynod)?;
     let (oldest, rest) = rest.split_first_chunk::<4>().ok_or(WireError::NotSynod)?;
     let (newest, oldest) = (u32::from_le_bytes(*newest), u32::from_le_bytes(*oldest));
-    let own = spoken();
-    if newest < own.oldest {
+    if newest < SPOKEN.oldest {
         return Err(WireError::Older { newest });
     }
-    if oldest > own.newest {
+    if oldest > SPOKEN.newest {
         return Err(WireError::Newer { oldest });
     }
-    let is_same = newest == own.newest && !synod_planted::is_next_release();
-    Ok((if is_same { Release::Same } else { Release::Neighbour }, rest))
+    Ok((if newest == SPOKEN.newest { Release::Same } else { Release::Neighbour }, rest))
 }
 
 /// Decodes a message from a peer of this release. Nothing if it is of a kind that only the peer's

@@ -1,6 +1,5 @@
 //! Expire: ends a session, unless it was renewed after the learner proposed this.
 
-use synod_planted::Bug;
 use synod_protocol::Slot;
 use synod_protocol::command::SessionId;
 
@@ -11,9 +10,7 @@ use crate::session::Sessions;
 impl Sessions {
     /// Ends a session if `renewed` is still its last renewal. Returns whether it did.
     pub(crate) fn expire(&mut self, id: SessionId, renewed: Slot) -> bool {
-        let is_idle = self
-            .get(id)
-            .is_some_and(|session| session.renewed == renewed || synod_planted::is(Bug::ExpiryUnconditional));
+        let is_idle = self.get(id).is_some_and(|session| session.renewed == renewed);
         if is_idle {
             self.end(id);
         }

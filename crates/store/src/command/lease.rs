@@ -3,7 +3,6 @@
 //! A lease that ends takes its keys with it, all at one revision.
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::command::{Outcome, Refusal, leases_in};
 use synod_protocol::{LeaseId, Revision, Slot};
 
@@ -34,8 +33,7 @@ impl<S: Storage> State<'_, S> {
 
     /// Ends a lease if `renewed` is still its last renewal.
     pub(crate) fn lapse(&mut self, lease: LeaseId, renewed: Slot) {
-        let is_last = |last: Slot| last == renewed || synod_planted::is(Bug::LapseUnconditional);
-        let has_lapsed = self.leases.get(lease).is_some_and(|found| is_last(found.renewed));
+        let has_lapsed = self.leases.get(lease).is_some_and(|found| found.renewed == renewed);
         self.hash.lapse(lease, has_lapsed);
         if has_lapsed {
             self.end(lease);

@@ -4,7 +4,6 @@
 //! the revision. In between, the state refuses all other mutations, so that nobody writes to a
 //! state that is restored only in part.
 
-use synod_planted::Bug;
 use synod_protocol::Revision;
 use synod_protocol::command::{Outcome, Refusal, Stamp};
 
@@ -56,8 +55,7 @@ impl<S: Storage> State<'_, S> {
 
     /// Refuses other mutations while a restore is under way.
     pub(super) fn check_no_restore(&self) -> Result<(), Refusal> {
-        let free = self.progress.restoring.is_none() || synod_planted::is(Bug::WritesDuringRestore);
-        if free { Ok(()) } else { Err(Refusal::Restoring) }
+        if self.progress.restoring.is_none() { Ok(()) } else { Err(Refusal::Restoring) }
     }
 
     /// Refuses a restore if the state has mutations, or if another backup is being restored.
@@ -67,9 +65,7 @@ impl<S: Storage> State<'_, S> {
             return Err(Refusal::NotEmpty { revision });
         }
         match self.progress.restoring {
-            Some(other) if other.backup != backup && !synod_planted::is(Bug::BackupsMixed) => {
-                Err(Refusal::OtherBackup { backup: other.backup })
-            }
+            Some(other) if other.backup != backup => Err(Refusal::OtherBackup { backup: other.backup }),
             Some(_) | None => Ok(()),
         }
     }

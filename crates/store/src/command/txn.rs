@@ -7,7 +7,6 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use synod_planted::Bug;
 use synod_protocol::command::{Outcome, Record, Refusal, Stamp, check_lengths};
 use synod_protocol::message::{Found, Keys};
 use synod_protocol::txn::{Action, Condition, Done, Lists, Program, Test};
@@ -67,8 +66,6 @@ impl<'a, S: Storage> State<'a, S> {
         if has_changed {
             self.progress.revision = revision;
         }
-        let is_late = synod_planted::is(Bug::ConditionsAfterSteps);
-        let held = if is_late { Plan::new(self, &lists).block(0)? } else { held };
         Ok((Outcome::Txn { held, revision: has_changed.then_some(revision) }, done))
     }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use imbl::ordset::DiffItem;
-use synod_planted::Bug;
 
 use super::arena::{At, Shelf};
 use super::ordered_key::{OrderedKey, Sought};
@@ -103,13 +102,11 @@ impl Snapshot for MemorySnapshot {
             }
             differing.extend(together.iter().map(|packed| OrderedKey::new(packed.key(), packed.cell())));
         }
-        if !synod_planted::is(Bug::DeletesNotCheckpointed) {
-            let gone = older.order.diff(&self.order).filter_map(|item| match item {
-                DiffItem::Remove(place) => Some(place.gone()),
-                DiffItem::Add(_) => None,
-            });
-            differing.extend(gone);
-        }
+        let gone = older.order.diff(&self.order).filter_map(|item| match item {
+            DiffItem::Remove(place) => Some(place.gone()),
+            DiffItem::Add(_) => None,
+        });
+        differing.extend(gone);
         differing.sort_unstable();
         Differing(Arc::new(differing))
     }

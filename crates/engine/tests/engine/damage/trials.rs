@@ -1,4 +1,4 @@
-//! Damages the files of several kinds of stores. The tests of planted bugs run this too.
+//! Damages the files of several kinds of stores.
 
 #[path = "files.rs"]
 mod files;

@@ -2,9 +2,8 @@
 //! every place. The state that is opened afterwards must be that of a checkpoint, and no older than
 //! the last one that was reported as synced.
 //!
-//! The tests are in `files.rs`, and those of planted bugs run these trials too.
+//! The tests are in `files.rs`.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use synod_engine::files::{Keeper, KeeperError, Options, Recovered, verify};
@@ -22,18 +21,7 @@ pub(crate) const LIMITS: Limits = Limits { key_bytes: 9, value_bytes: 99, sessio
 /// Small, so that a checkpoint has several chunks.
 pub(crate) const OPTIONS: Options = Options { learner: LEARNER, limits: LIMITS, chunk_bytes: 150, seed: 7 };
 
-thread_local! {
-    static RUNS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// How many directories this thread has opened since the last call.
-#[allow(dead_code, reason = "asked by the tests of planted bugs")]
-pub(crate) fn take_runs() -> u64 {
-    RUNS.take()
-}
-
 pub(crate) fn open(disk: &MemoryDisk) -> (Keeper<MemoryDisk>, Recovered) {
-    RUNS.set(RUNS.get() + 1);
     Keeper::open(disk.clone(), OPTIONS).unwrap_or_else(|error| panic!("it isn't opened: {error}"))
 }
 

@@ -1,4 +1,4 @@
-//! The trials of the two engines side by side; also run with bugs planted.
+//! The trials of the two engines side by side.
 
 use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};

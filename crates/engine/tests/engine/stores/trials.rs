@@ -1,4 +1,4 @@
-//! A learner's stores while states come and go; also run with a bug planted.
+//! A learner's stores while states come and go.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! Trials of a journal on a disk in memory. Each trial causes one kind of trouble at every place
 //! where it can strike, and panics if the oracle doesn't allow what is found afterwards.
 //!
-//! The journal's tests run them on the journal as it ships. The tests of planted bugs run the same
-//! trials, to see that they fail. Absent on purpose: tests.
+//! Absent on purpose: tests.
 
 pub(crate) mod damage;
 pub(crate) mod failure;

@@ -1,4 +1,4 @@
-//! The trials of images; also run with bugs planted.
+//! The trials of images.
 
 use std::cell::Cell;
 

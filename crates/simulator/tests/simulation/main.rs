@@ -1,0 +1,58 @@
+//! Whole clusters in virtual time: over many seeds every promise is kept.
+//!
+//! `SYNOD_SIMULATION_SEEDS` sets how many seeds run, `SYNOD_SIMULATION_FROM` the first one.
+//! `synod-sim --seed N --story` repeats a failing seed, prints its story, and reduces it.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+mod search;
+mod sent_once;
+
+use std::time::Duration;
+
+use synod_simulator::batch::run_all;
+use synod_simulator::{Plan, run};
+
+/// Seeds that run by default; `scripts/check.sh` runs more.
+const SEEDS: u64 = 100;
+/// Seeds among which everything that can happen does.
+const MANY_SEEDS: u64 = 1_000;
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect(name))
+}
+
+#[test]
+fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
+    let from = number("SYNOD_SIMULATION_FROM").unwrap_or(1);
+    let seeds = number("SYNOD_SIMULATION_SEEDS").unwrap_or(SEEDS);
+    let summary = run_all(from..from + seeds, 2, |_, _| {});
+    println!("{}", summary.coverage);
+    let virtual_time = Duration::from_micros(summary.virtual_us);
+    println!("{} runs from seed {from}, {} events, {virtual_time:.0?}", summary.runs, summary.events);
+    for failure in &summary.failures {
+        let violation = failure.violation.as_ref().unwrap();
+        println!("seed {}: {violation} (replay: synod-sim --seed {} --story)", failure.seed, failure.seed);
+    }
+    assert_eq!(summary.failed, 0, "of {seeds} seeds from {from}");
+    assert_eq!(summary.short, 0, "runs that were too short to show much");
+    if seeds >= MANY_SEEDS {
+        let missing: Vec<_> = summary.coverage.missing().into_iter().map(|seen| seen.text()).collect();
+        assert!(missing.is_empty(), "never seen in {seeds} seeds: {missing:?}");
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_run_to_the_last_message() {
+    let trace = |seed| {
+        let mut lines = Vec::new();
+        let outcome = run(&Plan::draw(seed), Some(&mut |line| lines.push(line)));
+        (outcome.trace_hash, outcome.events, lines)
+    };
+    for seed in [1, 2, 3] {
+        let (first, again) = (trace(seed), trace(seed));
+        assert!(first == again, "seed {seed}");
+        assert_ne!(first.0, trace(seed + 1).0);
+        assert!(first.2.len() as u64 > first.1 / 4, "the story is told");
+    }
+}

@@ -1,0 +1,86 @@
+//! `synod-mutants`: builds mistakes into one copy of Synod's code, and then switches on one after
+//! the other, to see whether a test notices.
+//!
+//! A check that has never failed proves little. The mistakes are planted bugs, which break a
+//! promise and must be caught ([`bugs`], [`catch`]), or they are drawn at random ([`random`]). The
+//! code that ships knows nothing of either.
+
+mod bugs;
+mod catch;
+mod find;
+mod random;
+mod switch;
+mod trial;
+mod workshop;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail, ensure};
+use clap::Parser;
+
+use workshop::{Built, Workshop};
+
+#[derive(Debug, Parser)]
+#[command(
+    name = "synod-mutants",
+    version,
+    about = "Makes mistakes in a copy of Synod's code, and tells which ones no test notices",
+    after_help = "Exit status: 0 the tests noticed all mistakes, 1 they missed some, or failed without any."
+)]
+struct Flags {
+    /// Try the bugs of bugs.toml instead of random mistakes: all, or those named
+    #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with = "random")]
+    bugs: Option<Vec<String>>,
+    /// Run `cargo test` in the copy with the bugs of bugs.toml, all switched off
+    #[arg(long, conflicts_with = "random")]
+    test: bool,
+    #[command(flatten)]
+    random: random::Flags,
+    /// The project's directory
+    #[arg(long, default_value = ".")]
+    project: PathBuf,
+    /// With --test: arguments for the tests
+    #[arg(last = true, requires = "test")]
+    arguments: Vec<String>,
+}
+
+fn main() -> Result<ExitCode> {
+    let flags = Flags::parse();
+    let passed = if flags.test || flags.bugs.is_some() {
+        planted(&Workshop::new(&flags.project, "bugs")?, &flags)?
+    } else {
+        random::run(&Workshop::new(&flags.project, "mutants")?, &flags.random)?
+    };
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Builds the copy with all planted bugs. Returns whether what the flags ask for passes.
+fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
+    let mut bugs = bugs::read(&workshop.project)?;
+    for name in flags.bugs.iter().flatten() {
+        ensure!(bugs.contains_key(name), "no bug is called {name}: see tests/mutants/bugs.toml");
+    }
+    let switches = bugs::switches(&workshop.project, &bugs)?;
+    let programs = match workshop.build(&switches, &["--workspace".into()])? {
+        Built::Programs(programs) => programs,
+        Built::Errors(names, errors) => {
+            bail!("{errors}the copy doesn't compile; bugs in these lines: {names:?}")
+        }
+    };
+    let mut cargo = workshop.cargo_test();
+    cargo.args(["--workspace", "--no-fail-fast", "--"]).args(&flags.arguments);
+    // Tests of real processes mostly wait. Meanwhile the catchers use the idle cores.
+    let tests = flags.test.then(|| cargo.spawn()).transpose()?;
+    let missed = flags.bugs.as_ref().map(|names| {
+        bugs.retain(|name, _| names.is_empty() || names.contains(name));
+        catch::missed(&bugs, &programs)
+    });
+    let passed = tests.map(|mut tests| tests.wait()).transpose()?.is_none_or(|status| status.success());
+    let Some(missed) = missed.transpose()? else { return Ok(passed) };
+    missed.iter().for_each(|line| println!("MISSED {line}"));
+    let catchers: usize = bugs.values().map(|bug| bug.caught.len()).sum();
+    let count = bugs.values().filter(|bug| !bug.caught.is_empty()).count();
+    println!("{count} bugs: {} of {catchers} catchers noticed theirs", catchers - missed.len());
+    Ok(passed && missed.is_empty())
+}

@@ -1,0 +1,242 @@
+//! Rules of changing members that a role must keep by itself. Each trial is about one moment.
+
+use synod_acceptor::{Acceptor, Durable, Record};
+use synod_learner::Learner;
+use synod_proposer::Proposer;
+use synod_proposer::floor::Reports;
+use synod_proposer::phase::{Preparing, Step};
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{BatchBuilder, Command};
+use synod_protocol::message::{
+    Accepted, Consistency, Message, Promise, Propose, Read, ToAcceptor, ToClient, ToLearner, ToProposer, Wish,
+};
+use synod_protocol::role::{Effects, NothingToPersist, Persist, Role};
+use synod_protocol::tuning::Tuning;
+use synod_protocol::{
+    AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, Positions, ProposerId, QuorumSystem, Roster,
+    Rosters, Slot, SlotRange, Voter,
+};
+use synod_store::MemoryStorage;
+
+use super::proposer::{ADMIN, Sent, disk, hear, promise, roster, stands};
+
+const FIRST: [u16; 3] = [1, 2, 3];
+/// a4 takes a3's place.
+const HEIR: [u16; 3] = [1, 2, 4];
+
+fn members(number: u64, ids: [u16; 3]) -> Roster {
+    roster(number, QuorumSystem::majority(ids.map(AcceptorId)).unwrap(), 1)
+}
+
+fn voters(ids: &[u16]) -> Vec<Voter> {
+    ids.iter().map(|id| (AcceptorId(*id), disk(AcceptorId(*id)))).collect()
+}
+
+fn at(round: u64) -> Ballot {
+    Ballot { round, proposer: ProposerId(1), life: 7 }
+}
+
+/// What is known after a vote for an heir with these acceptors.
+fn voted(round: u64, ids: [u16; 3]) -> Rosters {
+    Rosters { heir: Some((at(round), members(2, ids).into())), ..Rosters::formed(members(1, FIRST)) }
+}
+
+#[test]
+fn m1_m4_quorums_count_the_disks_of_both_rosters() {
+    let (first, both) = (Rosters::formed(members(1, FIRST)), voted(5, HEIR));
+    let renewed = [voters(&[1]), vec![(AcceptorId(3), DiskId(99))]].concat();
+    assert!(!first.is_phase2(&renewed), "M1: another disk counts under an old name");
+    assert!(!both.is_phase2(&voters(&[1, 4])), "M4: a quorum of the heir alone chooses");
+    assert!(!both.is_phase2(&voters(&[1, 3])), "M4: a quorum of the old members alone chooses");
+    assert!(both.is_phase2(&voters(&[1, 2])));
+}
+
+fn told(from: u16, rosters: &Rosters) -> (AcceptorId, Promise) {
+    let promise = Promise {
+        ballot: at(9),
+        disk: disk(AcceptorId(from)).into(),
+        positions: Positions::default(),
+        rosters: Box::new(rosters.clone()),
+        floor: Slot::FIRST,
+        held: Slot::ZERO,
+        after: Slot::ZERO,
+        upto: Slot::ZERO,
+        complete: true,
+        votes: Vec::new(),
+    };
+    (AcceptorId(from), promise)
+}
+
+#[test]
+fn m5_m6_m7_phase_1_heeds_the_latest_heir() {
+    let first = Rosters::formed(members(1, FIRST));
+    let begin = || Preparing::new(at(9), &first, Positions::default(), Slot::FIRST);
+    let take = |preparing: &mut Preparing, (from, promise)| preparing.take(from, promise);
+    let mut preparing = begin();
+    take(&mut preparing, told(1, &voted(5, HEIR)));
+    let step = take(&mut preparing, told(3, &first));
+    assert!(step == Step::Waiting, "M5: no quorum of an heir was asked");
+    let Step::Done(found) = take(&mut preparing, told(4, &first)) else { panic!("both have a quorum") };
+    assert!(found.rosters.heir.is_some(), "M6: an heir with one vote is taken as in force");
+
+    let mut preparing = begin();
+    take(&mut preparing, told(1, &voted(5, HEIR)));
+    take(&mut preparing, told(3, &voted(6, [1, 2, 5])));
+    let heir = preparing.rosters.heir.as_ref().map(|(ballot, _)| *ballot);
+    assert!(heir == Some(at(6)), "M5: an earlier vote for an heir hides a later one");
+
+    let mut preparing = begin();
+    let later = Rosters { now: members(2, FIRST).into(), since: at(10), heir: None };
+    take(&mut preparing, told(1, &later));
+    let step = take(&mut preparing, told(2, &later));
+    assert!(step == Step::Overtaken, "M7: counts in members that came in force at a higher ballot");
+}
+
+struct Memory;
+
+impl Persist<Record> for Memory {
+    type Error = std::convert::Infallible;
+    fn persist(&mut self, _records: Vec<Record>) -> Result<(), Self::Error> {
+        Ok(())
+    }
+}
+
+#[test]
+fn m2_a_vote_for_an_heir_is_like_any_vote() {
+    let id = AcceptorId(1);
+    let (limits, cluster) = (Limits::default(), ClusterId(1));
+    let config =
+        synod_acceptor::Config { id, limits, election_timeout_ms: 100, chunk_bytes: 1 << 20, cache_bytes: 1 };
+    let mut durable = Durable::empty(id);
+    let rosters = Rosters::formed(members(1, FIRST));
+    durable.apply(&Record::Joined { disk: disk(id), cluster, limits: 1, rosters });
+    let mut role = Acceptor::new(config, durable);
+    let mut tell = |message| {
+        let mut effects = Effects::default();
+        role.on_message(ProposerId(1).into(), message, &mut effects).unwrap();
+        role.end_of_batch(&mut effects);
+        let Ok(released) = effects.release(&mut Memory);
+        let refuses =
+            matches!(released.messages.first(), Some((_, Message::Proposer(ToProposer::Nack { .. }))));
+        (refuses, role.durable().head().rosters.heir.is_some())
+    };
+    let prepare = |round| ToAcceptor::Prepare { ballot: at(round), after: Slot::ZERO };
+    tell(prepare(5));
+    assert!(tell(ToAcceptor::Rosters(voted(4, HEIR).into())) == (true, false), "M2: votes below its promise");
+    assert!(tell(ToAcceptor::Rosters(voted(7, HEIR).into())).1);
+    assert!(tell(prepare(6)).0, "M2: a vote for an heir raised no promise");
+}
+
+/// A leader whose first slot is chosen, and which was asked for this heir.
+fn changing(heir: &Roster) -> (Proposer, Ballot) {
+    let quorums = members(1, FIRST).quorums;
+    let tuning = Tuning { thrifty_ms: 0, ..Tuning::default() };
+    let (mut leader, ballot) = stands(quorums, tuning);
+    promise(&mut leader, 1, ballot, 0);
+    promise(&mut leader, 2, ballot, 0);
+    let mut commands = BatchBuilder::default();
+    commands.push(&Command::Open { nonce: 1 });
+    hear(&mut leader, ADMIN, ToProposer::Propose(Propose { tag: 1, commands: commands.finish().0 }));
+    (1..=3).for_each(|id| drop(accepted(&mut leader, ballot, id, 0, Ballot::NONE)));
+    ask(&mut leader, heir);
+    (leader, ballot)
+}
+
+fn ask(leader: &mut Proposer, heir: &Roster) {
+    let wish = Wish { heir: heir.clone(), without: Default::default() };
+    hear(leader, ADMIN, ToProposer::Change { request: 1, wish: Box::new(wish) });
+}
+
+/// An acceptor has voted for slot 1, and tells its held prefix and its latest vote for an heir.
+fn accepted(leader: &mut Proposer, ballot: Ballot, from: u16, held: u64, vote: Ballot) -> Sent {
+    let slots = vec![SlotRange { first: Slot(1), last: Slot(1) }];
+    let (disk, held, floor) = (disk(AcceptorId(from)).into(), Slot(held), Slot::FIRST);
+    let accepted = Accepted { ballot, disk, slots, held, floor, room_bytes: 1 << 30, known: (1, vote) };
+    hear(leader, AcceptorId(from), ToProposer::Accepted(accepted))
+}
+
+fn asks_for_votes(sent: &Sent) -> bool {
+    sent.iter().any(|(_, message)| matches!(message, Message::Acceptor(ToAcceptor::Rosters(_))))
+}
+
+#[test]
+fn m2_m3_m6_a_leader_finishes_one_heir_step_by_step() {
+    let heir = members(2, HEIR);
+    let (mut leader, ballot) = changing(&heir);
+    accepted(&mut leader, ballot, 4, 0, Ballot::NONE);
+    let sent = accepted(&mut leader, ballot, 1, 1, Ballot::NONE);
+    assert!(!asks_for_votes(&sent), "M3: asks for votes for an heir that lacks slot 1");
+    assert!(asks_for_votes(&accepted(&mut leader, ballot, 4, 1, Ballot::NONE)));
+    accepted(&mut leader, ballot, 1, 1, ballot);
+    let rosters = |leader: &Proposer| leader.leads().expect("it leads").1.clone();
+    assert!(rosters(&leader).now.number == 1, "M2: one vote puts an heir in force");
+    ask(&mut leader, &members(2, [1, 2, 5]));
+    let kept = rosters(&leader).heir.is_some_and(|(_, kept)| *kept == heir);
+    assert!(kept, "M6: offers another heir after acceptors were asked");
+    accepted(&mut leader, ballot, 2, 1, ballot);
+    assert!(rosters(&leader).now.number == 2);
+}
+
+#[test]
+fn m9_old_and_new_learners_must_have_synced() {
+    let heir = Roster { number: 2, ..roster(2, members(1, FIRST).quorums, 2) };
+    let (mut leader, ballot) = changing(&heir);
+    for id in FIRST {
+        let sent = accepted(&mut leader, ballot, id, 1, Ballot::NONE);
+        assert!(!asks_for_votes(&sent), "M9: no learner of the heir has synced slot 1");
+    }
+    let mut reports = Reports::default();
+    reports.note(LearnerId(1), Slot(9), None);
+    let heir = roster(2, members(1, FIRST).quorums, 3);
+    let both = Rosters { heir: Some((at(5), heir.into())), ..Rosters::formed(members(1, FIRST)) };
+    let floor = reports.floor(Slot::FIRST, Slot(9), &both);
+    assert!(floor == Slot::FIRST, "M9: the floor follows the old learners alone");
+}
+
+/// A read that hears of a vote for an heir.
+#[test]
+fn m8_a_read_begins_anew_with_other_members() {
+    let nodes = [("acceptors", 1), ("acceptors", 2), ("acceptors", 3), ("proposers", 1), ("learners", 1)];
+    let table = |(table, id)| format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
+    let cluster = Cluster::parse(&format!("name = \"x\"\n{}", nodes.map(table).concat()), &[]).unwrap();
+    let config = synod_learner::Config::new(LearnerId(1), 100, &cluster);
+    let mut learner = Learner::new(config, MemoryStorage::default());
+    let mut turn = |event: &dyn Fn(&mut Learner, &mut Effects<_, _>)| -> Sent {
+        let mut effects = Effects::default();
+        event(&mut learner, &mut effects);
+        learner.end_of_batch(&mut effects);
+        let Ok(released) = effects.release(&mut NothingToPersist);
+        released.messages
+    };
+    turn(&|learner, effects| learner.on_rosters(&Rosters::formed(members(1, FIRST)), effects));
+    let sent = turn(&|learner, effects| {
+        let read = Read { id: 1, key: b"k", consistency: Consistency::Linearizable };
+        learner.on_message(ADMIN.into(), ToLearner::Read([read].into_iter().collect()), effects).unwrap();
+    });
+    let round_of = |sent: &Sent| {
+        sent.iter().find_map(|(_, message)| match message {
+            Message::Acceptor(ToAcceptor::QuorumRead { round, .. }) => Some(*round),
+            _ => None,
+        })
+    };
+    let mut answer = |from: u16, round, news: Option<Rosters>| {
+        let (disk, positions) = (disk(AcceptorId(from)).into(), Positions::default());
+        let news = news.map(Box::new);
+        let reply = ToLearner::QuorumReadReply { round, highest: Slot::ZERO, disk, positions, news };
+        turn(&|learner, effects| {
+            learner.on_message(AcceptorId(from).into(), reply.clone(), effects).unwrap();
+        })
+    };
+    let is_answered = |sent: &Sent| {
+        sent.iter().any(|(_, message)| matches!(message, Message::Client(ToClient::ReadReplies(_))))
+    };
+    let first = round_of(&sent).expect("it asks");
+    answer(1, first, None);
+    let sent = answer(4, first, Some(voted(5, HEIR)));
+    let second = round_of(&sent);
+    assert!(second.is_some(), "M8: keeps answers from before it heard of an heir");
+    answer(1, second.unwrap(), None);
+    let sent = answer(3, second.unwrap(), None);
+    assert!(!is_answered(&sent), "M8: asks no quorum of the heir");
+    assert!(is_answered(&answer(2, second.unwrap(), None)));
+}

@@ -1,0 +1,11 @@
+//! Roles that are driven by hand into moments which model and simulator seldom or never reach.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+mod alone;
+mod change;
+mod client;
+mod learners;
+mod positions;
+mod proposer;
+mod users;

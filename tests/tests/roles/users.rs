@@ -1,0 +1,98 @@
+//! A7: a learner shows a user only what the user may read.
+
+use synod_learner::{Config, Learner};
+use synod_protocol::command::{BatchBuilder, Call, Command, Operation, Refusal, SessionId};
+use synod_protocol::message::{
+    Chosen, Consistency, Keys, Message, Place, Read, ReadOutcome, Seen, Sight, ToClient, ToLearner, Watch,
+};
+use synod_protocol::rights::{Access, Actor, Change};
+use synod_protocol::role::{Effects, NothingToPersist, Role};
+use synod_protocol::{Ballot, ClientId, ClusterId, LearnerId, NodeId, ProposerId, Slot, wire};
+use synod_store::MemoryStorage;
+
+use super::learners::cluster;
+
+const USER: ClientId = ClientId(5);
+
+/// A learner with one client, which acts for a user who may read key `a`.
+struct Asked {
+    learner: Learner,
+    slot: Slot,
+}
+
+impl Asked {
+    fn new() -> Asked {
+        let learner = Learner::new(Config::new(LearnerId(1), 1, &cluster()), MemoryStorage::default());
+        let mut asked = Asked { learner, slot: Slot::ZERO };
+        let mut effects = Effects::default();
+        asked.learner.on_start(&mut effects);
+        asked.learner.on_cluster(ClusterId(1), &mut effects);
+        asked.choose(&Command::Open { nonce: 1 });
+        let (user, role) = (|| "u".to_string(), || "r".to_string());
+        asked.change(&Change::AddUser { user: user(), password: None });
+        asked.change(&Change::AddRole { role: role() });
+        asked.change(&Change::Grant { role: role(), keys: Keys::one("a"), access: Access::Read });
+        asked.change(&Change::Give { user: user(), role: role() });
+        asked.hear(USER, ToLearner::ActsFor(Actor::User(user())));
+        asked
+    }
+
+    fn hear(&mut self, from: impl Into<NodeId>, message: ToLearner) -> Vec<ToClient> {
+        let mut effects = Effects::default();
+        self.learner.on_message(from.into(), message, &mut effects).unwrap();
+        self.learner.end_of_batch(&mut effects);
+        let sent = effects.release(&mut NothingToPersist).unwrap().messages;
+        let told = sent.into_iter().filter_map(|(to, message)| match message {
+            Message::Client(message) if to == USER.into() => Some(message),
+            _ => None,
+        });
+        told.collect()
+    }
+
+    fn choose(&mut self, command: &Command<'_>) -> Vec<ToClient> {
+        self.slot = self.slot.next();
+        let mut batch = BatchBuilder::default();
+        batch.push(command);
+        let chosen = Chosen {
+            ballot: Ballot { round: 1, proposer: ProposerId(1), life: 9 },
+            prefix: self.slot,
+            first: self.slot,
+            values: vec![batch.finish().0],
+            withheld_bytes: 0,
+            room_bytes: u64::MAX,
+        };
+        self.hear(ProposerId(1), ToLearner::Chosen(chosen))
+    }
+
+    fn call(&mut self, operation: Operation<&[u8]>) -> Vec<ToClient> {
+        let (session, sequence) = (SessionId { slot: Slot(1), position: 0 }, self.slot.0);
+        self.choose(&Command::Call(Call { session, sequence, lowest: sequence, operation }))
+    }
+
+    fn change(&mut self, change: &Change) {
+        self.call(Operation::Rights { change: &wire::encode_place(change) });
+    }
+}
+
+#[test]
+fn a7_a_read_without_a_right_is_refused() {
+    let mut asked = Asked::new();
+    let read = Read { id: 1, key: b"b", consistency: Consistency::Stale };
+    let told = asked.hear(USER, ToLearner::Read([read].into_iter().collect()));
+    let [ToClient::ReadReplies(replies)] = &told[..] else { panic!("{told:?}") };
+    let denied = ReadOutcome::Refused(Refusal::Denied);
+    assert!(replies.iter().all(|reply| reply.outcome == denied), "A7: a read without a right: {replies:?}");
+}
+
+#[test]
+fn a7_a_watch_ends_with_its_right() {
+    let mut asked = Asked::new();
+    let after = Place { revision: asked.learner.machine().revision(), more: 0 };
+    asked.hear(USER, ToLearner::Watch(Watch { id: 1, keys: Keys::one("a"), after, at_once: false }));
+    asked.change(&Change::Take { user: "u".into(), role: "r".into() });
+    let told = asked.call(Operation::Put { key: b"a", value: b"secret" });
+    let is_over = |message: &ToClient| {
+        matches!(message, ToClient::Seen(Seen { sight: Sight::Refused(Refusal::Denied), .. }))
+    };
+    assert!(told.iter().all(is_over) && !told.is_empty(), "A7: a watch outlives its right: {told:?}");
+}
