@@ -76,6 +76,18 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
     assert_eq!(proposer.sees().await, Seen::Message(AcceptorId(3).into(), message));
 }
 
+/// Without an answer, the acceptor would close the connection as silent.
+#[tokio::test]
+async fn a_link_that_waits_for_a_quorum_answers_the_acceptor_s_question() {
+    let mut world = World::new(3, "").await;
+    let a1 = world.listener(A1.into());
+    let _proposer = world.run(P1, ToyPlan::<ToProposer>::default(), Disk::default());
+    let mut held = answer(&world, &a1, 1, standing(Some(7), 1, 1)).await.unwrap();
+    held.outbox.ask();
+    held.outbox.drain().await.unwrap();
+    assert_eq!(patient(held.reader.frame::<ToAcceptor>()).await.unwrap(), synod_link::Frame::Answer);
+}
+
 /// A proposer slept while a2 moved and the members changed.
 #[tokio::test]
 async fn one_living_address_leads_to_the_members_of_today() {
