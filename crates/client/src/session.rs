@@ -19,7 +19,6 @@ mod leader;
 mod links;
 mod messages;
 mod questions;
-mod random;
 mod reads;
 mod reply_time;
 mod retry;
@@ -33,6 +32,7 @@ use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Outcome, Refusal, SessionId, check_lengths};
 use synod_protocol::message::{Consistency, Message, ToLearner};
+use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::{Cluster, NodeId, Slot};
 
@@ -45,7 +45,6 @@ use leader::Leader;
 use links::Links;
 pub use questions::Question;
 use questions::{Pending, Questions};
-use random::Random;
 use reads::Reads;
 use reply_time::ReplyTime;
 

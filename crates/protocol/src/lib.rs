@@ -34,6 +34,7 @@ pub mod message;
 pub mod positions;
 pub mod pulse;
 pub mod quorum;
+pub mod random;
 pub mod rights;
 pub mod role;
 pub mod roster;

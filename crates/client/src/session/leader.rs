@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use synod_protocol::random::Random;
 use synod_protocol::{LearnerId, NodeId, ProposerId};
 
 use super::links::{Links, Usable};
-use super::random::Random;
 
 /// Pause after a refusal without a useful hint.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(30));

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_protocol::pulse::{Beat, Pulse};
+use synod_protocol::random::Random;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, LearnerId, NodeId};
-
-use super::random::Random;
 
 /// If a dial takes longer than this, the next candidate is dialed too.
 const DIAL_PATIENCE: Duration = Duration::from_millis(150);
@@ -138,9 +137,9 @@ impl Links {
     pub(crate) fn down(&mut self, node: NodeId, why: String, now: Duration, random: &mut Random) {
         self.trouble = Some(format!("{node}: {why}"));
         let fails = self.fails.entry(node).or_default();
-        let delay = self.min.saturating_mul(1 << (*fails).min(16)).min(self.max);
+        let delay = random.backoff(self.min, self.max, *fails);
         *fails += 1;
-        self.links.insert(node, Link::Down { not_before: now + random.around(delay) });
+        self.links.insert(node, Link::Down { not_before: now + delay });
     }
 
     /// A node refuses this client because its cluster file doesn't match.

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use synod_protocol::Revision;
 use synod_protocol::message::{Consistency, Keys, Look, Message, Place, ToLearner, Want, Watch};
-
-use super::random::Random;
+use synod_protocol::random::Random;
 
 /// A look unanswered for this long is sent again, or later if replies take longer.
 const RESEND: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_protocol::message::{Consistency, Read as WireRead, Reads as WireReads, ReadsBuilder};
+use synod_protocol::random::Random;
 
-use super::random::Random;
 use super::reply_time::ReplyTime;
 
 /// Delay before an unanswered read is sent again. It is longer if replies take longer, and doubles.

@@ -17,7 +17,7 @@ impl<T> Session<T> {
     /// The delay after `attempts` messages without any answer.
     pub(super) fn resend_delay(&mut self, attempts: u32) -> Duration {
         let first = RESEND.max(self.reply_time.patience());
-        self.random.around(first.saturating_mul(1 << attempts.min(16)).min(self.most_patience()))
+        self.random.backoff(first, self.most_patience(), attempts)
     }
 
     /// How long a reply may take before something is wrong.

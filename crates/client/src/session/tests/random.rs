@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use synod_protocol::Value;
 use synod_protocol::command::BatchBuilder;
 use synod_protocol::message::{AttachState, ReadOutcome, ReadReply};
+use synod_protocol::random::Random;
 
 use super::machine::Machine;
 use super::*;
-use crate::session::random::Random;
 
 struct World {
     random: Random,
