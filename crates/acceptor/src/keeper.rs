@@ -322,4 +322,11 @@ impl<D: Disk> Persist<Record> for Keeper<D> {
     fn load(&mut self, slot: Slot) -> Result<Value, KeeperError> {
         self.read_back(slot)
     }
+
+    fn may_pass(&self, error: &KeeperError) -> bool {
+        let KeeperError::Journal(error) = error else { return false };
+        let Some(error) = error.failed_read() else { return false };
+        error!(%error, "cannot read a vote: doesn't answer, and reads it again when asked again; check the disk");
+        true
+    }
 }

@@ -122,6 +122,15 @@ impl Error {
         matches!(self, Error::NoSpace { .. })
     }
 
+    /// The system's error, if a read has failed in a way that shows no damage. A read changes
+    /// nothing on the disk, so it may be tried again.
+    #[must_use]
+    pub fn failed_read(&self) -> Option<&io::Error> {
+        let Error::Io { action: "read", source, .. } = self else { return None };
+        let is_gone = matches!(source.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound);
+        (!is_gone).then_some(source)
+    }
+
     pub(crate) fn io(action: &'static str, name: &str, source: io::Error) -> Error {
         Error::Io { action, name: name.to_owned(), source: Arc::new(source) }
     }

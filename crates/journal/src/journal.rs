@@ -172,11 +172,13 @@ impl<D: Disk> Journal<D> {
     ///
     /// # Errors
     /// [`Error::Damaged`] if the disk doesn't return what was written (I12). Any error ends this
-    /// journal.
+    /// journal, but a [failed read](Error::failed_read).
     pub fn read(&mut self, place: Place) -> Result<Vec<Bytes>, Error> {
         self.check_poison()?;
-        let read = self.read_batch(place);
-        self.poison_on_failure(read)
+        match self.read_batch(place) {
+            Err(error) if error.failed_read().is_some() => Err(error),
+            read => self.poison_on_failure(read),
+        }
     }
 
     /// Where the last batch is. `None` if an earlier process wrote it, and recovery didn't write it

@@ -25,7 +25,7 @@ use synod_protocol::message::{
     AsOf, Chosen, Consistency, Fetched, Message, Read, ReadOutcome, ReadReply, Subscribe, ToAcceptor,
     ToClient, ToProposer, Wants,
 };
-use synod_protocol::role::{NothingToPersist, TimerOrder};
+use synod_protocol::role::{self, NothingToPersist, TimerOrder};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, ClientId, DiskId, LearnerId, ProposerId, QuorumSystem, Roster, Slot, Value,
@@ -88,10 +88,7 @@ impl Driver {
 
     /// One batch.
     fn run(&mut self, batch: impl FnOnce(&mut Learner, &mut Out)) -> Sent {
-        let mut effects = Effects::default();
-        batch(&mut self.learner, &mut effects);
-        self.learner.end_of_batch(&mut effects);
-        let released = effects.release(&mut NothingToPersist).unwrap();
+        let released = role::turn(&mut self.learner, &mut NothingToPersist, batch).unwrap();
         for order in released.timers {
             match order {
                 TimerOrder::Set(timer, delay) => self.timers.insert(timer, delay),

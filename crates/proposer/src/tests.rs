@@ -6,7 +6,7 @@ use synod_protocol::command::{BatchBuilder, Command};
 use synod_protocol::message::{
     Accept, Message, Promise, Propose, Subscribe, ToClient, ToLearner, Vote, Wants, Wish,
 };
-use synod_protocol::role::{NothingToPersist, TimerOrder};
+use synod_protocol::role::{self, NothingToPersist, TimerOrder};
 use synod_protocol::{ClientId, DiskId, LearnerId, QuorumSystem, Slot, SlotRange, Value};
 
 use super::*;
@@ -67,10 +67,7 @@ type Sent = Vec<(NodeId, Message)>;
 
 impl World {
     fn step(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Sent {
-        let mut effects = Out::default();
-        event(&mut self.proposer, &mut effects);
-        self.proposer.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let Ok(released) = role::turn(&mut self.proposer, &mut NothingToPersist, event);
         for order in released.timers {
             match order {
                 TimerOrder::Set(timer, _) => self.timers.push(timer),

@@ -86,6 +86,19 @@ pub trait Role {
     }
 }
 
+/// One turn of a bare role: `happens`, the end of the batch, and the release. For shells that move
+/// messages and time by hand: the page, and tests. `synod-process` adds connections and a clock.
+pub fn turn<R: Role, P: Persist<R::Record>>(
+    role: &mut R,
+    disk: &mut P,
+    happens: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
+) -> Result<Released<R::Timer>, P::Error> {
+    let mut effects = Effects::default();
+    happens(role, &mut effects);
+    role.end_of_batch(&mut effects);
+    effects.release(disk)
+}
+
 /// A message that its sender may not send. Its connection is closed, and nothing else changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{from} may not send this: {why}")]
@@ -115,9 +128,16 @@ pub trait Persist<R> {
     fn persist(&mut self, records: Vec<R>) -> Result<(), Self::Error>;
 
     /// Reads the value of the latest persisted vote for `slot`, for [`Effects::send_filled`]. Only
-    /// for roles that keep some values only on disk. An error ends the process.
+    /// for roles that keep some values only on disk. An error ends the process, unless it
+    /// [may pass](Persist::may_pass).
     fn load(&mut self, slot: Slot) -> Result<Value, Self::Error> {
         unreachable!("slot {slot}: this role keeps no values on disk")
+    }
+
+    /// Whether this error of [`Persist::load`] shows no damage: the next read may work. Then only
+    /// the message that needed the value is lost.
+    fn may_pass(&self, _error: &Self::Error) -> bool {
+        false
     }
 }
 
@@ -238,6 +258,11 @@ impl<R, T> Effects<R, T> {
         self.halt.get_or_insert_with(|| why.into());
     }
 
+    /// Whether the release will write to the disk.
+    pub fn has_records(&self) -> bool {
+        !self.records.is_empty()
+    }
+
     /// Whether there is nothing to release.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty() && self.messages.is_empty() && self.timers.is_empty() && self.halt.is_none()
@@ -248,14 +273,29 @@ impl<R, T> Effects<R, T> {
     ///
     /// Holes are filled first, so they get the votes from before this batch.
     pub fn release<P: Persist<R>>(mut self, persist: &mut P) -> Result<Released<T>, P::Error> {
-        for fill in std::mem::take(&mut self.fills) {
-            let value = persist.load(fill.slot)?;
-            fill_hole(&mut self.messages[fill.message].1, fill, value);
+        if !self.fills.is_empty() {
+            self.fill_holes(persist)?;
         }
         if !self.records.is_empty() {
             persist.persist(self.records)?;
         }
         Ok(Released { messages: self.messages, timers: self.timers, halt: self.halt })
+    }
+
+    /// Fills the holes. Drops each message with a value that can't be read at the moment.
+    fn fill_holes<P: Persist<R>>(&mut self, persist: &mut P) -> Result<(), P::Error> {
+        let mut lost = Vec::new();
+        for fill in std::mem::take(&mut self.fills) {
+            if lost.last() != Some(&fill.message) {
+                match persist.load(fill.slot) {
+                    Ok(value) => fill_hole(&mut self.messages[fill.message].1, fill, value),
+                    Err(error) if persist.may_pass(&error) => lost.push(fill.message),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        lost.into_iter().rev().for_each(|message| drop(self.messages.remove(message)));
+        Ok(())
     }
 }
 
@@ -282,94 +322,4 @@ fn fill_hole(message: &mut Message, fill: Fill, value: Value) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::ProposerId;
-    use crate::message::ToProposer;
-
-    struct Disk {
-        synced: Vec<u32>,
-        broken: bool,
-    }
-
-    impl Persist<u32> for Disk {
-        type Error = &'static str;
-        fn persist(&mut self, records: Vec<u32>) -> Result<(), Self::Error> {
-            if self.broken {
-                return Err("sync failed");
-            }
-            self.synced.extend(records);
-            Ok(())
-        }
-        fn load(&mut self, slot: Slot) -> Result<Value, Self::Error> {
-            if self.broken {
-                return Err("damaged");
-            }
-            // The value contains the number of records persisted so far.
-            Ok(Value::new(vec![slot.0 as u8, self.synced.len() as u8].into()))
-        }
-    }
-
-    fn fetched(values: Vec<Value>) -> ToProposer {
-        ToProposer::Fetched(crate::message::Fetched {
-            first: Slot(1),
-            values,
-            held: Slot(9),
-            floor: Slot::FIRST,
-        })
-    }
-
-    fn effects() -> Effects<u32, u8> {
-        let mut effects = Effects::default();
-        effects.send(ProposerId(1), ToProposer::Status { request: 1 });
-        effects.persist(7);
-        effects.set_timer(1, Delay::exactly(5));
-        effects
-    }
-
-    #[test]
-    fn s2_messages_leave_only_after_the_records_are_durable() {
-        let mut disk = Disk { synced: Vec::new(), broken: false };
-        let released = effects().release(&mut disk).unwrap();
-        assert_eq!(
-            (disk.synced.as_slice(), released.messages.len(), released.timers.len()),
-            ([7].as_slice(), 1, 1)
-        );
-    }
-
-    #[test]
-    fn s3_nothing_leaves_when_the_disk_fails() {
-        let mut disk = Disk { synced: Vec::new(), broken: true };
-        assert_eq!(effects().release(&mut disk), Err("sync failed"));
-    }
-
-    #[test]
-    fn s2_holes_are_filled_with_what_was_there_before_the_records_of_the_batch() {
-        let mut disk = Disk { synced: Vec::new(), broken: false };
-        let mut effects = effects();
-        let values = vec![Value::hole(2), Value::NOOP, Value::hole(2)];
-        effects.send_filled(ProposerId(1), fetched(values), vec![(0, Slot(5)), (2, Slot(7))]);
-        let released = effects.release(&mut disk).unwrap();
-        let filled = |slot: u8| Value::new(vec![slot, 0].into());
-        let expected = fetched(vec![filled(5), Value::NOOP, filled(7)]);
-        assert_eq!(released.messages[1].1, Message::Proposer(expected));
-        assert_eq!(disk.synced, [7]);
-    }
-
-    #[test]
-    fn i12_nothing_leaves_when_a_value_cannot_be_loaded() {
-        let mut disk = Disk { synced: Vec::new(), broken: true };
-        let mut effects = Effects::<u32, u8>::default();
-        effects.send_filled(ProposerId(1), fetched(vec![Value::hole(2)]), vec![(0, Slot(5))]);
-        assert_eq!(effects.release(&mut disk), Err("damaged"));
-    }
-
-    #[test]
-    #[should_panic(expected = "I12")]
-    fn i12_a_loaded_value_of_another_length_ends_the_process() {
-        let mut disk = Disk { synced: Vec::new(), broken: false };
-        let mut effects = Effects::<u32, u8>::default();
-        effects.send_filled(ProposerId(1), fetched(vec![Value::hole(3)]), vec![(0, Slot(5))]);
-        drop(effects.release(&mut disk));
-    }
-}
+mod tests;

@@ -10,7 +10,7 @@ use synod_protocol::command::{BatchBuilder, Command};
 use synod_protocol::message::{
     Accepted, Consistency, Message, Promise, Propose, Read, ToAcceptor, ToClient, ToLearner, ToProposer, Wish,
 };
-use synod_protocol::role::{Effects, NothingToPersist, Persist, Role};
+use synod_protocol::role::{self, Effects, NothingToPersist, Persist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, Positions, ProposerId, QuorumSystem, Roster,
@@ -202,10 +202,7 @@ fn m8_a_read_begins_anew_with_other_members() {
     let config = synod_learner::Config::new(LearnerId(1), 100, &cluster);
     let mut learner = Learner::new(config, MemoryStorage::default());
     let mut turn = |event: &dyn Fn(&mut Learner, &mut Effects<_, _>)| -> Sent {
-        let mut effects = Effects::default();
-        event(&mut learner, &mut effects);
-        learner.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let Ok(released) = role::turn(&mut learner, &mut NothingToPersist, event);
         released.messages
     };
     turn(&|learner, effects| learner.on_rosters(&Rosters::formed(members(1, FIRST)), effects));

@@ -11,7 +11,7 @@ use synod_protocol::message::{
     Chains, Chosen, Consistency, Fetched, Message, Read, ReadOutcome, SnapshotChunk, SnapshotFetch,
     Subscribe, ToAcceptor, ToClient, ToLearner, ToProposer, Wants,
 };
-use synod_protocol::role::{Effects, NothingToPersist, Released, Role, TimerOrder};
+use synod_protocol::role::{self, Effects, NothingToPersist, Released, Role, TimerOrder};
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
     Slot, Value,
@@ -78,13 +78,10 @@ impl World {
     fn step(
         &mut self,
         id: u16,
-        event: impl FnOnce(&mut Learner, &mut Effects<synod_protocol::role::Never, Timer>),
+        event: impl FnOnce(&mut Learner, &mut Effects<role::Never, Timer>),
     ) -> Vec<(NodeId, Message)> {
-        let mut effects = Effects::default();
         let learner = self.learners.get_mut(&id).unwrap();
-        event(learner, &mut effects);
-        learner.end_of_batch(&mut effects);
-        let Released { messages, halt, .. } = effects.release(&mut NothingToPersist).unwrap();
+        let Released { messages, halt, .. } = role::turn(learner, &mut NothingToPersist, event).unwrap();
         if let Some(why) = halt {
             self.learners.remove(&id);
             self.halted.insert(id, why);

@@ -12,7 +12,7 @@ use synod_protocol::message::{
     Message, PhaseName, Promise, Propose, Status, Subscribe, ToAcceptor, ToClient, ToProposer, Wants,
 };
 use synod_protocol::positions::POSITION_STEP;
-use synod_protocol::role::{Effects, NothingToPersist, Persist, Role};
+use synod_protocol::role::{self, Effects, NothingToPersist, Persist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskAt, LearnerId, NodeId, Positions, ProposerId, QuorumSystem,
@@ -104,14 +104,8 @@ impl World {
         world
     }
 
-    fn propose(
-        &mut self,
-        event: impl FnOnce(&mut Proposer, &mut Effects<synod_protocol::role::Never, Timer>),
-    ) {
-        let mut effects = Effects::default();
-        event(&mut self.proposer, &mut effects);
-        self.proposer.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
+    fn propose(&mut self, event: impl FnOnce(&mut Proposer, &mut Effects<role::Never, Timer>)) {
+        let Ok(released) = role::turn(&mut self.proposer, &mut NothingToPersist, event);
         self.sent.extend(released.messages.into_iter().map(|(to, message)| (P1.into(), to, message)));
     }
 

@@ -6,7 +6,7 @@ use synod_proposer::{Config, Proposer, Timer};
 use synod_protocol::message::{
     Message, PhaseName, Promise, Status, Subscribe, ToAcceptor, ToClient, ToProposer, Wants,
 };
-use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
+use synod_protocol::role::{self, Effects, Never, NothingToPersist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, Positions, ProposerId, QuorumSystem, Roster,
@@ -36,10 +36,7 @@ pub(crate) fn propose(
     proposer: &mut Proposer,
     event: impl FnOnce(&mut Proposer, &mut Effects<Never, Timer>),
 ) -> Sent {
-    let mut effects = Effects::default();
-    event(proposer, &mut effects);
-    proposer.end_of_batch(&mut effects);
-    let Ok(released) = effects.release(&mut NothingToPersist);
+    let Ok(released) = role::turn(proposer, &mut NothingToPersist, event);
     released.messages
 }
 

@@ -58,11 +58,8 @@ impl Peers {
         mail: &mut Vec<(u16, NodeId, Message)>,
         event: impl FnOnce(&mut Learner, &mut Out),
     ) {
-        let mut effects = Effects::default();
         let learner = &mut self.drivers.get_mut(&id).unwrap().learner;
-        event(learner, &mut effects);
-        learner.end_of_batch(&mut effects);
-        let released = effects.release(&mut NothingToPersist).unwrap();
+        let released = role::turn(learner, &mut NothingToPersist, event).unwrap();
         mail.extend(released.messages.into_iter().map(|(to, message)| (id, to, message)));
         if let Some(why) = released.halt {
             self.drivers.remove(&id);

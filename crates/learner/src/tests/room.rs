@@ -48,10 +48,7 @@ impl World {
     }
 
     fn run(&mut self, batch: impl FnOnce(&mut Learner<Tight<5>>, &mut Out)) -> Sent {
-        let mut effects = Effects::default();
-        batch(&mut self.learner, &mut effects);
-        self.learner.end_of_batch(&mut effects);
-        let released = effects.release(&mut NothingToPersist).unwrap();
+        let released = role::turn(&mut self.learner, &mut NothingToPersist, batch).unwrap();
         for order in released.timers {
             match order {
                 TimerOrder::Set(Timer::Transfer, delay) => self.transfer_ms = Some(delay.most_ms),
