@@ -16,6 +16,7 @@ mod record;
 mod replay;
 mod room;
 mod telling;
+mod upkeep;
 pub mod vote;
 
 use synod_protocol::cluster::{Cluster, Limits};

@@ -8,15 +8,14 @@ mod commands {
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use synod_acceptor::keeper::{Keeper, KeeperError};
-use synod_acceptor::{Acceptor, Config, Record};
-use synod_daemon::{Arguments, Failure, Kind, Setup, Storage};
+use synod_acceptor::keeper::Keeper;
+use synod_acceptor::{Acceptor, Config};
+use synod_daemon::{Arguments, Failure, Kind, Setup};
 use synod_journal::directory::LOCK;
 use synod_journal::{Directory, Options};
-use synod_protocol::role::Persist;
+use synod_protocol::AcceptorId;
 
 use commands::journal;
-use synod_protocol::{AcceptorId, Slot, Value};
 
 /// Bytes of the next segment prepared in one step: a short pause between two batches.
 const PREPARE_STEP_BYTES: u64 = 256 << 10;
@@ -34,34 +33,6 @@ struct Flags {
     /// start from a copy.
     #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
-}
-
-/// The keeper, told by the daemon when there is time.
-struct Disk(Keeper<Directory>);
-
-impl Persist<Record> for Disk {
-    type Error = KeeperError;
-    fn persist(&mut self, records: Vec<Record>) -> Result<(), KeeperError> {
-        self.0.persist(records)
-    }
-    fn load(&mut self, slot: Slot) -> Result<Value, KeeperError> {
-        self.0.load(slot)
-    }
-}
-
-impl Storage<Acceptor> for Disk {
-    fn after_batch(&mut self, acceptor: &mut Acceptor) -> Result<(), KeeperError> {
-        self.0.after_batch()?;
-        self.0.tell(acceptor)
-    }
-    fn on_idle(&mut self, acceptor: &mut Acceptor) -> Result<bool, KeeperError> {
-        let more = self.0.idle()?;
-        self.0.tell(acceptor)?;
-        Ok(more)
-    }
-    fn on_shutdown(&mut self, _acceptor: &mut Acceptor) -> Result<(), KeeperError> {
-        self.0.seal()
-    }
 }
 
 fn main() -> ExitCode {
@@ -83,5 +54,5 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
     let mut acceptor = Acceptor::new(config, durable);
     keeper.tell(&mut acceptor).map_err(Failure::fatal)?;
-    setup.run(acceptor, Disk(keeper))
+    setup.run(acceptor, keeper)
 }

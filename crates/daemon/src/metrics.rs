@@ -4,22 +4,31 @@
 use std::fmt::{Display, Write};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::param::page_size;
 use rustix::time::{ClockId, clock_gettime};
+use synod_process::Complaints;
 use synod_protocol::durations::Durations;
 use synod_protocol::events::{Counts, Health};
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::{Ballot, Cluster, NodeId, Slot};
+use tokio::time::Instant;
 
 use crate::data::used_bytes;
-use crate::door::Door;
 
 /// What the run loop knows of this process.
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
+    pub(crate) node: NodeId,
+    /// The cluster with the members known at the moment.
+    pub(crate) cluster: Cluster,
+    pub(crate) started: Instant,
+    pub(crate) complaints: Complaints,
+    /// Messages dropped because the peer reads too slowly.
+    pub(crate) dropped: u64,
+    /// Bytes of the messages that have come.
+    pub(crate) received_bytes: u64,
     /// What the role says.
     pub(crate) status: Status,
     /// What the recorder has counted.
@@ -47,7 +56,7 @@ pub(crate) struct Reached {
 
 impl Facts {
     /// Why nobody should rely on this process yet.
-    pub(crate) fn not_ready(&self, cluster: &Cluster) -> Option<&'static str> {
+    pub(crate) fn not_ready(&self) -> Option<&'static str> {
         let acceptors =
             self.peers.iter().filter(|peer| peer.is_up && matches!(peer.node, NodeId::Acceptor(_))).count();
         match &self.status {
@@ -55,7 +64,7 @@ impl Facts {
                 Some("it isn't open: `synod status` says what to do")
             }
             Status::Acceptor(status) if status.full => Some("its disk is full"),
-            Status::Proposer(_) if acceptors < cluster.quorums.phase1() => {
+            Status::Proposer(_) if acceptors < self.cluster.quorums.phase1() => {
                 Some("it reaches no quorum of acceptors")
             }
             Status::Learner(status) if status.in_doubt => {
@@ -72,13 +81,13 @@ fn is_open(formation: &Formation) -> bool {
 }
 
 /// The page for Prometheus.
-pub(crate) fn page(door: &Door, facts: &Facts) -> String {
+pub(crate) fn page(facts: &Facts) -> String {
     let mut page = Page::default();
-    page.process(door);
-    page.shell(door, facts);
+    page.process(facts);
+    page.shell(facts);
     match &facts.status {
         Status::Acceptor(status) => {
-            let quorums = &door.cluster().quorums;
+            let quorums = &facts.cluster.quorums;
             page.gauge(
                 "quorum",
                 "Open acceptors without which nobody can lead or write",
@@ -203,7 +212,7 @@ impl Page {
     }
 
     /// What every program tells, under the names that all programs use.
-    fn process(&mut self, door: &Door) {
+    fn process(&mut self, facts: &Facts) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
@@ -214,7 +223,7 @@ impl Page {
                 "start_time_seconds",
                 "gauge",
                 "When it started, in seconds since 1970",
-                (since_1970 - door.age()).as_secs_f64(),
+                (since_1970 - facts.started.elapsed()).as_secs_f64(),
             ),
             (
                 "cpu_seconds_total",
@@ -231,10 +240,10 @@ impl Page {
     }
 
     /// What every role's shell tells.
-    fn shell(&mut self, door: &Door, facts: &Facts) {
-        let (node, counts) = (door.node, &door.counts);
+    fn shell(&mut self, facts: &Facts) {
+        let (node, counts) = (facts.node, &facts.complaints);
         self.head("synod_info", "gauge", "What runs here");
-        let cluster = door.file.name.escape_default();
+        let cluster = facts.cluster.name.escape_default();
         let version = &facts.health.version;
         self.line(format_args!(
             "synod_info{{node=\"{node}\",cluster=\"{cluster}\",version=\"{version}\"}} 1"
@@ -271,7 +280,7 @@ impl Page {
         self.counter(
             "messages_dropped_total",
             "Messages dropped because the other side reads too slowly",
-            counts.dropped.count(),
+            facts.dropped,
         );
         self.counter(
             "namesakes_total",
@@ -279,11 +288,7 @@ impl Page {
             counts.namesake.count(),
         );
         self.counter("sent_bytes_total", "Bytes sent", facts.sent_bytes);
-        self.counter(
-            "received_bytes_total",
-            "Bytes of messages received",
-            counts.received_bytes.load(Ordering::Relaxed),
-        );
+        self.counter("received_bytes_total", "Bytes of messages received", facts.received_bytes);
         if let Some(until) = facts.health.certified_until {
             self.gauge(
                 "certificate_end_seconds",

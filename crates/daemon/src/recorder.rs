@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use synod_protocol::brief::{Brief, Kept, Told};
 use synod_protocol::events::{AskEvents, Counts, Event, Events, Health, MOST_EVENTS, What};
 use synod_protocol::{NodeId, Slot};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 /// Latest events about slots that are kept.
 const WORK: usize = 8_192;
@@ -29,7 +29,7 @@ pub(crate) struct Recorder {
     /// Drawn when the process started.
     life: u64,
     /// When its clock began.
-    start: Instant,
+    pub(crate) start: Instant,
     /// The time of the batch that is handled.
     now_us: u64,
     /// How long the disk took to sync the records of this batch.
@@ -59,13 +59,13 @@ impl Recorder {
     }
 
     /// A batch of messages begins.
-    pub(crate) fn begin(&mut self, now: Instant) {
-        (self.now_us, self.sync_us) = (self.us_at(now), 0);
+    pub(crate) fn begin(&mut self, now: Duration) {
+        (self.now_us, self.sync_us) = (now.as_micros() as u64, 0);
     }
 
     /// The batch is released. If it had records, their sync began at `synced_from`.
-    pub(crate) fn release(&mut self, now: Instant, synced_from: Option<Instant>) {
-        let now_us = self.us_at(now);
+    pub(crate) fn release(&mut self, now: Duration, synced_from: Option<Duration>) {
+        let now_us = now.as_micros() as u64;
         self.counts.turns.note(now_us - self.now_us);
         self.now_us = now_us;
         let took_us = synced_from.map_or(0, |from| (now - from).as_micros().max(1) as u64);
@@ -135,12 +135,9 @@ impl Recorder {
         if events.len() + 2 <= MOST_EVENTS {
             upto = self.seq;
         }
-        let (life, now_us, counts) = (self.life, self.us_at(Instant::now()), self.counts.clone());
+        let (life, now_us, counts) =
+            (self.life, self.start.elapsed().as_micros() as u64, self.counts.clone());
         Events { life, now_us, events, upto, overwritten, counts, health: Health::default() }
-    }
-
-    fn us_at(&self, now: Instant) -> u64 {
-        (now - self.start).as_micros() as u64
     }
 
     fn note_message(&mut self, peer: NodeId, what: What, brief: Brief) {
@@ -232,7 +229,6 @@ mod tests {
     use synod_protocol::{
         AcceptorId, Ballot, ClientId, DiskAt, DiskId, LearnerId, ProposerId, Revision, SlotRange, Value,
     };
-    use tokio::time::Duration;
 
     use super::*;
 
@@ -348,7 +344,7 @@ mod tests {
     #[test]
     fn a_slot_is_timed_from_the_first_request_until_it_is_told_to_be_chosen() {
         let mut recorder = Recorder::new();
-        let moments = [10, 14, 20].map(|ms| recorder.start + Duration::from_millis(ms));
+        let moments = [10, 14, 20].map(Duration::from_millis);
         recorder.release(moments[0], None);
         recorder.sent(A1, &accept(7));
         recorder.release(moments[1], None);

@@ -7,25 +7,23 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::fs::Mode;
-use rustix::process::umask;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
+use synod_process::Upkeep;
 use synod_protocol::brief::Told;
 use synod_protocol::cluster::Protection;
 use synod_protocol::role::Role;
 use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, NodeId};
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
 use crate::arguments::{Arguments, Kind, Loaded};
 use crate::data::Data;
 use crate::failure::Failure;
-use crate::limits::raise_open_files;
 use crate::logging::{self, READY};
 use crate::run::Shell;
-use crate::storage::Storage;
 use crate::{help, shutdown};
 
 /// A daemon that is configured, but doesn't listen yet.
@@ -116,19 +114,21 @@ impl Setup {
     pub fn run<R, S>(self, role: R, storage: S) -> Result<(), Failure>
     where
         R: Role<Message: Payload + Told + Send, Record: Send, Timer: Send> + Send + 'static,
-        S: Storage<R> + Send + 'static,
+        S: Upkeep<R> + Send + 'static,
     {
-        raise_open_files();
+        // The usual limit of 1,024 open files is less than `connections`. If it can't be raised,
+        // the listener reports it when files run out.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| Failure::fatal(format!("cannot start the tokio runtime: {error}")))?;
         let ended = runtime.block_on(async {
             let listener = self.bind().await?;
-            let (events, inbox) = mpsc::unbounded_channel();
-            shutdown::watch(self.lifeline, &events)?;
+            let mut shell = Shell::new(self.node, self.cluster.clone(), role, storage);
+            shutdown::watch(self.lifeline, &shell.sockets.inputs)?;
             self.announce(&listener);
-            let mut shell = Shell::new(self.node, self.cluster, role, storage, (events, inbox));
             shell.data = self.data;
             // Run it as a task, not as block_on's future. A reader that wakes a task puts it at the
             // end of the scheduler's queue, behind the readers woken by the same turn, and without

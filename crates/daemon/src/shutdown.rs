@@ -6,22 +6,21 @@ use std::io::Read;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
-use crate::connection::{Event, Events};
+use crate::connection::{Input, Inputs};
 use crate::failure::Failure;
 
-/// Turns signals into [`Event::Stop`], and with `lifeline` also the end of standard input. Call it
+/// Turns signals into [`Input::Stop`], and with `lifeline` also the end of standard input. Call it
 /// inside the runtime.
-pub(crate) fn watch<M: Send + 'static>(lifeline: bool, events: &Events<M>) -> Result<(), Failure> {
+pub(crate) fn watch<M: Send + 'static>(lifeline: bool, inputs: &Inputs<M>) -> Result<(), Failure> {
     let cannot = |error| {
         Failure::fatal(format!("cannot watch for signals: {error}; nothing was started; start it again"))
     };
     for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {
         let mut signals = signal(kind).map_err(cannot)?;
-        let events = events.clone();
+        let inputs = inputs.clone();
         tokio::spawn(async move {
             signals.recv().await;
-            // Without a run loop, the process is ending anyway.
-            let _ending = events.send(Event::Stop(name));
+            inputs.send(Input::Stop(name));
         });
     }
     let mut hangups = signal(SignalKind::hangup()).map_err(cannot)?;
@@ -31,12 +30,12 @@ pub(crate) fn watch<M: Send + 'static>(lifeline: bool, events: &Events<M>) -> Re
         }
     });
     if lifeline {
-        let events = events.clone();
+        let inputs = inputs.clone();
         // It gets its own thread: reading standard input can't be interrupted, and must not delay
         // the end of the process.
         std::thread::spawn(move || {
             wait_for_end(std::io::stdin().lock());
-            let _ending = events.send(Event::Stop("lifeline closed"));
+            inputs.send(Input::Stop("lifeline closed"));
         });
     }
     Ok(())

@@ -7,7 +7,6 @@ mod batches;
 mod callback;
 mod configuration;
 mod door;
-mod held_up;
 mod recorder;
 mod slow;
 mod went_back;
@@ -16,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use synod_link::{Caller, Link, LinkError};
+use synod_process::{ConnectionId, Network, Sparse, Upkeep};
 use synod_protocol::brief::Told;
 use synod_protocol::hello::{self, Greeting, Hello, Members, Refused, Standing, Stop};
 use synod_protocol::message::{Message, NotTaken, ToAcceptor, ToClient, ToLearner};
@@ -29,11 +29,9 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::connection::Events;
-use crate::door::Door;
+use crate::connection::{Errand, Input, Inputs};
 use crate::failure::Failure;
 use crate::run::Shell;
-use crate::storage::Storage;
 
 /// Longer than any step takes: ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -117,7 +115,7 @@ impl Persist<u64> for Disk {
     }
 }
 
-impl<R: Role<Record = u64>> Storage<R> for Disk {
+impl<R: Role<Record = u64>> Upkeep<R> for Disk {
     fn on_idle(&mut self, _role: &mut R) -> Result<bool, String> {
         self.steps = self.steps.saturating_sub(1);
         if let Some(idle) = &self.idle {
@@ -243,15 +241,17 @@ impl World {
             },
             gives_way: false,
         };
-        let (events, inbox) = mpsc::unbounded_channel();
-        let mut shell = Shell::new(node, self.cluster.clone(), role, disk, (events.clone(), inbox));
+        let mut shell = Shell::new(node, self.cluster.clone(), role, disk);
         shell.last_writes = PATIENCE;
-        let door = shell.door();
+        let inputs = shell.sockets.inputs.clone();
         for cluster in [7, 8] {
-            door.consider(&Members { cluster: Some(ClusterId(cluster)), rosters: self.rosters.clone() });
+            shell.process.network.consider(
+                Duration::ZERO,
+                &Members { cluster: Some(ClusterId(cluster)), rosters: self.rosters.clone() },
+            );
         }
         let task = tokio::spawn(shell.run(self.listener(node)));
-        Running { door, events, sees, standing, task }
+        Running { inputs, sees, standing, task }
     }
 
     /// An acceptor of cluster 7 that answers ([`answers`]).
@@ -303,14 +303,26 @@ fn answers(from: NodeId, message: &ToAcceptor, effects: &mut Orders) -> Result<(
 
 /// A running toy.
 struct Running<M> {
-    door: Arc<Door>,
-    events: Events<M>,
+    inputs: Inputs<M>,
     sees: mpsc::UnboundedReceiver<Seen<M>>,
     standing: Arc<Mutex<Standing>>,
     task: JoinHandle<Result<(), Failure>>,
 }
 
+/// Looks at a running toy's network, and at its count of dropped messages.
+pub(crate) type Look = Box<dyn FnOnce(&mut Network, &Sparse) + Send>;
+
 impl<M> Running<M> {
+    async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut Network, &Sparse) -> T + Send + 'static,
+    ) -> T {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        self.inputs
+            .errand(Errand::Look(Box::new(|network, dropped| drop(tell.send(look(network, dropped))))));
+        patient(told).await.unwrap()
+    }
+
     async fn sees(&mut self) -> Seen<M> {
         patient(self.sees.recv()).await.expect("the role runs")
     }

@@ -7,7 +7,6 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
@@ -15,20 +14,20 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use synod_link::Stream;
+use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use tokio::sync::oneshot;
 
-use crate::connection::{Event, Events};
-use crate::door::Door;
+use crate::connection::{Errand, Inputs};
 use crate::metrics;
 
 /// Answers one request.
-pub(crate) async fn serve<M>(door: &Arc<Door>, stream: Stream, address: SocketAddr, events: &Events<M>) {
+pub(crate) async fn serve<M>(file: &Cluster, stream: Stream, address: SocketAddr, inputs: &Inputs<M>) {
     let is_trusted = stream.reader().is_encrypted()
         || address.ip().to_canonical().is_loopback()
-        || door.file.protection == Protection::Insecure;
+        || file.protection == Protection::Insecure;
     let answer = service_fn(|request| async move {
-        let (code, text) = answer(door, request.uri().path(), is_trusted, events).await;
+        let (code, text) = answer(request.uri().path(), is_trusted, inputs).await;
         let answer = Response::builder().status(code).header(CONTENT_TYPE, "text/plain; version=0.0.4");
         Ok::<_, Infallible>(answer.body(text).expect("these headers are right"))
     });
@@ -36,20 +35,20 @@ pub(crate) async fn serve<M>(door: &Arc<Door>, stream: Stream, address: SocketAd
     let _left = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), answer).await;
 }
 
-async fn answer<M>(door: &Door, path: &str, is_trusted: bool, events: &Events<M>) -> (StatusCode, String) {
+async fn answer<M>(path: &str, is_trusted: bool, inputs: &Inputs<M>) -> (StatusCode, String) {
     if path == "/livez" {
         return (StatusCode::OK, "ok\n".into());
     }
     let (ask, answer) = oneshot::channel();
     // Without a run loop, the process is about to end, and nobody answers.
-    let _ending = events.send(Event::Measure(ask));
+    inputs.errand(Errand::Measure(ask));
     let Ok(facts) = answer.await else { return (StatusCode::SERVICE_UNAVAILABLE, "it ends\n".into()) };
     match path {
-        "/readyz" => match facts.not_ready(&door.cluster()) {
+        "/readyz" => match facts.not_ready() {
             None => (StatusCode::OK, "ok\n".into()),
-            Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} isn't ready: {why}\n", door.node)),
+            Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} isn't ready: {why}\n", facts.node)),
         },
-        "/metrics" if is_trusted => (StatusCode::OK, metrics::page(door, &facts)),
+        "/metrics" if is_trusted => (StatusCode::OK, metrics::page(&facts)),
         "/metrics" => {
             let text = "only for this host, or over TLS with a certificate of the cluster (client.pem)\n";
             (StatusCode::FORBIDDEN, text.into())

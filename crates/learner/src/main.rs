@@ -59,7 +59,7 @@ impl<S: Storage> Persist<Never> for Background<S> {
     }
 }
 
-impl<S: Storage> synod_daemon::Storage<Learner<S>> for Background<S> {
+impl<S: Storage> synod_daemon::Upkeep<Learner<S>> for Background<S> {
     fn after_batch(&mut self, learner: &mut Learner<S>) -> Result<(), String> {
         self.after_batch(learner)
     }

@@ -3,7 +3,7 @@
 //! Nodes are called at their addresses in the cluster file. If connections are encrypted, each side
 //! proves its name with a certificate ([`crate::keys`]). Otherwise both sides refuse other hosts,
 //! unless `--insecure` is set. Absent on purpose: which callers to believe without a certificate.
-//! The daemon decides that (`door.rs`).
+//! `synod-process` decides that (`door.rs`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -75,37 +75,51 @@ pub enum LinkError {
     OtherName(NodeId),
 }
 
+/// Connects to `to` at this address, and sends the first greeting.
+pub async fn call(
+    cluster: &Cluster,
+    to: NodeId,
+    address: &str,
+    greeting: &Greeting,
+) -> Result<Caller, LinkError> {
+    let keys = keys(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
+    let tls = keys.map(|keys| keys.call(certified_name(&holder(to), &cluster.name))).transpose()?;
+    let mut other = Caller::new(open(cluster, TcpStream::connect(address).await?, tls).await?);
+    if let Greeting::AskRosters { .. } = greeting {
+        other.reader.frames.decoder_mut().set_max_frame_length(wire::CAP_MEMBERS);
+    }
+    other.greet(greeting).await?;
+    Ok(other)
+}
+
+/// Greets `to` at its address in `cluster`. Returns its reply, unless that is a refusal.
+async fn ask(
+    cluster: &Cluster,
+    to: NodeId,
+    greeting: Greeting,
+    timeout: Duration,
+) -> Result<(Greeting, Caller), LinkError> {
+    let address = cluster.address(to).unwrap_or_default();
+    match within(timeout, async { call(cluster, to, address, &greeting).await?.read_greeting().await })
+        .await?
+    {
+        (Greeting::Refused(refused), _) => Err(LinkError::Refused(refused)),
+        replied => Ok(replied),
+    }
+}
+
 /// Connects to the node that `hello` is for.
 pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
-    let handshake = async {
-        let (mut reader, mut outbox) = call(cluster, hello.from, hello.to).await?;
-        greet(&mut outbox, &Greeting::Hello(hello.clone())).await?;
-        match read_greeting(&mut reader).await? {
-            Greeting::Hello(theirs) => {
-                if theirs.from != hello.to {
-                    return Err(LinkError::Refused(Refused::WrongAddress { expected: hello.to }));
-                }
-                hello::check(hello, &theirs).map_err(LinkError::Refused)?;
-                Ok(establish(theirs, reader, outbox, hello.from))
-            }
-            Greeting::Refused(refused) => Err(LinkError::Refused(refused)),
-            Greeting::Stop(..)
-            | Greeting::AskBack(_)
-            | Greeting::Made(_)
-            | Greeting::AskRosters { .. }
-            | Greeting::Rosters(_) => Err(LinkError::OutOfTurn),
-        }
-    };
-    within(timeout, handshake).await
+    let (reply, other) = ask(cluster, hello.to, Greeting::Hello(hello.clone()), timeout).await?;
+    let Greeting::Hello(theirs) = reply else { return Err(LinkError::OutOfTurn) };
+    hello::check_reply(hello, &theirs).map_err(LinkError::Refused)?;
+    Ok(other.establish(theirs, hello.from))
 }
 
 /// Connects to the acceptor that `hello` is for, only to tell it that it must stop.
 pub async fn stop(cluster: &Cluster, hello: Hello, stop: Stop, timeout: Duration) -> Result<(), LinkError> {
-    let call = async {
-        let (_reader, mut outbox) = call(cluster, hello.from, hello.to).await?;
-        greet(&mut outbox, &Greeting::Stop(hello, stop)).await
-    };
-    within(timeout, call).await
+    let (to, address) = (hello.to, cluster.address(hello.to).unwrap_or_default());
+    within(timeout, call(cluster, to, address, &Greeting::Stop(hello, stop))).await.map(drop)
 }
 
 /// Asks a node which of these calls it has made. Returns their numbers.
@@ -114,20 +128,8 @@ pub async fn ask_back(
     question: AskBack,
     timeout: Duration,
 ) -> Result<Vec<u64>, LinkError> {
-    let call = async {
-        let (mut reader, mut outbox) = call(cluster, question.from, question.to).await?;
-        greet(&mut outbox, &Greeting::AskBack(question)).await?;
-        match read_greeting(&mut reader).await? {
-            Greeting::Made(numbers) => Ok(numbers),
-            Greeting::Refused(refused) => Err(LinkError::Refused(refused)),
-            Greeting::Hello(_)
-            | Greeting::Stop(..)
-            | Greeting::AskBack(_)
-            | Greeting::AskRosters { .. }
-            | Greeting::Rosters(_) => Err(LinkError::OutOfTurn),
-        }
-    };
-    within(timeout, call).await
+    let (reply, _) = ask(cluster, question.to, Greeting::AskBack(question), timeout).await?;
+    if let Greeting::Made(numbers) = reply { Ok(numbers) } else { Err(LinkError::OutOfTurn) }
 }
 
 /// Asks `to` who the members are, as far as it knows.
@@ -137,21 +139,8 @@ pub async fn members(
     to: NodeId,
     timeout: Duration,
 ) -> Result<Members, LinkError> {
-    let call = async {
-        let (mut reader, mut outbox) = call(cluster, from, to).await?;
-        reader.frames.decoder_mut().set_max_frame_length(wire::CAP_MEMBERS);
-        greet(&mut outbox, &Greeting::AskRosters { from }).await?;
-        match read_greeting(&mut reader).await? {
-            Greeting::Rosters(members) => Ok(members),
-            Greeting::Refused(refused) => Err(LinkError::Refused(refused)),
-            Greeting::Hello(_)
-            | Greeting::Stop(..)
-            | Greeting::AskBack(_)
-            | Greeting::Made(_)
-            | Greeting::AskRosters { .. } => Err(LinkError::OutOfTurn),
-        }
-    };
-    within(timeout, call).await
+    let (reply, _) = ask(cluster, to, Greeting::AskRosters { from }, timeout).await?;
+    if let Greeting::Rosters(members) = reply { Ok(members) } else { Err(LinkError::OutOfTurn) }
 }
 
 /// A connection that carries another protocol.
@@ -166,7 +155,7 @@ pub enum Arrival {
     Web(Stream),
 }
 
-/// A caller that has sent its greeting and waits for the answer.
+/// The other side of a connection that carries only greetings so far.
 #[derive(Debug)]
 pub struct Caller {
     reader: FrameReader,
@@ -185,7 +174,7 @@ pub async fn arrive(cluster: &Cluster, own: NodeId, stream: TcpStream) -> Result
     if is_web || incoming.is_web() {
         return Ok(Arrival::Web(tokio::io::join(incoming, outgoing)));
     }
-    let (greeting, caller) = Caller::greeted(cluster, own, frames((incoming, outgoing))).await?;
+    let (greeting, caller) = Caller::new((incoming, outgoing)).greeted(cluster, own).await?;
     Ok(Arrival::Greeted(greeting, Box::new(caller)))
 }
 
@@ -202,13 +191,30 @@ impl Caller {
         }
     }
 
-    async fn greeted(
-        cluster: &Cluster,
-        own: NodeId,
-        (mut reader, outbox): (FrameReader, Outbox),
-    ) -> Result<(Greeting, Caller), LinkError> {
-        let greeting = read_greeting(&mut reader).await?;
-        let mut caller = Caller { reader, outbox, user: None };
+    fn new((incoming, outgoing): (Incoming, Outgoing)) -> Caller {
+        let codec = LengthDelimitedCodec::builder()
+            .little_endian()
+            .length_field_length(4)
+            .max_frame_length(wire::CAP_BEFORE_HELLO)
+            .new_codec();
+        let frames = FramedRead::with_capacity(incoming, codec, READ_BUFFER);
+        Caller {
+            reader: FrameReader { frames, release: Release::Same },
+            outbox: Outbox::new(outgoing),
+            user: None,
+        }
+    }
+
+    /// Waits for the other side's greeting.
+    pub async fn read_greeting(mut self) -> Result<(Greeting, Caller), LinkError> {
+        let body = self.reader.frames.next().await.ok_or(LinkError::ClosedEarly)??;
+        let (greeting, release) = wire::decode_greeting(&body)?;
+        self.reader.release = release;
+        Ok((greeting, self))
+    }
+
+    async fn greeted(self, cluster: &Cluster, own: NodeId) -> Result<(Greeting, Caller), LinkError> {
+        let (greeting, mut caller) = self.read_greeting().await?;
         if let Some(from) = greeting.from()
             && let Some(certificate) = caller.reader.frames.get_ref().certificate()
             && !keys::proves(&certificate, &certified_name(&holder(from), &cluster.name))
@@ -220,7 +226,7 @@ impl Caller {
                 return Ok((greeting, caller));
             }
             let refused = Refused::Certificate { refused_by: own, from };
-            greet(&mut caller.outbox, &Greeting::Refused(refused)).await?;
+            caller.greet(&Greeting::Refused(refused)).await?;
             return Err(LinkError::OtherName(from));
         }
         Ok((greeting, caller))
@@ -229,13 +235,26 @@ impl Caller {
     /// Answers the hello `theirs` with `ours`.
     pub async fn welcome(mut self, theirs: Hello, ours: Hello) -> Result<Link, LinkError> {
         let own = ours.from;
-        greet(&mut self.outbox, &Greeting::Hello(ours)).await?;
-        Ok(Link { user: self.user, ..establish(theirs, self.reader, self.outbox, own) })
+        self.greet(&Greeting::Hello(ours)).await?;
+        Ok(self.establish(theirs, own))
     }
 
     /// Answers any other greeting, and ends the connection.
     pub async fn reply(mut self, greeting: &Greeting) -> Result<(), LinkError> {
-        greet(&mut self.outbox, greeting).await
+        self.greet(greeting).await
+    }
+
+    /// The other side has said this hello to `own`. Later frames may be as long as messages.
+    pub fn establish(mut self, hello: Hello, own: NodeId) -> Link {
+        let has_client = [hello.from, own].iter().any(|node| matches!(node, NodeId::Client(_)));
+        let cap = if has_client { wire::CAP_CLIENT } else { wire::CAP_PEER };
+        self.reader.frames.decoder_mut().set_max_frame_length(cap);
+        Link { hello, user: self.user, reader: self.reader, outbox: self.outbox }
+    }
+
+    async fn greet(&mut self, greeting: &Greeting) -> Result<(), LinkError> {
+        self.outbox.push_greeting(greeting);
+        Ok(self.outbox.drain().await?)
     }
 }
 
@@ -254,13 +273,6 @@ pub async fn within<T>(
     handshake: impl Future<Output = Result<T, LinkError>>,
 ) -> Result<T, LinkError> {
     tokio::time::timeout(timeout, handshake).await.map_err(|_| LinkError::NoHello(timeout))?
-}
-
-async fn call(cluster: &Cluster, from: NodeId, to: NodeId) -> Result<(FrameReader, Outbox), LinkError> {
-    let keys = keys(cluster, &holder(from))?;
-    let tls = keys.map(|keys| keys.call(certified_name(&holder(to), &cluster.name))).transpose()?;
-    let stream = TcpStream::connect(cluster.address(to).unwrap_or_default()).await?;
-    Ok(frames(open(cluster, stream, tls).await?))
 }
 
 async fn open(
@@ -285,16 +297,6 @@ fn needs_encryption(is_on_own_host: bool, other: SocketAddr) -> bool {
     is_on_own_host && !other.ip().to_canonical().is_loopback()
 }
 
-fn frames((incoming, outgoing): (Incoming, Outgoing)) -> (FrameReader, Outbox) {
-    let codec = LengthDelimitedCodec::builder()
-        .little_endian()
-        .length_field_length(4)
-        .max_frame_length(wire::CAP_BEFORE_HELLO)
-        .new_codec();
-    let frames = FramedRead::with_capacity(incoming, codec, READ_BUFFER);
-    (FrameReader { frames, release: Release::Same }, Outbox::new(outgoing))
-}
-
 fn notice_a_dead_host(stream: &TcpStream) -> io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -305,30 +307,6 @@ fn notice_a_dead_host(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, GONE.as_millis() as u32)?;
     Ok(())
-}
-
-fn establish(hello: Hello, mut reader: FrameReader, outbox: Outbox, own: NodeId) -> Link {
-    let cap = match (hello.from, own) {
-        (NodeId::Client(_), _) | (_, NodeId::Client(_)) => wire::CAP_CLIENT,
-        (
-            NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Learner(_),
-            NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Learner(_),
-        ) => wire::CAP_PEER,
-    };
-    reader.frames.decoder_mut().set_max_frame_length(cap);
-    Link { hello, user: None, reader, outbox }
-}
-
-async fn greet(outbox: &mut Outbox, greeting: &Greeting) -> Result<(), LinkError> {
-    outbox.push_greeting(greeting);
-    Ok(outbox.drain().await?)
-}
-
-async fn read_greeting(reader: &mut FrameReader) -> Result<Greeting, LinkError> {
-    let body = reader.frames.next().await.ok_or(LinkError::ClosedEarly)??;
-    let (greeting, release) = wire::decode_greeting(&body)?;
-    reader.release = release;
-    Ok(greeting)
 }
 
 #[cfg(test)]

@@ -18,13 +18,13 @@ use synod_protocol::wire::{self, Payload, Release};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 pub use handshake::{
-    Arrival, Caller, LinkError, Stream, arrive, ask_back, dial, members, serve, stop, within,
+    Arrival, Caller, LinkError, Stream, arrive, ask_back, call, dial, members, serve, stop, within,
 };
 pub use keys::{
     AUTHORITY, GATEWAY, KeysError, certified_name, certified_until, check_gateway_keys, holder, own_user,
     user_holder,
 };
-pub use members::present;
+pub use members::{locate, present, reach};
 pub use outbox::Outbox;
 pub use stream::{Incoming, Outgoing};
 

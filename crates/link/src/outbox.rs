@@ -83,7 +83,7 @@ impl Outbox {
     }
 
     /// Adds a greeting.
-    pub(crate) fn push_greeting(&mut self, greeting: &Greeting) {
+    pub fn push_greeting(&mut self, greeting: &Greeting) {
         let start = self.heads.len();
         wire::encode_greeting(greeting, &mut self.heads);
         self.queue_heads(start);

@@ -12,7 +12,7 @@
 //! random number. If the caller claims to be a member, the called process asks that member, at its
 //! known address, whether it has made this call ([`AskBack`]).
 
-use std::net::SocketAddr;
+pub use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -279,6 +279,11 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), Refused> {
         (Some(ours), Some(theirs)) if ours != theirs => Err(Refused::OtherCluster { refused_by }),
         (Some(_) | None, Some(_) | None) => Ok(()),
     }
+}
+
+/// The same for the reply to our own hello: it must come from the process that was called.
+pub fn check_reply(own: &Hello, theirs: &Hello) -> Result<(), Refused> {
+    if theirs.from == own.to { check(own, theirs) } else { Err(Refused::WrongAddress { expected: own.to }) }
 }
 
 #[cfg(test)]

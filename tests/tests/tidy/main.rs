@@ -20,16 +20,18 @@ const MOST_LINES: usize = 400;
 const PROSE_COLUMNS: usize = 100;
 
 /// The crates that each crate may use, also in its `main.rs`.
+#[rustfmt::skip]
 const ARROWS: &[(&str, &[&str])] = &[
     ("checker", &[]),
     ("protocol", &[]),
     ("console", &["protocol"]),
     ("journal", &[]),
     ("store", &["protocol"]),
+    ("process", &["protocol"]),
     ("link", &["protocol"]),
     ("engine", &["protocol", "journal", "store"]),
-    ("daemon", &["protocol", "link", "journal", "console"]),
-    ("acceptor", &["protocol", "journal", "daemon", "console"]),
+    ("daemon", &["protocol", "process", "link", "journal", "console"]),
+    ("acceptor", &["protocol", "process", "journal", "daemon", "console"]),
     ("proposer", &["protocol", "daemon"]),
     ("learner", &["protocol", "journal", "store", "engine", "daemon", "console"]),
     ("client", &["protocol", "link"]),
@@ -43,23 +45,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "simulator",
         &[
-            "protocol", "journal", "store", "engine", "acceptor", "proposer", "learner", "client", "checker",
-            "console",
+            "protocol", "journal", "store", "engine", "acceptor", "proposer", "learner", "process", "client",
+            "checker", "console",
         ],
     ),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",
         &[
-            "protocol",
-            "store",
-            "acceptor",
-            "proposer",
-            "learner",
-            "client",
-            "operator",
-            "supervisor",
-            "console",
+            "protocol", "store", "acceptor", "proposer", "learner", "process", "client",
+            "operator", "supervisor", "console",
         ],
     ),
 ];
@@ -105,9 +100,10 @@ fn folder_of(package: &str) -> Option<&str> {
     if package == "synod" { Some(package) } else { package.strip_prefix("synod-") }
 }
 
-/// The deterministic part of roles and store: everything in `src` but the daemon's `main.rs`.
+/// The deterministic part of roles, store and process: everything in `src` but a `main.rs`.
 fn is_role_library(path: &str) -> bool {
-    let inside = crate_of(path).is_some_and(|name| ROLES.contains(&name) || name == "store");
+    let inside =
+        crate_of(path).is_some_and(|name| ROLES.contains(&name) || ["store", "process"].contains(&name));
     // Not in the library: the program's wiring, and offline tools beside the daemon.
     let program = path.ends_with("/src/main.rs") || path.contains("/src/commands/");
     inside && path.ends_with(".rs") && path.contains("/src/") && !program

@@ -5,7 +5,6 @@ use synod_protocol::ProposerId;
 use synod_protocol::message::{Subscribe, ToProposer, Wants};
 
 use super::*;
-use crate::connection::Event;
 
 const P1: ProposerId = ProposerId(1);
 
@@ -38,17 +37,21 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
     assert!(matches!(learner, Err(LinkError::Refused(Refused::NotReady { .. }))));
     let _client = world.call(world.own(CLIENT, None), P1).await.unwrap();
     assert_eq!(proposer.sees().await, Seen::Link(CLIENT.into(), true), "the first link of all");
-    assert_eq!(proposer.door.standing().cluster, None);
+    assert_eq!(proposer.look(|network, _| network.standing()).await.cluster, None);
 
     let mut three = answer(&world, &a3, 3, standing(Some(7), 3, 1)).await.unwrap();
     let mut up = [proposer.sees().await, proposer.sees().await].map(|seen| format!("{seen:?}"));
     up.sort();
     assert_eq!(up, ["Link(a1, true)", "Link(a3, true)"]);
-    assert_eq!(proposer.door.standing().cluster, Some(ClusterId(7)));
+    assert_eq!(proposer.look(|network, _| network.standing()).await.cluster, Some(ClusterId(7)));
     assert!(is_closed(&mut two).await, "a2 told another id");
     for (cluster, is_ours) in [(7, true), (8, false)] {
         let told = Members { cluster: Some(ClusterId(cluster)), rosters: world.rosters.clone() };
-        assert_eq!(proposer.door.consider(&told), is_ours, "the members of another cluster are none of ours");
+        assert_eq!(
+            proposer.look(move |network, _| network.consider(Duration::ZERO, &told)).await,
+            is_ours,
+            "the members of another cluster are none of ours"
+        );
     }
     let _learner = world.call(world.own(L1, Some(7)), P1).await.unwrap();
     assert!(matches!(proposer.sees().await, Seen::Link(NodeId::Learner(_), true)));
@@ -102,7 +105,7 @@ async fn one_living_address_leads_to_the_members_of_today() {
     let mut up = [proposer.sees().await, proposer.sees().await].map(|seen| format!("{seen:?}"));
     up.sort();
     assert_eq!(up, ["Link(a1, true)", "Link(a2, true)"]);
-    assert_eq!(proposer.door.members().rosters.now.number, 5);
+    assert_eq!(proposer.look(|network, _| network.members()).await.rosters.now.number, 5);
 }
 
 /// Found by the simulator: while a proposer reached no acceptor, all of them were replaced. Only a
@@ -120,7 +123,8 @@ async fn a_proposer_without_a_quorum_asks_others_who_the_members_are() {
     let elsewhere = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut now = Roster { number: 2, ..(*world.rosters.now).clone() };
     now.addresses.insert(A1.into(), elsewhere.local_addr().unwrap().to_string());
-    learner.events.send(Event::Members(Rosters::formed(now))).unwrap();
+    let told = Members { cluster: Some(ClusterId(7)), rosters: Rosters::formed(now) };
+    learner.look(move |network, _| network.consider(Duration::ZERO, &told)).await;
     patient(async {
         loop {
             let (stream, _) = elsewhere.accept().await.unwrap();
@@ -158,25 +162,13 @@ async fn a_learner_dials_acceptors_proposers_and_lower_learners_and_dials_again(
     }
     // The test calls in l2's name, as if l2 had started again. The acceptor closes the older
     // connection, and l2 calls again.
-    let _again = synod_link::dial(&world.cluster, &second.door.call(A1.into()), PATIENCE).await.unwrap();
+    let _again = synod_link::dial(
+        &world.cluster,
+        &second.look(|network, _| network.hello_of_call(A1.into())).await,
+        PATIENCE,
+    )
+    .await
+    .unwrap();
     assert_eq!(second.sees().await, Seen::Link(A1.into(), false));
     assert_eq!(second.sees().await, Seen::Link(A1.into(), true));
-}
-
-#[test]
-fn each_role_dials_those_below_it() {
-    let mut text = String::from("name = \"x\"\n");
-    for (place, table) in (1..).zip(["acceptors", "proposers", "learners"]) {
-        for id in 1..=2 {
-            text += &format!("[[{table}]]\nid = {id}\naddress = \"host:{place}{id}\"\n");
-        }
-    }
-    let cluster = Cluster::parse(&text, &[]).unwrap();
-    let dialed = |node: NodeId| {
-        crate::dialer::below(node, &cluster).map(|node| node.to_string()).collect::<Vec<_>>().join(" ")
-    };
-    assert_eq!(dialed(A1.into()), "");
-    assert_eq!(dialed(P1.into()), "a1 a2");
-    assert_eq!(dialed(L1.into()), "a1 a2 p1 p2");
-    assert_eq!(dialed(LearnerId(2).into()), "a1 a2 p1 p2 l1");
 }

@@ -3,8 +3,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use synod_protocol::role::TimerOrder;
+
 use super::*;
-use crate::connection::Event;
 
 #[tokio::test]
 async fn all_that_has_arrived_is_synced_at_once() {
@@ -63,7 +64,7 @@ async fn timers_fire_and_what_came_meanwhile_is_heard_first() {
     let mut toy = world.run(A1, plan, Disk::default());
     // Each batch puts timers 1 and 2 off, just when they would fire.
     assert_eq!(toy.sees().await, Seen::Timer(3));
-    toy.events.send(Event::Stop("test")).unwrap();
+    toy.inputs.send(Input::Stop("test"));
     patient(toy.task).await.unwrap().unwrap();
     assert_eq!(toy.sees.recv().await, None);
 }
@@ -84,8 +85,8 @@ fn toy() -> (Toy<ToAcceptor>, mpsc::UnboundedReceiver<Seen<ToAcceptor>>) {
 }
 
 /// An event that changes nothing.
-fn stale<M>() -> Event<M> {
-    Event::Writable { node: CLIENT.into(), connection: 0 }
+fn stale<M>() -> Input<M> {
+    Input::Writable((CLIENT.into(), ConnectionId::of_caller(0)))
 }
 
 #[tokio::test]
@@ -93,12 +94,10 @@ async fn a_role_that_nobody_waits_for_gives_way_before_a_batch() {
     static WAYS: AtomicUsize = AtomicUsize::new(0);
     let world = World::new(1, "").await;
     for (gives_way, arrived, ways) in [(false, 3, 0), (true, 3, 1)] {
-        let (events, inbox) = mpsc::unbounded_channel();
         let toy = Toy { gives_way, ..toy().0 };
-        let mut shell =
-            Shell::new(A1.into(), world.cluster.clone(), toy, Disk::default(), (events.clone(), inbox));
+        let mut shell = Shell::new(A1.into(), world.cluster.clone(), toy, Disk::default());
         shell.give_way = || _ = WAYS.fetch_add(1, Ordering::Relaxed);
-        (1..arrived).for_each(|_| events.send(stale()).unwrap());
+        (1..arrived).for_each(|_| shell.sockets.inputs.send(stale()));
         shell.turn(Some(stale())).unwrap();
         assert_eq!(WAYS.swap(0, Ordering::Relaxed), ways, "{arrived} events, gives way: {gives_way}");
     }
@@ -110,10 +109,9 @@ async fn a_due_timer_is_put_off_by_a_message_of_the_same_turn() {
     let (toy, mut sees) = toy();
     let toy =
         Toy { end_of_batch: Box::new(|effects| effects.set_timer(1, Delay::exactly(3_600_000))), ..toy };
-    let (events, inbox) = mpsc::unbounded_channel();
-    let mut shell = Shell::new(A1.into(), world.cluster.clone(), toy, Disk::default(), (events, inbox));
-    shell.set_timer_for_test(1);
-    shell.set_timer_for_test(2);
+    let mut shell = Shell::new(A1.into(), world.cluster.clone(), toy, Disk::default());
+    shell.process.timers.apply(TimerOrder::Set(1, Delay::exactly(0)), |_| Duration::ZERO);
+    shell.process.timers.apply(TimerOrder::Set(2, Delay::exactly(0)), |_| Duration::ZERO);
     shell.turn(Some(stale())).unwrap();
     assert_eq!(sees.try_recv(), Ok(Seen::Timer(2)), "2 was due and stayed due");
     assert!(sees.try_recv().is_err(), "1 was put off before due timers were handled");
@@ -131,7 +129,7 @@ async fn the_storage_gets_its_time_and_is_closed_at_the_end() {
     let mut learner = world.call(world.own(L1, None), A1).await.unwrap();
     send(&mut learner, [quorum_read(1)]);
     assert_eq!(patient(idles.recv()).await, Some(false), "idle again after a record");
-    acceptor.events.send(Event::Stop("test")).unwrap();
+    acceptor.inputs.send(Input::Stop("test"));
     patient(acceptor.task).await.unwrap().unwrap();
     assert_eq!(*disk.log.lock().unwrap(), ["[1]", "shut down"]);
 }
@@ -144,7 +142,7 @@ async fn what_was_answered_before_the_end_is_written() {
     assert_eq!(acceptor.sees().await, Seen::Link(CLIENT.into(), true));
     send(&mut client, [status(5)]);
     assert!(matches!(acceptor.sees().await, Seen::Message(..)));
-    acceptor.events.send(Event::Stop("test")).unwrap();
+    acceptor.inputs.send(Input::Stop("test"));
     patient(acceptor.task).await.unwrap().unwrap();
     assert_eq!(
         receive::<ToClient>(&mut client).await,
@@ -163,7 +161,7 @@ impl Persist<u64> for Turns {
     }
 }
 
-impl<R: Role<Record = u64>> Storage<R> for Turns {
+impl<R: Role<Record = u64>> Upkeep<R> for Turns {
     fn after_batch(&mut self, _role: &mut R) -> Result<(), &'static str> {
         self.0 += 1;
         if self.0 < 1_000 { Ok(()) } else { Err("there are turns in which nothing happens") }
@@ -175,13 +173,12 @@ async fn i14_a_process_without_work_sleeps_until_the_next_timer() {
     let mut world = World::new(1, "").await;
     let (toy, mut sees) = toy();
     let start = [1, 2, 100].map(|ms| (ms as u8, Delay::exactly(ms))).into();
-    let (events, inbox) = mpsc::unbounded_channel();
-    let shell =
-        Shell::new(A1.into(), world.cluster.clone(), Toy { start, ..toy }, Turns(0), (events.clone(), inbox));
+    let shell = Shell::new(A1.into(), world.cluster.clone(), Toy { start, ..toy }, Turns(0));
+    let inputs = shell.sockets.inputs.clone();
     let running = tokio::spawn(shell.run(world.listener(A1.into())));
     for timer in [1, 2, 100] {
         assert_eq!(patient(sees.recv()).await, Some(Seen::Timer(timer)));
     }
-    events.send(Event::Stop("test")).unwrap();
+    inputs.send(Input::Stop("test"));
     patient(running).await.unwrap().unwrap();
 }

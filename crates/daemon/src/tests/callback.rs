@@ -24,7 +24,7 @@ async fn a_stranger_takes_no_node_s_place_and_stops_no_acceptor() {
     assert_eq!(acceptor.sees().await, Seen::Link(P1.into(), true));
     assert_eq!(proposer.sees().await, Seen::Link(A1.into(), true));
     // Before that time has passed, the calls might be of an earlier life of p1.
-    tokio::time::sleep(proposer.door.hello_timeout()).await;
+    tokio::time::sleep(Duration::from_millis(world.cluster.tuning.hello_timeout_ms)).await;
     let as_p1 = world.own(P1, Some(7));
     let refused = pretend(&world, as_p1.clone(), A1).await;
     assert_eq!(refused, Refused::Namesake { refused_by: A1.into(), from: P1.into() });
@@ -35,7 +35,7 @@ async fn a_stranger_takes_no_node_s_place_and_stops_no_acceptor() {
             .unwrap();
     }
     // The number of a call to another process proves nothing either.
-    let call = proposer.door.call(AcceptorId(2).into()).call;
+    let call = proposer.look(|network, _| network.hello_of_call(AcceptorId(2).into())).await.call;
     let relayed = synod_link::dial(&world.cluster, &Hello { to: A1.into(), call, ..as_p1 }, PATIENCE).await;
     assert!(matches!(relayed, Err(LinkError::Refused(Refused::Namesake { .. }))));
 
@@ -45,7 +45,7 @@ async fn a_stranger_takes_no_node_s_place_and_stops_no_acceptor() {
     // The real p1 knows of it, and tells its clients.
     let told = world.call(world.own(CLIENT, None), P1).await.unwrap().hello.namesake;
     assert!(told.is_some_and(|address| address.ip().is_loopback()), "{told:?}");
-    assert!(proposer.door.counts.namesake.count() >= 2);
+    assert!(proposer.look(|network, _| network.complaints.namesake.count()).await >= 2);
 }
 
 #[tokio::test]

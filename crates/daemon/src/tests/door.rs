@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::listener::listen_with;
+use crate::listener::listen;
 
 /// Reads from a raw socket until it is closed or reset.
 async fn closes(stream: &mut TcpStream) -> Vec<u8> {
@@ -39,7 +39,7 @@ async fn s12_who_does_not_belong_is_refused_and_others_go_on() {
     assert!(matches!(refusal(not_served), Refused::NotServed { .. }));
     assert!(world.call(right, A1).await.is_ok());
     assert!(answers_status(&mut client, 1).await);
-    assert_eq!(acceptor.door.counts.refused.count(), 4);
+    assert_eq!(acceptor.look(|network, _| network.complaints.refused.count()).await, 4);
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn i14_garbage_oversized_and_silent_callers_are_closed_and_others_go_on() 
         assert_eq!(closes(&mut stream).await, b"", "{bytes:?}");
     }
     assert!(answers_status(&mut client, 1).await);
-    assert_eq!(acceptor.door.counts.refused.count(), 5);
+    assert_eq!(acceptor.look(|network, _| network.complaints.refused.count()).await, 5);
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn i14_garbage_and_misdirected_messages_close_their_connection_alone() {
     assert_eq!(acceptor.sees().await, Seen::Link(L1.into(), false));
 
     assert!(answers_status(&mut client, 1).await);
-    assert_eq!(acceptor.door.counts.garbage.count(), 2);
+    assert_eq!(acceptor.look(|network, _| network.complaints.garbage.count()).await, 2);
 }
 
 #[tokio::test]
@@ -115,9 +115,10 @@ async fn i14_a_closed_connection_gives_its_place_back_though_the_caller_holds_on
 async fn i14_a_crowd_of_silent_callers_does_not_keep_a_quick_one_out() {
     let mut world = World::new(1, "hello_timeout_ms = 60000").await;
     let listener = world.listener(A1.into());
-    let door = Arc::new(Door::new(A1.into(), world.cluster.clone(), Standing::default()));
-    let (events, _inbox) = mpsc::unbounded_channel();
-    tokio::spawn(listen_with::<ToAcceptor>(door, listener, events, 3));
+    // The toy's own listener isn't used.
+    world.listeners.swap(0, 1);
+    let acceptor = world.acceptor(1, Disk::default());
+    tokio::spawn(listen(A1.into(), world.cluster.clone().into(), listener, acceptor.inputs.clone(), 3));
     let mut crowd = Vec::new();
     for _ in 0..5 {
         crowd.push(TcpStream::connect(world.address(A1)).await.unwrap());

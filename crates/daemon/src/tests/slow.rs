@@ -1,13 +1,14 @@
 //! Peers that read too slowly, and peers that send too much (I14).
 
 use bytes::Bytes;
+use synod_process::Order;
 use synod_protocol::command::{Record, Stamp};
 use synod_protocol::message::{AsOf, Propose, ReadOutcome, ReadReplies, ReadReply, ToProposer};
 
 use synod_protocol::{Revision, Value};
 
 use super::*;
-use crate::connection::{self, Event};
+use crate::sockets::Sockets;
 
 /// Replies to one request: more bytes than the kernel buffers for a connection.
 const REPLIES: u64 = 300;
@@ -49,7 +50,7 @@ async fn i14_a_slow_peer_loses_messages_and_recovers() {
         let reply = receive::<ToClient>(&mut client).await;
         assert!(matches!(reply, ToClient::ReadReplies(replies) if id_of(&replies) == id));
     }
-    assert_eq!(acceptor.door.counts.dropped.count(), REPLIES - most);
+    assert_eq!(acceptor.look(|_, dropped| dropped.count()).await, REPLIES - most);
     send(&mut client, [status(2)]);
     let reply = receive::<ToClient>(&mut client).await;
     assert!(matches!(reply, ToClient::ReadReplies(replies) if id_of(&replies) == 0), "it is served again");
@@ -64,7 +65,7 @@ async fn what_was_answered_is_written_even_to_a_peer_that_lags() {
     send(&mut client, [status(1)]);
     assert_eq!(acceptor.sees().await, Seen::Link(CLIENT.into(), true));
     assert!(matches!(acceptor.sees().await, Seen::Message(..)));
-    acceptor.events.send(Event::Stop("test")).unwrap();
+    acceptor.inputs.send(Input::Stop("test"));
     for id in 0..REPLIES {
         let reply = receive::<ToClient>(&mut client).await;
         assert!(matches!(reply, ToClient::ReadReplies(replies) if id_of(&replies) == id));
@@ -77,10 +78,17 @@ async fn what_was_answered_is_written_even_to_a_peer_that_lags() {
 async fn i14_a_connection_is_not_read_beyond_its_budget() {
     let mut world = World::new(1, "inbound_bytes = 65536").await;
     let listener = world.listener(A1.into());
-    let door = Arc::new(Door::new(A1.into(), world.cluster.clone(), Standing::default()));
-    let (events, mut inbox) = mpsc::unbounded_channel::<Event<ToProposer>>();
-    tokio::spawn(crate::listener::listen(door, listener, events));
-    let mut client = world.call(world.own(CLIENT, None), A1).await.unwrap();
+    let (inputs, mut inbox) = mpsc::unbounded_channel::<Input<ToProposer>>();
+    let mut sockets = Sockets::new(A1.into(), world.cluster.clone().into(), Inputs(inputs));
+    let welcome = async {
+        let (stream, address) = listener.accept().await.unwrap();
+        let (greeting, caller) = Caller::hear(&world.cluster, A1.into(), stream).await.unwrap();
+        let connection = ConnectionId::of_caller(0);
+        sockets.on_greeted(connection, Some(address), greeting.into(), caller.into());
+        let greeting = Greeting::Hello(Hello::new(A1, CLIENT, &world.cluster)).into();
+        sockets.carry_out(Order::Welcome { connection, greeting });
+    };
+    let mut client = tokio::join!(world.call(world.own(CLIENT, None), A1), welcome).0.unwrap();
     // The last message is larger than the whole budget, and is handled alone.
     let sizes = [40_000, 20_000, 10_000, 500_000, 10];
     for (tag, size) in (0..).zip(sizes) {
@@ -91,8 +99,6 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
         client.outbox.drain().await.unwrap();
         std::future::pending::<()>().await;
     });
-    let up = patient(inbox.recv()).await.unwrap();
-    assert!(matches!(up, Event::Up(connection::Connection { .. })));
     let first = patient(inbox.recv()).await.unwrap();
     let second = patient(inbox.recv()).await.unwrap();
     for _ in 0..1_000 {
@@ -102,7 +108,6 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
     drop((first, second));
     for _ in 2..sizes.len() {
         let next = patient(inbox.recv()).await.unwrap();
-        assert!(matches!(next, Event::Message { .. }));
+        assert!(matches!(next, Input::Message { .. }));
     }
-    drop(up);
 }

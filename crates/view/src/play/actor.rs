@@ -3,14 +3,15 @@
 //! Its clock stands still until somebody lets time pass for this process. In an asynchronous system
 //! that is allowed: nobody can tell a slow clock from a slow process.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use synod_acceptor::{Acceptor, Durable, Record};
 use synod_learner::Learner;
+use synod_process::{Batch, Timers};
 use synod_proposer::Proposer;
 use synod_protocol::message::{Message, ProposerStatus, Status, ToClient, ToLearner, ToProposer};
-use synod_protocol::role::{Effects, NothingToPersist, Persist, Role, TimerOrder};
+use synod_protocol::role::{NothingToPersist, Persist, Role, TimerOrder, turn};
 use synod_protocol::{AcceptorId, ClientId, ClusterId, NodeId, Rosters, Slot, Value};
 
 use super::two_phase::{Coordinator, Participant};
@@ -44,15 +45,14 @@ impl Persist<Record> for Disk {
 pub(crate) struct Running<R: Role, P> {
     pub(crate) role: R,
     pub(crate) disk: P,
-    /// When each timer is due on the process's own clock, in milliseconds.
-    timers: BTreeMap<R::Timer, u64>,
+    timers: Timers<R::Timer>,
     clock_ms: u64,
 }
 
 impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
     /// Starts a process. Returns what it sends.
     fn start(role: R, disk: P, cluster: ClusterId) -> (Running<R, P>, Sent) {
-        let mut running = Running { role, disk, timers: BTreeMap::new(), clock_ms: 0 };
+        let mut running = Running { role, disk, timers: Timers::default(), clock_ms: 0 };
         let sent = running.turn(|role, effects| {
             role.on_start(effects);
             role.on_cluster(cluster, effects);
@@ -61,20 +61,10 @@ impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
     }
 
     /// Lets the role handle something. Its records are on disk before its messages are out.
-    fn turn(&mut self, happens: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>)) -> Sent {
-        let mut effects = Effects::default();
-        happens(&mut self.role, &mut effects);
-        self.role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut self.disk);
+    fn turn(&mut self, happens: impl FnOnce(&mut R, &mut Batch<R>)) -> Sent {
+        let Ok(released) = turn(&mut self.role, &mut self.disk, happens);
         for order in released.timers {
-            match order {
-                TimerOrder::Set(timer, delay) => {
-                    self.timers.insert(timer, self.clock_ms + delay.least_ms);
-                }
-                TimerOrder::Cancel(timer) => {
-                    self.timers.remove(&timer);
-                }
-            }
+            self.timers.apply(order, |delay| Duration::from_millis(self.clock_ms + delay.least_ms));
         }
         released.messages
     }
@@ -88,10 +78,9 @@ impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
 
     /// Its next timer fires. Returns its clock, and what it sends.
     fn fire(&mut self) -> Option<(u64, Sent)> {
-        let (timer, due) =
-            self.timers.iter().min_by_key(|(_, due)| **due).map(|(timer, due)| (*timer, *due))?;
-        self.timers.remove(&timer);
-        self.clock_ms = self.clock_ms.max(due);
+        let (due, timer) = self.timers.all().min()?;
+        self.timers.apply(TimerOrder::Cancel(timer), |_| due);
+        self.clock_ms = self.clock_ms.max(due.as_millis() as u64);
         let sent = self.turn(|role, effects| role.on_timer(timer, effects));
         Some((self.clock_ms, sent))
     }

@@ -1,5 +1,4 @@
-//! A daemon's storage, as the run loop sees it: it persists records, and is told when there is time
-//! for more.
+//! A disk, as a process sees it: it persists records, and is told when there is time for more.
 //!
 //! Any error ends the process (S3): nothing is tried again, and nothing that waited for the disk is
 //! sent.
@@ -10,7 +9,7 @@ use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
 
 /// Makes a role's records durable. It is told when there is time for housekeeping, and may then
 /// tell the role the outcome.
-pub trait Storage<R: Role>: Persist<R::Record, Error: Display> {
+pub trait Upkeep<R: Role>: Persist<R::Record, Error: Display> {
     /// A batch was handled, and its messages are on their way: time for one short step that can't
     /// wait until the process is idle.
     fn after_batch(&mut self, _role: &mut R) -> Result<(), Self::Error> {
@@ -29,4 +28,4 @@ pub trait Storage<R: Role>: Persist<R::Record, Error: Display> {
     }
 }
 
-impl<R: Role<Record = Never>> Storage<R> for NothingToPersist {}
+impl<R: Role<Record = Never>> Upkeep<R> for NothingToPersist {}

@@ -1,5 +1,4 @@
 //! Which cluster a proposer or learner belongs to, and which acceptors' disks it may trust (S12).
-//! Pure.
 //!
 //! Proposers and learners keep nothing that names their cluster, so they *adopt* one: a Phase-1
 //! quorum of its members, as they themselves tell who these are, must belong to it. Until then they
@@ -11,11 +10,11 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::hello::{Members, Standing};
-use synod_protocol::{AcceptorId, ClusterId, DiskAt, DiskId, Positions, Rosters, Voter};
+use synod_protocol::{AcceptorId, ClusterId, DiskId, Positions, Rosters, Voter};
 
 /// What follows from an acceptor's hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum Judgement {
     /// It belongs to the adopted cluster: use the link.
     Member,
     /// Like `Member`; this hello completed the quorum of these members.
@@ -37,13 +36,13 @@ pub(crate) struct Identity {
     /// Until one is adopted: the members of each cluster, and the acceptors that belong to it.
     told: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
     /// The journal positions seen of each disk.
-    seen: BTreeMap<DiskId, Seen>,
-    /// How far disks have come, as the role knows.
+    seen: BTreeMap<DiskId, DiskHistory>,
+    /// How far disks have come, as the role has known whenever an acceptor was dialed.
     positions: Positions,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct DiskHistory {
     /// The highest position told.
     highest: u64,
     /// The position that it went back to. The disk stays refused: new records don't bring back what
@@ -54,13 +53,6 @@ struct Seen {
 impl Identity {
     pub(crate) fn adopted(&self) -> Option<ClusterId> {
         self.adopted
-    }
-
-    /// Notes how far disks have come.
-    pub(crate) fn note(&mut self, positions: &Positions) {
-        if self.positions != *positions {
-            self.positions = positions.clone();
-        }
     }
 
     /// Somebody has told the members of its cluster.
@@ -75,70 +67,72 @@ impl Identity {
         self.told.get(&cluster).map(|(rosters, _)| rosters)
     }
 
-    /// Call this before an acceptor is dialed. Its hello is judged by the positions known at that
-    /// moment: a higher one, learned later, may have been reached only after the hello was sent.
-    pub(crate) fn dials(&mut self) {
-        for DiskAt { id, position } in self.positions.all() {
-            let seen = self.seen.entry(id).or_default();
-            seen.highest = seen.highest.max(position);
-        }
+    /// Call this before an acceptor is dialed. Returns the positions by which to judge its hello. A
+    /// higher one, learned later, may have been reached only after the hello was sent.
+    pub(crate) fn dials(&mut self, told: Option<&Positions>) -> Positions {
+        told.into_iter().flat_map(Positions::all).for_each(|disk| _ = self.positions.reached(disk));
+        self.positions.clone()
     }
 
-    /// Judges the hello of `acceptor`.
-    pub(crate) fn heard(&mut self, acceptor: AcceptorId, standing: Standing) -> Heard {
+    /// Judges the hello of `acceptor`. `known` is from [`Identity::dials`].
+    pub(crate) fn judge(&mut self, acceptor: AcceptorId, standing: Standing, known: &Positions) -> Judgement {
         let Standing { cluster, disk, position } = standing;
         if let Some(disk) = disk {
             let seen = self.seen.entry(disk).or_default();
+            seen.highest =
+                known.all().filter(|at| at.id == disk).map(|at| at.position).fold(seen.highest, u64::max);
             if position < seen.highest {
                 seen.back_to.get_or_insert(position);
             }
             if let Some(to) = seen.back_to {
-                return Heard::RolledBack { disk, from: seen.highest, to };
+                return Judgement::RolledBack { disk, from: seen.highest, to };
             }
             seen.highest = position;
         }
         for (_, acceptors) in self.told.values_mut() {
             acceptors.remove(&acceptor);
         }
-        let (Some(cluster), Some(disk)) = (cluster, disk) else { return Heard::NotFormed };
+        let (Some(cluster), Some(disk)) = (cluster, disk) else { return Judgement::NotFormed };
         match self.adopted {
-            Some(ours) if ours == cluster => Heard::Member,
-            Some(_) => Heard::Foreign(cluster),
-            None => self.count(acceptor, disk, cluster),
+            Some(ours) if ours == cluster => Judgement::Member,
+            Some(_) => Judgement::Foreign(cluster),
+            None => {
+                self.told.entry(cluster).or_default().1.insert(acceptor, disk);
+                self.count(cluster)
+            }
         }
     }
 
-    fn count(&mut self, acceptor: AcceptorId, disk: DiskId, cluster: ClusterId) -> Heard {
-        let (rosters, acceptors) = self.told.entry(cluster).or_default();
-        acceptors.insert(acceptor, disk);
+    /// Adopts this cluster, if the acceptors that have told it are a quorum of its newest members.
+    pub(crate) fn count(&mut self, cluster: ClusterId) -> Judgement {
+        let Some((rosters, acceptors)) = self.told.get(&cluster) else { return Judgement::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();
         if !rosters.is_phase1(&voters) {
-            return Heard::Waiting;
+            return Judgement::Waiting;
         }
         let rosters = rosters.clone();
         self.adopted = Some(cluster);
         self.told.clear();
-        Heard::Adopted(cluster, rosters)
+        Judgement::Adopted(cluster, rosters)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_protocol::Roster;
+    use synod_protocol::DiskAt;
+
+    impl Identity {
+        fn heard(&mut self, acceptor: AcceptorId, standing: Standing) -> Judgement {
+            let known = self.dials(None);
+            self.judge(acceptor, standing, &known)
+        }
+    }
 
     /// Knows the members of clusters 7 and 8: acceptors from 1 on, each with its own id as disk.
     fn identity(count: u16) -> Identity {
         let mut identity = Identity::default();
-        let mut file = String::from("name = \"x\"\n");
-        for (table, count) in [("acceptors", count), ("proposers", 1), ("learners", 1)] {
-            for id in 1..=count {
-                file += &format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
-            }
-        }
-        let cluster = synod_protocol::Cluster::parse(&file, &[]).unwrap();
-        let disks = (1..=count).map(|id| (AcceptorId(id), DiskId(id.into()))).collect();
-        let rosters = Rosters::formed(Roster::first(&cluster, disks));
+        let rosters = crate::tests::formed(&crate::tests::file(count, "host"));
         for id in [7, 8] {
             identity.consider(&Members { cluster: Some(ClusterId(id)), rosters: rosters.clone() });
         }
@@ -149,41 +143,41 @@ mod tests {
         Standing { cluster: cluster.map(ClusterId), disk: Some(DiskId(disk)), position }
     }
 
-    fn adopts(heard: Heard, cluster: u128) -> bool {
-        matches!(heard, Heard::Adopted(adopted, _) if adopted == ClusterId(cluster))
+    fn adopts(heard: Judgement, cluster: u128) -> bool {
+        matches!(heard, Judgement::Adopted(adopted, _) if adopted == ClusterId(cluster))
     }
 
     #[test]
     fn s12_a_cluster_is_adopted_only_by_a_quorum_of_its_members() {
         let mut identity = identity(5);
         let mut hear = |acceptor, id| identity.heard(AcceptorId(acceptor), told(id, acceptor.into(), 1));
-        assert_eq!(hear(1, Some(7)), Heard::Waiting);
-        assert_eq!(hear(1, Some(7)), Heard::Waiting, "told again counts once");
-        assert_eq!(hear(1, Some(7)), Heard::Waiting);
-        assert_eq!(hear(2, Some(8)), Heard::Waiting);
-        assert_eq!(hear(3, None), Heard::NotFormed);
-        assert_eq!(hear(4, Some(7)), Heard::Waiting);
+        assert_eq!(hear(1, Some(7)), Judgement::Waiting);
+        assert_eq!(hear(1, Some(7)), Judgement::Waiting, "told again counts once");
+        assert_eq!(hear(1, Some(7)), Judgement::Waiting);
+        assert_eq!(hear(2, Some(8)), Judgement::Waiting);
+        assert_eq!(hear(3, None), Judgement::NotFormed);
+        assert_eq!(hear(4, Some(7)), Judgement::Waiting);
         assert!(adopts(hear(5, Some(7)), 7));
-        assert_eq!(hear(1, Some(7)), Heard::Member);
-        assert_eq!(hear(2, Some(8)), Heard::Foreign(ClusterId(8)));
-        assert_eq!(hear(3, None), Heard::NotFormed);
+        assert_eq!(hear(1, Some(7)), Judgement::Member);
+        assert_eq!(hear(2, Some(8)), Judgement::Foreign(ClusterId(8)));
+        assert_eq!(hear(3, None), Judgement::NotFormed);
         assert_eq!(identity.adopted(), Some(ClusterId(7)));
     }
 
     #[test]
     fn s12_what_an_acceptor_takes_back_no_longer_counts() {
         let mut identity = identity(3);
-        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 1)), Heard::Waiting);
-        assert_eq!(identity.heard(AcceptorId(1), told(Some(8), 1, 1)), Heard::Waiting);
-        assert_eq!(identity.heard(AcceptorId(2), told(Some(7), 2, 1)), Heard::Waiting);
+        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 1)), Judgement::Waiting);
+        assert_eq!(identity.heard(AcceptorId(1), told(Some(8), 1, 1)), Judgement::Waiting);
+        assert_eq!(identity.heard(AcceptorId(2), told(Some(7), 2, 1)), Judgement::Waiting);
         assert!(adopts(identity.heard(AcceptorId(3), told(Some(7), 3, 1)), 7));
     }
 
     #[test]
     fn m1_a_disk_that_was_replaced_counts_for_no_cluster() {
         let mut identity = identity(3);
-        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 9, 1)), Heard::Waiting);
-        assert_eq!(identity.heard(AcceptorId(2), told(Some(7), 2, 1)), Heard::Waiting);
+        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 9, 1)), Judgement::Waiting);
+        assert_eq!(identity.heard(AcceptorId(2), told(Some(7), 2, 1)), Judgement::Waiting);
         assert!(adopts(identity.heard(AcceptorId(1), told(Some(7), 1, 1)), 7));
     }
 
@@ -193,17 +187,20 @@ mod tests {
         let mut known = Positions::default();
         known.reached(DiskAt { id: DiskId(1), position: 300 });
         assert!(adopts(one.heard(AcceptorId(1), told(Some(7), 1, 210)), 7));
-        one.dials();
-        one.note(&known);
-        assert_eq!(one.heard(AcceptorId(1), told(Some(7), 1, 290)), Heard::Member, "sent before");
+        let before = one.dials(None);
+        // Another acceptor is dialed while the hello is on its way.
+        one.dials(Some(&known));
+        assert_eq!(
+            one.judge(AcceptorId(1), told(Some(7), 1, 290), &before),
+            Judgement::Member,
+            "sent before"
+        );
         for _ in 0..2 {
-            one.dials();
-            assert_eq!(one.heard(AcceptorId(1), told(Some(7), 1, 340)), Heard::Member);
+            assert_eq!(one.heard(AcceptorId(1), told(Some(7), 1, 340)), Judgement::Member);
         }
         let mut other = identity(1);
-        other.note(&known);
-        other.dials();
-        let back = Heard::RolledBack { disk: DiskId(1), from: 300, to: 299 };
+        other.dials(Some(&known));
+        let back = Judgement::RolledBack { disk: DiskId(1), from: 300, to: 299 };
         assert_eq!(other.heard(AcceptorId(1), told(Some(7), 1, 299)), back);
     }
 
@@ -211,10 +208,10 @@ mod tests {
     fn s12_a_disk_that_went_back_is_refused_for_good() {
         let mut identity = identity(1);
         assert!(adopts(identity.heard(AcceptorId(1), told(Some(7), 1, 10)), 7));
-        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 10)), Heard::Member);
-        let back = Heard::RolledBack { disk: DiskId(1), from: 10, to: 9 };
+        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 10)), Judgement::Member);
+        let back = Judgement::RolledBack { disk: DiskId(1), from: 10, to: 9 };
         assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 9)), back);
         assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 1, 12)), back, "new records don't help");
-        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 6, 1)), Heard::Member, "another disk");
+        assert_eq!(identity.heard(AcceptorId(1), told(Some(7), 6, 1)), Judgement::Member, "another disk");
     }
 }

@@ -1,0 +1,24 @@
+//! What the journal does between two turns of its acceptor.
+
+use synod_journal::Disk;
+use synod_process::Upkeep;
+
+use crate::Acceptor;
+use crate::keeper::{Keeper, KeeperError};
+
+impl<D: Disk> Upkeep<Acceptor> for Keeper<D> {
+    fn after_batch(&mut self, acceptor: &mut Acceptor) -> Result<(), KeeperError> {
+        self.after_batch()?;
+        self.tell(acceptor)
+    }
+
+    fn on_idle(&mut self, acceptor: &mut Acceptor) -> Result<bool, KeeperError> {
+        let more = self.idle()?;
+        self.tell(acceptor)?;
+        Ok(more)
+    }
+
+    fn on_shutdown(&mut self, _acceptor: &mut Acceptor) -> Result<(), KeeperError> {
+        self.seal()
+    }
+}

@@ -1,0 +1,195 @@
+//! Carries out the orders of the process with sockets. Messages go to outboxes, and each outbox
+//! with new messages is flushed once.
+//!
+//! Messages may always be lost, so a message that can't be sent is dropped: the node has no
+//! connection, or reads so slowly that `peer_queue_bytes` are waiting. So a slow peer can't use up
+//! memory.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use synod_link::{Caller, Link, Outbox, within};
+use synod_process::{ConnectionId, Event, Order, Sparse};
+use synod_protocol::hello::{Greeting, Hello};
+use synod_protocol::message::Message;
+use synod_protocol::rights::Actor;
+use synod_protocol::wire::Payload;
+use synod_protocol::{Cluster, NodeId};
+use tokio::time::{Duration, Instant, timeout_at};
+use tracing::{debug, warn};
+
+use crate::connection::{self, Input, Inputs, Peer, Task};
+
+/// A connection with two hellos. Dropping it closes it.
+struct Socket {
+    connection: ConnectionId,
+    outbox: Outbox,
+    /// Whether its node is in [`Sockets::touched`].
+    is_touched: bool,
+    _reader: Task,
+}
+
+/// A connection that isn't open.
+enum Early {
+    /// A call waits for its reply.
+    Calling {
+        _task: Task,
+    },
+    /// A caller waits for the reply to its greeting, which may be a hello.
+    Waiting(Box<Caller>, Option<Hello>),
+    Held(Socket),
+}
+
+/// All connections of a daemon.
+pub(crate) struct Sockets<M> {
+    node: NodeId,
+    pub(crate) file: Arc<Cluster>,
+    pub(crate) inputs: Inputs<M>,
+    open: HashMap<NodeId, Socket>,
+    early: HashMap<ConnectionId, Early>,
+    /// The nodes whose outboxes have got messages since the last flush.
+    touched: Vec<NodeId>,
+    /// Bytes that the kernel has taken.
+    pub(crate) sent_bytes: u64,
+    /// Messages dropped because the peer reads too slowly.
+    pub(crate) dropped: Sparse,
+}
+
+impl<M: Payload + Send + 'static> Sockets<M> {
+    pub(crate) fn new(node: NodeId, file: Arc<Cluster>, inputs: Inputs<M>) -> Self {
+        let (open, early, touched, dropped) = Default::default();
+        Sockets { node, file, inputs, open, early, touched, sent_bytes: 0, dropped }
+    }
+
+    /// Keeps a connection on which a greeting has come. Returns what to tell the process.
+    pub(crate) fn on_greeted(
+        &mut self,
+        connection: ConnectionId,
+        from: Option<SocketAddr>,
+        greeting: Box<Greeting>,
+        other: Box<Caller>,
+    ) -> Event<M> {
+        let hello = if let Greeting::Hello(hello) = &*greeting { Some(hello.clone()) } else { None };
+        if let Some(from) = from {
+            self.early.insert(connection, Early::Waiting(other, hello));
+            return Event::Called { connection, from, greeting };
+        }
+        if let (Some(_call), Some(hello)) = (self.early.remove(&connection), hello) {
+            self.hold(connection, other.establish(hello, self.node));
+        }
+        Event::Replied { connection, greeting }
+    }
+
+    /// Begins to read a connection.
+    fn hold(&mut self, connection: ConnectionId, Link { hello, user, reader, outbox }: Link) {
+        let (from, user, budget_bytes) =
+            ((hello.from, connection), user.map(Actor::User), self.file.tuning.inbound_bytes);
+        let _reader = Task::spawn(connection::read(from, user, reader, budget_bytes, self.inputs.clone()));
+        self.early.insert(connection, Early::Held(Socket { connection, outbox, is_touched: false, _reader }));
+    }
+
+    pub(crate) fn carry_out(&mut self, order: Order) {
+        match order {
+            Order::Call { connection, to, address, greeting } => {
+                let (file, inputs) = (Arc::clone(&self.file), self.inputs.clone());
+                let _task = Task::spawn(connection::call(file, (to, connection), address, greeting, inputs));
+                self.early.insert(connection, Early::Calling { _task });
+            }
+            Order::Welcome { connection, greeting } => {
+                if let Some(Early::Waiting(caller, Some(hello))) = self.early.remove(&connection) {
+                    let peer = (hello.from, connection);
+                    self.hold(connection, caller.establish(hello, self.node));
+                    self.write(peer, |outbox| outbox.push_greeting(&greeting));
+                }
+            }
+            Order::Reply { connection, greeting } => {
+                if let Some(Early::Waiting(caller, _)) = self.early.remove(&connection) {
+                    let timeout = Duration::from_millis(self.file.tuning.hello_timeout_ms);
+                    tokio::spawn(async move { within(timeout, caller.reply(&greeting)).await });
+                }
+            }
+            Order::Close { connection } => drop(self.early.remove(&connection)),
+            Order::Open { connection, node } => {
+                if let Some(Early::Held(socket)) = self.early.remove(&connection) {
+                    self.open.insert(node, socket);
+                }
+            }
+            Order::Ask(node) => {
+                if let Some(socket) = self.open.get(&node) {
+                    self.write((node, socket.connection), Outbox::ask);
+                }
+            }
+            Order::HangUp(node) => drop(self.open.remove(&node)),
+        }
+    }
+
+    /// Changes a connection's outbox, if it is still there. It is flushed with the others, or at
+    /// once if the connection isn't open.
+    pub(crate) fn write(&mut self, (node, connection): Peer, change: impl FnOnce(&mut Outbox)) {
+        if let Some(socket) = self.open.get_mut(&node).filter(|socket| socket.connection == connection) {
+            change(&mut socket.outbox);
+            socket.touch(node, &mut self.touched);
+        } else if let Some(Early::Held(socket)) = self.early.get_mut(&connection) {
+            change(&mut socket.outbox);
+            socket.flush(node, &self.inputs);
+        }
+    }
+
+    /// Puts a message into its peer's outbox, or drops it; whether it is on its way.
+    pub(crate) fn send(&mut self, now: Duration, to: NodeId, message: &Message) -> bool {
+        let Some(socket) = self.open.get_mut(&to) else {
+            debug!(%to, "dropped a message to a node without a connection");
+            return false;
+        };
+        let queued_bytes = socket.outbox.queued_bytes();
+        if queued_bytes as u64 > self.file.tuning.peer_queue_bytes {
+            if let Some(total) = self.dropped.note(now) {
+                warn!(%to, queued_bytes, total, "drops messages to a peer that reads too slowly");
+            }
+            return false;
+        }
+        socket.outbox.push(message);
+        socket.touch(to, &mut self.touched);
+        true
+    }
+
+    /// Writes once to each peer that has something to send and whose socket isn't full.
+    pub(crate) fn flush(&mut self) {
+        for node in self.touched.drain(..) {
+            self.sent_bytes += self.open.get_mut(&node).map_or(0, |socket| socket.flush(node, &self.inputs));
+        }
+    }
+
+    /// Writes what is left in the outboxes, until `deadline`.
+    pub(crate) async fn drain(&mut self, deadline: Instant) {
+        for socket in self.open.values_mut() {
+            // What a connection doesn't take by then, or after it broke, is lost like any message.
+            let _ended = timeout_at(deadline, socket.outbox.drain()).await;
+        }
+    }
+}
+
+impl Socket {
+    #[inline]
+    fn touch(&mut self, node: NodeId, touched: &mut Vec<NodeId>) {
+        if !std::mem::replace(&mut self.is_touched, true) {
+            touched.push(node);
+        }
+    }
+
+    /// Returns the bytes that the kernel has taken.
+    fn flush<M: Send + 'static>(&mut self, node: NodeId, inputs: &Inputs<M>) -> u64 {
+        self.is_touched = false;
+        let (connection, queued_bytes) = (self.connection, self.outbox.queued_bytes());
+        let flushed = self.outbox.flush(|| {
+            let inputs = inputs.clone();
+            async move { inputs.send(Input::Writable((node, connection))) }
+        });
+        if let Err(error) = flushed {
+            // An event like any other end: it comes after the earlier messages.
+            inputs.ended(connection, error);
+        }
+        (queued_bytes - self.outbox.queued_bytes()) as u64
+    }
+}
