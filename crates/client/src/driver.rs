@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_link::{Frame, FrameReader, LinkError, Outbox};
 use synod_protocol::command::Operation;
-use synod_protocol::hello::{Hello, Members};
+use synod_protocol::hello::Members;
 use synod_protocol::message::{Consistency, ToClient};
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClientId, Cluster, NodeId};
@@ -226,10 +226,15 @@ impl Driver {
         self.asked_at = Some(Instant::now());
         let (answer, asks) = oneshot::channel();
         self.asks = Some(asks);
-        let cluster = Arc::clone(&self.cluster);
+        let [file, cluster] = [&self.file, &self.cluster].map(Arc::clone);
         tokio::spawn(async move {
             let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-            let told = synod_link::present(&cluster, ClientId(rand::random()).into(), timeout).await;
+            let own = ClientId(rand::random()).into();
+            let mut told = synod_link::present(&cluster, own, timeout).await;
+            if told.is_none() && file != cluster {
+                // All members may have new addresses, which only the file tells.
+                told = synod_link::present(&file, own, timeout).await;
+            }
             // The client may be gone.
             drop(answer.send(told));
         });
@@ -282,7 +287,8 @@ impl Driver {
 
     fn dial(&mut self, node: NodeId) {
         self.count += 1;
-        let task = tokio::spawn(connect(Arc::clone(&self.cluster), node, self.count, self.events.clone()));
+        let clusters = [&self.file, &self.cluster].map(Arc::clone);
+        let task = tokio::spawn(connect(clusters, node, self.count, self.events.clone()));
         let connection = Connection { number: self.count, task: task.abort_handle(), outbox: None };
         self.connections.insert(node, connection);
     }
@@ -313,13 +319,13 @@ impl Driver {
 }
 
 /// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
-async fn connect(cluster: Arc<Cluster>, node: NodeId, number: u64, events: Events) {
+async fn connect([file, cluster]: [Arc<Cluster>; 2], node: NodeId, number: u64, events: Events) {
     // Each connection has its own client id: the peer may not have noticed yet that the last one
     // ended.
-    let hello = Hello::new(ClientId(rand::random()), node, &cluster);
+    let own = ClientId(rand::random());
     let patience = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-    let why = match synod_link::dial(&cluster, &hello, patience).await {
-        Ok(link) => {
+    let why = match synod_link::reach(&file, &cluster, (own, node), patience).await {
+        Ok((link, _)) => {
             if link.hello.known.0 > cluster.members {
                 let _gone = events.send((node, number, Event::OldMembers)).await;
             }

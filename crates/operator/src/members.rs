@@ -117,7 +117,8 @@ pub async fn present(file: &Cluster, timeout: Duration) -> Result<Present, Chang
         told = synod_link::present(&cluster, own, timeout).await.unwrap_or(told);
     }
     let id = told.cluster.ok_or(ChangeError::Unknown)?;
-    Ok(Present { cluster: file.with(&told.rosters, None), id, rosters: told.rosters })
+    let cluster = synod_link::locate(file, &told.rosters, ClientId(rand::random()), timeout).await;
+    Ok(Present { cluster, id, rosters: told.rosters })
 }
 
 /// The cluster with its present members, or as its file says if nobody knows better.

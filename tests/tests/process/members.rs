@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use synod::members::{self, Edit, Place};
 use synod_client::{Client, Options};
-use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons};
 
 use crate::steady::Steady;
@@ -88,6 +88,31 @@ async fn all_members_are_replaced_while_clients_go_on() {
     moves(&mut daemons, stays).await;
     clients.go_on(&daemons, 20).await;
     clients.finish_well().await;
+}
+
+/// As after the restore of a virtual network: only the cluster file tells where everybody is.
+#[tokio::test]
+async fn all_members_get_new_addresses_at_once() {
+    let mut daemons = Daemons::formed("new-addresses", (3, 1, 1)).await;
+    Client::connect(daemons.cluster.clone(), Options::default()).put("before", "all").await.unwrap();
+    let mut text = std::fs::read_to_string(&daemons.file).unwrap();
+    // The roster becomes newer than the file, so clients know its addresses too.
+    let add = vec![daemons.start_new(ProposerId(2))];
+    daemons.change(&Edit { add, ..Edit::default() }).await;
+    daemons.kill_all();
+    for node in daemons.nodes() {
+        let new = daemons.move_to(node).address;
+        text = text.replace(daemons.cluster.address(node).unwrap(), &new);
+    }
+    std::fs::write(&daemons.file, &text).unwrap();
+    daemons.cluster = Cluster::parse(&text, &[]).unwrap();
+    daemons.start_all();
+    daemons.wait_until_serving().await;
+    let client = Client::connect(daemons.cluster.clone(), Options::default());
+    assert_eq!(client.get("before").await.unwrap().value.as_deref(), Some(&b"all"[..]));
+    client.put("after", "all").await.unwrap();
+    daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
+    client.put("after", "the change").await.unwrap();
 }
 
 /// What the leader logs at each step of a change.

@@ -141,7 +141,7 @@ impl Admin {
                 let file = invocation.file.as_deref().unwrap_or_else(|| Path::new(""));
                 let text = std::fs::read_to_string(file)?;
                 let present = members::present(&invocation.cluster, members::STEP).await?;
-                println!("{}", members::file(&text, &present.cluster)?);
+                println!("{}", members::file(&text, &invocation.cluster.with(&present.rosters, None))?);
                 Ok(Exit::Ok)
             }
             Step::Members { toml: false } => {
