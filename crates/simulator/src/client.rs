@@ -16,9 +16,9 @@ use synod_client::session::{Effect, Question, Randomness, Session};
 use synod_client::{At, CallError, Ended, Failure, Known, Told};
 use synod_protocol::command::{Operation, Outcome, Refusal};
 use synod_protocol::message::{Consistency, Found};
-use synod_protocol::{NodeId, Revision, Slot};
+use synod_protocol::{Revision, Slot};
 
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::node::{Input, Timer};
 use crate::plan::Us;
 use crate::story::Teller;
@@ -137,25 +137,27 @@ impl<T: Teller> World<T> {
         &mut self,
         place: usize,
         client: &mut ClientProcess,
-        inputs: Vec<Input>,
+        inputs: &mut Vec<Input>,
     ) -> Check {
+        if inputs.is_empty() {
+            return Ok(());
+        }
         let now = Duration::from_micros(self.nodes[place].clock.local(self.now));
-        for input in inputs {
+        for input in inputs.drain(..) {
+            self.story.input(self.now, self.nodes[place].id, &input);
             match input {
-                Input::Message { from, message } => {
+                Input::Message { from, message, .. } => {
                     let synod_protocol::message::Message::Client(message) = message else { continue };
                     client.session.on_message(from, message, now);
                 }
-                Input::Link { peer, up: true } => client.session.on_link_up(peer, now),
-                Input::Link { peer, up: false } => {
-                    client.session.on_link_down(peer, "simulated".to_string(), now);
-                }
-                Input::Answer { peer } => client.session.on_answer(peer, now),
+                Input::Up { peer } => client.session.on_link_up(peer, now),
+                Input::Ended { peer, .. } => client.session.on_link_down(peer, "simulated".into(), now),
+                Input::Answered { peer, .. } => client.session.on_answer(peer, now),
                 Input::Members(told) => {
                     client.session.on_members(&self.plan.cluster.with(&told, None), now);
                 }
                 Input::Timer(Timer::Think(caller)) => self.call(place, client, caller, now),
-                Input::Timer(_) => {}
+                Input::Timer(_) | Input::Start | Input::Called { .. } | Input::Replied { .. } => {}
             }
         }
         // Whoever lists or watches asks again as soon as it is answered.
@@ -170,7 +172,7 @@ impl<T: Teller> World<T> {
         if let Some(wake) = client.session.next_wake(now) {
             let local_us = wake.saturating_sub(now).as_micros() as u64 + 1;
             let us = self.nodes[place].clock.really(local_us);
-            self.set_timer(place, Timer::Session, us);
+            self.set_timer(place, Timer::Alarm, us);
         }
         Ok(())
     }
@@ -184,12 +186,12 @@ impl<T: Teller> World<T> {
     ) -> Check {
         let id = self.nodes[place].id;
         match effect {
-            Effect::Dial(peer) => self.dial_after(place, self.place(peer), 0),
+            Effect::Dial(peer) => self.dial(place, self.place(peer)),
             Effect::HangUp(peer) => self.hang_up(place, self.place(peer)),
             Effect::Send(to, message) => return self.send(id, to, self.signed(id, message), self.now),
             Effect::Ask(peer) => self.ask_whether_there(place, self.place(peer)),
             Effect::Ended(LEAVE, ended) => {
-                self.coverage.add(Seen::ClientLeft, u64::from(ended.is_ok()));
+                self.coverage.add(Happening::ClientLeft, u64::from(ended.is_ok()));
                 self.after(0, Event::Left { place });
             }
             Effect::Ended(WATCH, _) if client.is_leaving => {}
@@ -306,14 +308,14 @@ impl<T: Teller> World<T> {
         match ended {
             Ok(answer) => self.client_answered(client, &call, &answer, tick),
             Err(CallError::Unknown) => {
-                self.coverage.see(Seen::CallUnknown);
+                self.coverage.see(Happening::CallUnknown);
                 number.into_iter().for_each(|number| self.history.unknown(number, tick));
                 let is_read = matches!(call.what, What::Single(Call::Get, _) | What::List(_));
                 check(!is_read, "I9", || "a read ended as unknown".to_string())
             }
             Err(CallError::Failed(failure)) => {
-                self.coverage.see(Seen::CallFailed);
-                self.coverage.add(Seen::Busy, u64::from(failure == Failure::Busy));
+                self.coverage.see(Happening::CallFailed);
+                self.coverage.add(Happening::Busy, u64::from(failure == Failure::Busy));
                 number.into_iter().for_each(|number| self.history.failed(number, tick));
                 match failure {
                     Failure::Refused(Refusal::Denied) => return self.denied(client, call.began),
@@ -334,7 +336,7 @@ impl<T: Teller> World<T> {
         answer: &At<Told>,
         tick: u64,
     ) -> Check {
-        self.coverage.see(Seen::CallOk);
+        self.coverage.see(Happening::CallOk);
         let At { value: told, slot } = answer;
         let (number, reply) = match (&call.what, told) {
             (What::Single(_, number), Told::Outcome(Outcome::Put { revision })) => {
@@ -347,7 +349,7 @@ impl<T: Teller> World<T> {
             }
             (What::Single(_, number), Told::Known(Known { record, revision })) => {
                 self.may_know(client, *slot)?;
-                self.coverage.see(if number.is_some() { Seen::ReadOk } else { Seen::ReadStale });
+                self.coverage.see(if number.is_some() { Happening::ReadOk } else { Happening::ReadStale });
                 let right = self.ledger.record_at(&call.key, *slot);
                 let is_right = right == record.as_ref() && *revision == self.ledger.revision_at(*slot);
                 check(is_right, "I13", || {
@@ -361,7 +363,11 @@ impl<T: Teller> World<T> {
             // Without its condition, a put has done nothing.
             (What::Single(_, number), Told::Committed(committed)) => {
                 self.ledger.note_told(committed.revision.unwrap_or(Revision::ZERO));
-                self.coverage.see(if committed.held { Seen::ConditionHeld } else { Seen::ConditionFailed });
+                self.coverage.see(if committed.held {
+                    Happening::ConditionHeld
+                } else {
+                    Happening::ConditionFailed
+                });
                 (number, committed.held.then_some(Reply::Put))
             }
             (What::Transfer, Told::Committed(committed)) => return self.transferred(client, committed),
@@ -370,11 +376,11 @@ impl<T: Teller> World<T> {
                 return self.listed(listing);
             }
             (What::Rights, Told::Outcome(Outcome::RightsChanged)) => {
-                self.see(Seen::RightsChanged);
+                self.see(Happening::RightsChanged);
                 return Ok(());
             }
             (What::Compaction, Told::Outcome(Outcome::Compacted)) => {
-                self.see(Seen::Compaction);
+                self.see(Happening::Compaction);
                 return Ok(());
             }
             (What::Lease(held), told) => return self.leased(client, *held, told),
@@ -388,10 +394,5 @@ impl<T: Teller> World<T> {
             (None, _) => {}
         }
         Ok(())
-    }
-
-    /// The place of a process.
-    pub(crate) fn place(&self, node: NodeId) -> usize {
-        self.seating.place(node)
     }
 }

@@ -7,17 +7,17 @@ macro_rules! counters {
     ($($name:ident: $text:literal;)+) => {
         /// Something that is counted.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Seen {
+        pub enum Happening {
             $(#[doc = $text] $name,)+
         }
 
-        impl Seen {
+        impl Happening {
             /// Every counter.
-            pub const ALL: &'static [Seen] = &[$(Seen::$name,)+];
+            pub const ALL: &'static [Happening] = &[$(Happening::$name,)+];
 
             /// The counter's name in reports.
             pub fn text(self) -> &'static str {
-                match self { $(Seen::$name => $text,)+ }
+                match self { $(Happening::$name => $text,)+ }
             }
         }
     };
@@ -51,6 +51,14 @@ counters! {
     MembersChanged: "other members in force";
     EditDone: "changes of members done";
     RemovedEnds: "removed acceptors that ended themselves";
+    RemovedLearnerEnds: "removed learners that ended themselves";
+    Moved: "members moved to a new address";
+    AllMoved: "all servers started at other addresses";
+    AllRestarted: "all servers stopped and started at once";
+    OtherAtAddress: "calls that reached another process";
+    CertificateRefused: "calls that failed for a certificate";
+    NamesakeRefused: "namesakes found out by a call back";
+    ReadFailed: "reads of a vote that failed once";
     OldDiskBack: "old disks put in again";
     StrangerVotes: "votes of disks that are no members";
     PositionKept: "records of how far other disks have come";
@@ -144,6 +152,9 @@ counters! {
     Healthy: "status answers within their limits";
 }
 
+/// Another name of [`Happening`].
+pub type Seen = Happening;
+
 /// The counters of one run or of many.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
@@ -152,23 +163,23 @@ pub struct Coverage {
 
 impl Default for Coverage {
     fn default() -> Coverage {
-        Coverage { counts: vec![0; Seen::ALL.len()] }
+        Coverage { counts: vec![0; Happening::ALL.len()] }
     }
 }
 
 impl Coverage {
     /// Counts one occurrence.
-    pub fn see(&mut self, seen: Seen) {
+    pub fn see(&mut self, seen: Happening) {
         self.add(seen, 1);
     }
 
     /// Counts several occurrences.
-    pub fn add(&mut self, seen: Seen, count: u64) {
+    pub fn add(&mut self, seen: Happening, count: u64) {
         self.counts[seen as usize] += count;
     }
 
     /// How often it was seen.
-    pub fn count(&self, seen: Seen) -> u64 {
+    pub fn count(&self, seen: Happening) -> u64 {
         self.counts[seen as usize]
     }
 
@@ -191,14 +202,14 @@ impl Coverage {
     }
 
     /// The counters that are still 0.
-    pub fn missing(&self) -> Vec<Seen> {
-        Seen::ALL.iter().copied().filter(|seen| self.count(*seen) == 0).collect()
+    pub fn missing(&self) -> Vec<Happening> {
+        Happening::ALL.iter().copied().filter(|seen| self.count(*seen) == 0).collect()
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for seen in Seen::ALL {
+        for seen in Happening::ALL {
             writeln!(f, "{:>14}  {}", self.count(*seen), seen.text())?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use synod_protocol::times::{RoundTrips, Times};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{NodeId, Value, wire};
 
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::network::End;
 use crate::node::Input;
 use crate::plan::Us;
@@ -38,7 +38,7 @@ impl<T: Teller> World<T> {
         };
         let ordered = self.weather.ordered || needs_order(&message);
         if self.network.is_cut(place, target) {
-            self.see(Seen::MessageCut);
+            self.see(Happening::MessageCut);
             if ordered {
                 self.hold(
                     place,
@@ -49,7 +49,7 @@ impl<T: Teller> World<T> {
             return Ok(());
         }
         if !ordered && self.random.network.happens(self.weather.lost) {
-            self.see(Seen::MessageLost);
+            self.see(Happening::MessageLost);
             return Ok(());
         }
         if self.random.network.happens(ENCODED) {
@@ -69,7 +69,7 @@ impl<T: Teller> World<T> {
             Message::Proposer(ToProposer::Propose(_)) | Message::Learner(ToLearner::Forward(_))
         );
         if !(ordered || once) && self.random.network.happens(self.weather.repeated) {
-            self.see(Seen::MessageRepeated);
+            self.see(Happening::MessageRepeated);
             let at = at + self.random.network.between(0, self.weather.late_us.max(1_000));
             self.arrive(
                 at,
@@ -78,7 +78,7 @@ impl<T: Teller> World<T> {
         }
         let mut at = at + self.way_us(place, target);
         if self.random.network.happens(self.weather.late) {
-            self.see(Seen::MessageLate);
+            self.see(Happening::MessageLate);
             at += self.random.network.between(0, self.weather.late_us);
         }
         if ordered {
@@ -101,13 +101,18 @@ impl<T: Teller> World<T> {
         outlives: bool,
     ) {
         let (place, target) = (self.place(from), self.place(to));
-        let has = self.network.has(target, place, connection);
-        if (has || outlives) && self.nodes[target].id == to {
-            for message in self.introduction(from, &message).into_iter().chain([message]) {
-                self.put_in(target, Input::Message { from, message });
+        let socket = self.network.socket(target, connection);
+        // No server's message reaches a role that doesn't know its cluster yet.
+        let outlives =
+            outlives && self.nodes[target].network().is_some_and(|own| own.standing().cluster.is_some());
+        if (socket.is_some() || outlives) && self.nodes[target].id == to {
+            let on = socket.filter(|_| !outlives).map(|socket| socket.id);
+            if let Some(message) = self.introduction(from, &message) {
+                self.put_in(target, Input::Message { from, message, on });
             }
+            self.put_in(target, Input::Message { from, message, on });
         }
-        if !has {
+        if socket.is_none() {
             self.refuse_stale(place, target, connection);
         }
     }
@@ -116,37 +121,37 @@ impl<T: Teller> World<T> {
         let seen = match message {
             Message::Acceptor(ToAcceptor::Accept(accept)) => {
                 if self.ballots.insert(accept.ballot) {
-                    self.see(Seen::Election);
+                    self.see(Happening::Election);
                 }
                 let healed = accept.entries.iter().filter(|entry| entry.slot <= accept.chosen).count();
-                return self.coverage.add(Seen::HealedSlot, healed as u64);
+                return self.coverage.add(Happening::HealedSlot, healed as u64);
             }
             Message::Proposer(ToProposer::Promise(promise)) if promise.floor < self.ledger.floor() => {
-                Seen::FloorsDiffer
+                Happening::FloorsDiffer
             }
             Message::Proposer(ToProposer::Promise(promise)) if !promise.complete => {
-                self.coverage.add(Seen::HeldIncomplete, u64::from(promise.held.0 > 0));
-                Seen::ChunkedPromise
+                self.coverage.add(Happening::HeldIncomplete, u64::from(promise.held.0 > 0));
+                Happening::ChunkedPromise
             }
-            Message::Proposer(ToProposer::Nack { .. }) => Seen::Preempted,
-            Message::Proposer(ToProposer::Settle { .. }) => Seen::Settled,
+            Message::Proposer(ToProposer::Nack { .. }) => Happening::Preempted,
+            Message::Proposer(ToProposer::Settle { .. }) => Happening::Settled,
             Message::Proposer(ToProposer::Fetched(fetched)) => {
-                return self.count_fetched(Seen::FetchedByLeader, fetched);
+                return self.count_fetched(Happening::FetchedByLeader, fetched);
             }
             Message::Learner(ToLearner::Fetched(fetched))
                 if fetched.values.is_empty() && fetched.first < fetched.floor =>
             {
-                Seen::FetchBelowFloor
+                Happening::FetchBelowFloor
             }
             Message::Learner(ToLearner::Fetched(fetched)) => match from {
-                NodeId::Acceptor(_) => return self.count_fetched(Seen::FetchedByLearner, fetched),
+                NodeId::Acceptor(_) => return self.count_fetched(Happening::FetchedByLearner, fetched),
                 NodeId::Proposer(_) | NodeId::Learner(_) | NodeId::Client(_) => {
-                    return self.count_fetched(Seen::FetchedFromPeer, fetched);
+                    return self.count_fetched(Happening::FetchedFromPeer, fetched);
                 }
             },
             Message::Learner(ToLearner::SnapshotFetch(fetch)) => {
                 let changed = self.transfers.asked(from, to, !fetch.cursor.is_empty());
-                return self.coverage.add(Seen::GiverChanged, u64::from(changed));
+                return self.coverage.add(Happening::GiverChanged, u64::from(changed));
             }
             Message::Learner(ToLearner::SnapshotChunk(_)) => {
                 if let Some((node, down_us)) = self.transfers.given(from, to) {
@@ -154,19 +159,19 @@ impl<T: Teller> World<T> {
                 }
                 return;
             }
-            Message::Learner(ToLearner::Forward(_)) => Seen::Forwarded,
+            Message::Learner(ToLearner::Forward(_)) => Happening::Forwarded,
             Message::Learner(ToLearner::Refused { reason: NotTaken::Busy { .. }, .. })
-            | Message::Client(ToClient::Refused { reason: NotTaken::Busy { .. }, .. }) => Seen::Busy,
+            | Message::Client(ToClient::Refused { reason: NotTaken::Busy { .. }, .. }) => Happening::Busy,
             Message::Client(ToClient::ReadReplies(replies)) => {
                 let busy = replies.iter().filter(|reply| matches!(reply.outcome, ReadOutcome::Busy { .. }));
-                return self.coverage.add(Seen::Busy, busy.count() as u64);
+                return self.coverage.add(Happening::Busy, busy.count() as u64);
             }
             Message::Acceptor(_) | Message::Proposer(_) | Message::Learner(_) | Message::Client(_) => return,
         };
         self.see(seen);
     }
 
-    fn count_fetched(&mut self, seen: Seen, fetched: &Fetched) {
+    fn count_fetched(&mut self, seen: Happening, fetched: &Fetched) {
         self.coverage.add(seen, fetched.values.len() as u64);
     }
 
@@ -180,14 +185,14 @@ impl<T: Teller> World<T> {
             NodeId::Learner(_) => Message::Learner(ToLearner::Status { request: 0 }),
             NodeId::Client(_) => return Ok(()),
         };
-        self.put_in(place, Input::Message { from: NodeId::Client(OPERATOR), message });
+        self.put_in(place, Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
         Ok(())
     }
 
     /// I14: queues and buffers of a process stay within their limits.
     fn check_health(&mut self, from: NodeId, message: &Message) -> Check {
         let Message::Client(ToClient::Status { status, .. }) = message else { return Ok(()) };
-        self.see(Seen::Healthy);
+        self.see(Happening::Healthy);
         let (tuning, limits) = (&self.plan.cluster.tuning, &self.plan.cluster.limits);
         // Long round trips allow more in flight.
         let quorum_ms = self.nodes[self.place(from)].longest_trip_ms;

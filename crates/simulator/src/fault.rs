@@ -8,7 +8,7 @@ use std::fmt;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 
 use crate::plan::Us;
-pub(crate) use draw::{draw, draw_changes, draw_copies, draw_of_stores, draw_stops};
+pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_stops};
 
 /// Shapes of partitions: full ones, and the partial ones described by NIFTY (OSDI 2020) and
 /// OmniPaxos (EuroSys 2023).
@@ -54,6 +54,17 @@ pub enum Blow {
     Unheard(usize),
     /// It hears only this many acceptors: it doesn't learn that its values are chosen.
     Deaf(usize),
+}
+
+/// Where the servers are after a restart of all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Addresses {
+    /// Where they were.
+    Same,
+    /// Where nobody was.
+    New,
+    /// Each is where another one was.
+    Exchanged,
 }
 
 /// One thing that goes wrong.
@@ -154,6 +165,35 @@ pub enum Fault {
         /// Time until it starts again.
         down_us: Us,
     },
+    /// All servers are stopped, and start again. Only the cluster file tells of other addresses.
+    RestartAll {
+        /// Where they start.
+        addresses: Addresses,
+        /// Longest time until one starts again.
+        down_us: Us,
+    },
+    /// The operator gives a member a new address, and then starts it there.
+    Move {
+        /// The member.
+        node: NodeId,
+    },
+    /// A certificate is replaced by one that others refuse, and later by one that works.
+    Certificate {
+        /// The server whose certificate it is.
+        node: NodeId,
+        /// Time between the two.
+        us: Us,
+    },
+    /// Another process calls everybody in a proposer's name.
+    Namesake {
+        /// The proposer.
+        node: NodeId,
+    },
+    /// The next read of a vote fails, and only that one.
+    ReadError {
+        /// The acceptor.
+        node: NodeId,
+    },
     /// An observer joins.
     Join {
         /// The observer.
@@ -238,6 +278,11 @@ impl fmt::Display for Fault {
                 let who = if *is_giver { "giver" } else { "receiver" };
                 write!(f, "the {who} of a snapshot crashes {chunks} chunks from here")
             }
+            Fault::RestartAll { addresses, .. } => write!(f, "all servers restart ({addresses:?} addresses)"),
+            Fault::Move { node } => write!(f, "{node} is to move"),
+            Fault::Certificate { node, us } => write!(f, "{node}'s certificate fails for {:.1} ms", ms(us)),
+            Fault::Namesake { node } => write!(f, "another process calls as {node}"),
+            Fault::ReadError { node } => write!(f, "the next read of {node} fails"),
             Fault::Join { observer } => write!(f, "{observer} joins as an observer"),
             Fault::Cut { shape, pairs, us } => {
                 write!(f, "partition ({shape:?}) of {} directed pairs for {:.1} ms", pairs.len(), ms(us))

@@ -5,9 +5,9 @@ use std::time::Duration;
 use synod_journal::memory::Fault as DiskFault;
 use synod_protocol::{AcceptorId, NodeId};
 
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::fault::{Blow, Fault, Shape};
-use crate::node::{Process, Timer};
+use crate::node::{Running, Timer};
 use crate::plan::Us;
 use crate::story::Teller;
 use crate::violation::{Check, Violation};
@@ -19,7 +19,7 @@ impl<T: Teller> World<T> {
         match fault {
             Fault::Crash { nodes, power, down_us, interrupted } => {
                 if nodes.len() == self.plan.servers().count() {
-                    self.see(Seen::AllCrash);
+                    self.see(Happening::AllCrash);
                 }
                 nodes.into_iter().for_each(|node| self.crash(node, power, down_us, interrupted));
             }
@@ -31,7 +31,7 @@ impl<T: Teller> World<T> {
                 let place = self.place(node);
                 self.nodes[place].slowness = factor;
                 self.after(us, Event::Speed { place });
-                self.see(Seen::SlowDisk);
+                self.see(Happening::SlowDisk);
             }
             Fault::Rot { node, place } => return self.rot(node, place),
             Fault::ReplaceDisk { acceptor, down_us, back_us } => {
@@ -40,7 +40,7 @@ impl<T: Teller> World<T> {
             Fault::RestoreDisk { acceptor } => self.copy_disk(acceptor),
             Fault::ChangeMembers { choice } => self.change_members(choice),
             Fault::WipeDisk { learner, down_us } => {
-                self.see(Seen::StoreLost);
+                self.see(Happening::StoreLost);
                 self.wipe_disk(learner, down_us);
             }
             Fault::CutShort { is_giver, chunks, down_us } => {
@@ -54,11 +54,16 @@ impl<T: Teller> World<T> {
             Fault::Cut { shape, pairs, us } => self.cut(shape, &pairs, us),
             Fault::Depose { blow, us } => return self.depose(blow, us),
             Fault::Reset { one, other } => self.reset(self.place(one), self.place(other)),
+            Fault::RestartAll { addresses, down_us } => return self.restart_all(addresses, down_us),
+            Fault::Move { node } => self.begin_move(node),
+            Fault::Certificate { node, us } => self.replace_certificate(node, us),
+            Fault::Namesake { node } => self.call_as(node),
+            Fault::ReadError { node } => self.nodes[self.seating.place(node)].fails_to_read = true,
             Fault::Pause { node, us } => self.pause(node, us),
             Fault::Drift { node, per_mille } => {
                 let (place, now) = (self.place(node), self.now);
                 self.nodes[place].clock.set_rate(now, per_mille);
-                self.see(Seen::Drift);
+                self.see(Happening::Drift);
             }
         }
         Ok(())
@@ -69,7 +74,7 @@ impl<T: Teller> World<T> {
         if self.nodes[place].is_up() {
             // All faults end together. What waits for the end of a pause is already under way.
             self.nodes[place].paused_until = (self.now + us).min(self.plan.faulty_us);
-            self.see(Seen::Pause);
+            self.see(Happening::Pause);
         }
     }
 
@@ -77,7 +82,7 @@ impl<T: Teller> World<T> {
         let Some(leader) = self.ballots.last().map(|ballot| NodeId::Proposer(ballot.proposer)) else {
             return Ok(());
         };
-        self.see(Seen::Deposed);
+        self.see(Happening::Deposed);
         let spared = match blow {
             Blow::Crash => {
                 self.crash(leader, false, us, None);
@@ -109,10 +114,10 @@ impl<T: Teller> World<T> {
         }
         self.end(place, power);
         self.see(match node {
-            NodeId::Acceptor(_) => Seen::AcceptorCrash,
-            NodeId::Proposer(_) => Seen::ProposerCrash,
-            NodeId::Learner(_) => Seen::LearnerCrash,
-            NodeId::Client(_) => Seen::ClientCrash,
+            NodeId::Acceptor(_) => Happening::AcceptorCrash,
+            NodeId::Proposer(_) => Happening::ProposerCrash,
+            NodeId::Learner(_) => Happening::LearnerCrash,
+            NodeId::Client(_) => Happening::ClientCrash,
         });
         if power && self.nodes[place].disk.is_some() {
             self.lose_power(place);
@@ -125,24 +130,24 @@ impl<T: Teller> World<T> {
 
     /// Stops a process as its operator does: an acceptor seals its journal, and a client ends its
     /// session first.
-    fn stop(&mut self, node: NodeId, down_us: Us) -> Check {
+    pub(crate) fn stop(&mut self, node: NodeId, down_us: Us) -> Check {
         let place = self.place(node);
         let local = Duration::from_micros(self.nodes[place].clock.local(self.now));
         match &mut self.nodes[place].process {
-            Some(Process::Client(client)) => {
+            Some(Running::Client(client)) => {
                 client.leave(local + Duration::from_micros(self.plan.workload.deadline_us.1));
-                self.set_timer(place, Timer::Session, 0);
+                self.set_timer(place, Timer::Alarm, 0);
                 return Ok(());
             }
-            Some(Process::Acceptor(voter)) => {
-                if voter.keeper.seal().is_err() {
+            Some(Running::Acceptor(_, votes)) => {
+                if votes.seal().is_err() {
                     return self.end_sealing(place);
                 }
             }
-            Some(Process::Proposer(_) | Process::Learner(_)) => {}
+            Some(Running::Proposer(_) | Running::Learner(_)) => {}
             None => return Ok(()),
         }
-        self.see(Seen::Stopped);
+        self.see(Happening::Stopped);
         self.end(place, false);
         self.start_later(place, down_us, down_us);
         Ok(())
@@ -176,16 +181,16 @@ impl<T: Teller> World<T> {
         let Some(disk) = self.nodes[place].disk.clone() else { return Ok(()) };
         let is_bearable = self.lost_disks() < self.spare_disks();
         match &mut self.nodes[place].process {
-            Some(Process::Acceptor(_)) if !is_bearable => return Ok(()),
-            Some(Process::Acceptor(voter)) => {
-                if voter.keeper.seal().is_err() {
+            Some(Running::Acceptor(..)) if !is_bearable => return Ok(()),
+            Some(Running::Acceptor(_, votes)) => {
+                if votes.seal().is_err() {
                     // A planted fault struck first. The process ends without sealing, so a flipped
                     // bit would prove nothing.
                     return self.end_sealing(place);
                 }
             }
-            Some(Process::Learner(_)) => {}
-            Some(Process::Proposer(_) | Process::Client(_)) | None => return Ok(()),
+            Some(Running::Learner(_)) => {}
+            Some(Running::Proposer(_) | Running::Client(_)) | None => return Ok(()),
         }
         self.end(place, false);
         let mut bit = bit % disk.sizes().iter().map(|(_, bytes)| bytes * 8).sum::<u64>().max(1);
@@ -215,13 +220,13 @@ impl<T: Teller> World<T> {
 
     fn cut(&mut self, shape: Shape, pairs: &[(NodeId, NodeId)], us: Us) {
         self.see(match shape {
-            Shape::Full => Seen::PartitionFull,
-            Shape::Minority => Seen::PartitionMinority,
-            Shape::OneWay => Seen::PartitionOneWay,
-            Shape::Bridge => Seen::PartitionBridge,
-            Shape::Ring => Seen::PartitionRing,
-            Shape::Chained => Seen::PartitionChained,
-            Shape::Pair => Seen::PartitionPair,
+            Shape::Full => Happening::PartitionFull,
+            Shape::Minority => Happening::PartitionMinority,
+            Shape::OneWay => Happening::PartitionOneWay,
+            Shape::Bridge => Happening::PartitionBridge,
+            Shape::Ring => Happening::PartitionRing,
+            Shape::Chained => Happening::PartitionChained,
+            Shape::Pair => Happening::PartitionPair,
         });
         let pairs: Vec<(usize, usize)> =
             pairs.iter().map(|(from, to)| (self.place(*from), self.place(*to))).collect();

@@ -27,7 +27,7 @@ use synod_protocol::{AcceptorId, Ballot, Cluster, DiskId, Revision, Roster, Rost
 use synod_store::{Applied, MemoryStorage, StateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, Happening};
 use crate::records::Records;
 use crate::recovered;
 use crate::violation::{Check, Violation, check};
@@ -137,7 +137,7 @@ impl Ledger {
                         self.note_vote(id, *ballot, entry.slot, &entry.value, seen)?;
                     }
                 }
-                Record::Positions { .. } => seen.see(Seen::PositionKept),
+                Record::Positions { .. } => seen.see(Happening::PositionKept),
                 Record::Prepared { .. }
                 | Record::Opened { .. }
                 | Record::Promised { .. }
@@ -169,7 +169,7 @@ impl Ledger {
         self.durable.insert(id, found.clone());
         if found.head().floor > Slot::FIRST {
             self.on_floor_durable(id, found.head().floor, seen)?;
-            seen.see(Seen::RestartAboveFloor);
+            seen.see(Happening::RestartAboveFloor);
         }
         for (slot, voted) in found.votes_above(Slot::ZERO) {
             let value = voted.value.in_memory();
@@ -225,7 +225,7 @@ impl Ledger {
             && voted.ballot < ballot
             && !voted.value.is(value)
         {
-            seen.see(Seen::VoteOverwritten);
+            seen.see(Happening::VoteOverwritten);
         }
         let ballots = self.votes.entry(slot).or_default();
         let votes =
@@ -237,7 +237,7 @@ impl Ledger {
         let Some(voter) = disk.map(|disk| (id, disk)) else { return Ok(()) };
         let rosters = self.counted.get(&ballot);
         let is_member = |roster: &Arc<Roster>| roster.disks.get(&id) == disk.as_ref();
-        seen.add(Seen::StrangerVotes, u64::from(rosters.is_some_and(|all| !all.all().any(is_member))));
+        seen.add(Happening::StrangerVotes, u64::from(rosters.is_some_and(|all| !all.all().any(is_member))));
         if votes.voters.contains(&voter) {
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl Ledger {
                 )
             })?;
             if *chosen_at < ballot {
-                seen.see(Seen::ChosenAgain);
+                seen.see(Happening::ChosenAgain);
             }
         }
         if reached { self.note_chosen(slot, ballot, value, seen) } else { Ok(()) }
@@ -269,7 +269,7 @@ impl Ledger {
             }
             None => drop(self.chosen.insert(slot, (ballot, value.clone()))),
         }
-        seen.see(if value.is_noop() { Seen::NoopChosen } else { Seen::ValueChosen });
+        seen.see(if value.is_noop() { Happening::NoopChosen } else { Happening::ValueChosen });
         for (command, _) in command::pieces(value, 1, usize::MAX).into_iter().flatten() {
             let hash = xxh3_64(command.bytes());
             check(self.proposed.contains(&hash), "I5", || {
@@ -312,12 +312,12 @@ impl Ledger {
             }
             for opened in &applied.opened {
                 let refused = opened.session.is_none();
-                seen.see(if refused { Seen::SessionsRefused } else { Seen::SessionOpened });
+                seen.see(if refused { Happening::SessionsRefused } else { Happening::SessionOpened });
                 if self.rights.nonces.contains(&opened.nonce) {
                     self.rights.sessions.extend(opened.session);
                 }
             }
-            seen.add(Seen::SessionExpired, applied.expired.len() as u64);
+            seen.add(Happening::SessionExpired, applied.expired.len() as u64);
         }
         Ok(())
     }
@@ -364,7 +364,7 @@ impl Ledger {
         if let Outcome::Refused(refusal) = reply.outcome
             && !refusal.is_kept()
         {
-            seen.add(Seen::CallFenced, u64::from(refusal == Refusal::OutsideWindow));
+            seen.add(Happening::CallFenced, u64::from(refusal == Refusal::OutsideWindow));
             return Ok(false);
         }
         let key = (reply.session, reply.sequence);
@@ -372,7 +372,7 @@ impl Ledger {
             check(*first == reply, "I7", || {
                 format!("a call was answered with {first:?}, and when it came again with {reply:?}")
             })?;
-            seen.see(Seen::RetryDeduplicated);
+            seen.see(Happening::RetryDeduplicated);
             return Ok(false);
         }
         self.replies.insert(key, reply);

@@ -1,7 +1,7 @@
 //! Synod's simulator: a whole cluster with its clients in one thread and in virtual time. One seed
 //! decides every choice.
 //!
-//! Roles, journal, store, engines and client session are the code that ships. The simulator adds a
+//! Processes, roles, journal, store, engines and client session are the code that ships. Here is a
 //! network that loses, repeats, delays and cuts; disks that lose power during a write; processes
 //! that crash, pause and start again; and clocks that drift. After every event, the ledger checks
 //! the invariants. After the faults the cluster must go on, and what clients saw must be
@@ -19,29 +19,30 @@ mod delivery;
 pub mod explore;
 pub mod fault;
 mod folder;
+mod greetings;
 mod inject;
+mod learner;
 mod ledger;
 mod network;
 mod node;
 mod operator;
 pub mod plan;
 mod process;
-mod pulses;
 mod random;
 mod records;
 mod recovered;
 pub mod reduce;
 mod restored;
-mod scribe;
 mod seating;
 mod story;
+mod surroundings;
 mod transfers;
 mod trial;
 mod turn;
 mod violation;
 mod world;
 
-pub use coverage::{Coverage, Seen};
+pub use coverage::{Coverage, Happening, Seen};
 pub use fault::Fault;
 pub use plan::Plan;
 pub use trial::{LEAST_EVENTS, Outcome, run};

@@ -186,7 +186,7 @@ fn run_batch(flags: &Flags) -> bool {
     tell_summary(&summary, began.elapsed());
     let missing = if summary.runs >= REPRESENTATIVE { summary.coverage.missing() } else { Vec::new() };
     for seen in &missing {
-        print(&format!("NEVER SEEN in {} runs: {}", summary.runs, seen.text()));
+        print(&format!("NEVER Seen in {} runs: {}", summary.runs, seen.text()));
     }
     for failure in &summary.failures {
         if let Some(violation) = &failure.violation {

@@ -5,11 +5,25 @@
 //! silently, like a cable that was pulled. Processes are named by their place. The world decides
 //! when a message arrives.
 
+use synod_process::ConnectionId;
 use synod_protocol::NodeId;
 
 use crate::plan::Us;
 
-/// What one end knows of a connection.
+/// One end of a connection, from the call on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Socket {
+    /// Its number, the same for both ends.
+    pub(crate) connection: u64,
+    /// Its name in this end's process.
+    pub(crate) id: ConnectionId,
+    /// The place of the other end.
+    pub(crate) peer: usize,
+    /// When this end's reply to the greeting arrives.
+    pub(crate) greeted_at: Us,
+}
+
+/// One end of a connection that is open for messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct End {
     /// Its number, the same for both ends. No other connection has it.
@@ -22,6 +36,8 @@ pub(crate) struct End {
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
     count: usize,
+    /// The sockets of each place.
+    pub(crate) sockets: Vec<Vec<Socket>>,
     /// Connections made so far.
     connections: u64,
     /// For each directed pair: the connection that the first process has with the second.
@@ -37,7 +53,7 @@ impl Network {
     pub(crate) fn new(count: usize) -> Network {
         let pairs = count * count;
         let (ends, cuts, arrival) = (vec![None; pairs], vec![0; pairs], vec![0; pairs]);
-        Network { count, connections: 0, ends, cuts, arrival }
+        Network { count, sockets: vec![Vec::new(); count], connections: 0, ends, cuts, arrival }
     }
 
     fn pair(&self, from: usize, to: usize) -> usize {
@@ -60,17 +76,29 @@ impl Network {
         self.connections
     }
 
-    /// Gives `place` a connection. Returns the one that it replaces, if any.
-    pub(crate) fn connect(&mut self, place: usize, other: usize, end: End) -> Option<End> {
-        let pair = self.pair(place, other);
-        self.arrival[pair] = 0;
-        self.ends[pair].replace(end)
+    /// The socket that `place` has of this connection.
+    pub(crate) fn socket(&self, place: usize, connection: u64) -> Option<Socket> {
+        self.sockets[place].iter().find(|socket| socket.connection == connection).copied()
     }
 
-    /// Removes the connection that `place` has. Returns it.
-    pub(crate) fn disconnect(&mut self, place: usize, other: usize) -> Option<End> {
+    /// The socket that the process at `place` calls so.
+    pub(crate) fn named(&mut self, place: usize, id: ConnectionId) -> Option<&mut Socket> {
+        self.sockets[place].iter_mut().rfind(|socket| socket.id == id)
+    }
+
+    /// Opens a connection at `place`. Messages that keep the order arrive after `greeted_at`.
+    pub(crate) fn connect(&mut self, place: usize, other: usize, end: End, greeted_at: Us) {
         let pair = self.pair(place, other);
-        self.ends[pair].take()
+        (self.arrival[pair], self.ends[pair]) = (greeted_at, Some(end));
+    }
+
+    /// Removes the socket that `place` has of this connection. Returns it.
+    pub(crate) fn disconnect(&mut self, place: usize, connection: u64) -> Option<Socket> {
+        let at = self.sockets[place].iter().rposition(|socket| socket.connection == connection)?;
+        let socket = self.sockets[place].remove(at);
+        let pair = self.pair(place, socket.peer);
+        self.ends[pair].take_if(|end| end.connection == connection);
+        Some(socket)
     }
 
     /// A partition begins or ends.

@@ -1,77 +1,67 @@
-//! A simulated process: a role as it ships, its inbox, its timers and its clock.
+//! A simulated process: the code that ships, its inbox, its disk and its clock.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::cell::Cell;
+use std::collections::BTreeMap;
 
-use synod_acceptor::keeper::Keeper;
+use synod_acceptor::keeper::{Keeper, KeeperError};
 use synod_acceptor::{Acceptor, Record};
-use synod_journal::memory::MemoryDisk;
+use synod_journal::memory::{Fault, MemoryDisk, Operation};
+use synod_process::{ConnectionId, Network, Process};
 use synod_proposer::Proposer;
-use synod_protocol::message::{Message, ToAcceptor, ToLearner, ToProposer};
-use synod_protocol::pulse::Pulse;
-use synod_protocol::role::{Effects, Misdirected, Never, NothingToPersist, Persist, Released, Role};
-use synod_protocol::times::RoundTrips;
-use synod_protocol::{Ballot, Cluster, NodeId, Roster, Rosters, Slot, Value};
+use synod_protocol::hello::Greeting;
+use synod_protocol::message::Message;
+use synod_protocol::role::{Persist, Role};
+use synod_protocol::{NodeId, Rosters, Slot, Value};
 
 use crate::client::ClientProcess;
 use crate::folder::Folder;
+use crate::learner::Learner;
 use crate::plan::Us;
-use crate::scribe::Scribe;
 
-/// All timers: those of the roles, and those of the daemon around them.
+/// Longest time that one batch keeps a disk busy, however slow the disk is.
+const MOST_DISK_US: Us = 500_000;
+
+/// Why the world wakes a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Timer {
-    Acceptor(synod_acceptor::Timer),
-    Proposer(synod_proposer::Timer),
-    Learner(synod_learner::Timer),
-    /// An acceptor's journal was idle for a while.
-    Seal,
-    /// Something in a client's session is due.
-    Session,
+    /// Something is due in a server, or in a client's session.
+    Alarm,
     /// A client's caller has paused long enough.
     Think(u64),
 }
 
-/// Something that waits for a process to handle it.
-#[derive(Clone, Debug)]
+/// Something that waits for a process to handle it. Most are like a [`synod_process::Event`].
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum Input {
-    Message {
-        from: NodeId,
-        message: Message,
-    },
-    Timer(Timer),
-    Link {
-        peer: NodeId,
-        up: bool,
-    },
+    /// Without a connection, it is the operator's, or one that may outlive its connection.
+    Message { from: NodeId, message: Message, on: Option<ConnectionId> },
+    /// A server has started.
+    Start,
+    /// Somebody calls a server.
+    Called { connection: ConnectionId, greeting: Box<Greeting> },
+    /// The reply to a call.
+    Replied { peer: NodeId, connection: ConnectionId, greeting: Box<Greeting> },
     /// A peer has answered that it still runs.
-    Answer {
-        peer: NodeId,
-    },
-    /// Somebody has told newer members.
+    Answered { peer: NodeId, connection: ConnectionId },
+    /// A connection has ended, or wasn't made.
+    Ended { peer: NodeId, connection: ConnectionId },
+    /// A client is connected.
+    Up { peer: NodeId },
+    /// A client's timer fires.
+    Timer(Timer),
+    /// A client is told newer members.
     Members(Rosters),
 }
 
+/// An acceptor's journal.
+pub(crate) type Votes = Keeper<MemoryDisk>;
+
 /// A process that runs.
-pub(crate) enum Process {
-    Acceptor(Box<Voter>),
-    Proposer(Box<Proposer>),
-    Learner(Box<Scribe>),
+pub(crate) enum Running {
+    Acceptor(Box<Process<Acceptor>>, Box<Votes>),
+    Proposer(Box<Process<Proposer>>),
+    Learner(Box<Process<Learner>>),
     Client(Box<ClientProcess>),
-}
-
-/// An acceptor with its journal.
-pub(crate) struct Voter {
-    pub(crate) role: Acceptor,
-    pub(crate) keeper: Keeper<MemoryDisk>,
-}
-
-/// A peer that a server asks from time to time whether it still runs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Watched {
-    pub(crate) pulse: Pulse,
-    /// The number of the next event for this peer. Events with other numbers are stale.
-    pub(crate) beat: u64,
 }
 
 /// A process, running or not, and its machine.
@@ -79,7 +69,7 @@ pub(crate) struct Node {
     /// Its id. A client that takes over the seat of another has an id of its own.
     pub(crate) id: NodeId,
     /// The process; absent while it is down.
-    pub(crate) process: Option<Process>,
+    pub(crate) process: Option<Running>,
     /// An acceptor's or a learner's disk.
     pub(crate) disk: Option<MemoryDisk>,
     /// The directory of a learner whose keys lie on disk, in place of `disk`.
@@ -98,8 +88,12 @@ pub(crate) struct Node {
     pub(crate) went_back: bool,
     /// Whether an acceptor's disk was replaced, and the new one is no member yet.
     pub(crate) is_replaced: bool,
-    /// The cluster with the members that the process knows, and how new they are.
-    pub(crate) members: Option<((u64, Ballot, u64), Cluster)>,
+    /// Whether the next read of a vote fails.
+    pub(crate) fails_to_read: bool,
+    /// Where a server listens.
+    pub(crate) address: String,
+    /// Until when others refuse its certificate.
+    pub(crate) uncertified_until: Us,
     /// The disk that isn't in use, while an acceptor has both the replaced disk and the new one.
     pub(crate) old_disk: Option<MemoryDisk>,
     /// How often its disk was replaced.
@@ -112,7 +106,7 @@ pub(crate) struct Node {
     pub(crate) is_out: bool,
     /// Number of its starts.
     pub(crate) life: u64,
-    pub(crate) inbox: VecDeque<Input>,
+    pub(crate) inbox: Vec<Input>,
     /// When it will next look at its inbox.
     pub(crate) wake_at: Option<Us>,
     /// Until when its disk keeps it busy.
@@ -120,11 +114,7 @@ pub(crate) struct Node {
     pub(crate) paused_until: Us,
     /// Timers that are set or due, each with its event's number and its time.
     pub(crate) timers: BTreeMap<Timer, (u64, Us)>,
-    /// How quickly other processes answer, by their place.
-    pub(crate) pulses: BTreeMap<usize, Watched>,
-    /// The round trips that its timeouts were computed from.
-    pub(crate) trips: RoundTrips,
-    /// The longest round trip to a quorum that `trips` ever had, in milliseconds.
+    /// The longest round trip to a quorum that it has measured, in milliseconds.
     pub(crate) longest_trip_ms: u64,
     pub(crate) clock: Clock,
 }
@@ -143,20 +133,20 @@ impl Node {
             is_rotten: false,
             went_back: false,
             is_replaced: false,
-            members: None,
+            fails_to_read: false,
+            address: crate::surroundings::address_of(id, 0),
+            uncertified_until: 0,
             old_disk: None,
             replacements: 0,
             has_old_disk: false,
             gone: false,
             is_out: false,
             life: 0,
-            inbox: VecDeque::new(),
+            inbox: Vec::new(),
             wake_at: None,
             busy_until: 0,
             paused_until: 0,
             timers: BTreeMap::new(),
-            pulses: BTreeMap::new(),
-            trips: RoundTrips::default(),
             longest_trip_ms: 0,
             clock: Clock { since_us: 0, local_us: 0, per_mille: 1000 },
         }
@@ -164,6 +154,23 @@ impl Node {
 
     pub(crate) fn is_up(&self) -> bool {
         self.process.is_some()
+    }
+
+    /// What a server that runs knows of others.
+    pub(crate) fn network(&self) -> Option<&Network> {
+        match self.process.as_ref()? {
+            Running::Acceptor(process, _) => Some(&process.network),
+            Running::Proposer(process) => Some(&process.network),
+            Running::Learner(process) => Some(&process.network),
+            Running::Client(_) => None,
+        }
+    }
+
+    /// How long the disk was busy since the last call.
+    pub(crate) fn disk_time(&self, sync_us: Us) -> Us {
+        let cost = self.disk.as_ref().map(|disk| disk.take_cost()).unwrap_or_default();
+        // Besides the syncs, about 200 MB/s.
+        ((cost.syncs * sync_us + cost.bytes / 200) * self.slowness).min(MOST_DISK_US)
     }
 
     /// Whether an acceptor's disk is lost: for good, by rot, since it is an old copy, or replaced
@@ -199,9 +206,7 @@ impl Node {
         self.folder = left;
         self.inbox.clear();
         self.timers.clear();
-        self.pulses.clear();
-        self.members = None;
-        (self.trips, self.longest_trip_ms) = (RoundTrips::default(), 0);
+        self.longest_trip_ms = 0;
         (self.wake_at, self.busy_until, self.paused_until) = (None, 0, 0);
     }
 }
@@ -230,116 +235,70 @@ impl Clock {
     }
 }
 
-/// A learner's role, wherever its keys lie.
-pub(crate) type Learner = dyn Role<Message = ToLearner, Record = Never, Timer = synod_learner::Timer>;
-
-impl Process {
-    /// The members that a server knows, and others that it must reach.
-    pub(crate) fn members(&self) -> Option<(&Rosters, Option<&Arc<Roster>>)> {
-        match self {
-            Process::Acceptor(voter) => Some((voter.role.rosters(), None)),
-            Process::Proposer(role) => Some((role.rosters(), role.others())),
-            Process::Learner(scribe) => Some((scribe.learner.rosters(), None)),
-            Process::Client(_) => None,
-        }
-    }
-}
-
-/// What the world needs of a role to run it.
+/// A role, and how its messages are found among all.
 pub(crate) trait Driven: Role {
-    fn unwrap(message: Message) -> Option<Self::Message>;
-    fn timer(timer: Timer) -> Option<Self::Timer>;
-    fn tag(timer: Self::Timer) -> Timer;
+    fn unwrap(message: Message) -> Self::Message;
 }
 
 macro_rules! driven {
-    ($role:ident, $message:ident) => {
+    ($($role:ident),+) => {$(
         impl Driven for $role {
-            fn unwrap(message: Message) -> Option<$message> {
-                if let Message::$role(message) = message { Some(message) } else { None }
-            }
-            fn timer(timer: Timer) -> Option<Self::Timer> {
-                if let Timer::$role(timer) = timer { Some(timer) } else { None }
-            }
-            fn tag(timer: Self::Timer) -> Timer {
-                Timer::$role(timer)
+            fn unwrap(message: Message) -> Self::Message {
+                let Message::$role(message) = message else { unreachable!("addresses have types") };
+                message
             }
         }
-    };
+    )+};
 }
 
-driven!(Acceptor, ToAcceptor);
-driven!(Proposer, ToProposer);
-driven!(Learner, ToLearner);
+driven!(Acceptor, Proposer, Learner);
 
-/// Lets a role handle one batch: all events that had arrived, as in one wake-up of a daemon.
-pub(crate) fn absorb<R: Driven>(
-    role: &mut R,
-    inputs: impl Iterator<Item = Input>,
-) -> Result<Effects<R::Record, R::Timer>, Misdirected> {
-    let mut effects = Effects::default();
-    for input in inputs {
-        take_in(role, input, &mut effects)?;
-    }
-    role.end_of_batch(&mut effects);
-    Ok(effects)
-}
-
-/// Lets a role without durable state handle one event of a batch, or the batch's end, and returns
-/// what it sends at once. So the ledger sees messages and events in the order in which they happen:
-/// a message rests only on events that were handled before it.
-pub(crate) fn step<R: Driven<Record = Never> + ?Sized>(
-    role: &mut R,
-    input: Option<Input>,
-) -> Result<Released<R::Timer>, Misdirected> {
-    let mut effects = Effects::default();
-    match input {
-        Some(input) => take_in(role, input, &mut effects)?,
-        None => role.end_of_batch(&mut effects),
-    }
-    let Ok(released) = effects.release(&mut NothingToPersist);
-    Ok(released)
-}
-
-/// Lets a role handle one event of a batch.
-fn take_in<R: Driven + ?Sized>(
-    role: &mut R,
-    input: Input,
-    effects: &mut Effects<R::Record, R::Timer>,
-) -> Result<(), Misdirected> {
-    match input {
-        Input::Message { from, message } => {
-            let message = R::unwrap(message).expect("typed addresses lead to the role that handles them");
-            role.on_message(from, message, effects)?;
-        }
-        Input::Timer(timer) => {
-            if let Some(timer) = R::timer(timer) {
-                role.on_timer(timer, effects);
-            }
-        }
-        Input::Link { peer, up } => role.on_link(peer, up, effects),
-        Input::Members(told) => role.on_rosters(&told, effects),
-        Input::Answer { peer } => unreachable!("{peer} was asked by a client"),
-    }
-    Ok(())
-}
-
-/// Persists through a keeper, and remembers the records and whether that worked.
+/// Persists one batch. Remembers its records, whether that worked, and how long it took.
 pub(crate) struct Recorder<'a> {
-    pub(crate) keeper: &'a mut Keeper<MemoryDisk>,
+    votes: &'a mut Votes,
+    node: &'a Node,
+    sync_us: Us,
+    busy_until: &'a Cell<Us>,
     pub(crate) records: Vec<Record>,
     pub(crate) error: Option<String>,
+    pub(crate) has_failed_to_read: bool,
+}
+
+impl<'a> Recorder<'a> {
+    pub(crate) fn new(votes: &'a mut Votes, node: &'a Node, sync_us: Us, busy_until: &'a Cell<Us>) -> Self {
+        Recorder {
+            votes,
+            node,
+            sync_us,
+            busy_until,
+            records: Vec::new(),
+            error: None,
+            has_failed_to_read: false,
+        }
+    }
 }
 
 impl Persist<Record> for Recorder<'_> {
-    type Error = ();
+    type Error = KeeperError;
 
-    fn persist(&mut self, records: Vec<Record>) -> Result<(), ()> {
+    fn persist(&mut self, records: Vec<Record>) -> Result<(), KeeperError> {
         self.records = records.clone();
-        self.keeper.persist(records).map_err(|error| self.error = Some(error.to_string()))
+        let persisted = self.votes.persist(records);
+        self.busy_until.update(|until| until + self.node.disk_time(self.sync_us));
+        persisted.inspect_err(|error| self.error = Some(error.to_string()))
     }
 
-    fn load(&mut self, slot: Slot) -> Result<Value, ()> {
-        self.keeper.load(slot).map_err(|error| self.error = Some(error.to_string()))
+    fn load(&mut self, slot: Slot) -> Result<Value, KeeperError> {
+        let fails = self.node.fails_to_read && !self.node.is_failing && !self.has_failed_to_read;
+        let Some(disk) = self.node.disk.as_ref().filter(|_| fails) else { return self.votes.load(slot) };
+        disk.plant_on(Operation::Read, 0, Fault::Fails);
+        let loaded = self.votes.load(slot);
+        disk.clear_faults();
+        self.has_failed_to_read = loaded.is_err();
+        loaded
+    }
+
+    fn may_pass(&self, error: &KeeperError) -> bool {
+        self.votes.may_pass(error) && !self.node.disk.as_ref().is_some_and(MemoryDisk::is_off)
     }
 }

@@ -12,12 +12,13 @@ use synod_journal::memory::MemoryDisk;
 use synod_protocol::message::{Change, FormStep, Formation, Message, ToAcceptor, ToClient, ToProposer, Wish};
 use synod_protocol::{AcceptorId, DiskId, LearnerId, NodeId, QuorumSystem, Roster};
 
-use crate::coverage::Seen;
-use crate::node::{Input, Process};
+use crate::coverage::Happening;
+use crate::node::{Input, Running};
 use crate::plan::Us;
 use crate::process::FORMATION;
 use crate::seating::OPERATOR;
 use crate::story::Teller;
+use crate::surroundings::address_of;
 use crate::world::{Event, World};
 
 /// Microseconds between two questions of the operator.
@@ -32,6 +33,11 @@ pub(crate) struct Edit {
     leaves: Option<NodeId>,
 }
 
+impl Edit {
+    /// Nobody joins or leaves: a member moves ([`World::moving`]).
+    const MOVE: Edit = Edit { joins: None, leaves: None };
+}
+
 impl fmt::Display for Edit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.joins, self.leaves) {
@@ -39,7 +45,7 @@ impl fmt::Display for Edit {
             (Some(joins), Some(leaves)) => write!(f, "{joins} takes the place of {leaves}"),
             (Some(joins), None) => write!(f, "{joins} joins"),
             (None, Some(leaves)) => write!(f, "{leaves} leaves"),
-            (None, None) => write!(f, "nothing changes"),
+            (None, None) => write!(f, "a member moves"),
         }
     }
 }
@@ -72,7 +78,7 @@ impl<T: Teller> World<T> {
     /// An acceptor has ended itself, since it is no member any more.
     pub(crate) fn is_removed(&mut self, place: usize) {
         self.story.note(self.now, || format!("{} was removed, and ends", self.nodes[place].id));
-        self.see(Seen::RemovedEnds);
+        self.see(Happening::RemovedEnds);
         self.nodes[place].is_out = true;
         self.end(place, false);
     }
@@ -101,7 +107,7 @@ impl<T: Teller> World<T> {
         self.give_empty_disk(place, back_us.is_some());
         self.nodes[place].is_replaced = true;
         let number = self.nodes[place].replacements;
-        self.see(Seen::DiskReplaced);
+        self.see(Happening::DiskReplaced);
         self.start_later(place, down_us, down_us);
         self.begin_edit(edit, down_us);
         if let Some(us) = back_us {
@@ -143,7 +149,7 @@ impl<T: Teller> World<T> {
         self.story.note(self.now, || format!("{id} gets its {} disk", if old { "old" } else { "new" }));
         self.end(place, false);
         self.ledger.on_disk_swapped(id);
-        self.coverage.add(Seen::OldDiskBack, u64::from(old));
+        self.coverage.add(Happening::OldDiskBack, u64::from(old));
         self.start_later(place, 1_000, 100_000);
     }
 
@@ -198,15 +204,34 @@ impl<T: Teller> World<T> {
         outside.iter().flat_map(swap).collect()
     }
 
+    /// Begins to give a member a new address.
+    pub(crate) fn begin_move(&mut self, node: NodeId) {
+        if self.edit.is_none() && self.is_member(node) {
+            self.moving = Some((node, address_of(node, self.now)));
+            self.begin_edit(Edit::MOVE, 0);
+        }
+    }
+
+    /// The members know the new address: the process is started there, unless the faults are over.
+    fn end_move(&mut self) {
+        if let Some((node, address)) = self.moving.take().filter(|_| !self.is_calm) {
+            self.see(Happening::Moved);
+            self.crash(node, false, 10_000, None);
+            self.give_address(node, address);
+        }
+    }
+
     fn begin_edit(&mut self, edit: Edit, down_us: Us) {
         self.story.note(self.now, || format!("the operator wants that {edit}"));
         self.edit = Some(edit);
+        self.removed_learners.extend(edit.leaves.filter(|node| !is_acceptor(*node)));
         self.after(down_us + ASKS_US, Event::Operate);
     }
 
     /// The members after the change.
     fn heir(&self, now: &Roster, edit: &Edit, disk: DiskId) -> Option<Roster> {
         let mut heir = Roster { number: now.number + 1, ..now.clone() };
+        heir.addresses.extend(self.moving.clone());
         if let Some(leaves) = edit.leaves {
             heir.addresses.remove(&leaves);
             if let NodeId::Acceptor(id) = leaves {
@@ -214,7 +239,7 @@ impl<T: Teller> World<T> {
             }
         }
         if let Some(joins) = edit.joins {
-            heir.addresses.insert(joins, "simulated".into());
+            heir.addresses.insert(joins, self.nodes[self.place(joins)].address.clone());
             if let NodeId::Acceptor(id) = joins {
                 heir.disks.insert(id, disk);
             }
@@ -240,8 +265,8 @@ impl<T: Teller> World<T> {
             if node.has_old_disk {
                 return;
             }
-            let Some(Process::Acceptor(voter)) = &node.process else { return };
-            match voter.role.durable().head().formation {
+            let Some(Running::Acceptor(process, _)) = &node.process else { return };
+            match process.role.durable().head().formation {
                 Formation::Open { disk: own, .. } => disk = own,
                 Formation::Empty | Formation::Prepared { .. } | Formation::Earlier(_) => {
                     let cluster = self.plan.first().cluster(FORMATION, &self.plan.cluster.limits);
@@ -254,15 +279,16 @@ impl<T: Teller> World<T> {
         let has_joined = match edit.joins {
             Some(NodeId::Acceptor(id)) => now.disks.get(&id) == Some(&disk),
             Some(other) => now.has(other),
-            None => true,
+            None => self.moving.iter().all(|(node, address)| now.addresses.get(node) == Some(address)),
         };
         let has_left = edit.leaves.is_none_or(|leaves| edit.joins == Some(leaves) || !now.has(leaves));
         if has_joined && has_left {
             if !self.are_members_told() {
                 return;
             }
-            self.see(Seen::EditDone);
+            self.see(Happening::EditDone);
             self.edit = None;
+            self.end_move();
             if let Some(joins) = edit.joins {
                 let place = self.place(joins);
                 self.nodes[place].is_replaced = false;
@@ -302,13 +328,13 @@ impl<T: Teller> World<T> {
         if !self.is_calm && self.random.network.happens(LOST) {
             return;
         }
-        self.put_in(self.place(to), Input::Message { from: NodeId::Client(OPERATOR), message });
+        self.put_in(self.place(to), Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
     }
 
     /// A proposer has answered the operator.
     pub(crate) fn operator_is_told(&mut self, message: &Message) {
         if let Message::Client(ToClient::Change { change: Change::UnderWay(_), .. }) = message {
-            self.see(Seen::ChangeUnderWay);
+            self.see(Happening::ChangeUnderWay);
         }
     }
 }

@@ -5,16 +5,16 @@
 //! draws how bad it is. So some runs have a single kind of trouble, and some have all kinds. A plan
 //! is plain data: the shrinker removes faults and clients from it, and runs it again.
 
+mod cluster;
 mod hosts;
 mod stores;
 
 use std::collections::BTreeMap;
 
 use synod_journal::Options;
-use synod_protocol::cluster::{Cluster, Limits, Protection};
+use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::times::{RoundTrips, Times};
-use synod_protocol::tuning::Tuning;
-use synod_protocol::{AcceptorId, ClientId, DiskId, LearnerId, NodeId, ProposerId, QuorumSystem, Roster};
+use synod_protocol::{ClientId, DiskId, LearnerId, NodeId, Roster};
 
 use crate::fault::{self, Fault};
 use crate::random::Random;
@@ -42,6 +42,7 @@ pub(crate) mod stream {
     pub(crate) const STOPS: u64 = 12;
     pub(crate) const CHANGES: u64 = 13;
     pub(crate) const COPIES: u64 = 14;
+    pub(crate) const AROUND: u64 = 15;
 }
 
 /// Seeds with the same remainder have the same plan.
@@ -155,7 +156,7 @@ impl Plan {
     pub fn draw(whole: u64) -> Plan {
         let seed = whole % SEEDS;
         let random = &mut Random::new(seed, stream::PLAN);
-        let mut cluster = draw_cluster(random);
+        let mut cluster = cluster::draw(random);
         let clients = random.magnitude(1, 8);
         if random.happens(200) {
             // A client that crashes leaves a session behind. It must expire before there is room
@@ -214,6 +215,7 @@ impl Plan {
         plan.faults.extend(fault::draw_stops(&mut Random::new(seed, stream::STOPS), &plan));
         plan.faults.extend(fault::draw_changes(&mut Random::new(seed, stream::CHANGES), &plan));
         plan.faults.extend(fault::draw_copies(&mut Random::new(seed, stream::COPIES), &plan));
+        plan.faults.extend(fault::draw_around(&mut Random::new(seed, stream::AROUND), &plan));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
@@ -239,6 +241,11 @@ impl Plan {
             NodeId::Proposer(_) | NodeId::Learner(_) | NodeId::Client(_) => true,
         });
         first
+    }
+
+    /// Whether certificates prove the names of callers. Otherwise they are called back.
+    pub(crate) fn has_certificates(&self) -> bool {
+        matches!(self.cluster.protection, Protection::Tls(_))
     }
 
     /// An observer without any state, which joins at the end.
@@ -271,79 +278,6 @@ impl Plan {
     pub fn spare_disks(&self) -> usize {
         let quorums = &self.cluster.quorums;
         quorums.failures_survived().min(quorums.phase2() - 1)
-    }
-}
-
-/// Acceptors that are no members at first.
-const SPARES: u16 = 2;
-
-fn draw_cluster(random: &mut Random) -> Cluster {
-    let count = *random.pick(&[3, 3, 3, 4, 5, 5]);
-    let acceptors: Vec<_> = (1..=count).map(AcceptorId).collect();
-    let spares = (count + 1..=count + SPARES).map(AcceptorId);
-    let sizes: Vec<(usize, usize)> = (1..=acceptors.len())
-        .flat_map(|phase1| (1..=acceptors.len()).map(move |phase2| (phase1, phase2)))
-        .filter(|(phase1, phase2)| phase1 + phase2 == acceptors.len() + 1)
-        .collect();
-    let quorums = if random.happens(250) {
-        let (phase1, phase2) = *random.pick(&sizes);
-        QuorumSystem::flexible(acceptors.clone(), phase1, phase2)
-    } else {
-        QuorumSystem::majority(acceptors.clone())
-    };
-    let proposers = random.between(1, 3) as u16;
-    let learners = random.between(1, 3) as u16;
-    let nowhere = || "simulated".to_string();
-    Cluster {
-        name: "simulated".to_string(),
-        members: 1,
-        acceptors: acceptors.into_iter().chain(spares).map(|id| (id, nowhere())).collect(),
-        proposers: (1..=proposers).map(|id| (ProposerId(id), nowhere())).collect(),
-        learners: (1..=learners).map(|id| (LearnerId(id), nowhere())).collect(),
-        observers: Default::default(),
-        gateways: Vec::new(),
-        quorums: quorums.expect("sizes that add up to one more than there are meet"),
-        limits: Limits {
-            key_bytes: 64,
-            value_bytes: 256,
-            session_window: random.magnitude(1, 64),
-            sessions: 1_000,
-        },
-        tuning: draw_tuning(random),
-        retired: Vec::new(),
-        gateway_tls: None,
-        protection: Protection::OwnHost,
-    }
-}
-
-/// Small limits: each is reached in some runs.
-fn draw_tuning(random: &mut Random) -> Tuning {
-    let usual = Tuning::default();
-    let tight = random.happens(300);
-    Tuning {
-        chunk_bytes: random.magnitude(100, 100_000),
-        heal_bytes: random.magnitude(1_000, 1_000_000),
-        window_slots: random.magnitude(1, 32),
-        window_bytes: if tight { random.magnitude(200, 20_000) } else { usual.window_bytes },
-        batch_commands: random.magnitude(1, 64),
-        queue_bytes: if tight { random.magnitude(500, 5_000) } else { usual.queue_bytes },
-        retained_bytes: if tight { random.magnitude(20_000, 200_000) } else { usual.retained_bytes },
-        learner_buffer_bytes: random.magnitude(500, 1_000_000),
-        learner_tail_bytes: random.magnitude(500, 1_000_000),
-        // Each client that watches has one read of its own, now and then.
-        waiting_reads: if tight { random.between(9, 12) } else { usual.waiting_reads },
-        session_ttl_ms: if random.happens(300) {
-            random.between(SHORTEST_SESSION_MS, 3_000)
-        } else {
-            usual.session_ttl_ms
-        },
-        election_timeout_ms: random.between(150, 400),
-        seal_ms: random.between(20, 200),
-        thrifty_ms: if random.happens(200) { 0 } else { random.magnitude(1, 100) },
-        history_bytes: if random.happens(300) { random.magnitude(200, 50_000) } else { usual.history_bytes },
-        // Room for a few values only, so that most are read back from the journal.
-        acceptor_cache_bytes: 2_000,
-        ..usual
     }
 }
 

@@ -1,14 +1,14 @@
-//! Starts processes, lets them handle what has arrived, and ends them: the part that the daemon has
-//! in the real world.
+//! Starts processes from what their disks hold, and ends them.
 
 use synod_acceptor::keeper::Keeper;
 use synod_acceptor::{Acceptor, Durable, Record};
+use synod_process::Process;
 use synod_proposer::Proposer;
-use synod_protocol::role::{Effects, Misdirected, NothingToPersist, Persist, Released, Role, TimerOrder};
+use synod_protocol::role::{Misdirected, Persist, Role};
 use synod_protocol::{AcceptorId, NodeId, Rosters};
 
-use crate::coverage::Seen;
-use crate::node::{Driven, Node, Process, Recorder, Timer, Voter};
+use crate::coverage::Happening;
+use crate::node::{Input, Node, Running, Timer, Votes};
 use crate::plan::Us;
 use crate::story::Teller;
 use crate::violation::{Check, Violation, check};
@@ -16,8 +16,6 @@ use crate::world::{Event, World};
 
 /// Bits of the formation.
 pub(crate) const FORMATION: u128 = 1;
-/// Longest time that one batch keeps a disk busy, however slow the disk is.
-const MOST_DISK_US: Us = 500_000;
 
 impl From<Misdirected> for Violation {
     /// All processes here are our own, so a refused message means that one of them is wrong.
@@ -38,163 +36,68 @@ impl<T: Teller> World<T> {
         let cluster = &self.plan.cluster;
         let process = match id {
             NodeId::Acceptor(id) => {
-                let Some(voter) = self.recover(place, id)? else { return Ok(()) };
-                Process::Acceptor(Box::new(voter))
+                let Some((role, votes)) = self.recover(place, id)? else { return Ok(()) };
+                Running::Acceptor(self.around(place, role), Box::new(votes))
             }
             NodeId::Proposer(id) => {
                 self.ledger.on_proposer_started(id);
-                Process::Proposer(Box::new(Proposer::new(synod_proposer::Config::new(id, life, cluster))))
+                let role = Proposer::new(synod_proposer::Config::new(id, life, cluster));
+                Running::Proposer(self.around(place, role))
             }
             NodeId::Learner(id) => {
-                let Some(scribe) = self.recover_scribe(place, id, life)? else { return Ok(()) };
-                Process::Learner(Box::new(scribe))
+                let Some(role) = self.recover_learner(place, id, life)? else { return Ok(()) };
+                Running::Learner(self.around(place, role))
             }
             NodeId::Client(_) => {
-                let probe = place == self.place(self.seating.probe());
-                Process::Client(Box::new(self.new_client(place, probe)))
-            }
-        };
-        self.story.note(self.now, || format!("{id} starts"));
-        self.nodes[place].process = Some(process);
-        self.begin(place)?;
-        self.follow_members(place);
-        Ok(())
-    }
-
-    /// Who the members are, as some living process knows; at first, as the cluster file says.
-    fn told_members(&mut self) -> Rosters {
-        let all: Vec<Rosters> = (0..self.nodes.len()).filter_map(|place| self.knows(place)).collect();
-        match all.len() {
-            0 => self.ledger.newest().clone(),
-            _ => self.random.nodes.pick(&all).clone(),
-        }
-    }
-
-    /// The first thing a process does.
-    fn begin(&mut self, place: usize) -> Check {
-        let Some(mut process) = self.nodes[place].process.take() else { return Ok(()) };
-        let done = match &mut process {
-            Process::Acceptor(voter) => {
-                let mut effects = Effects::default();
-                voter.role.on_start(&mut effects);
-                self.release_votes(place, voter, effects, 0).map(|_| ())
-            }
-            Process::Proposer(role) => self.begin_role(place, &mut **role),
-            Process::Learner(scribe) => self.begin_role(place, scribe.learner.role()),
-            Process::Client(_) => {
                 for caller in 0..self.plan.workload.at_once {
                     let think = self.random.workload.between(0, self.plan.workload.think_us);
                     self.set_timer(place, Timer::Think(caller), think);
                 }
-                Ok(())
+                let probe = place == self.place(self.seating.probe());
+                Running::Client(Box::new(self.new_client(place, probe)))
             }
         };
+        self.story.note(self.now, || format!("{id} starts"));
         self.nodes[place].process = Some(process);
-        done
+        self.put_in(place, Input::Start);
+        Ok(())
     }
 
-    fn begin_role<R: Driven<Record = synod_protocol::role::Never> + ?Sized>(
-        &mut self,
-        place: usize,
-        role: &mut R,
-    ) -> Check {
-        let mut effects = Effects::default();
-        role.on_start(&mut effects);
-        // In reality, a quorum of acceptors tells the cluster as soon as there are connections.
-        let first = self.plan.first();
-        role.on_cluster(first.cluster(FORMATION, &self.plan.cluster.limits), &mut effects);
-        role.on_rosters(&self.told_members(), &mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
-        self.let_out::<R>(place, released, self.now)
+    /// The process around a role. It knows only what the cluster file says at this moment.
+    fn around<R: Role>(&mut self, place: usize, role: R) -> Box<Process<R>> {
+        let seed = self.random.nodes.bits().into();
+        Box::new(Process::new(self.nodes[place].id, self.file.clone(), role, seed, self.clock(place)))
     }
 
-    /// Persists an acceptor's records, then releases its messages. False if the acceptor ends.
-    pub(crate) fn release_votes(
-        &mut self,
-        place: usize,
-        voter: &mut Voter,
-        effects: Effects<Record, synod_acceptor::Timer>,
-        messages: usize,
-    ) -> Result<bool, Violation> {
-        let mut recorder = Recorder { keeper: &mut voter.keeper, records: Vec::new(), error: None };
-        let released = effects.release(&mut recorder);
-        let Recorder { records, error, .. } = recorder;
-        let NodeId::Acceptor(id) = self.nodes[place].id else { return Ok(true) };
-        if error.is_none() && !records.is_empty() {
-            self.ledger.on_persisted(id, &records, &mut self.coverage)?;
-            self.coverage.add(Seen::LeaseLapsed, self.ledger.check_lapsed(self.now)?);
-            self.coverage.add(Seen::GroupSync, u64::from(messages > 1));
-            self.set_timer(place, Timer::Seal, self.plan.cluster.tuning.seal_ms * 1000);
-        }
-        let us = self.disk_time(place);
-        let node = &mut self.nodes[place];
-        node.busy_until = node.busy_until.max(self.now) + us;
-        let at = node.busy_until;
-        if let Ok(released) = released {
-            self.let_out::<Acceptor>(place, released, at)?;
-        }
-        if let Some(error) = error {
-            return self.end_by_disk(place, &error).map(|()| false);
-        }
-        let Voter { role, keeper } = voter;
-        if let Err(error) = keeper.after_batch().and_then(|()| keeper.tell(role)) {
-            return self.end_by_disk(place, &error.to_string()).map(|()| false);
-        }
-        if !records.is_empty() {
-            self.audit(place, id)?;
-        }
-        Ok(true)
-    }
-
-    /// Carries out what a role wants: messages, timers, or the end of the process.
-    pub(crate) fn let_out<R: Driven + ?Sized>(
-        &mut self,
-        place: usize,
-        released: Released<R::Timer>,
-        at: Us,
-    ) -> Check {
-        if released.halt.as_ref().is_some_and(|why| why.starts_with("M10")) && self.is_left_out(place) {
+    /// A server ends itself. That is right only if it was removed, or if its disk went back.
+    pub(crate) fn on_halt(&mut self, place: usize, why: &str) -> Check {
+        let id = self.nodes[place].id;
+        if why.starts_with("M10") && self.is_left_out(place) {
             self.is_removed(place);
-            return Ok(());
-        }
-        if released.halt.as_ref().is_some_and(|why| why.starts_with("S12")) && self.nodes[place].went_back {
-            self.story.note(self.now, || format!("{} ends, since its disk went back", self.nodes[place].id));
-            self.see(Seen::WentBackEnds);
+        } else if why.starts_with("M10") && self.removed_learners.contains(&id) {
+            self.story.note(self.now, || format!("{id} was removed, and ends; it comes back as an observer"));
+            self.see(Happening::RemovedLearnerEnds);
+            self.end(place, false);
+            self.start_later(place, 1_000, 100_000);
+        } else if why.contains("S12") && self.nodes[place].went_back {
+            self.story.note(self.now, || format!("{id} ends, since its disk went back"));
+            self.see(Happening::WentBackEnds);
             self.end(place, false);
             self.give_disk_up(place);
-            return Ok(());
+        } else {
+            let rule = if why.contains("S12") { "S12" } else { "S7" };
+            return Err(Violation { rule, what: format!("{id} ends itself: {why}") });
         }
-        if let Some(why) = released.halt {
-            return Err(Violation {
-                rule: if why.starts_with("S12") { "S12" } else { "S7" },
-                what: format!("{} ends itself: {why}", self.nodes[place].id),
-            });
-        }
-        for order in released.timers {
-            match order {
-                TimerOrder::Set(timer, delay) => {
-                    let local_us = self.random.nodes.between(delay.least_ms * 1000, delay.most_ms * 1000);
-                    let us = self.nodes[place].clock.really(local_us);
-                    self.set_timer(place, R::tag(timer), us);
-                }
-                TimerOrder::Cancel(timer) => drop(self.nodes[place].timers.remove(&R::tag(timer))),
-            }
-        }
-        let id = self.nodes[place].id;
-        released.messages.into_iter().try_for_each(|(to, message)| self.send(id, to, message, at))
+        Ok(())
     }
 
     /// How long the disk was busy since the last call.
-    pub(crate) fn disk_time(&mut self, place: usize) -> Us {
-        let node = &self.nodes[place];
-        let cost = node.disk.as_ref().map(|disk| disk.take_cost()).unwrap_or_default();
-        // Besides the syncs, about 200 MB/s.
-        let us = (cost.syncs * self.plan.disks.sync_us + cost.bytes / 200) * node.slowness;
-        us.min(MOST_DISK_US)
+    pub(crate) fn disk_time(&self, place: usize) -> Us {
+        self.nodes[place].disk_time(self.plan.disks.sync_us)
     }
 
     /// Reads an acceptor's journal. `None` if it can't be read for a reason that the run explains.
-    fn recover(&mut self, place: usize, id: AcceptorId) -> Result<Option<Voter>, Violation> {
+    fn recover(&mut self, place: usize, id: AcceptorId) -> Result<Option<(Acceptor, Votes)>, Violation> {
         let fresh = self.nodes[place].disk.is_none();
         let disk = self.nodes[place].disk.get_or_insert_default().clone();
         if fresh {
@@ -206,7 +109,7 @@ impl<T: Teller> World<T> {
             Keeper::open(disk.clone(), self.plan.journal.clone(), id, config.limits.digest(), u64::MAX);
         let us = self.disk_time(place);
         self.nodes[place].busy_until = self.now + us;
-        self.coverage.add(Seen::TailRewritten, u64::from(!fresh && disk.files().len() > files));
+        self.coverage.add(Happening::TailRewritten, u64::from(!fresh && disk.files().len() > files));
         let (mut keeper, mut durable) = match opened {
             Ok(opened) => opened,
             Err(error) => return self.not_recovered(place, &error.to_string()).map(|()| None),
@@ -219,11 +122,11 @@ impl<T: Teller> World<T> {
         }
         self.ledger.on_recovered(id, &durable, &mut self.coverage)?;
         if std::mem::take(&mut self.nodes[place].is_rotten) {
-            self.see(Seen::RotHarmless);
+            self.see(Happening::RotHarmless);
         }
         let mut role = Acceptor::new(config, durable);
         keeper.tell(&mut role).map_err(|error| Violation { rule: "disk", what: error.to_string() })?;
-        Ok(Some(Voter { role, keeper }))
+        Ok(Some((role, keeper)))
     }
 
     /// The records that formation wrote to an acceptor's journal.
@@ -253,13 +156,13 @@ impl<T: Teller> World<T> {
         let Some(disk) = node.disk.clone() else { return Err(of_folder(node, error)) };
         if node.is_rotten && matches!(id, NodeId::Acceptor(_)) {
             self.story.note(self.now, || format!("{id} refuses its rotten journal: {error}"));
-            self.see(Seen::RotRefused);
+            self.see(Happening::RotRefused);
             self.give_disk_up(place);
             return Ok(());
         }
         if disk.is_off() {
             self.story.note(self.now, || format!("{id} loses power while it recovers"));
-            self.see(Seen::InterruptedRecovery);
+            self.see(Happening::InterruptedRecovery);
             self.lose_power(place);
         } else {
             // A small disk keeps room for one restart: a reserve as large as a segment. If the next
@@ -277,7 +180,7 @@ impl<T: Teller> World<T> {
                 self.nodes[place].make_room();
             }
             let full = self.nodes[place].is_full;
-            self.see(if full { Seen::FullDiskRecovery } else { Seen::DiskError });
+            self.see(if full { Happening::FullDiskRecovery } else { Happening::DiskError });
             disk.clear_faults();
             self.nodes[place].is_failing = false;
         }
@@ -294,15 +197,15 @@ impl<T: Teller> World<T> {
         let power = disk.is_off();
         self.end(place, power);
         if power {
-            self.see(Seen::PowerLossInWrite);
+            self.see(Happening::PowerLossInWrite);
             self.lose_power(place);
         } else if self.nodes[place].is_full {
-            self.see(Seen::FullDisk);
+            self.see(Happening::FullDisk);
         } else {
             check(self.nodes[place].is_failing, "S3", || {
                 format!("nothing is wrong with its disk, and {id} ends: {error}")
             })?;
-            self.see(Seen::DiskError);
+            self.see(Happening::DiskError);
             disk.clear_faults();
             self.nodes[place].is_failing = false;
         }
@@ -330,15 +233,15 @@ impl<T: Teller> World<T> {
         // Sometimes all pieces or none are lost; otherwise each is drawn by itself.
         let kept = *random.pick(&[0, 1000, 500, 900, 100]);
         let loss = disk.power_loss(|| random.happens(kept));
-        self.coverage.add(Seen::PieceKept, loss.sectors_kept + loss.moves_kept);
-        self.coverage.add(Seen::PieceLost, loss.sectors_lost + loss.moves_lost);
-        self.coverage.add(Seen::TornWrite, loss.torn_writes);
-        self.see(Seen::PowerLoss);
+        self.coverage.add(Happening::PieceKept, loss.sectors_kept + loss.moves_kept);
+        self.coverage.add(Happening::PieceLost, loss.sectors_lost + loss.moves_lost);
+        self.coverage.add(Happening::TornWrite, loss.torn_writes);
+        self.see(Happening::PowerLoss);
     }
 
     /// Now and then, checks that everything told would be there if the power went off now (I4,
     /// without a crash), and sometimes that reading the journal twice gives the same result (I16).
-    fn audit(&mut self, place: usize, id: AcceptorId) -> Check {
+    pub(crate) fn audit(&mut self, place: usize, id: AcceptorId) -> Check {
         let every = self.plan.disks.audit_every;
         let Some(disk) = self.nodes[place].disk.as_ref().filter(|_| self.random.disks.between(1, every) == 1)
         else {
@@ -347,7 +250,7 @@ impl<T: Teller> World<T> {
         let random = &mut self.random.disks;
         let kept = *random.pick(&[0, 0, 500]);
         let copy = disk.after_power_loss(|| random.happens(kept));
-        self.see(Seen::Audit);
+        self.see(Happening::Audit);
         let limits = self.plan.cluster.limits.digest();
         let read = || -> Result<Durable, Violation> {
             let opened = Keeper::open(copy.clone(), self.plan.journal.clone(), id, limits, u64::MAX);

@@ -2,41 +2,37 @@
 //!
 //! Each part of the world (plan, network, nodes, workload) draws from its own stream. So when a
 //! fault is left out to reduce a failure, as little as possible changes elsewhere. The generator is
-//! ChaCha8, whose output is the same on every machine and in every version: a seed in a regression
-//! test keeps its meaning.
+//! the one that ships.
 
-use rand::rngs::ChaCha8Rng;
-use rand::{RngExt, SeedableRng};
+use synod_protocol::random::Random as Generator;
 
 /// A stream of choices.
-pub(crate) struct Random(ChaCha8Rng);
+pub(crate) struct Random(Generator);
 
 impl Random {
     /// The stream called `stream` of a seed.
     pub(crate) fn new(seed: u64, stream: u64) -> Random {
-        let mut random = ChaCha8Rng::seed_from_u64(seed);
-        random.set_stream(stream);
-        Random(random)
+        Random(Generator::new(Generator::new(Generator::new(seed).bits() ^ stream).bits()))
     }
 
     /// A number of 64 random bits.
     pub(crate) fn bits(&mut self) -> u64 {
-        self.0.random()
+        self.0.bits()
     }
 
     /// A number from `least` to `most`, both included; `least` if `most` isn't above it.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
-        if most <= least { least } else { self.0.random_range(least..=most) }
+        if most <= least { least } else { least + self.0.below(most - least + 1) }
     }
 
     /// A number below `end`, which must not be 0.
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0.random_range(0..end)
+        self.0.below(end as u64) as usize
     }
 
     /// True in `per_mille` of 1,000 cases.
     pub(crate) fn happens(&mut self, per_mille: u64) -> bool {
-        per_mille > 0 && self.0.random_range(0..1000) < per_mille
+        per_mille > 0 && self.0.below(1000) < per_mille
     }
 
     /// A number from `least` to `most`, drawn evenly over orders of magnitude: small numbers are

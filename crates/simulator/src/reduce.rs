@@ -87,6 +87,11 @@ fn drop_clients(plan: &mut Plan) {
         | Fault::Rot { .. }
         | Fault::WipeDisk { .. }
         | Fault::CutShort { .. }
+        | Fault::RestartAll { .. }
+        | Fault::Move { .. }
+        | Fault::Certificate { .. }
+        | Fault::Namesake { .. }
+        | Fault::ReadError { .. }
         | Fault::Join { .. }
         | Fault::ReplaceDisk { .. }
         | Fault::RestoreDisk { .. }

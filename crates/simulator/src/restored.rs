@@ -11,7 +11,7 @@ use synod_acceptor::Durable;
 use synod_journal::memory::MemoryDisk;
 use synod_protocol::{AcceptorId, DiskAt, NodeId};
 
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::plan::Us;
 use crate::story::Teller;
 use crate::world::{Event, World};
@@ -53,7 +53,7 @@ impl<T: Teller> World<T> {
         }
         self.story
             .note(self.now, || format!("all servers crash, and {acceptor} gets an old copy of its disk"));
-        self.see(Seen::DiskWentBack);
+        self.see(Happening::DiskWentBack);
         for server in self.nodes.iter().map(|node| node.id).collect::<Vec<_>>() {
             if !matches!(server, NodeId::Client(_)) {
                 let down_us = self.random.disks.between(0, MOST_DOWN_US);

@@ -1,10 +1,12 @@
 //! The story of a run: lines for people, and a hash that is the same whenever a seed is repeated.
 
+use std::fmt::Debug;
 use std::hash::Hash;
 
 use bytes::Bytes;
 use synod_client::Ended;
 use synod_protocol::brief::Told;
+use synod_protocol::hello::Greeting;
 use synod_protocol::message::{Message, ToLearner};
 use synod_protocol::sentences::said;
 use synod_protocol::{NodeId, command, wire};
@@ -17,6 +19,8 @@ use crate::plan::Us;
 pub(crate) trait Teller {
     /// A process handles an event from its inbox.
     fn input(&mut self, now: Us, to: NodeId, input: &Input);
+    /// A server's timers fire.
+    fn timers(&mut self, now: Us, of: NodeId, due: impl Iterator<Item: Debug>);
     /// Something else happened.
     fn note(&mut self, now: Us, what: impl FnOnce() -> String);
     /// A call ended.
@@ -55,25 +59,26 @@ impl<F: FnMut(String)> Teller for Story<F> {
         }
         now.hash(&mut self.hash);
         to.hash(&mut self.hash);
-        match input {
-            Input::Message { from, message } => {
-                (0u8, from).hash(&mut self.hash);
-                message.hash(&mut self.hash);
-            }
-            Input::Timer(timer) => (1u8, timer).hash(&mut self.hash),
-            Input::Link { peer, up } => (2u8, peer, up).hash(&mut self.hash),
-            Input::Answer { peer } => (3u8, peer).hash(&mut self.hash),
-            Input::Members(told) => (4u8, told).hash(&mut self.hash),
-        }
+        input.hash(&mut self.hash);
         self.line(now, || match input {
-            Input::Message { from, message } => format!("{from:>4} -> {to:<4} {}", tell(*from, to, message)),
-            Input::Timer(timer) => format!("        {to:<4} timer {timer:?}"),
-            Input::Link { peer, up } => {
-                format!("        {to:<4} connection with {peer} is {}", if *up { "up" } else { "gone" })
+            Input::Message { from, message, .. } => {
+                format!("{from:>4} -> {to:<4} {}", tell(*from, to, message))
             }
-            Input::Answer { peer } => format!("        {to:<4} hears that {peer} is there"),
+            Input::Timer(timer) => format!("        {to:<4} timer {timer:?}"),
+            Input::Start => format!("        {to:<4} begins"),
+            Input::Called { greeting, .. } => format!("        {to:<4} is called: {}", greeted(greeting)),
+            Input::Replied { peer, greeting, .. } => format!("{peer:>4} -> {to:<4} {}", greeted(greeting)),
+            Input::Up { peer } => format!("        {to:<4} connection with {peer} is up"),
+            Input::Ended { peer, .. } => format!("        {to:<4} connection with {peer} is gone"),
+            Input::Answered { peer, .. } => format!("        {to:<4} hears that {peer} is there"),
             Input::Members(told) => format!("        {to:<4} is told members number {}", told.now.number),
         });
+    }
+
+    fn timers(&mut self, now: Us, of: NodeId, due: impl Iterator<Item: Debug>) {
+        if self.tell.is_some() {
+            due.for_each(|timer| self.line(now, || format!("        {of:<4} timer {timer:?}")));
+        }
     }
 
     fn note(&mut self, now: Us, what: impl FnOnce() -> String) {
@@ -105,4 +110,16 @@ fn tell(from: NodeId, to: NodeId, message: &Message) -> String {
         counts => text.push(format!("({} commands)", counts.iter().sum::<u32>())),
     }
     text.join(" ")
+}
+
+fn greeted(greeting: &Greeting) -> String {
+    match greeting {
+        Greeting::Hello(hello) => format!("hello from {}, with members number {}", hello.from, hello.known.0),
+        Greeting::Refused(why) => format!("refused: {why:?}"),
+        Greeting::Stop(hello, _) => format!("{} says that the disk went back", hello.from),
+        Greeting::AskBack(question) => format!("has {} called {}?", question.to, question.from),
+        Greeting::Made(calls) => format!("has made {} of these calls", calls.len()),
+        Greeting::AskRosters { from } => format!("{from} wants to know the members"),
+        Greeting::Rosters(told) => format!("knows members number {}", told.rosters.now.number),
+    }
 }

@@ -9,8 +9,8 @@ use synod_checker::{Rejected, certificate, search};
 use synod_protocol::{LearnerId, NodeId, Slot};
 
 use crate::client::{PROBES, Probe};
-use crate::coverage::{Coverage, Seen};
-use crate::node::{Node, Process, Timer};
+use crate::coverage::{Coverage, Happening};
+use crate::node::{Node, Running, Timer};
 use crate::plan::{Plan, Us, Weather};
 use crate::story::{Story, Teller};
 use crate::violation::{Check, Violation, check};
@@ -93,7 +93,7 @@ fn silence_panics() {
 
 fn phases<T: Teller>(world: &mut World<T>) -> Check {
     let faulty_us = world.plan.faulty_us;
-    world.coverage.add(Seen::FarApart, u64::from(world.plan.longest_trip_us() >= 50_000));
+    world.coverage.add(Happening::FarApart, u64::from(world.plan.longest_trip_us() >= 50_000));
     world.run(faulty_us, |_| false)?;
     // A plan with few events runs longer, until enough has happened.
     world.run(20 * faulty_us, |world| world.events >= LEAST_EVENTS)?;
@@ -125,8 +125,8 @@ fn end_faults<T: Teller>(world: &mut World<T>) -> Check {
     let cut: Vec<(usize, usize)> =
         world.plan.ending.cut.iter().map(|(from, to)| (world.place(*from), world.place(*to))).collect();
     world.network.cut(&cut, true);
-    world.coverage.add(Seen::PermanentDead, u64::from(!dead.is_empty()));
-    world.coverage.add(Seen::PermanentCut, u64::from(!cut.is_empty()));
+    world.coverage.add(Happening::PermanentDead, u64::from(!dead.is_empty()));
+    world.coverage.add(Happening::PermanentCut, u64::from(!cut.is_empty()));
     for place in 0..world.nodes.len() {
         let now = world.now;
         let node = &mut world.nodes[place];
@@ -182,9 +182,9 @@ fn resume<T: Teller>(world: &mut World<T>) -> Check {
     let end = world.now + SLACK * world.patience_us();
     let answered = world.run(end, |world| {
         let probe = world.place(world.seating.probe());
-        let idle = |process: &Process| match process {
-            Process::Client(client) => client.probe.is_some() || client.is_idle(),
-            Process::Acceptor(_) | Process::Proposer(_) | Process::Learner(_) => true,
+        let idle = |process: &Running| match process {
+            Running::Client(client) => client.probe.is_some() || client.is_idle(),
+            Running::Acceptor(..) | Running::Proposer(_) | Running::Learner(_) => true,
         };
         world.has_probed(probe) && world.nodes.iter().filter_map(|node| node.process.as_ref()).all(idle)
     })?;
@@ -198,12 +198,12 @@ fn go_round<T: Teller>(world: &mut World<T>) -> Check {
     let Some(leader) = world.ballots.last().map(|ballot| world.place(ballot.proposer.into())) else {
         return Ok(());
     };
-    world.coverage.add(Seen::SilentLeader, u64::from(world.network.end(probe, leader).is_some()));
+    world.coverage.add(Happening::SilentLeader, u64::from(world.network.end(probe, leader).is_some()));
     let ways = [(probe, leader), (leader, probe)];
     let cut = *world.random.network.pick(&[&ways[..], &ways[..1], &ways[1..]]);
     world.network.cut(cut, true);
     let patience_us = world.patience_us() + world.checkpoints_us();
-    if let Some(Process::Client(client)) = &mut world.nodes[probe].process {
+    if let Some(Running::Client(client)) = &mut world.nodes[probe].process {
         client.probe = Some(Probe { left: PROBES, answered: 0, patience_us });
     }
     world.set_timer(probe, Timer::Think(0), 0);
@@ -217,9 +217,9 @@ fn go_round<T: Teller>(world: &mut World<T>) -> Check {
 /// I20: in the end, every watcher has heard of every change.
 fn hear<T: Teller>(world: &mut World<T>) -> Check {
     let lacking = |world: &World<T>| {
-        let lacks = |process: &Process| match process {
-            Process::Client(client) => !world.has_heard_all(client),
-            Process::Acceptor(_) | Process::Proposer(_) | Process::Learner(_) => false,
+        let lacks = |process: &Running| match process {
+            Running::Client(client) => !world.has_heard_all(client),
+            Running::Acceptor(..) | Running::Proposer(_) | Running::Learner(_) => false,
         };
         world.nodes.iter().find(|node| node.process.as_ref().is_some_and(lacks)).map(|node| node.id)
     };
@@ -240,15 +240,15 @@ fn catch_up<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
             !cut.contains(&node.id) && (!is_acceptor || world.is_member(node.id))
         };
         world.nodes.iter().filter(counts).find_map(|node| match &node.process {
-            Some(Process::Acceptor(voter)) => {
-                let held = voter.role.durable().head().held;
+            Some(Running::Acceptor(process, _)) => {
+                let held = process.role.durable().head().held;
                 (held < target).then_some((node.id, held))
             }
-            Some(Process::Learner(scribe)) => {
-                let applied = scribe.learner.applied();
+            Some(Running::Learner(process)) => {
+                let applied = process.role.stored.applied();
                 (applied < target).then_some((node.id, applied))
             }
-            Some(Process::Proposer(_) | Process::Client(_)) | None => None,
+            Some(Running::Proposer(_) | Running::Client(_)) | None => None,
         })
     };
     let done = world.run(end, |world| lacking(world).is_none())?;
@@ -266,9 +266,9 @@ fn lead_on<T: Teller>(world: &mut World<T>) -> Check {
     }
     // The last connections that the faults broke are made again.
     world.run(world.now + world.patience_us(), |_| false)?;
-    let elections = world.coverage.count(Seen::Election);
+    let elections = world.coverage.count(Happening::Election);
     world.run(world.now + world.patience_us() / 2, |_| false)?;
-    let more = world.coverage.count(Seen::Election) - elections;
+    let more = world.coverage.count(Happening::Election) - elections;
     // One may have been under way.
     check(more <= 1, "I15", || format!("{more} elections, though nothing was wrong with the leader"))
 }
@@ -320,15 +320,15 @@ fn relearn<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
         learn(world, &learners, |_| target)?;
     }
     for place in learners {
-        let Some(Process::Learner(scribe)) = &world.nodes[place].process else { continue };
-        world.ledger.is_state(world.nodes[place].id, &scribe.learner.state()?)?;
+        let Some(Running::Learner(process)) = &world.nodes[place].process else { continue };
+        world.ledger.is_state(world.nodes[place].id, &process.role.stored.state()?)?;
     }
     Ok(())
 }
 
 fn learn<T: Teller>(world: &mut World<T>, learners: &[usize], target: impl Fn(&World<T>) -> Slot) -> Check {
     let end = world.now + SLACK * world.patience_us();
-    let lacks = |world: &World<T>, place: &usize| !matches!(&world.nodes[*place].process, Some(Process::Learner(scribe)) if scribe.learner.applied() >= target(world));
+    let lacks = |world: &World<T>, place: &usize| !matches!(&world.nodes[*place].process, Some(Running::Learner(process)) if process.role.stored.applied() >= target(world));
     let done = world.run(end, |world| !learners.iter().any(|place| lacks(world, place)))?;
     check(done, "I8", || {
         let lacking: Vec<_> =
@@ -345,7 +345,7 @@ fn check_history<T: Teller>(world: &mut World<T>) -> Check {
         .filter(|node| matches!(node.id, NodeId::Acceptor(_)))
         .filter_map(|node| node.disk.as_ref())
         .map(|disk| disk.files().len() as u64);
-    world.coverage.add(Seen::SegmentMoved, files.map(|files| files.saturating_sub(2)).sum());
+    world.coverage.add(Happening::SegmentMoved, files.map(|files| files.saturating_sub(2)).sum());
     world.count_dropped_segments();
     let reject = |rejected: Rejected| Violation { rule: "I9", what: rejected.to_string() };
     certificate(&world.history).map_err(reject)?;
@@ -356,12 +356,12 @@ fn check_history<T: Teller>(world: &mut World<T>) -> Check {
 impl<T: Teller> World<T> {
     /// Whether the probe has made all its calls.
     fn has_probed(&self, place: usize) -> bool {
-        let Some(Process::Client(client)) = &self.nodes[place].process else { return false };
+        let Some(Running::Client(client)) = &self.nodes[place].process else { return false };
         client.probe.is_some_and(|probe| probe.answered >= PROBES)
     }
 
     fn is_learning(&self, place: usize) -> bool {
-        matches!(self.nodes[place].process, Some(Process::Learner(_)))
+        matches!(self.nodes[place].process, Some(Running::Learner(_)))
     }
 
     fn restart_learner(&mut self, place: usize, without_disk: bool) {
@@ -380,6 +380,6 @@ impl<T: Teller> World<T> {
         let first_of = |files: Vec<String>| files.into_iter().find(|name| name.starts_with("segment-"));
         let firsts = acceptors.filter_map(|node| first_of(node.disk.as_ref()?.files()));
         let dropped = firsts.filter(|name| !name.ends_with("0000000000000001")).count();
-        self.coverage.add(Seen::SegmentDropped, dropped as u64);
+        self.coverage.add(Happening::SegmentDropped, dropped as u64);
     }
 }

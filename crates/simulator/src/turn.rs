@@ -1,14 +1,20 @@
-//! One turn of a process: it handles everything that has arrived, and then the timers that are
-//! still due, like the daemon's run loop.
+//! One turn of a process: it handles everything that has arrived, and then what is still due. A
+//! server is the [`Process`] that ships; this is the host's loop around it.
 //!
 //! How much has arrived depends on what kept the process busy: its disk, a pause, or other
 //! processes on its host.
 
+use std::cell::Cell;
+use std::time::Duration;
+
+use synod_acceptor::Acceptor;
+use synod_process::{Batch, Done, Event as Arrived, Process};
 use synod_proposer::Proposer;
 use synod_protocol::NodeId;
+use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
 
-use crate::coverage::Seen;
-use crate::node::{Input, Process, Timer, Voter, absorb, step};
+use crate::coverage::Happening;
+use crate::node::{Driven, Input, Recorder, Running, Timer, Votes};
 use crate::story::Teller;
 use crate::violation::{Check, Violation};
 use crate::world::{Event, World};
@@ -16,16 +22,19 @@ use crate::world::{Event, World};
 /// Events from which a batch counts as large.
 const LARGE: usize = 100;
 
+/// Whether the process still runs.
+pub(crate) type GoesOn = Result<bool, Violation>;
+
 impl<T: Teller> World<T> {
     /// Puts an event into a process's inbox.
     pub(crate) fn put_in(&mut self, place: usize, input: Input) {
         if self.nodes[place].is_up() {
-            self.nodes[place].inbox.push_back(input);
+            self.nodes[place].inbox.push(input);
             self.wake_when_ready(place);
         }
     }
 
-    /// Makes a process look at its inbox as soon as it can, if the inbox isn't empty.
+    /// Makes a process look at its inbox as soon as it can.
     pub(crate) fn wake_when_ready(&mut self, place: usize) {
         let node = &self.nodes[place];
         if node.wake_at.is_some() {
@@ -39,7 +48,7 @@ impl<T: Teller> World<T> {
 
     pub(crate) fn on_wake(&mut self, place: usize) -> Check {
         let node = &mut self.nodes[place];
-        if node.wake_at != Some(self.now) || !node.is_up() {
+        if node.wake_at != Some(self.now) {
             return Ok(());
         }
         node.wake_at = None;
@@ -47,75 +56,189 @@ impl<T: Teller> World<T> {
             self.wake_when_ready(place);
             return Ok(());
         }
-        let inputs: Vec<Input> = node.inbox.drain(..).collect();
-        self.coverage.add(Seen::LargeBatch, u64::from(inputs.len() >= LARGE));
-        if !inputs.is_empty() {
-            self.turn(place, inputs)?;
-        }
-        // The events just handled may have put off a timer that was due.
-        let due = self.nodes[place].due(self.now);
-        if due.is_empty() { Ok(()) } else { self.turn(place, due) }
-    }
-
-    /// Lets a process handle one batch.
-    fn turn(&mut self, place: usize, inputs: Vec<Input>) -> Check {
-        for input in &inputs {
-            self.story.input(self.now, self.nodes[place].id, input);
-        }
-        let Some(mut process) = self.nodes[place].process.take() else { return Ok(()) };
-        let mut goes_on = true;
-        let done = match &mut process {
-            Process::Acceptor(voter) => self.turn_of_acceptor(place, voter, inputs).map(|on| goes_on = on),
-            Process::Proposer(role) => self.turn_of_proposer(place, role, inputs),
-            Process::Learner(scribe) => self.turn_of_scribe(place, scribe, inputs),
-            Process::Client(client) => self.turn_of_client(place, client, inputs),
+        let Some(mut running) = node.process.take() else { return Ok(()) };
+        let mut inputs = std::mem::take(&mut node.inbox);
+        self.coverage.add(Happening::LargeBatch, u64::from(inputs.len() >= LARGE));
+        let goes_on = match &mut running {
+            Running::Acceptor(process, votes) => self.turn_of_acceptor(place, process, votes, &mut inputs)?,
+            Running::Proposer(process) => {
+                self.turn_in_steps(place, process, &mut inputs, Self::look_at_proposer)?
+            }
+            Running::Learner(process) => self.turn_of_learner(place, process, &mut inputs)?,
+            Running::Client(client) => {
+                self.turn_of_client(place, client, &mut inputs)?;
+                // The events just handled may have put off a timer that was due.
+                inputs.extend(self.nodes[place].due(self.now));
+                self.turn_of_client(place, client, &mut inputs).map(|()| true)?
+            }
         };
-        let node = &self.nodes[place];
-        if goes_on && !node.is_out && !node.gone {
-            self.nodes[place].process = Some(process);
-            self.follow_members(place);
+        if goes_on {
+            (self.nodes[place].process, self.nodes[place].inbox) = (Some(running), inputs);
         }
-        done
+        Ok(())
     }
 
-    /// Lets an acceptor handle one batch. False if the acceptor ends.
+    /// What a server's clock shows once its disk is done.
+    pub(crate) fn clock(&self, place: usize) -> Duration {
+        let node = &self.nodes[place];
+        Duration::from_micros(node.clock.local(self.now.max(node.busy_until)))
+    }
+
+    fn take_in<R: Driven>(
+        &mut self,
+        place: usize,
+        process: &mut Process<R>,
+        input: Input,
+        batch: &mut Batch<R>,
+    ) -> Check {
+        let id = self.nodes[place].id;
+        self.story.input(self.now, id, &input);
+        let event = match input {
+            Input::Message { from, message, on } => {
+                if on.is_none_or(|connection| process.network.peer_of(connection) == Some(from)) {
+                    self.ledger.on_heard(id, from, &message);
+                    // All processes here are our own: a misdirected message is a violation.
+                    process.role.on_message(from, R::unwrap(message), batch)?;
+                }
+                return Ok(());
+            }
+            Input::Start => Arrived::Start,
+            Input::Called { connection, greeting } => {
+                Arrived::Called { connection, from: ([127, 0, 0, 1], 1).into(), greeting }
+            }
+            Input::Replied { connection, greeting, .. } => Arrived::Replied { connection, greeting },
+            Input::Answered { connection, .. } => Arrived::Answered { connection },
+            Input::Ended { connection, .. } => Arrived::Ended { connection, why: String::new() },
+            Input::Timer(_) | Input::Up { .. } | Input::Members(_) => unreachable!("only for clients"),
+        };
+        process.take_in(self.clock(place), event, batch);
+        Ok(())
+    }
+
     fn turn_of_acceptor(
         &mut self,
         place: usize,
-        voter: &mut Voter,
-        inputs: Vec<Input>,
-    ) -> Result<bool, Violation> {
-        let quiet = inputs.iter().any(|input| matches!(input, Input::Timer(Timer::Seal)));
+        process: &mut Process<Acceptor>,
+        votes: &mut Votes,
+        inputs: &mut Vec<Input>,
+    ) -> GoesOn {
+        let NodeId::Acceptor(id) = self.nodes[place].id else { return Ok(true) };
         let messages = inputs.iter().filter(|input| matches!(input, Input::Message { .. })).count();
-        let effects = absorb(&mut voter.role, inputs.into_iter())?;
-        if !self.release_votes(place, voter, effects, messages)? {
+        let mut batch = Effects::default();
+        inputs.drain(..).try_for_each(|input| self.take_in(place, process, input, &mut batch))?;
+        process.role.end_of_batch(&mut batch);
+        let node = &self.nodes[place];
+        let (busy_until, sync_us) = (Cell::new(self.now), self.plan.disks.sync_us);
+        let mut recorder = Recorder::new(votes, node, sync_us, &busy_until);
+        let done = process
+            .release(batch, &mut recorder, || Duration::from_micros(node.clock.local(busy_until.get())));
+        let Recorder { records, error, has_failed_to_read, .. } = recorder;
+        self.nodes[place].busy_until = busy_until.get() + self.disk_time(place);
+        self.nodes[place].fails_to_read &= !has_failed_to_read;
+        self.coverage.add(Happening::ReadFailed, u64::from(has_failed_to_read));
+        if error.is_none() && !records.is_empty() {
+            self.ledger.on_persisted(id, &records, &mut self.coverage)?;
+            self.coverage.add(Happening::LeaseLapsed, self.ledger.check_lapsed(self.now)?);
+            self.coverage.add(Happening::GroupSync, u64::from(messages > 1));
+        }
+        let error = error.or_else(|| done.as_ref().err().map(ToString::to_string));
+        if let Ok(done) = done
+            && !self.carry_out(place, process, Some(done))?
+        {
             return Ok(false);
         }
-        if !quiet {
-            return Ok(true);
+        if let Some(error) = error {
+            return self.end_by_disk(place, &error).map(|()| false);
         }
-        let idled = voter.keeper.idle();
-        match idled.and_then(|more| voter.keeper.tell(&mut voter.role).map(|()| more)) {
-            Ok(more) => {
-                if more {
-                    self.set_timer(place, Timer::Seal, 1_000);
-                }
-                Ok(true)
+        let wake =
+            |process: &mut Process<_>, now| process.wake(now, votes, || now).expect("timers write nothing");
+        let done = self.wake(place, process, wake);
+        if !self.carry_out(place, process, done)? {
+            return Ok(false);
+        }
+        if let Err(error) = process.upkeep(self.clock(place), votes) {
+            return self.end_by_disk(place, &error.to_string()).map(|()| false);
+        }
+        if !records.is_empty() {
+            self.audit(place, id)?;
+        }
+        self.set_alarm(place, process);
+        Ok(true)
+    }
+
+    /// A role without records releases what it sends after each event. So the ledger sees messages
+    /// and events in the order in which they happen. `look` checks the role before each release.
+    pub(crate) fn turn_in_steps<R: Driven<Record = Never>>(
+        &mut self,
+        place: usize,
+        process: &mut Process<R>,
+        inputs: &mut Vec<Input>,
+        look: impl Fn(&mut Self, usize, &mut R) -> Check,
+    ) -> GoesOn {
+        let (now, disk) = (self.clock(place), &mut NothingToPersist);
+        let end = (!inputs.is_empty()).then_some(None);
+        for input in inputs.drain(..).map(Some).chain(end) {
+            let mut batch = Effects::default();
+            match input {
+                Some(input) => self.take_in(place, process, input, &mut batch)?,
+                None => process.role.end_of_batch(&mut batch),
             }
-            Err(error) => self.end_by_disk(place, &error.to_string()).map(|()| false),
+            look(self, place, &mut process.role)?;
+            let Ok(done) = process.release(batch, disk, || now);
+            if !self.carry_out(place, process, Some(done))? {
+                return Ok(false);
+            }
+        }
+        let Ok(done) = self.wake(place, process, |process, now| process.wake(now, disk, || now));
+        if done.is_some() {
+            look(self, place, &mut process.role)?;
+        }
+        let Ok(()) = process.upkeep(now, disk);
+        self.set_alarm(place, process);
+        self.carry_out(place, process, done)
+    }
+
+    fn look_at_proposer(&mut self, _place: usize, role: &mut Proposer) -> Check {
+        role.leads()
+            .map_or(Ok(()), |(ballot, rosters)| self.ledger.on_leads(ballot, rosters, &mut self.coverage))
+    }
+
+    /// Wakes a server, and tells and counts what was due.
+    fn wake<R: Role, D>(
+        &mut self,
+        place: usize,
+        process: &mut Process<R>,
+        wake: impl FnOnce(&mut Process<R>, Duration) -> D,
+    ) -> D {
+        let (now, silent) = (self.clock(place), process.network.complaints.silent);
+        let due = process.timers.all().filter(|(at, _)| *at <= now).map(|(_, timer)| timer);
+        self.story.timers(self.now, self.nodes[place].id, due);
+        let done = wake(process, now);
+        self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
+        done
+    }
+
+    /// Like the daemon, keeps an alarm that rings early enough, and no sooner than in a moment.
+    fn set_alarm<R: Role>(&mut self, place: usize, process: &Process<R>) {
+        let node = &mut self.nodes[place];
+        let local_us =
+            (process.wake_at().as_nanos() as u64).div_ceil(1_000).saturating_sub(node.clock.local(self.now));
+        let us = if local_us == 0 { 1_000 } else { node.clock.really(local_us) };
+        if node.timers.get(&Timer::Alarm).is_none_or(|(_, at)| *at <= self.now || self.now + us < *at) {
+            self.set_timer(place, Timer::Alarm, us);
         }
     }
 
-    fn turn_of_proposer(&mut self, place: usize, role: &mut Proposer, inputs: Vec<Input>) -> Check {
-        let NodeId::Proposer(id) = self.nodes[place].id else { return Ok(()) };
-        for input in inputs.into_iter().map(Some).chain([None]) {
-            input.iter().for_each(|input| self.ledger.on_proposer_hears(id, input));
-            let released = step(role, input)?;
-            if let Some((ballot, rosters)) = role.leads() {
-                self.ledger.on_leads(ballot, rosters, &mut self.coverage)?;
-            }
-            self.let_out::<Proposer>(place, released, self.now)?;
+    /// Carries out what a server wants: orders, messages, or the end of the process.
+    fn carry_out<R: Role>(&mut self, place: usize, process: &mut Process<R>, done: Option<Done>) -> GoesOn {
+        let node = &mut self.nodes[place];
+        let (id, at) = (node.id, self.now.max(node.busy_until));
+        node.longest_trip_ms = node.longest_trip_ms.max(process.network.round_trips().quorum_ms);
+        process.orders().try_for_each(|order| self.obey(place, order, at))?;
+        let Some(Done { messages, halt, .. }) = done else { return Ok(true) };
+        if let Some(why) = halt {
+            return self.on_halt(place, &why).map(|()| false);
         }
-        Ok(())
+        messages.into_iter().try_for_each(|(to, message)| self.send(id, to, message, at)).map(|()| true)
     }
 }

@@ -12,13 +12,15 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use slab::Slab;
 use synod_checker::History;
 use synod_journal::memory::MemoryDisk;
+use synod_process::ConnectionId;
+use synod_protocol::hello::Greeting;
 use synod_protocol::message::Message;
-use synod_protocol::{AcceptorId, Ballot, ClientId, NodeId, Slot};
+use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, NodeId, Slot};
 
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, Happening};
 use crate::ledger::Ledger;
 use crate::network::Network;
-use crate::node::{Node, Process, Timer};
+use crate::node::{Node, Running, Timer};
 use crate::operator::Edit;
 use crate::plan::{Plan, SEATS, Us, Weather, stream};
 use crate::random::Random;
@@ -41,18 +43,18 @@ pub(crate) enum Event {
     Timer { place: usize, timer: Timer },
     /// A process looks at its inbox.
     Wake { place: usize },
-    /// An attempt to connect arrives.
-    Dial { dialer: usize, life: u64, peer: usize },
-    /// An attempt to connect was lost.
-    Unanswered { dialer: usize, life: u64, peer: usize },
+    /// A client's attempt to connect arrives, or is given up as lost.
+    Dial { dialer: usize, life: u64, peer: usize, is_lost: bool },
+    /// A server's call arrives: for whom, at which address, and with which greeting.
+    Call { place: usize, connection: u64, call: Box<(NodeId, String, Box<Greeting>)> },
+    /// The reply to a call arrives.
+    Reply { place: usize, peer: usize, connection: u64, greeting: Box<Greeting> },
     /// One end of a connection is told that the connection is gone.
     Down { place: usize, peer: usize, connection: u64 },
-    /// A process may have to ask a peer that it watches, or to give it up.
-    Beat { place: usize, peer: usize },
     /// A question whether a process still runs arrives after a delay.
     Question { place: usize, peer: usize, connection: u64 },
     /// A peer has answered that it is there.
-    Answer { place: usize, peer: usize, connection: u64 },
+    Answer { place: usize, connection: u64 },
     /// A process starts, unless it was started meanwhile.
     Start { place: usize, life: u64 },
     /// A planned fault.
@@ -103,6 +105,14 @@ pub(crate) struct World<T> {
     pub(crate) events: u64,
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
+    /// The cluster file, with the addresses of this moment.
+    pub(crate) file: Cluster,
+    /// Former addresses at which calls get no answer at all.
+    pub(crate) silent_addresses: BTreeSet<String>,
+    /// Connections of callers that only claim a member's name.
+    pub(crate) namesakes: BTreeSet<ConnectionId>,
+    /// Learners that the operator has removed at some time.
+    pub(crate) removed_learners: BTreeSet<NodeId>,
     /// Events that partitions hold back, and since when, by directed pair.
     pub(crate) held: BTreeMap<(usize, usize), (Us, Vec<Event>)>,
     /// When the last event that they held back will have arrived, and the last attempt to connect
@@ -113,6 +123,8 @@ pub(crate) struct World<T> {
     pub(crate) ledger: Ledger,
     /// The change of members that the operator wants.
     pub(crate) edit: Option<Edit>,
+    /// The member that this change moves, and its new address.
+    pub(crate) moving: Option<(NodeId, String)>,
     pub(crate) transfers: Transfers,
     pub(crate) history: History,
     pub(crate) coverage: Coverage,
@@ -149,12 +161,17 @@ impl<T: Teller> World<T> {
             events: 0,
             nodes: nodes.iter().map(|node| Node::new(*node, plan.disks.small.get(node).copied())).collect(),
             network: Network::new(seating.count()),
+            file: plan.cluster.clone(),
+            silent_addresses: BTreeSet::new(),
+            namesakes: BTreeSet::new(),
+            removed_learners: BTreeSet::new(),
             held: BTreeMap::new(),
             held_until: 0,
             weather: plan.weather.clone(),
             random,
             ledger: Ledger::new(&plan.cluster, plan.first()),
             edit: None,
+            moving: None,
             transfers: Transfers::default(),
             history: History::new(),
             coverage: Coverage::default(),
@@ -187,6 +204,11 @@ impl<T: Teller> World<T> {
             }
         }
         world
+    }
+
+    /// The place of a process.
+    pub(crate) fn place(&self, node: NodeId) -> usize {
+        self.seating.place(node)
     }
 
     /// Plans an event. Returns its number.
@@ -246,12 +268,18 @@ impl<T: Teller> World<T> {
                     self.wake_when_ready(place);
                 }
             }
-            Event::Dial { dialer, life, peer } => self.on_dial(dialer, life, peer),
-            Event::Unanswered { dialer, life, peer } => self.on_unanswered(dialer, life, peer),
+            Event::Dial { dialer, life, peer, is_lost } => self.on_dial(dialer, life, peer, is_lost),
+            Event::Call { place, connection, call } => self.on_call(place, connection, call),
+            Event::Reply { place, peer, connection, greeting } => {
+                self.on_reply(place, peer, connection, greeting)
+            }
             Event::Down { place, peer, connection } => self.on_down(place, peer, connection),
-            Event::Beat { place, peer } => self.on_beat(place, peer, number),
-            Event::Question { place, peer, connection } => self.on_question(place, peer, connection),
-            Event::Answer { place, peer, connection } => self.on_answer(place, peer, connection),
+            Event::Question { place, peer, connection } => {
+                if self.network.has(place, peer, connection) {
+                    self.ask_whether_there(place, peer);
+                }
+            }
+            Event::Answer { place, connection } => self.on_answer(place, connection),
             Event::Heal(pairs) => {
                 if !self.is_calm {
                     self.story.note(self.now, || "a partition ends".to_string());
@@ -301,9 +329,9 @@ impl<T: Teller> World<T> {
     /// How long the learner that is furthest takes to learn the rest of the log, if the others are
     /// gone: until then no client is answered.
     pub(crate) fn learning_us(&self) -> Us {
-        let applied = |process: &Process| match process {
-            Process::Learner(scribe) => scribe.learner.applied(),
-            Process::Acceptor(_) | Process::Proposer(_) | Process::Client(_) => Slot::ZERO,
+        let applied = |process: &Running| match process {
+            Running::Learner(process) => process.role.stored.applied(),
+            Running::Acceptor(..) | Running::Proposer(_) | Running::Client(_) => Slot::ZERO,
         };
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let lacking_bytes = self.ledger.log_bytes(processes.map(applied).max().unwrap_or_default());
@@ -322,7 +350,7 @@ impl<T: Teller> World<T> {
     }
 
     /// Counts something that was seen.
-    pub(crate) fn see(&mut self, seen: Seen) {
+    pub(crate) fn see(&mut self, seen: Happening) {
         self.coverage.see(seen);
     }
 }

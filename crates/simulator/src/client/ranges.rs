@@ -10,7 +10,7 @@ use synod_protocol::{Revision, Slot};
 
 use super::txns::{ACCOUNTS, sum_is_kept};
 use super::{ClientProcess, WATCH, What};
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::random::Random;
 use crate::story::Teller;
 use crate::violation::{Check, Violation, check};
@@ -98,14 +98,14 @@ impl<T: Teller> World<T> {
             }
             (Ok(Told::Changes(events, upto)), Some(after)) => {
                 self.ledger.is_heard(keys, after, upto, &events)?;
-                self.coverage.add(Seen::ChangeHeard, events.len() as u64);
-                self.coverage.add(Seen::ChangesInParts, u64::from(upto.more > 0));
+                self.coverage.add(Happening::ChangeHeard, events.len() as u64);
+                self.coverage.add(Happening::ChangesInParts, u64::from(upto.more > 0));
                 upto
             }
             (Err(CallError::Failed(Failure::Compacted { oldest })), Some(after))
                 if oldest > after.revision =>
             {
-                self.see(Seen::ChangesForgotten);
+                self.see(Happening::ChangesForgotten);
                 client.watch(self.ledger.told());
                 return Ok(());
             }
@@ -130,7 +130,7 @@ impl<T: Teller> World<T> {
     /// The last part of a list has come.
     pub(super) fn listed(&mut self, listing: &Listing) -> Check {
         let Listing { keys, since, found, parts, revision, .. } = listing;
-        self.see(if *parts > 1 { Seen::ListInParts } else { Seen::ListInOnePart });
+        self.see(if *parts > 1 { Happening::ListInParts } else { Happening::ListInOnePart });
         self.ledger.is_range(keys, *revision, *since, found)?;
         self.ledger.note_told(*revision);
         if *keys == Keys::prefix(ACCOUNTS) { sum_is_kept(found) } else { Ok(()) }
@@ -140,7 +140,7 @@ impl<T: Teller> World<T> {
     pub(super) fn may_fail(&mut self, what: &What, failure: &Failure) -> Check {
         let may = match failure {
             Failure::Compacted { .. } => {
-                self.see(Seen::ListForgotten);
+                self.see(Happening::ListForgotten);
                 matches!(what, What::List(listing) if listing.parts > 0)
             }
             Failure::Refused(Refusal::NoLease) => matches!(what, What::Lease(_)),

@@ -9,7 +9,7 @@ use synod_protocol::message::{Found, Keys};
 use synod_protocol::txn::{Action, Done, Is, Step, Test, Txn};
 
 use super::ClientProcess;
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::random::Random;
 use crate::story::Teller;
 use crate::violation::{Check, check};
@@ -77,7 +77,7 @@ impl<T: Teller> World<T> {
     pub(super) fn transferred(&mut self, client: &mut ClientProcess, committed: &Committed) -> Check {
         let Committed { held, revision, seen } = committed;
         self.ledger.note_told(revision.unwrap_or(Revision::ZERO));
-        self.see(if *held { Seen::Transfer } else { Seen::TransferFailed });
+        self.see(if *held { Happening::Transfer } else { Happening::TransferFailed });
         client.accounts = match seen.as_ref().and_then(|seen| seen.steps.last()) {
             Some(Done::Read(accounts)) => accounts.clone(),
             Some(Done::Put | Done::Deleted(_) | Done::Txn(_)) | None => Vec::new(),

@@ -9,7 +9,7 @@ use synod_protocol::wire::Payload;
 use synod_protocol::{ClientId, NodeId, Slot, wire};
 
 use super::ClientProcess;
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::plan::SEATS;
 use crate::random::Random;
 use crate::story::Teller;
@@ -61,7 +61,7 @@ impl<T: Teller> World<T> {
 
     /// A call was refused for want of a right: there was none at some moment since the call began.
     pub(super) fn denied(&mut self, client: &ClientProcess, began: Slot) -> Check {
-        self.see(Seen::CallDenied);
+        self.see(Happening::CallDenied);
         check(client.is_bound && self.ledger.was_without_rights(began), "A7", || {
             format!("a call that began at slot {began} was refused to somebody who might do it all the time")
         })

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 
-use super::{Blow, Fault, Shape};
+use super::{Addresses, Blow, Fault, Shape};
 use crate::plan::{Plan, Us};
 use crate::random::Random;
 
@@ -84,6 +84,26 @@ pub(crate) fn draw_stops(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
         (random.between(0, plan.faulty_us), Fault::Stop { node, down_us })
     };
     (0..count).map(|_| stop()).collect()
+}
+
+/// Draws the faults around the roles.
+pub(crate) fn draw_around(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
+    let (servers, mut faults) = (plan.servers().collect::<Vec<_>>(), Vec::new());
+    for kind in 0..4 {
+        for _ in 0..if random.happens(200) { random.between(1, 3) } else { 0 } {
+            let (node, us) = (*random.pick(&servers), random.magnitude(1_000, 1_000_000));
+            let addresses = *random.pick(&[Addresses::Same, Addresses::New, Addresses::Exchanged]);
+            let fault = match kind {
+                0 => Fault::RestartAll { addresses, down_us: us },
+                1 => Fault::Move { node },
+                2 => Fault::ReadError { node: some_acceptor(random, plan).into() },
+                _ if plan.has_certificates() => Fault::Certificate { node, us },
+                _ => Fault::Namesake { node: *random.pick(&proposers(plan)) },
+            };
+            faults.push((random.between(0, plan.faulty_us), fault));
+        }
+    }
+    faults
 }
 
 /// Draws the faults of learners' stores.

@@ -9,7 +9,7 @@ use synod_protocol::{AcceptorId, DiskAt, NodeId, Positions, Slot, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Ledger;
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, Happening};
 use crate::plan::Us;
 use crate::violation::{Check, check};
 
@@ -32,7 +32,7 @@ impl Ledger {
         match (from, message) {
             (NodeId::Acceptor(id), Message::Proposer(message)) => {
                 if matches!(message, ToProposer::Accepted(accepted) if accepted.is_full()) {
-                    seen.see(Seen::FullDisk);
+                    seen.see(Happening::FullDisk);
                 }
                 self.on_sent_by_acceptor(id, message)
             }
@@ -44,8 +44,8 @@ impl Ledger {
             (NodeId::Learner(id), Message::Proposer(ToProposer::Subscribe(subscribe))) => {
                 match subscribe.wants {
                     Wants::AtOnce => {}
-                    Wants::Late => seen.see(Seen::SubscribedLate),
-                    Wants::Nothing => seen.see(Seen::SubscribedFar),
+                    Wants::Late => seen.see(Happening::SubscribedLate),
+                    Wants::Nothing => seen.see(Happening::SubscribedFar),
                 }
                 self.on_subscribe(id, subscribe.synced)?;
                 self.on_pinned(id, subscribe.next, subscribe.pinned, now)

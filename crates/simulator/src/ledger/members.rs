@@ -3,7 +3,7 @@
 use synod_protocol::{Ballot, Rosters, Slot, Voter};
 
 use super::Ledger;
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, Happening};
 use crate::violation::{Check, check};
 
 impl Ledger {
@@ -18,7 +18,7 @@ impl Ledger {
             return Ok(());
         }
         if rosters.now.number > self.newest().now.number {
-            seen.see(Seen::MembersChanged);
+            seen.see(Happening::MembersChanged);
             self.in_force.push(rosters.in_force());
             self.stores.regroup(rosters.now.learners());
             self.pins.regroup(&rosters.now);
@@ -29,7 +29,7 @@ impl Ledger {
         check(same.is_none_or(|known| known.now == rosters.now), "M2", || {
             format!("{:?} counts in {:?}, and {same:?} came in force", ballot, rosters.now)
         })?;
-        seen.add(Seen::CountedInBoth, u64::from(rosters.heir.is_some()));
+        seen.add(Happening::CountedInBoth, u64::from(rosters.heir.is_some()));
         self.counted.insert(ballot, rosters.clone());
         let voted: Vec<Slot> = self
             .votes

@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::message::{Accept, ToProposer};
+use synod_protocol::message::{Accept, Message, ToProposer};
 use synod_protocol::{LearnerId, NodeId, ProposerId, Roster, Slot};
 
 use super::Ledger;
-use crate::coverage::{Coverage, Seen};
-use crate::node::Input;
+use crate::coverage::{Coverage, Happening};
 use crate::plan::Us;
 use crate::violation::{Check, check};
 
@@ -71,28 +70,25 @@ impl Ledger {
     }
 
     /// A proposer handles an input.
-    pub(crate) fn on_proposer_hears(&mut self, id: ProposerId, input: &Input) {
-        let heard = self.pins.heard.entry(id).or_default();
-        match input {
-            Input::Link { peer: NodeId::Learner(from), up: false } => drop(heard.remove(from)),
-            // Observers pin nothing: a learner that fetches from one may have to start over.
-            Input::Message { from: NodeId::Learner(from), message } if self.stores.is_configured(*from) => {
-                let synod_protocol::message::Message::Proposer(ToProposer::Subscribe(subscribe)) = message
-                else {
-                    return;
-                };
-                match (subscribe.pinned, heard.get_mut(from)) {
-                    (None, _) => drop(heard.remove(from)),
-                    // The snapshot's slot rose: the new pin follows from the old one.
-                    (Some(slot), Some(pin)) if slot >= pin.slot => pin.slot = slot,
-                    (Some(slot), _) => drop(heard.insert(*from, Pin { slot, stated: None })),
-                }
+    pub(crate) fn on_heard(&mut self, own: NodeId, from: NodeId, message: &Message) {
+        let (NodeId::Proposer(id), NodeId::Learner(from)) = (own, from) else { return };
+        let Message::Proposer(ToProposer::Subscribe(subscribe)) = message else { return };
+        // Observers pin nothing: a learner that fetches from one may have to start over.
+        if self.stores.is_configured(from) {
+            let heard = self.pins.heard.entry(id).or_default();
+            match (subscribe.pinned, heard.get_mut(&from)) {
+                (None, _) => drop(heard.remove(&from)),
+                // The snapshot's slot rose: the new pin follows from the old one.
+                (Some(slot), Some(pin)) if slot >= pin.slot => pin.slot = slot,
+                (Some(slot), _) => drop(heard.insert(from, Pin { slot, stated: None })),
             }
-            Input::Link { .. }
-            | Input::Message { .. }
-            | Input::Timer(_)
-            | Input::Answer { .. }
-            | Input::Members(_) => {}
+        }
+    }
+
+    /// A pin ends with its connection.
+    pub(crate) fn on_hung_up(&mut self, own: NodeId, peer: NodeId) {
+        if let (NodeId::Proposer(id), NodeId::Learner(peer)) = (own, peer) {
+            self.pins.heard.entry(id).or_default().remove(&peer);
         }
     }
 
@@ -127,7 +123,7 @@ impl Ledger {
                 )
             })?;
             if floor == pin.slot.next() && floor <= enough {
-                seen.see(Seen::PinHeldFloor);
+                seen.see(Happening::PinHeldFloor);
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use synod_protocol::{AcceptorId, LearnerId, Slot};
 use synod_store::{Cursor, MemoryStorage, StateMachine};
 
 use super::Ledger;
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, Happening};
 use crate::plan::spare_learners;
 use crate::violation::{Check, check};
 
@@ -171,7 +171,7 @@ impl Ledger {
     /// An acceptor's floor is durable.
     pub(super) fn on_floor_durable(&mut self, id: AcceptorId, floor: Slot, seen: &mut Coverage) -> Check {
         self.on_floor(id, floor)?;
-        seen.see(Seen::FloorRaised);
+        seen.see(Happening::FloorRaised);
         self.stores.floor = self.stores.floor.max(floor);
         Ok(())
     }

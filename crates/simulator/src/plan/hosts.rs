@@ -74,6 +74,8 @@ pub(super) fn stretch(plan: &mut Plan) {
     // is chosen meanwhile.
     tuning.chunk_bytes = tuning.chunk_bytes.max(trip_us / 50);
     tuning.session_ttl_ms += 10 * trip_us / 1000;
+    // A hello with a call back takes four round trips.
+    tuning.hello_timeout_ms = tuning.hello_timeout_ms.max(6 * trip_us / 1000);
     tuning.snapshot_keep_ms += 4 * trip_us / 1000;
     let (least, most) = &mut plan.workload.deadline_us;
     (*least, *most) = (*least + 4 * trip_us, *most + 10 * trip_us);

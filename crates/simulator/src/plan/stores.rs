@@ -12,6 +12,7 @@ use synod_protocol::cluster::Cluster;
 
 use super::{Plan, Us};
 use crate::random::Random;
+use crate::surroundings::address_of;
 
 /// Least bytes that a slot counts towards `checkpoint_bytes`.
 const SLOT_BYTES: u64 = 4 << 10;
@@ -70,10 +71,10 @@ pub(super) fn draw(random: &mut Random, plan: &mut Plan) {
         4..9 => 3,
         _ => 5,
     };
-    let nowhere = || "simulated".to_string();
-    plan.cluster.learners = (1..=learners).map(|id| (LearnerId(id), nowhere())).collect();
+    let listed = |id| (LearnerId(id), address_of(LearnerId(id), 0));
+    plan.cluster.learners = (1..=learners).map(listed).collect();
     if random.happens(400) {
-        plan.cluster.observers = [(LearnerId(learners + 1), nowhere())].into();
+        plan.cluster.observers = [listed(learners + 1)].into();
     }
     let tuning = &mut plan.cluster.tuning;
     tuning.checkpoint_bytes = SLOT_BYTES * random.magnitude(4, 200);

@@ -9,20 +9,23 @@ use synod_engine::{DiskStorage, Keep, Options as Bounds, Step};
 use synod_journal::Directory;
 use synod_journal::memory::MemoryDisk;
 use synod_learner::{Checkpoint, Config, Learner};
-use synod_protocol::role::Role;
-use synod_protocol::{Rosters, Slot};
+use synod_protocol::Slot;
+use synod_protocol::message::ToLearner;
+use synod_protocol::role::{Never, Role};
 use synod_store::{Builder, Cursor, ImageError, MemoryStorage, StateMachine, Storage};
 
 use crate::folder::Folder;
-use crate::node;
 use crate::violation::Violation;
+
+/// A learner's role, wherever its keys lie.
+type AnyLearner = dyn Role<Message = ToLearner, Record = Never, Timer = synod_learner::Timer>;
 
 /// A learner with its store, whichever engine that is.
 pub(crate) trait StoredLearner {
-    fn role(&mut self) -> &mut node::Learner;
+    fn role(&mut self) -> &mut AnyLearner;
 
-    /// The members that it knows.
-    fn rosters(&self) -> &Rosters;
+    /// The same, only to look at.
+    fn shown(&self) -> &AnyLearner;
 
     /// The applied slot.
     fn applied(&self) -> Slot;
@@ -60,12 +63,12 @@ struct Stored<S: Storage, K> {
 }
 
 impl<S: Storage + 'static, K: Keep<Snapshot = S::Snapshot>> StoredLearner for Stored<S, K> {
-    fn role(&mut self) -> &mut node::Learner {
+    fn role(&mut self) -> &mut AnyLearner {
         &mut self.role
     }
 
-    fn rosters(&self) -> &Rosters {
-        self.role.rosters()
+    fn shown(&self) -> &AnyLearner {
+        &self.role
     }
 
     fn applied(&self) -> Slot {

@@ -11,13 +11,19 @@ mod engines;
 
 use synod_engine::Step;
 use synod_journal::memory::MemoryDisk;
-use synod_learner::Config;
-use synod_protocol::{LearnerId, NodeId, Slot};
+use synod_learner::{Config, Timer};
+use synod_process::{Batch, Process};
+use synod_protocol::hello::Standing;
+use synod_protocol::message::ToLearner;
+use synod_protocol::role::{Misdirected, Never, Role};
+use synod_protocol::times::Times;
+use synod_protocol::{ClusterId, LearnerId, NodeId, Positions, Rosters, Slot};
 
-use crate::coverage::Seen;
+use crate::coverage::Happening;
 use crate::folder::Folder;
-use crate::node::{Input, Learner, Process, step};
+use crate::node::{Input, Running};
 use crate::story::Teller;
+use crate::turn::GoesOn;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 use engines::{Opened, StoredLearner, open_files, open_folder};
@@ -26,9 +32,11 @@ use engines::{Opened, StoredLearner, open_files, open_folder};
 const AUDIT_EVERY: u64 = 4;
 
 /// A learner with its checkpoints.
-pub(crate) struct Scribe {
-    pub(crate) learner: Box<dyn StoredLearner>,
+pub(crate) struct Learner {
+    pub(crate) stored: Box<dyn StoredLearner>,
     thread: Thread,
+    /// The applied slot, when the state was last looked at.
+    applied: Slot,
     /// Number of installed states that were compared.
     compared_installs: u64,
 }
@@ -43,19 +51,56 @@ enum Thread {
     Done(Option<Slot>),
 }
 
-impl Scribe {
+impl Learner {
     /// Tells the learner the outcome of a checkpoint, and begins another if one is due, as the
     /// daemon does after each batch. True if one was begun.
     fn after_batch(&mut self, makes_checkpoints: bool) -> Result<bool, String> {
         if let Thread::Done(synced) = self.thread {
             self.thread = Thread::Idle;
-            self.learner.on_checkpoint(synced);
+            self.stored.on_checkpoint(synced);
         }
-        let begins = self.learner.after_batch(makes_checkpoints)?;
+        let begins = self.stored.after_batch(makes_checkpoints)?;
         if begins {
             self.thread = Thread::Writing;
         }
         Ok(begins)
+    }
+}
+
+/// Hands these calls on to the learner's own role.
+macro_rules! hand_on {
+    ($($name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)+) => {$(
+        fn $name(&mut self, $($argument: $type,)* batch: &mut Batch<Self>) $(-> $result)? {
+            self.stored.role().$name($($argument,)* batch)
+        }
+    )+};
+}
+
+impl Role for Learner {
+    type Message = ToLearner;
+    type Record = Never;
+    type Timer = Timer;
+
+    hand_on! {
+        on_start();
+        on_message(from: NodeId, message: ToLearner) -> Result<(), Misdirected>;
+        on_cluster(cluster: ClusterId);
+        on_rosters(told: &Rosters);
+        on_timer(timer: Timer);
+        on_link(peer: NodeId, up: bool);
+        end_of_batch();
+    }
+    fn on_times(&mut self, times: Times) {
+        self.stored.role().on_times(times);
+    }
+    fn standing(&self) -> Standing {
+        self.stored.shown().standing()
+    }
+    fn rosters(&self) -> &Rosters {
+        self.stored.shown().rosters()
+    }
+    fn positions(&self) -> Option<&Positions> {
+        self.stored.shown().positions()
     }
 }
 
@@ -76,12 +121,12 @@ impl<T: Teller> World<T> {
 
     /// Reads a learner's checkpoints. `None` if they can't be read for a reason that the run
     /// explains.
-    pub(crate) fn recover_scribe(
+    pub(crate) fn recover_learner(
         &mut self,
         place: usize,
         id: LearnerId,
         life: u64,
-    ) -> Result<Option<Scribe>, Violation> {
+    ) -> Result<Option<Learner>, Violation> {
         let node = &mut self.nodes[place];
         if self.plan.stores.on_disk == Some(id) {
             node.folder.get_or_insert_with(|| Folder::new(format!("{}-{id}", self.plan.seed)));
@@ -108,16 +153,22 @@ impl<T: Teller> World<T> {
             format!("{id} has removed what it can't use, and says that it set it aside: {removed:?}")
         })?;
         if is_rotten {
-            self.see(if set_aside.is_empty() { Seen::RotHarmless } else { Seen::StoreRotFound });
+            self.see(if set_aside.is_empty() { Happening::RotHarmless } else { Happening::StoreRotFound });
         }
         let state = learner.state()?;
-        self.coverage.add(Seen::StoreRecovered, u64::from(is_found));
-        self.coverage.add(Seen::TreeRecovered, u64::from(is_found && self.nodes[place].folder.is_some()));
-        self.coverage.add(Seen::OlderCheckpoint, u64::from(is_found && !set_aside.is_empty()));
+        self.coverage.add(Happening::StoreRecovered, u64::from(is_found));
+        self.coverage
+            .add(Happening::TreeRecovered, u64::from(is_found && self.nodes[place].folder.is_some()));
+        self.coverage.add(Happening::OlderCheckpoint, u64::from(is_found && !set_aside.is_empty()));
         self.story.note(self.now, || format!("{id} recovers slot {}", state.applied()));
         self.ledger.on_store_recovered(id, &state, is_rotten)?;
-        self.coverage.add(Seen::ObserverJoined, u64::from(is_observer && !self.is_calm));
-        Ok(Some(Scribe { learner, thread: Thread::Idle, compared_installs: 0 }))
+        self.coverage.add(Happening::ObserverJoined, u64::from(is_observer && !self.is_calm));
+        Ok(Some(Learner {
+            applied: learner.applied(),
+            stored: learner,
+            thread: Thread::Idle,
+            compared_installs: 0,
+        }))
     }
 
     fn on_installed(&mut self, place: usize) {
@@ -125,40 +176,43 @@ impl<T: Teller> World<T> {
         if self.is_calm {
             return;
         }
-        self.see(Seen::SnapshotInstalled);
-        self.coverage.add(Seen::GiverCrashed, u64::from(trouble.giver_crashed));
-        self.coverage.add(Seen::ReceiverCrashed, u64::from(trouble.receiver_crashed));
+        self.see(Happening::SnapshotInstalled);
+        self.coverage.add(Happening::GiverCrashed, u64::from(trouble.giver_crashed));
+        self.coverage.add(Happening::ReceiverCrashed, u64::from(trouble.receiver_crashed));
     }
 
     /// A learner handles what has arrived.
-    pub(crate) fn turn_of_scribe(&mut self, place: usize, scribe: &mut Scribe, inputs: Vec<Input>) -> Check {
-        for input in inputs.into_iter().map(Some).chain([None]) {
-            let before = scribe.learner.applied();
-            let released = step(scribe.learner.role(), input)?;
-            self.look_at_state(place, scribe, before)?;
-            self.let_out::<Learner>(place, released, self.now)?;
+    pub(crate) fn turn_of_learner(
+        &mut self,
+        place: usize,
+        process: &mut Process<Learner>,
+        inputs: &mut Vec<Input>,
+    ) -> GoesOn {
+        if !self.turn_in_steps(place, process, inputs, Self::look_at_state)? {
+            return Ok(false);
         }
         // Without checkpoints, not even installed states are written: floors would rest on learners
         // that the plan may lose.
-        match scribe.after_batch(self.plan.stores.checkpoints) {
+        match process.role.after_batch(self.plan.stores.checkpoints) {
             Ok(true) => self.step_later(place, 0),
             Ok(false) => {}
-            Err(error) => return self.end_by_disk(place, &error),
+            Err(error) => return self.end_by_disk(place, &error).map(|()| false),
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Checks a learner's state after a step. Before the step it had applied up to `before`.
-    fn look_at_state(&mut self, place: usize, scribe: &mut Scribe, before: Slot) -> Check {
+    /// Checks a learner's state after a step.
+    fn look_at_state(&mut self, place: usize, role: &mut Learner) -> Check {
         let NodeId::Learner(id) = self.nodes[place].id else { return Ok(()) };
-        let learner = &scribe.learner;
+        let learner = &role.stored;
         let applied = learner.applied();
+        let before = std::mem::replace(&mut role.applied, applied);
         check(applied >= before, "S7", || {
             format!("{id} had applied slot {before}, and goes back to {applied}")
         })?;
         self.ledger.on_applied(id, applied, learner.chain())?;
-        if scribe.compared_installs < learner.installed() {
-            scribe.compared_installs = learner.installed();
+        if role.compared_installs < learner.installed() {
+            role.compared_installs = learner.installed();
             self.ledger.on_installed(id, &learner.state()?)?;
             self.on_installed(place);
         }
@@ -185,28 +239,28 @@ impl<T: Teller> World<T> {
             return Ok(());
         }
         let NodeId::Learner(id) = node.id else { return Ok(()) };
-        let Some(Process::Learner(mut scribe)) = node.process.take() else { return Ok(()) };
-        let stepped = scribe.learner.step();
+        let Some(Running::Learner(mut process)) = node.process.take() else { return Ok(()) };
+        let stepped = process.role.stored.step();
         let us = self.disk_time(place);
         match stepped {
             Ok(Step::Wrote(_)) => self.step_later(place, us),
             Ok(Step::Over(Some(slot))) => {
                 self.story.note(self.now, || format!("{id} has synced a checkpoint of slot {slot}"));
-                self.see(Seen::Checkpoint);
+                self.see(Happening::Checkpoint);
                 let files = self.nodes[place].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
                 let parts = files.iter().filter(|name| name.starts_with("checkpoint-")).count();
-                self.coverage.add(Seen::CheckpointOfChanges, u64::from(parts > 1));
+                self.coverage.add(Happening::CheckpointOfChanges, u64::from(parts > 1));
                 self.ledger.on_synced(id, slot);
-                scribe.thread = Thread::Done(Some(slot));
+                process.role.thread = Thread::Done(Some(slot));
             }
             Ok(Step::Over(None)) => {
                 self.story.note(self.now, || format!("{id} has no room for a checkpoint"));
-                self.see(Seen::StoreFull);
-                scribe.thread = Thread::Done(None);
+                self.see(Happening::StoreFull);
+                process.role.thread = Thread::Done(None);
             }
             Err(error) => return self.end_by_disk(place, &error),
         }
-        self.nodes[place].process = Some(Process::Learner(scribe));
+        self.nodes[place].process = Some(Running::Learner(process));
         self.audit_store(place, id)
     }
 
@@ -222,7 +276,7 @@ impl<T: Teller> World<T> {
         let node = &self.nodes[place];
         let disk = node.disk.as_ref().map(|disk| disk.after_power_loss(|| random.happens(kept)));
         let folder = node.folder.as_ref().map(Folder::copy);
-        self.see(Seen::StoreAudit);
+        self.see(Happening::StoreAudit);
         for _ in 0..2 {
             let config = Config::new(id, 0, &self.plan.cluster);
             let opened = self.open_store(disk.clone(), folder.as_ref(), config);
