@@ -7,8 +7,14 @@ use std::process::Command;
 use synod_simulator::reduce::shrink;
 use synod_simulator::{Plan, run};
 
+/// Seeds that show what only one in thousands does. They are tried early, which saves minutes.
+/// 4741: a new leader hears two values for a slot, that of the lower ballot first.
+const RARE: [u64; 1] = [4_741];
+
 fn plans() -> impl Iterator<Item = Plan> {
-    (1..=crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20)).map(Plan::draw)
+    let mut seeds: Vec<u64> = (1..=crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20)).collect();
+    seeds.sort_by_key(|seed| if RARE.contains(seed) { 20 } else { *seed });
+    seeds.into_iter().map(Plan::draw)
 }
 
 #[test]
