@@ -31,7 +31,8 @@ fn collect(folder: &Path, prefix: &str, files: &mut Files) {
         let name = entry.file_name().into_string().unwrap();
         let skipped = prefix.is_empty() && (name.starts_with("target") || name == ".git");
         let path = format!("{prefix}{name}");
-        if skipped {
+        // What releases left behind is never changed.
+        if skipped || path == "tests/released" {
             continue;
         }
         if entry.file_type().unwrap().is_dir() {

@@ -151,8 +151,10 @@ fn clients_come_with_the_certificates_that_their_etcd_had() {
             [&["--endpoints", &urls[0], "--command-timeout", "2s"][..], flags, &["put", "hello"]].concat();
         Command::new("etcdctl").env("ETCDCTL_API", "3").args(arguments).arg("world").output()
     };
+    // A refused client tries until its time is over. One that is let in may take longer.
+    let patient = "--command-timeout=30s";
     let strict = start(&["--cert-file", &own, "--key-file", &own, "--trusted-ca-file", &authority]);
-    let Ok(taken) = put(&["--cacert", &authority, "--cert", &client, "--key", &client]) else {
+    let Ok(taken) = put(&[patient, "--cacert", &authority, "--cert", &client, "--key", &client]) else {
         eprintln!("SKIPPED: etcdctl isn't there");
         return;
     };
@@ -162,7 +164,7 @@ fn clients_come_with_the_certificates_that_their_etcd_had() {
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "while that file is replaced");
     drop(strict);
     let _open = start(&["--auto-tls"]);
-    let taken = put(&["--insecure-transport=false", "--insecure-skip-tls-verify"]).unwrap();
+    let taken = put(&[patient, "--insecure-transport=false", "--insecure-skip-tls-verify"]).unwrap();
     assert!(taken.status.success(), "{taken:?}");
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "it signs its certificate itself");
 }
