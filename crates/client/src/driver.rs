@@ -139,16 +139,20 @@ impl Driver {
         let mut farewell: Option<oneshot::Receiver<Ended>> = None;
         let sleep = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(sleep);
+        let mut rings_at = Duration::MAX;
+        let mut now = self.now();
         loop {
-            self.work();
+            self.work(now);
             if farewell
                 .as_mut()
                 .is_some_and(|said| said.try_recv() != Err(oneshot::error::TryRecvError::Empty))
             {
                 return;
             }
-            let wake = self.session.next_wake(self.now());
-            if let Some(wake) = wake {
+            let wake = self.session.next_wake(now);
+            // Keep an alarm that rings early enough: to set an earlier one wakes the runtime.
+            if let Some(wake) = wake.filter(|wake| *wake < rings_at || sleep.is_elapsed()) {
+                rings_at = wake;
                 sleep.as_mut().reset(self.start + wake);
             }
             tokio::select! {
@@ -171,7 +175,7 @@ impl Driver {
                 }
                 () = &mut sleep, if wake.is_some() => {}
             }
-            let now = self.now();
+            now = self.now();
             while let Ok(event) = self.arriving.try_recv() {
                 self.on_event(event, now);
             }
@@ -213,7 +217,7 @@ impl Driver {
             Event::Answer => self.session.on_answer(node, now),
             Event::Writable => connection.outbox.iter_mut().for_each(Outbox::unblock),
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
-            Event::Down(why) => self.lose(node, why),
+            Event::Down(why) => self.lose(node, why, now),
             Event::OldMembers => self.ask_for_members(),
         }
     }
@@ -252,19 +256,19 @@ impl Driver {
         self.session.on_members(&self.cluster, now);
     }
 
-    fn lose(&mut self, node: NodeId, why: String) {
+    fn lose(&mut self, node: NodeId, why: String, now: Duration) {
         debug!(peer = %node, %why, "connection is down");
         self.connections.remove(&node);
-        self.session.on_link_down(node, why, self.now());
+        self.session.on_link_down(node, why, now);
     }
 
     /// Runs the session and carries out its effects, until no connection breaks over them.
-    fn work(&mut self) {
+    fn work(&mut self, now: Duration) {
         if std::mem::take(&mut self.forget) {
             self.session.forget(Ticket::is_closed);
         }
         loop {
-            self.session.step(self.now());
+            self.session.step(now);
             for effect in self.session.take_effects() {
                 match effect {
                     Effect::Dial(node) => self.dial(node),
@@ -281,7 +285,7 @@ impl Driver {
             if broken.is_empty() {
                 return self.admission.allow(self.writes, self.session.room());
             }
-            broken.into_iter().for_each(|(node, why)| self.lose(node, why));
+            broken.into_iter().for_each(|(node, why)| self.lose(node, why, now));
         }
     }
 

@@ -303,8 +303,10 @@ impl<T> Session<T> {
     /// Whether the client waits for something that a learner tells.
     fn is_waiting(&mut self, now: Duration) -> bool {
         let opening = matches!(self.life, Life::Opening(_)) && !self.calls.is_empty();
-        let asking = self.is_doubtful(now) && self.calls.has_ready();
-        opening || asking || self.calls.has_pending() || self.is_reading()
+        opening
+            || self.calls.has_pending()
+            || self.is_reading()
+            || self.calls.has_ready() && self.is_doubtful(now)
     }
 
     /// Whether the session may have expired, since nothing was heard of it for long. Then the

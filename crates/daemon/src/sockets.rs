@@ -5,7 +5,7 @@
 //! connection, or reads so slowly that `peer_queue_bytes` are waiting. So a slow peer can't use up
 //! memory.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ pub(crate) struct Sockets<M> {
     node: NodeId,
     pub(crate) file: Arc<Cluster>,
     pub(crate) inputs: Inputs<M>,
-    open: HashMap<NodeId, Socket>,
-    early: HashMap<ConnectionId, Early>,
+    open: BTreeMap<NodeId, Socket>,
+    early: BTreeMap<ConnectionId, Early>,
     /// The nodes whose outboxes have got messages since the last flush.
     touched: Vec<NodeId>,
     /// Bytes that the kernel has taken.

@@ -35,6 +35,8 @@ pub struct Outbox {
     half: Arc<Outgoing>,
     heads: Vec<u8>,
     pieces: VecDeque<Piece>,
+    /// Values of the message that is being pushed. Empty between calls: only its memory is kept.
+    values: Vec<Bytes>,
     /// Bytes of the first piece that the kernel has taken.
     taken: usize,
     queued_bytes: usize,
@@ -55,6 +57,7 @@ impl Outbox {
             half: Arc::new(half),
             heads: Vec::new(),
             pieces: VecDeque::new(),
+            values: Vec::new(),
             taken: 0,
             queued_bytes: 0,
             blocked: None,
@@ -69,14 +72,13 @@ impl Outbox {
     /// Adds a message. The next flush writes it.
     pub fn push(&mut self, message: &Message) {
         let start = self.heads.len();
-        let mut values = Vec::new();
         wire::encode_frame(message, &mut self.heads, &mut |value| {
             if !value.is_empty() {
-                values.push(value.bytes().clone());
+                self.values.push(value.bytes().clone());
             }
         });
         self.queue_heads(start);
-        for value in values {
+        for value in self.values.drain(..) {
             self.queued_bytes += value.len();
             self.pieces.push_back(Piece::Value(value));
         }
@@ -163,10 +165,15 @@ impl Outbox {
     /// Writes as much as the kernel takes. Returns whether that was everything.
     fn write(&mut self) -> io::Result<bool> {
         loop {
-            let step = if self.pieces.is_empty() {
-                self.half.try_flush().map(|()| None)
-            } else {
-                self.half.try_write(&self.slices()).map(Some)
+            // A lone message needs no list on the heap.
+            let step = match self.pieces.len() {
+                0 => self.half.try_flush().map(|()| None),
+                1 => self.half.try_write(&[self.slice(0)]).map(Some),
+                2 => self.half.try_write(&[self.slice(0), self.slice(1)]).map(Some),
+                many => {
+                    let slices: Vec<_> = (0..many.min(SLICES)).map(|at| self.slice(at)).collect();
+                    self.half.try_write(&slices).map(Some)
+                }
             };
             match step {
                 Ok(None) => return Ok(true),
@@ -179,16 +186,14 @@ impl Outbox {
         }
     }
 
-    fn slices(&self) -> Vec<IoSlice<'_>> {
-        let mut skip = self.taken;
-        let slice = |piece| {
-            let bytes = match piece {
-                &Piece::Heads { start, end } => &self.heads[start..end],
-                Piece::Value(bytes) => bytes,
-            };
-            IoSlice::new(&bytes[std::mem::take(&mut skip)..])
+    /// The unwritten bytes of a piece.
+    #[inline]
+    fn slice(&self, at: usize) -> IoSlice<'_> {
+        let bytes = match &self.pieces[at] {
+            &Piece::Heads { start, end } => &self.heads[start..end],
+            Piece::Value(bytes) => bytes,
         };
-        self.pieces.iter().take(SLICES).map(slice).collect()
+        IoSlice::new(if at == 0 { &bytes[self.taken..] } else { bytes })
     }
 
     fn advance(&mut self, written: usize) {
@@ -263,7 +268,8 @@ mod tests {
             outbox.push(&message);
             if tag > 0 {
                 // As flush does, with a kernel that never takes the last message.
-                let all: Vec<u8> = outbox.slices().iter().flat_map(|slice| slice.iter().copied()).collect();
+                let all: Vec<u8> =
+                    (0..outbox.pieces.len()).flat_map(|at| outbox.slice(at).to_vec()).collect();
                 let taken = all.len() - 7;
                 received.extend_from_slice(&all[..taken]);
                 outbox.advance(taken);

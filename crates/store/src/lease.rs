@@ -68,6 +68,7 @@ impl Leases {
     }
 
     /// A key is set or removed: from now on it belongs to this lease, or to none.
+    #[inline]
     pub(crate) fn attach(&mut self, key: &[u8], id: Option<LeaseId>) {
         if self.of_keys.is_empty() && id.is_none() {
             return;

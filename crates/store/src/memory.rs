@@ -213,12 +213,17 @@ impl Storage for MemoryStorage {
         if self.entries.len() < MANY_KEYS {
             return;
         }
-        let mut together = Vec::with_capacity(TOGETHER);
-        let mut keys = keys.peekable();
-        while keys.peek().is_some() {
-            together.extend(keys.by_ref().take(TOGETHER));
-            self.likely(&together);
-            together.clear();
+        let (mut together, mut count) = ([&[][..]; TOGETHER], 0);
+        for key in keys {
+            together[count] = key;
+            count = (count + 1) % TOGETHER;
+            if count == 0 {
+                self.likely(&together);
+            }
+        }
+        // A lone key has no other wait to overlap with.
+        if count > 1 {
+            self.likely(&together[..count]);
         }
     }
 

@@ -178,7 +178,7 @@ impl Past {
     /// Changes from this revision on may be named by later ones: those of the last two chapters.
     fn linked_from(&self) -> Revision {
         let last_two = self.chapters.len().saturating_sub(2);
-        let first = self.chapters.iter().skip(last_two).find_map(|chapter| chapter.changes.first());
+        let first = (last_two..self.chapters.len()).find_map(|at| self.chapters[at].changes.first());
         first.map_or(Revision(u64::MAX), |change| change.revision)
     }
 

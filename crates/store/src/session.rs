@@ -73,6 +73,10 @@ impl Replies {
     pub(crate) fn insert(&mut self, sequence: u64, kept: KeptReply) -> Option<KeptReply> {
         match self.place(sequence) {
             Ok(place) => Some(self.0[place].1),
+            Err(place) if place == self.0.len() => {
+                self.0.push_back((sequence, kept));
+                None
+            }
             Err(place) => {
                 self.0.insert(place, (sequence, kept));
                 None

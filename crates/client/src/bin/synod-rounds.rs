@@ -21,12 +21,17 @@ const STRIDE: usize = 7_919;
 const VALUE: &[u8] = &[7; 256];
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
+    // In a task: before the runtime polls `main` it looks at its sockets, and answers would race.
+    tokio::spawn(run()).await?
+}
+
+async fn run() -> Result<(), Box<dyn Error + Send + Sync>> {
     let file = std::env::args().nth(1).ok_or("which cluster? Name its file")?;
     let cluster = Cluster::parse(&std::fs::read_to_string(file)?, &[])?;
     let client = Client::connect(cluster, Options { deadline: Duration::from_secs(60) });
     let keys: Vec<Bytes> = (0..KEYS).map(|n| format!("key-{:012}", n * STRIDE % KEYS).into()).collect();
-    let mut keys = keys.iter().cycle().cloned();
+    let mut keys = (0..).map(|n: usize| keys[n % KEYS].clone());
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let [call @ ("put" | "get"), at_once, rounds] = line.split(' ').collect::<Vec<_>>()[..] else {

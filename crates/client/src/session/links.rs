@@ -109,7 +109,8 @@ impl Links {
     /// Connected peers that must be asked whether they are there, or whose silent connection must
     /// be closed.
     pub(crate) fn beat(&mut self, now: Duration) -> Vec<(NodeId, Beat)> {
-        let up = self.pulses.iter_mut().filter(|(node, _)| self.links.get(node) == Some(&Link::Up));
+        let due = self.pulses.iter_mut().filter(|(_, pulse)| pulse.next_beat() <= now);
+        let up = due.filter(|(node, _)| self.links.get(node) == Some(&Link::Up));
         up.map(|(node, pulse)| (*node, pulse.beat(now))).filter(|(_, beat)| *beat != Beat::Wait).collect()
     }
 

@@ -210,7 +210,7 @@ impl Arena {
     }
 
     /// The record at this place.
-    #[inline]
+    #[inline(always)]
     pub(super) fn packed(&self, at: At) -> Packed<'_> {
         let block = if self.is_open(at) { &self.open } else { full(&self.full, at.block) };
         Packed::at(&block[at.offset as usize..])
