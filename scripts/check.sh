@@ -2,7 +2,7 @@
 # Everything that must hold before a change goes in; CI runs exactly this. Needs a Rust toolchain and a C linker, and installs
 # what is missing of them where it can. Works on a clean clone and from any directory; CARGO_TARGET_DIR is respected.
 #   scripts/check.sh                all steps
-#   scripts/check.sh fmt clippy     only these (fmt clippy doc test)
+#   scripts/check.sh fmt clippy     only these (fmt deny clippy doc test count)
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
@@ -49,6 +49,25 @@ prepare() {
     done
 }
 
+# Checks what Synod is built from. A missing cargo-deny comes ready from conda-forge if that is at hand, or is compiled.
+deny() {
+    local tools
+    tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
+    local PATH=$PATH:$tools/bin
+    command -v cargo-deny >/dev/null ||
+        { command -v micromamba >/dev/null && micromamba create -qy -p "$tools" -c conda-forge cargo-deny; } ||
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --root "$tools" cargo-deny@0.19.0 || return
+    cargo deny --locked check --hide-inclusion-graph --allow duplicate licenses bans sources
+}
+
+# As `scripts/bench.sh --count`. The program that starts the others needn't be fast, so it is the one that the tests have built.
+count() {
+    local bin bench=${CARGO_TARGET_DIR:-target}/debug/synod-bench
+    command -v valgrind >/dev/null || install valgrind || return
+    [[ " ${steps[*]} " == *" test count "* ]] || scripts/build.sh dev synod-bench || return
+    bin=$(scripts/build.sh release synod-{acceptor,proposer,learner,rounds}) && "$bench" --count --bin-dir "$bin" --data-dir "$bin/../synod"
+}
+
 step() {
     local name=$1
     shift
@@ -61,6 +80,8 @@ step() {
 run() {
     case $1 in
     fmt) step fmt cargo fmt --all --check ;;
+    deny) step deny deny ;;
+    count) step count count ;;
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
     doc) RUSTDOCFLAGS="-D warnings" step doc cargo doc --locked --workspace --no-deps ;;
     test)
@@ -70,13 +91,14 @@ run() {
         SYNOD_SIMULATION_SEEDS=1000 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
             --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
         ;;
-    *) fail "no step called $1; there are fmt, clippy, doc, test" ;;
+    *) fail "no step called $1; there are fmt, deny, clippy, doc, test, count" ;;
     esac
 }
 
 prepare
-[ $# -gt 0 ] || set -- fmt clippy doc test
-for name in "$@"; do
+[ $# -gt 0 ] || set -- fmt deny clippy doc test count
+steps=("$@")
+for name in "${steps[@]}"; do
     run "$name"
 done
 say "all passed in $SECONDS s: $*"
