@@ -26,6 +26,9 @@ use crate::{Acceptor, Space};
 
 pub use crate::replay::ForeignJournal;
 
+#[doc(hidden)]
+pub use VoteLog as Keeper;
+
 /// Why an acceptor can't use a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
@@ -69,7 +72,7 @@ const FULL_TURNS: u32 = 16;
 const TURNS_BACK: u64 = 16;
 
 /// One acceptor's journal. Its effects are released through it.
-pub struct Keeper<D: Disk> {
+pub struct VoteLog<D: Disk> {
     journal: Journal<D>,
     /// The durable state without the votes, as of the last synced batch.
     head: Head,
@@ -90,7 +93,7 @@ pub struct Keeper<D: Disk> {
     full_turns: u32,
 }
 
-impl<D: Disk> Keeper<D> {
+impl<D: Disk> VoteLog<D> {
     /// Reads the journal on `disk`, and makes it ready to be written. Returns its durable state,
     /// with at most `cache_bytes` of values in memory.
     ///
@@ -103,7 +106,7 @@ impl<D: Disk> Keeper<D> {
         acceptor: AcceptorId,
         limits: u64,
         cache_bytes: u64,
-    ) -> Result<(Keeper<D>, Durable), KeeperError> {
+    ) -> Result<(VoteLog<D>, Durable), KeeperError> {
         let options = fit(options, disk.capacity())?;
         let mut replay = Replay::new(acceptor, cache_bytes);
         let recovery = Recovery::read(disk, options.clone(), |replayed| replay.take(replayed))?;
@@ -117,7 +120,7 @@ impl<D: Disk> Keeper<D> {
         }
         // On a full disk, a restart must still be able to write the last batch again.
         journal.keep_reserve(options.segment_bytes);
-        let mut keeper = Keeper {
+        let mut keeper = VoteLog {
             journal,
             head,
             index,
@@ -291,7 +294,7 @@ fn fit(options: Options, disk: Capacity) -> Result<Options, KeeperError> {
     Ok(Options { segment_bytes, ..options })
 }
 
-impl<D: Disk> Persist<Record> for Keeper<D> {
+impl<D: Disk> Persist<Record> for VoteLog<D> {
     type Error = KeeperError;
 
     fn persist(&mut self, records: Vec<Record>) -> Result<(), KeeperError> {

@@ -8,7 +8,7 @@ mod commands {
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use synod_acceptor::keeper::Keeper;
+use synod_acceptor::keeper::VoteLog;
 use synod_acceptor::{Acceptor, Config};
 use synod_daemon::{Arguments, Failure, Kind, Setup};
 use synod_journal::directory::LOCK;
@@ -48,7 +48,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
     let disk = Directory::open(&flags.data_dir).map_err(Failure::fatal)?;
     let setup = setup.keeps_data(flags.data_dir.join(LOCK))?;
-    let opened = Keeper::open(disk, options, config.id, config.limits.digest(), config.cache_bytes);
+    let opened = VoteLog::open(disk, options, config.id, config.limits.digest(), config.cache_bytes);
     let (mut keeper, durable) =
         opened.map_err(|error| Failure::data(format!("{}: {error}", flags.data_dir.display())))?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");

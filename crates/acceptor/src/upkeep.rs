@@ -4,9 +4,9 @@ use synod_journal::Disk;
 use synod_process::Upkeep;
 
 use crate::Acceptor;
-use crate::keeper::{Keeper, KeeperError};
+use crate::keeper::{KeeperError, VoteLog};
 
-impl<D: Disk> Upkeep<Acceptor> for Keeper<D> {
+impl<D: Disk> Upkeep<Acceptor> for VoteLog<D> {
     fn after_batch(&mut self, acceptor: &mut Acceptor) -> Result<(), KeeperError> {
         self.after_batch()?;
         self.tell(acceptor)

@@ -14,8 +14,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::keeper::{Kept, keep};
 use crate::outcome::{At, CallError, Failure, Told};
+use crate::renewing::{Kept, keep};
 use crate::session::Question;
 use crate::txn::{Action, Txn};
 

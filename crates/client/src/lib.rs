@@ -20,11 +20,11 @@
 mod admission;
 mod client;
 mod driver;
-mod keeper;
 mod lease;
 mod list;
 mod outcome;
 mod recipes;
+mod renewing;
 pub mod session;
 mod users;
 mod watch;

@@ -19,9 +19,12 @@ use synod_protocol::{ClusterId, LearnerId};
 use synod_store::{Changes, Cursor, Image, Mark, MemorySnapshot};
 
 use crate::error::is_full;
-use crate::keep::{Keep, Step};
+use crate::keep::{CheckpointWriter, Step};
 use format::{Head, Writer};
 pub use recovery::{Recovered, SetAside, Verified, verify};
+
+#[doc(hidden)]
+pub use CheckpointFiles as Keeper;
 
 /// The temporary name of a checkpoint that is being written.
 const UNFINISHED: &str = "checkpoint.new";
@@ -126,7 +129,7 @@ struct Writing<F> {
 
 /// The checkpoints of one learner.
 #[derive(Debug)]
-pub struct Keeper<D: Disk> {
+pub struct CheckpointFiles<D: Disk> {
     disk: D,
     options: Options,
     /// The files of the latest checkpoint: a whole one, then the changes.
@@ -149,13 +152,13 @@ fn number_of(name: &str) -> Option<u64> {
     (name_of(number) == name).then_some(number)
 }
 
-impl<D: Disk> Keeper<D> {
+impl<D: Disk> CheckpointFiles<D> {
     /// Reads the checkpoints on `disk`. Files that can't be used get another name. Files that a
     /// later checkpoint has replaced are removed.
     ///
     /// # Errors
     /// If the directory belongs to another learner or release, or can't be read.
-    pub fn open(disk: D, options: Options) -> Result<(Keeper<D>, Recovered), KeeperError> {
+    pub fn open(disk: D, options: Options) -> Result<(CheckpointFiles<D>, Recovered), KeeperError> {
         recovery::open(disk, options)
     }
 
@@ -231,7 +234,7 @@ impl<D: Disk> Keeper<D> {
     }
 }
 
-impl<D: Disk> Keep for Keeper<D> {
+impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
     type Snapshot = MemorySnapshot;
     type Error = KeeperError;
 

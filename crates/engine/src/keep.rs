@@ -21,7 +21,7 @@ pub enum Step {
 
 /// Makes the checkpoints of one learner durable, one at a time. After an error the process must end
 /// (S3).
-pub trait Keep {
+pub trait CheckpointWriter {
     /// The keys of an image.
     type Snapshot: Snapshot;
     /// Why the process must end.

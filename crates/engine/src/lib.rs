@@ -4,7 +4,7 @@
 //! * Keys on disk, for data larger than memory: [`stores`] manages LSM trees, one of which has the
 //!   state. [`DiskStorage`] implements [`Storage`](synod_store::Storage) with fjall's LSM tree.
 //!
-//! Both make checkpoints durable by [`Keep`].
+//! Both make checkpoints durable by [`CheckpointWriter`].
 //!
 //! The disk engine writes to disk only in checkpoints. Between them, writes are collected in
 //! memory, in an overlay. A checkpoint freezes the overlay, and the state machine goes on with a
@@ -42,7 +42,10 @@ mod vault;
 
 pub use base::{Verified, verify};
 pub use error::EngineError;
-pub use keep::{Keep, Step};
+pub use keep::{CheckpointWriter, Step};
 pub use open::{Options, open};
 pub use storage::{DiskSnapshot, DiskStorage};
 pub use vault::Vault;
+
+#[doc(hidden)]
+pub use CheckpointWriter as Keep;

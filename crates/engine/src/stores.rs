@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{EngineError, is_full};
 use crate::files::create_empty;
-use crate::keep::{Keep, Step};
+use crate::keep::{CheckpointWriter, Step};
 use crate::open::{Options, open};
 use crate::storage::{DiskSnapshot, DiskStorage};
 use crate::vault::Vault;
@@ -253,7 +253,7 @@ impl Stores {
     }
 }
 
-impl Keep for Stores {
+impl CheckpointWriter for Stores {
     type Snapshot = DiskSnapshot;
     type Error = String;
 

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use synod_daemon::{Arguments, Failure, Kind, Setup};
-use synod_engine::files::Keeper;
+use synod_engine::files::CheckpointFiles;
 use synod_engine::{files, stores};
 use synod_journal::directory::LOCK;
 use synod_journal::{Directory, Disk};
@@ -93,7 +93,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     match flags.engine {
         Engine::Memory => {
             let seed = synod_daemon::random_u64();
-            let opened = Keeper::open(directory, files::Options::new(id, config.limits, seed));
+            let opened = CheckpointFiles::open(directory, files::Options::new(id, config.limits, seed));
             let (keeper, recovered) = opened.map_err(|error| unusable(&error))?;
             for aside in &recovered.set_aside {
                 tracing::warn!(
@@ -129,7 +129,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
 }
 
 /// Warns if the file system is too small for checkpoints.
-fn warn_of_small_disk<D: Disk>(keeper: &Keeper<D>) {
+fn warn_of_small_disk<D: Disk>(keeper: &CheckpointFiles<D>) {
     let (total_bytes, most_bytes) = (keeper.disk().capacity().total_bytes, keeper.most_bytes());
     if total_bytes < most_bytes {
         tracing::warn!(

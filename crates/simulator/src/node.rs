@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use synod_acceptor::keeper::{Keeper, KeeperError};
+use synod_acceptor::keeper::{KeeperError, VoteLog};
 use synod_acceptor::{Acceptor, Record};
 use synod_journal::memory::{Fault, MemoryDisk, Operation};
 use synod_process::{ConnectionId, Network, Process};
@@ -54,7 +54,7 @@ pub(crate) enum Input {
 }
 
 /// An acceptor's journal.
-pub(crate) type Votes = Keeper<MemoryDisk>;
+pub(crate) type Votes = VoteLog<MemoryDisk>;
 
 /// A process that runs.
 pub(crate) enum Running {

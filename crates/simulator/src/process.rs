@@ -1,6 +1,6 @@
 //! Starts processes from what their disks hold, and ends them.
 
-use synod_acceptor::keeper::Keeper;
+use synod_acceptor::keeper::VoteLog;
 use synod_acceptor::{Acceptor, Durable, Record};
 use synod_process::Process;
 use synod_proposer::Proposer;
@@ -106,7 +106,7 @@ impl<T: Teller> World<T> {
         let config = synod_acceptor::Config::new(id, &self.plan.cluster);
         let files = disk.files().len();
         let opened =
-            Keeper::open(disk.clone(), self.plan.journal.clone(), id, config.limits.digest(), u64::MAX);
+            VoteLog::open(disk.clone(), self.plan.journal.clone(), id, config.limits.digest(), u64::MAX);
         let us = self.disk_time(place);
         self.nodes[place].busy_until = self.now + us;
         self.coverage.add(Happening::TailRewritten, u64::from(!fresh && disk.files().len() > files));
@@ -253,7 +253,7 @@ impl<T: Teller> World<T> {
         self.see(Happening::Audit);
         let limits = self.plan.cluster.limits.digest();
         let read = || -> Result<Durable, Violation> {
-            let opened = Keeper::open(copy.clone(), self.plan.journal.clone(), id, limits, u64::MAX);
+            let opened = VoteLog::open(copy.clone(), self.plan.journal.clone(), id, limits, u64::MAX);
             let (_, durable) = opened.map_err(|error| Violation {
                 rule: "I16",
                 what: format!("if the power went here, {id} couldn't read its journal: {error}"),

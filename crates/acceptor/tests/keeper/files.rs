@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use synod_acceptor::durable::Durable;
-use synod_acceptor::keeper::{ForeignJournal, Keeper, KeeperError};
+use synod_acceptor::keeper::{ForeignJournal, KeeperError, VoteLog};
 use synod_journal::Options;
 use synod_journal::directory::Directory;
 use synod_protocol::role::Persist;
@@ -22,9 +22,9 @@ impl Place {
         Place(path)
     }
 
-    pub(crate) fn open(&self, id: u16, limits: u64) -> Result<(Keeper<Directory>, Durable), KeeperError> {
+    pub(crate) fn open(&self, id: u16, limits: u64) -> Result<(VoteLog<Directory>, Durable), KeeperError> {
         let options = Options { segment_bytes: 64 << 10, prepare_step_bytes: 16 << 10, ..Options::default() };
-        Keeper::open(Directory::open(&self.0)?, options, AcceptorId(id), limits, u64::MAX)
+        VoteLog::open(Directory::open(&self.0)?, options, AcceptorId(id), limits, u64::MAX)
     }
 }
 

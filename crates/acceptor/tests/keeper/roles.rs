@@ -2,7 +2,7 @@
 //! refuses only votes.
 
 use bytes::Bytes;
-use synod_acceptor::keeper::Keeper;
+use synod_acceptor::keeper::VoteLog;
 use synod_acceptor::{Acceptor, Config};
 use synod_journal::Options;
 use synod_journal::memory::MemoryDisk;
@@ -27,7 +27,7 @@ const SEGMENT_BYTES: u64 = 16 << 10;
 struct World {
     disk: MemoryDisk,
     role: Acceptor,
-    keeper: Keeper<MemoryDisk>,
+    keeper: VoteLog<MemoryDisk>,
 }
 
 fn ballot(round: u64) -> Ballot {
@@ -65,7 +65,7 @@ impl World {
             chunk_bytes: CHUNK_BYTES,
             cache_bytes,
         };
-        let opened = Keeper::open(disk.clone(), options, config.id, limits(), cache_bytes);
+        let opened = VoteLog::open(disk.clone(), options, config.id, limits(), cache_bytes);
         let (mut keeper, durable) = opened.unwrap();
         while keeper.idle().unwrap() {}
         World { disk: disk.clone(), role: Acceptor::new(config, durable), keeper }
@@ -331,7 +331,7 @@ fn a_small_disk_gets_short_segments_and_one_that_is_too_small_is_refused() {
         let disk = MemoryDisk::new();
         disk.limit(Some(bytes));
         let options = Options { segment_bytes: 64 << 10, block_bytes: 64, prepare_step_bytes: 2 << 10 };
-        let opened = Keeper::open(disk.clone(), options, AcceptorId(1), limits(), 0);
+        let opened = VoteLog::open(disk.clone(), options, AcceptorId(1), limits(), 0);
         opened.map(|_| disk.content("segment-0000000000000001").len()).map_err(|error| error.to_string())
     };
     assert_eq!([128 << 10, 512 << 10, 16 << 20].map(open), [Ok(16 << 10), Ok(32 << 10), Ok(64 << 10)]);

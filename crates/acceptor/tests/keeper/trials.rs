@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use synod_acceptor::keeper::{Keeper, KeeperError};
+use synod_acceptor::keeper::{KeeperError, VoteLog};
 use synod_acceptor::{Acceptor, Config};
 use synod_acceptor::{Durable, Record};
 use synod_journal::memory::{Fault, MemoryDisk};
@@ -134,10 +134,10 @@ pub(crate) fn truncating() -> Vec<Step> {
     steps
 }
 
-fn open(disk: &MemoryDisk) -> Result<(Keeper<MemoryDisk>, Durable), KeeperError> {
+fn open(disk: &MemoryDisk) -> Result<(VoteLog<MemoryDisk>, Durable), KeeperError> {
     RUNS.set(RUNS.get() + 1);
     let options = Options { segment_bytes: 1024, block_bytes: 64, prepare_step_bytes: 512 };
-    Keeper::open(disk.clone(), options, ACCEPTOR, limits(), CACHE_BYTES)
+    VoteLog::open(disk.clone(), options, ACCEPTOR, limits(), CACHE_BYTES)
 }
 
 /// What the acceptor's state may be after a restart.
@@ -153,14 +153,14 @@ impl Known {
         Known { persisted: Durable::empty(ACCEPTOR), in_flight: Durable::empty(ACCEPTOR) }
     }
 
-    fn persist(&mut self, keeper: &mut Keeper<MemoryDisk>, records: Vec<Record>) -> Result<(), KeeperError> {
+    fn persist(&mut self, keeper: &mut VoteLog<MemoryDisk>, records: Vec<Record>) -> Result<(), KeeperError> {
         records.iter().for_each(|record| self.in_flight.apply(record));
         keeper.persist(records)?;
         self.persisted = self.in_flight.clone();
         Ok(())
     }
 
-    fn run(&mut self, disk: &MemoryDisk, steps: Vec<Step>) -> Result<Keeper<MemoryDisk>, KeeperError> {
+    fn run(&mut self, disk: &MemoryDisk, steps: Vec<Step>) -> Result<VoteLog<MemoryDisk>, KeeperError> {
         let (mut keeper, _) = open(disk)?;
         for step in steps {
             match step {
@@ -176,7 +176,7 @@ impl Known {
     }
 
     /// Every value must be read back as it was persisted.
-    fn loads(&self, keeper: &mut Keeper<MemoryDisk>) -> Result<(), KeeperError> {
+    fn loads(&self, keeper: &mut VoteLog<MemoryDisk>) -> Result<(), KeeperError> {
         for (slot, vote) in self.persisted.votes_above(Slot::ZERO) {
             let value = keeper.load(slot)?;
             assert!(vote.value.is(&value), "slot {slot}: {vote:?} was persisted, {value:?} is loaded");

@@ -12,7 +12,7 @@ use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Builder, ImageError, MemoryStorage, StateMachine};
 
 use super::format::{Flaw, Reader};
-use super::{Keeper, KeeperError, Kept, Options, name_of, number_of};
+use super::{CheckpointFiles, KeeperError, Kept, Options, name_of, number_of};
 use crate::stores::STORE;
 
 /// The prefix of a renamed file that can't be used.
@@ -69,7 +69,10 @@ fn list<D: Disk>(disk: &D) -> Result<Vec<String>, KeeperError> {
     disk.names().map_err(KeeperError::io("list the directory"))
 }
 
-pub(super) fn open<D: Disk>(mut disk: D, options: Options) -> Result<(Keeper<D>, Recovered), KeeperError> {
+pub(super) fn open<D: Disk>(
+    mut disk: D,
+    options: Options,
+) -> Result<(CheckpointFiles<D>, Recovered), KeeperError> {
     let names = list(&disk)?;
     if names.iter().any(|name| name.starts_with(STORE)) {
         return Err(KeeperError::OtherEngine);
@@ -98,12 +101,12 @@ pub(super) fn open<D: Disk>(mut disk: D, options: Options) -> Result<(Keeper<D>,
         }
         let cluster = kept.last().map(|kept| kept.head.cluster);
         let latest = cluster.map(|_| machine.image().mark());
-        let keeper = Keeper { disk, options, kept, latest, number, writing: None };
+        let keeper = CheckpointFiles { disk, options, kept, latest, number, writing: None };
         return Ok((keeper, Recovered { machine, cluster, set_aside }));
     }
 }
 
-/// Checks a learner's directory: reads it as [`Keeper::open`] does, but changes nothing.
+/// Checks a learner's directory: reads it as [`CheckpointFiles::open`] does, but changes nothing.
 ///
 /// # Errors
 /// If it can't be read, or belongs to another release or to a cluster with other limits.

@@ -6,7 +6,7 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::time::Duration;
 
-use synod_engine::{Keep, Step};
+use synod_engine::{CheckpointWriter, Step};
 use synod_learner::{Checkpoint, Learner};
 use synod_protocol::Slot;
 use synod_store::Storage;
@@ -47,7 +47,7 @@ impl<S: Storage> Background<S> {
         empty: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
     ) -> std::io::Result<Self>
     where
-        K: Keep<Snapshot = S::Snapshot> + Send + 'static,
+        K: CheckpointWriter<Snapshot = S::Snapshot> + Send + 'static,
     {
         let (jobs, inbox) = channel();
         let (outbox, done) = channel();
@@ -126,7 +126,7 @@ impl<S: Storage> Background<S> {
 }
 
 /// Makes a checkpoint durable, at this rate. No slot: the disk is full.
-fn make<K: Keep>(
+fn make<K: CheckpointWriter>(
     keep: &mut K,
     Checkpoint { image, cluster, is_other }: Checkpoint<K::Snapshot>,
     rate: &Rate,

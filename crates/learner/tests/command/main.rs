@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use synod_engine::files::Keeper;
+use synod_engine::files::CheckpointFiles;
 use synod_journal::directory::Directory;
 
 use trials::{LIMITS, Life, OPTIONS};
@@ -45,7 +45,7 @@ impl Site {
     /// With a learner's files: a whole checkpoint, and one with changes.
     fn used(name: &str) -> Site {
         let site = Site::new(name);
-        let mut keeper = Keeper::open(Directory::open(site.data()).unwrap(), OPTIONS).unwrap().0;
+        let mut keeper = CheckpointFiles::open(Directory::open(site.data()).unwrap(), OPTIONS).unwrap().0;
         Life::new().rounds(&mut keeper).unwrap();
         site
     }

@@ -3,9 +3,9 @@
 //!
 //! Here is all in which they differ. The rest of the simulator sees a [`StoredLearner`].
 
-use synod_engine::files::{Keeper, Options, Recovered, SetAside};
+use synod_engine::files::{CheckpointFiles, Options, Recovered, SetAside};
 use synod_engine::stores::open_stores;
-use synod_engine::{DiskStorage, Keep, Options as Bounds, Step};
+use synod_engine::{CheckpointWriter, DiskStorage, Options as Bounds, Step};
 use synod_journal::Directory;
 use synod_journal::memory::MemoryDisk;
 use synod_learner::{Checkpoint, Config, Learner};
@@ -62,7 +62,7 @@ struct Stored<S: Storage, K> {
     in_memory: fn(&StateMachine<S>) -> Result<StateMachine<MemoryStorage>, ImageError>,
 }
 
-impl<S: Storage + 'static, K: Keep<Snapshot = S::Snapshot>> StoredLearner for Stored<S, K> {
+impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLearner for Stored<S, K> {
     fn role(&mut self) -> &mut AnyLearner {
         &mut self.role
     }
@@ -131,7 +131,7 @@ pub(crate) struct Opened {
 /// A learner whose keys lie in memory, with checkpoint files.
 pub(super) fn open_files(disk: MemoryDisk, config: Config, chunk_bytes: u64) -> Result<Opened, String> {
     let options = Options { chunk_bytes, ..Options::new(config.id, config.limits, 0) };
-    let (keep, recovered) = Keeper::open(disk, options).map_err(|error| error.to_string())?;
+    let (keep, recovered) = CheckpointFiles::open(disk, options).map_err(|error| error.to_string())?;
     let Recovered { machine, cluster, set_aside } = recovered;
     let role = Learner::recovered(config, machine, cluster);
     let empty: Empty<_> = Box::new(|_: &_| Ok(Some(MemoryStorage::default())));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use synod_engine::files::{Keeper, KeeperError, Options, verify};
+use synod_engine::files::{CheckpointFiles, KeeperError, Options, verify};
 use synod_journal::directory::Directory;
 use synod_journal::directory::read_only::ReadOnly;
 use synod_journal::memory::MemoryDisk;
@@ -17,10 +17,10 @@ fn another_learners_directory_is_refused_and_not_changed() {
     Life::new().run(&disk).unwrap();
     let before = disk.sizes();
     let other = Options { learner: LearnerId(9), ..OPTIONS };
-    let refused = Keeper::open(disk.clone(), other).unwrap_err();
+    let refused = CheckpointFiles::open(disk.clone(), other).unwrap_err();
     assert!(matches!(refused, KeeperError::OtherLearner { found: LEARNER, .. }), "{refused}");
     let limits = Options { limits: Limits { sessions: 5, ..LIMITS }, ..OPTIONS };
-    let refused = Keeper::open(disk.clone(), limits).unwrap_err();
+    let refused = CheckpointFiles::open(disk.clone(), limits).unwrap_err();
     assert!(matches!(refused, KeeperError::OtherLimits), "{refused}");
     assert_eq!(disk.sizes(), before);
     assert_eq!(open(&disk).1.cluster, Some(CLUSTER));
@@ -37,7 +37,7 @@ fn another_releases_checkpoint_is_refused_and_not_changed() {
     content[47..55].copy_from_slice(&checksum.to_le_bytes());
     disk.set_content(&name, &content);
     let before = disk.sizes();
-    let refused = Keeper::open(disk.clone(), OPTIONS).unwrap_err();
+    let refused = CheckpointFiles::open(disk.clone(), OPTIONS).unwrap_err();
     assert!(matches!(refused, KeeperError::Format { format: 2, .. }), "{refused}");
     assert_eq!(disk.sizes(), before);
 }
@@ -46,13 +46,13 @@ fn another_releases_checkpoint_is_refused_and_not_changed() {
 fn a_state_survives_in_real_files_and_verifying_changes_nothing() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("directories-{}", std::process::id()));
     let mut life = Life::new();
-    let (mut keeper, recovered) = Keeper::open(Directory::open(&folder).unwrap(), OPTIONS).unwrap();
+    let (mut keeper, recovered) = CheckpointFiles::open(Directory::open(&folder).unwrap(), OPTIONS).unwrap();
     assert_eq!((recovered.machine.applied(), recovered.cluster), (Slot::ZERO, None));
     let refused = ReadOnly::open(&folder).unwrap_err();
     assert!(refused.to_string().contains("in use"), "{refused}");
     life.rounds(&mut keeper).unwrap();
     drop(keeper);
-    let (_, recovered) = Keeper::open(Directory::open(&folder).unwrap(), OPTIONS).unwrap();
+    let (_, recovered) = CheckpointFiles::open(Directory::open(&folder).unwrap(), OPTIONS).unwrap();
     assert_eq!(&recovered.machine, life.states.last_key_value().unwrap().1);
     let verified = verify(ReadOnly::open(&folder).unwrap(), LIMITS).unwrap();
     assert_eq!((verified.applied, verified.flaws.len()), (recovered.machine.applied(), 0));

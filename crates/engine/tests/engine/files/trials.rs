@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use synod_engine::files::{Keeper, KeeperError, Options, Recovered, verify};
-use synod_engine::{Keep, Step};
+use synod_engine::files::{CheckpointFiles, KeeperError, Options, Recovered, verify};
+use synod_engine::{CheckpointWriter, Step};
 use synod_journal::memory::{Fault, MemoryDisk};
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::cluster::Limits;
@@ -21,8 +21,8 @@ pub(crate) const LIMITS: Limits = Limits { key_bytes: 9, value_bytes: 99, sessio
 /// Small, so that a checkpoint has several chunks.
 pub(crate) const OPTIONS: Options = Options { learner: LEARNER, limits: LIMITS, chunk_bytes: 150, seed: 7 };
 
-pub(crate) fn open(disk: &MemoryDisk) -> (Keeper<MemoryDisk>, Recovered) {
-    Keeper::open(disk.clone(), OPTIONS).unwrap_or_else(|error| panic!("it isn't opened: {error}"))
+pub(crate) fn open(disk: &MemoryDisk) -> (CheckpointFiles<MemoryDisk>, Recovered) {
+    CheckpointFiles::open(disk.clone(), OPTIONS).unwrap_or_else(|error| panic!("it isn't opened: {error}"))
 }
 
 /// A learner's life: its state, and the states of its checkpoints.
@@ -67,7 +67,10 @@ impl Life {
     }
 
     /// Makes one checkpoint, step by step. Returns whether the disk had room for it.
-    pub(crate) fn checkpoint<D: Disk>(&mut self, keeper: &mut Keeper<D>) -> Result<bool, KeeperError> {
+    pub(crate) fn checkpoint<D: Disk>(
+        &mut self,
+        keeper: &mut CheckpointFiles<D>,
+    ) -> Result<bool, KeeperError> {
         let slot = self.machine.applied();
         self.states.insert(slot, self.machine.clone());
         let mut step = keeper.begin(self.machine.image(), CLUSTER, false)?;
@@ -85,7 +88,7 @@ impl Life {
         panic!("a checkpoint without an end");
     }
 
-    pub(crate) fn rounds<D: Disk>(&mut self, keeper: &mut Keeper<D>) -> Result<(), KeeperError> {
+    pub(crate) fn rounds<D: Disk>(&mut self, keeper: &mut CheckpointFiles<D>) -> Result<(), KeeperError> {
         for keys in ROUNDS {
             self.apply(keys);
             assert!(self.checkpoint(keeper)?, "there is room for it");
@@ -95,7 +98,7 @@ impl Life {
 
     /// Runs the whole life, on an empty or a used disk.
     pub(crate) fn run(&mut self, disk: &MemoryDisk) -> Result<(), KeeperError> {
-        let (mut keeper, _) = Keeper::open(disk.clone(), OPTIONS)?;
+        let (mut keeper, _) = CheckpointFiles::open(disk.clone(), OPTIONS)?;
         self.rounds(&mut keeper)
     }
 
@@ -191,7 +194,7 @@ fn interrupted(life: &Life, disk: &MemoryDisk, when: &str) {
     for at in 0.. {
         let disk = disk.copy();
         disk.plant(at, Fault::PowerLoss);
-        if Keeper::open(disk.clone(), OPTIONS).is_ok() {
+        if CheckpointFiles::open(disk.clone(), OPTIONS).is_ok() {
             return;
         }
         let disk = disk.after_power_loss(|| at % 2 == 0);

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use synod_engine::stores::{Opened, Stores, open_stores};
-use synod_engine::{DiskStorage, Keep, Options, Step};
+use synod_engine::{CheckpointWriter, DiskStorage, Options, Step};
 use synod_journal::Directory;
 use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::StateMachine;
