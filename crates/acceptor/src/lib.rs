@@ -23,7 +23,7 @@ use synod_protocol::cluster::{Cluster, Limits};
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Accept, Accepted, Status, ToAcceptor, ToClient, ToLearner, ToProposer};
 use synod_protocol::role::{Delay, Effects, Misdirected, Role};
-use synod_protocol::roster::Known;
+use synod_protocol::roster::Newness;
 use synod_protocol::times::Times;
 use synod_protocol::{AcceptorId, Ballot, DiskAt, DiskId, NodeId, ProposerId, Rosters, Slot, SlotRange};
 use tracing::{debug, error, info, warn};
@@ -201,7 +201,7 @@ impl Acceptor {
         effects.set_timer(Timer::LeaderSilent, Delay::exactly(self.patience_ms));
     }
 
-    fn on_probe(&mut self, from: ProposerId, probe: u64, known: Known, effects: &mut Out) {
+    fn on_probe(&mut self, from: ProposerId, probe: u64, known: Newness, effects: &mut Out) {
         // The timer was set while the network seemed far slower.
         if !self.leader_silent && self.patience_ms > 2 * self.config.election_timeout_ms {
             self.watch_leader(effects);

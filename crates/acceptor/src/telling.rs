@@ -6,7 +6,7 @@
 //! with the slot that fills it.
 
 use synod_protocol::message::{AcceptorStatus, Fetch, Fetched, Promise, ToLearner, Vote};
-use synod_protocol::roster::Known;
+use synod_protocol::roster::Newness;
 use synod_protocol::{Ballot, LearnerId, Slot};
 
 use crate::{Acceptor, Head, Out};
@@ -50,7 +50,7 @@ impl Acceptor {
     }
 
     /// Tells a reader the highest slot that it voted on (S10).
-    pub(crate) fn on_quorum_read(&self, from: LearnerId, round: u64, known: Known, effects: &mut Out) {
+    pub(crate) fn on_quorum_read(&self, from: LearnerId, round: u64, known: Newness, effects: &mut Out) {
         let Head { highest, positions, rosters, .. } = self.durable.head();
         let (highest, positions, news) = (*highest, positions.clone(), rosters.news_for(known));
         effects.send(from, ToLearner::QuorumReadReply { round, highest, disk: self.disk(), positions, news });

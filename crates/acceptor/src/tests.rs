@@ -286,7 +286,7 @@ fn s6_fetch_serves_the_held_prefix_alone() {
 fn s10_a_quorum_read_tells_the_highest_slot_voted_on() {
     let mut world = World::open();
     let highest = |world: &mut World| match world
-        .one(L1, ToAcceptor::QuorumRead { round: 3, known: Known::default() })
+        .one(L1, ToAcceptor::QuorumRead { round: 3, known: Newness::default() })
     {
         Some(Message::Learner(ToLearner::QuorumReadReply { round: 3, highest, .. })) => highest.0,
         other => panic!("not an answer to a quorum read: {other:?}"),
@@ -302,7 +302,7 @@ fn s10_a_quorum_read_tells_the_highest_slot_voted_on() {
 fn a_leader_is_silent_only_after_the_timeout_and_until_its_next_word() {
     let mut world = World::open();
     let silent =
-        |world: &mut World| match world.one(P2, ToAcceptor::Probe { probe: 1, known: Known::default() }) {
+        |world: &mut World| match world.one(P2, ToAcceptor::Probe { probe: 1, known: Newness::default() }) {
             Some(Message::Proposer(ToProposer::ProbeReply { probe: 1, silent, .. })) => silent,
             other => panic!("not an answer to a probe: {other:?}"),
         };
@@ -327,7 +327,7 @@ fn a_patience_from_when_the_network_was_slow_does_not_last() {
             TimerOrder::Set(Timer::LeaderSilent, Delay::exactly(world.acceptor.config.election_timeout_ms));
         world.batch([(P1, message)]).timers.contains(&wait)
     };
-    let probe = ToAcceptor::Probe { probe: 1, known: Known::default() };
+    let probe = ToAcceptor::Probe { probe: 1, known: Newness::default() };
     let usual = Times::new(world.acceptor.config.election_timeout_ms, RoundTrips::default());
     world.acceptor.on_times(Times { election_timeout_ms: 20 * usual.election_timeout_ms, ..usual });
     assert!(waits(&mut world, accept(1, 1, 0, &[])));
@@ -363,13 +363,13 @@ fn s12_an_acceptor_that_is_not_open_votes_on_nothing() {
         for message in [
             prepare(1, 1, 0),
             accept(1, 1, 0, &[(1, "a")]),
-            ToAcceptor::Probe { probe: 1, known: Known::default() },
+            ToAcceptor::Probe { probe: 1, known: Newness::default() },
         ] {
             let before = world.durable.clone();
             assert_eq!(world.one(P1, message), None);
             assert_eq!(world.durable, before);
         }
-        assert_eq!(world.one(L1, ToAcceptor::QuorumRead { round: 1, known: Known::default() }), None);
+        assert_eq!(world.one(L1, ToAcceptor::QuorumRead { round: 1, known: Newness::default() }), None);
         assert_eq!(world.acceptor.standing().cluster, None);
     }
 }

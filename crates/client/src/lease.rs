@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_protocol::command::{Operation, Outcome, Refusal, lease_bytes};
-use synod_protocol::message::{Consistency, Granted, Keys, Look, Want};
+use synod_protocol::message::{Consistency, Granted, Keys, Query, Want};
 use synod_protocol::{LeaseId, Revision};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -225,7 +225,7 @@ impl Client {
 
     async fn leases_in(&self, keys: Keys) -> Result<Vec<Granted>, CallError> {
         let (consistency, want) = (Consistency::Linearizable, Want::Leases);
-        let look = Look { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
+        let look = Query { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
         let ended = self.ask(Question::Look(look))?.await.unwrap_or(Err(Failure::Closed.into()));
         match ended?.value {
             Told::Leases(some) => Ok(some),
@@ -251,7 +251,7 @@ impl Client {
     }
 }
 
-/// A lease's number as the keys of a [`Look`] have it.
+/// A lease's number as the keys of a [`Query`] have it.
 fn number(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use synod_protocol::command::Operation;
-use synod_protocol::message::{Consistency, Found, Keys, Look, Want};
+use synod_protocol::message::{Consistency, Found, Keys, Query, Want};
 use synod_protocol::{LeaseId, Revision};
 
 use crate::client::Client;
@@ -18,7 +18,7 @@ use crate::session::Question;
 #[derive(Debug)]
 pub struct List {
     client: Client,
-    look: Look,
+    look: Query,
     /// Keys that have come and weren't handed out.
     found: VecDeque<Found>,
     /// Whether nothing more is to be asked for.
@@ -45,7 +45,7 @@ impl Client {
 impl List {
     pub(crate) fn new(client: Client, keys: Keys) -> List {
         let (consistency, want) = (Consistency::Linearizable, Want::Records);
-        let look = Look { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
+        let look = Query { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
         List { client, look, found: VecDeque::new(), is_over: false }
     }
 

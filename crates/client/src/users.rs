@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use synod_protocol::command::Operation;
-use synod_protocol::message::{Consistency, Keys, Look, Want};
+use synod_protocol::message::{Consistency, Keys, Query, Want};
 use synod_protocol::rights::{Change, Rights, Secret};
 use synod_protocol::wire;
 
@@ -93,7 +93,7 @@ impl Client {
     /// ```
     pub async fn rights(&self) -> Result<Rights, CallError> {
         let (consistency, keys, want) = (Consistency::Linearizable, Keys::none(), Want::Rights);
-        let look = Look { id: 0, consistency, revision: None, keys, limit: 0, want };
+        let look = Query { id: 0, consistency, revision: None, keys, limit: 0, want };
         let ended = self.ask(Question::Look(look))?.await.unwrap_or(Err(Failure::Closed.into()));
         match ended?.value {
             Told::Rights(rights) => Ok(*rights),

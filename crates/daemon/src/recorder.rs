@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 
-use synod_protocol::brief::{Brief, Kept, Told};
-use synod_protocol::events::{AskEvents, Counts, Event, Events, Health, MOST_EVENTS, What};
+use synod_protocol::brief::{Brief, Briefed, Retention};
+use synod_protocol::events::{AskEvents, Counts, Events, Health, MOST_EVENTS, Noted, What};
 use synod_protocol::{NodeId, Slot};
 use tokio::time::{Duration, Instant};
 
@@ -36,8 +36,8 @@ pub(crate) struct Recorder {
     sync_us: u32,
     /// Number of the latest event.
     seq: u64,
-    work: VecDeque<Event>,
-    rare: VecDeque<Event>,
+    work: VecDeque<Noted>,
+    rare: VecDeque<Noted>,
     counts: Counts,
     /// Slots that aren't chosen yet, and when this leader first asked for votes on them.
     open: VecDeque<(Slot, u64)>,
@@ -76,12 +76,12 @@ impl Recorder {
     }
 
     /// A message came.
-    pub(crate) fn received(&mut self, from: NodeId, message: &impl Told) {
+    pub(crate) fn received(&mut self, from: NodeId, message: &impl Briefed) {
         message.brief(&mut |brief| self.note_message(from, What::Received(brief), brief));
     }
 
     /// A message is on its way.
-    pub(crate) fn sent(&mut self, to: NodeId, message: &impl Told) {
+    pub(crate) fn sent(&mut self, to: NodeId, message: &impl Briefed) {
         message.brief(&mut |brief| {
             self.count(&brief);
             self.note_message(to, What::Sent(brief), brief);
@@ -142,9 +142,9 @@ impl Recorder {
 
     fn note_message(&mut self, peer: NodeId, what: What, brief: Brief) {
         match brief.kept() {
-            Kept::Never => {}
-            Kept::AsWork => self.note_work(peer, what),
-            Kept::AsRare => self.note_rare(peer, what),
+            Retention::Never => {}
+            Retention::AsWork => self.note_work(peer, what),
+            Retention::AsRare => self.note_rare(peer, what),
         }
     }
 
@@ -172,9 +172,9 @@ impl Recorder {
         }
     }
 
-    fn event(&mut self, peer: NodeId, what: What) -> Event {
+    fn event(&mut self, peer: NodeId, what: What) -> Noted {
         self.seq += 1;
-        Event { seq: self.seq, at_us: self.now_us, sync_us: self.sync_us, peer, what }
+        Noted { seq: self.seq, at_us: self.now_us, sync_us: self.sync_us, peer, what }
     }
 
     /// Counts what this process sends: answers, and how soon slots are chosen.
@@ -201,12 +201,13 @@ impl Recorder {
     }
 }
 
-fn is_wanted(ask: &AskEvents, event: &Event) -> bool {
+fn is_wanted(ask: &AskEvents, event: &Noted) -> bool {
     let brief = event.what.brief();
     match brief.and_then(Brief::slots) {
         Some(slots) => ask.wants(slots),
         None => {
-            ask.wants_all() || ask.slot.is_none() && brief.is_none_or(|brief| brief.kept() == Kept::AsRare)
+            ask.wants_all()
+                || ask.slot.is_none() && brief.is_none_or(|brief| brief.kept() == Retention::AsRare)
         }
     }
 }
@@ -289,7 +290,7 @@ mod tests {
     }
 
     /// Asks until everything was told.
-    fn all(recorder: &Recorder, mut ask: AskEvents) -> Vec<Event> {
+    fn all(recorder: &Recorder, mut ask: AskEvents) -> Vec<Noted> {
         let mut events = Vec::new();
         loop {
             let told = recorder.tell(&ask);

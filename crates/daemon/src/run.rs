@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use synod_link::Outbox;
 use synod_process::{Done, Event, Order, Process, Upkeep};
-use synod_protocol::brief::Told;
+use synod_protocol::brief::Briefed;
 use synod_protocol::events::{Aside, Events, Health};
 use synod_protocol::message::{Message, ToClient};
 use synod_protocol::role::{Effects, Role};
@@ -64,7 +64,7 @@ pub(crate) struct Shell<R: Role, D> {
 
 impl<R, D> Shell<R, D>
 where
-    R: Role<Message: Payload + Told + Send, Record: Send, Timer: Send> + Send + 'static,
+    R: Role<Message: Payload + Briefed + Send, Record: Send, Timer: Send> + Send + 'static,
     D: Upkeep<R> + Send + 'static,
 {
     pub(crate) fn new(node: NodeId, file: Cluster, role: R, disk: D) -> Self {

@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
 use synod_process::Upkeep;
-use synod_protocol::brief::Told;
+use synod_protocol::brief::Briefed;
 use synod_protocol::cluster::Protection;
 use synod_protocol::role::Role;
 use synod_protocol::wire::Payload;
@@ -113,7 +113,7 @@ impl Setup {
     /// Listens, runs `role` until the process is asked to stop, and shuts down cleanly.
     pub fn run<R, S>(self, role: R, storage: S) -> Result<(), Failure>
     where
-        R: Role<Message: Payload + Told + Send, Record: Send, Timer: Send> + Send + 'static,
+        R: Role<Message: Payload + Briefed + Send, Record: Send, Timer: Send> + Send + 'static,
         S: Upkeep<R> + Send + 'static,
     {
         // The usual limit of 1,024 open files is less than `connections`. If it can't be raised,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use synod_link::{Caller, Link, LinkError};
 use synod_process::{ConnectionId, Network, Sparse, Upkeep};
-use synod_protocol::brief::Told;
+use synod_protocol::brief::Briefed;
 use synod_protocol::hello::{self, Greeting, Hello, Members, Refused, Standing, Stop};
 use synod_protocol::message::{Message, NotTaken, ToAcceptor, ToClient, ToLearner};
 use synod_protocol::role::{Delay, Effects, Misdirected, Persist, Role};
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Runs a toy as `node`.
-    fn run<M: Payload + Told + Send + 'static>(
+    fn run<M: Payload + Briefed + Send + 'static>(
         &mut self,
         node: impl Into<NodeId>,
         toy: ToyPlan<M>,

@@ -3,7 +3,7 @@
 
 use synod_protocol::command::{self, BatchBuilder, Command, Opened, Outcome, SessionId};
 use synod_protocol::message::{
-    Attach, AttachState, Consistency, Look, NotTaken, Propose, Read, ReadsBuilder, ToClient, ToProposer,
+    Attach, AttachState, Consistency, NotTaken, Propose, Query, Read, ReadsBuilder, ToClient, ToProposer,
 };
 use synod_protocol::rights::Access;
 use synod_protocol::role::Delay;
@@ -197,7 +197,7 @@ impl Clients {
     }
 
     /// Answers the reads of single keys whose slot is applied. Returns the looks at ranges.
-    pub(crate) fn answer_ready_reads<S: Storage>(&mut self, state: &State<S>) -> Vec<(ClientId, Look)> {
+    pub(crate) fn answer_ready_reads<S: Storage>(&mut self, state: &State<S>) -> Vec<(ClientId, Query)> {
         let mut looks = Vec::new();
         for Waiting { client, asked } in self.reads.take_ready(state.machine.applied()) {
             match asked {
@@ -209,7 +209,7 @@ impl Clients {
     }
 
     /// A look at a range waits for a round, if there is room. Returns whether it does.
-    pub(crate) fn wait_to_look(&mut self, client: ClientId, look: Look) -> bool {
+    pub(crate) fn wait_to_look(&mut self, client: ClientId, look: Query) -> bool {
         let has_room = self.reads.room() > 0;
         if has_room {
             self.audience.reads();

@@ -12,7 +12,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use synod_protocol::command::Record;
-use synod_protocol::message::{Consistency, Found, Granted, Keys, Look, Part, Seen, Sight, ToClient, Want};
+use synod_protocol::message::{Consistency, Found, Granted, Keys, Part, Query, Shown, Sight, ToClient, Want};
 use synod_protocol::role::Delay;
 use synod_protocol::{ClientId, LeaseId, Revision};
 use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, needs_to_look};
@@ -57,7 +57,7 @@ impl<S: Storage> Looking<S> {
     pub(crate) fn on_look(
         &mut self,
         from: ClientId,
-        look: Look,
+        look: Query,
         clients: &mut Clients,
         past: &Past,
         state: &State<S>,
@@ -75,7 +75,7 @@ impl<S: Storage> Looking<S> {
     pub(crate) fn answer(
         &mut self,
         client: ClientId,
-        look: &Look,
+        look: &Query,
         Clients { acting, idle_leases, .. }: &Clients,
         past: &Past,
         state: &State<S>,
@@ -93,7 +93,7 @@ impl<S: Storage> Looking<S> {
         tell(client, look.id, sight, state, effects);
     }
 
-    fn look(&mut self, look: &Look, past: &Past, state: &State<S>, effects: &mut Out) -> Sight {
+    fn look(&mut self, look: &Query, past: &Past, state: &State<S>, effects: &mut Out) -> Sight {
         let newest = state.machine.revision();
         let revision = look.revision.unwrap_or(newest);
         let most_bytes = state.config.tuning.chunk_bytes;
@@ -149,7 +149,7 @@ fn leases(numbers: &Keys, leases: &Leases, idle: &Idle<LeaseId>, is_for_user: bo
 }
 
 /// The first keys of a range that are attached to a lease.
-fn attached<S: Storage>(look: &Look, lease: LeaseId, state: &State<S>) -> Sight {
+fn attached<S: Storage>(look: &Query, lease: LeaseId, state: &State<S>) -> Sight {
     let mut filling = Filling::new(look, state.machine.revision(), state.config.tuning.chunk_bytes);
     for key in state.machine.leases().keys_of(lease, look.keys.first.clone()) {
         let record = state.machine.get(key);
@@ -165,7 +165,7 @@ pub(crate) fn busy<S: Storage>(state: &State<S>) -> Sight {
 }
 
 pub(crate) fn tell<S: Storage>(client: ClientId, id: u64, sight: Sight, state: &State<S>, effects: &mut Out) {
-    effects.send(client, ToClient::Seen(Seen { id, slot: state.machine.applied(), sight }));
+    effects.send(client, ToClient::Seen(Shown { id, slot: state.machine.applied(), sight }));
 }
 
 impl<S: Storage> Default for Looking<S> {
@@ -199,7 +199,7 @@ type Undone = BTreeMap<Bytes, Option<Record>>;
 
 /// The first part of what is asked for: the keys of a snapshot, but for those that are `undone`.
 fn part(
-    look: &Look,
+    look: &Query,
     revision: Revision,
     snapshot: &impl Snapshot,
     leases: &Leases,
@@ -237,7 +237,7 @@ fn part(
 
 /// A part that is being filled.
 struct Filling<'a> {
-    look: &'a Look,
+    look: &'a Query,
     part: Part,
     bytes: u64,
     /// One larger record still goes alone.
@@ -245,14 +245,14 @@ struct Filling<'a> {
 }
 
 impl<'a> Filling<'a> {
-    fn new(look: &'a Look, revision: Revision, most_bytes: u64) -> Filling<'a> {
+    fn new(look: &'a Query, revision: Revision, most_bytes: u64) -> Filling<'a> {
         let part = Part { revision, count: 0, found: Vec::new(), next: None };
         Filling { look, part, bytes: 0, most_bytes }
     }
 
     /// Takes in the next key; breaks behind the range, or where there is no more room.
     fn see(&mut self, key: &[u8], record: RecordRef<'_>, lease: Option<LeaseId>) -> ControlFlow<()> {
-        let Filling { look: Look { keys, limit, want, .. }, part, bytes, most_bytes } = self;
+        let Filling { look: Query { keys, limit, want, .. }, part, bytes, most_bytes } = self;
         if !keys.contains(key) || part.count == *limit {
             return ControlFlow::Break(());
         }

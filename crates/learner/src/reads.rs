@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use synod_protocol::message::{Look, Reads, ToAcceptor, ToProposer};
+use synod_protocol::message::{Query, Reads, ToAcceptor, ToProposer};
 use synod_protocol::role::Delay;
 use synod_protocol::{AcceptorId, ClientId, DiskAt, Positions, Rosters, Slot, Voter};
 use synod_store::Storage;
@@ -34,7 +34,7 @@ pub(crate) enum Asked {
     /// Single keys, as they came; none is much longer than one can be.
     Reads(Reads),
     /// A range.
-    Look(Look),
+    Look(Query),
 }
 
 impl Waiting {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::{Serialize, Serializer};
 use synod_protocol::brief::Brief;
-use synod_protocol::events::{AskEvents, Event, MOST_EVENTS, What};
+use synod_protocol::events::{AskEvents, MOST_EVENTS, Noted, What};
 use synod_protocol::sentences::said;
 use synod_protocol::{Ballot, ClientId, Cluster, NodeId, Slot, SlotRange};
 use tokio::time::Instant;
@@ -98,7 +98,7 @@ pub enum JourneyError {
 #[derive(Clone, Debug)]
 struct Account {
     node: NodeId,
-    events: Vec<Event>,
+    events: Vec<Noted>,
     glances: Vec<Glance>,
 }
 
@@ -267,7 +267,7 @@ fn letters(slot: Slot, accounts: &[Account]) -> Vec<Letter> {
 fn note(
     letters: &mut Vec<Letter>,
     (node, clock): (NodeId, usize),
-    event: &Event,
+    event: &Noted,
     about: impl Fn(Brief) -> Brief,
 ) {
     let peer = if let NodeId::Client(_) = event.peer { CLIENT } else { event.peer };
@@ -292,7 +292,7 @@ fn note(
     }
 }
 
-fn names_no_slot(event: &Event) -> bool {
+fn names_no_slot(event: &Noted) -> bool {
     event.what.brief().is_some_and(|brief| brief.slots().is_none())
 }
 

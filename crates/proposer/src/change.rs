@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use synod_protocol::message::{Change, Progress, ToAcceptor, ToClient, ToLearner, Wish};
-use synod_protocol::roster::Known;
+use synod_protocol::roster::Newness;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, Roster, Rosters, Slot, Voter};
 use tracing::{info, warn};
@@ -61,7 +61,7 @@ pub(crate) struct Members {
     /// The roster before the one in force, while some acceptor that only it has isn't told.
     past: Option<Arc<Roster>>,
     /// The rosters that each acceptor has recorded, as it told in this ballot.
-    known: BTreeMap<AcceptorId, Known>,
+    known: BTreeMap<AcceptorId, Newness>,
     /// Checks since another roster came in force.
     telling: u64,
 }
@@ -88,7 +88,7 @@ impl Members {
     }
 
     /// An acceptor has told which rosters it has recorded.
-    pub(crate) fn note(&mut self, acceptor: AcceptorId, known: Known) {
+    pub(crate) fn note(&mut self, acceptor: AcceptorId, known: Newness) {
         let told = self.known.entry(acceptor).or_insert(known);
         *told = known.max(*told);
     }
@@ -226,7 +226,7 @@ impl Leading {
             self.regroup(tuning, effects);
         }
         let now = &self.rosters.now;
-        let is_left = |known: &Known| known.0 == now.number && !known.1.is_none();
+        let is_left = |known: &Newness| known.0 == now.number && !known.1.is_none();
         if self.members.known.values().any(is_left) {
             let heir = Roster { number: now.number + 1, ..(**now).clone() };
             let without = heir.quorums.acceptors().collect();
@@ -266,7 +266,7 @@ impl Leading {
 
     /// Acceptors that answer, and haven't recorded the roster in force.
     fn untold(&self) -> Vec<AcceptorId> {
-        let is_untold = |(_, known): &(&AcceptorId, &Known)| known.0 < self.rosters.now.number;
+        let is_untold = |(_, known): &(&AcceptorId, &Newness)| known.0 < self.rosters.now.number;
         self.members.known.iter().filter(is_untold).map(|(acceptor, _)| *acceptor).collect()
     }
 

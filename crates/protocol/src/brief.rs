@@ -14,7 +14,13 @@ use crate::message::{
 };
 use crate::roster::Rosters;
 
-pub use kept::Kept;
+pub use kept::Retention;
+
+#[doc(hidden)]
+pub use Briefed as Told;
+
+#[doc(hidden)]
+pub use Retention as Kept;
 
 /// What a message says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -105,12 +111,12 @@ pub enum Brief {
 }
 
 /// A message that can be told in briefs.
-pub trait Told {
+pub trait Briefed {
     /// Calls `tell` with what the message says: once, or for each run of slots without a gap.
     fn brief(&self, tell: &mut impl FnMut(Brief));
 }
 
-impl Told for Message {
+impl Briefed for Message {
     fn brief(&self, tell: &mut impl FnMut(Brief)) {
         match self {
             Message::Acceptor(message) => message.brief(tell),
@@ -121,7 +127,7 @@ impl Told for Message {
     }
 }
 
-impl Told for ToAcceptor {
+impl Briefed for ToAcceptor {
     fn brief(&self, tell: &mut impl FnMut(Brief)) {
         tell(match self {
             ToAcceptor::Prepare { ballot, .. } => Brief::Prepare { ballot: *ballot },
@@ -137,7 +143,7 @@ impl Told for ToAcceptor {
     }
 }
 
-impl Told for ToProposer {
+impl Briefed for ToProposer {
     fn brief(&self, tell: &mut impl FnMut(Brief)) {
         tell(match self {
             ToProposer::Promise(promise) => {
@@ -160,13 +166,13 @@ impl Told for ToProposer {
     }
 }
 
-impl Told for ToLearner {
+impl Briefed for ToLearner {
     fn brief(&self, tell: &mut impl FnMut(Brief)) {
         tell(to_learner(self));
     }
 }
 
-impl Told for ToClient {
+impl Briefed for ToClient {
     fn brief(&self, tell: &mut impl FnMut(Brief)) {
         tell(to_client(self));
     }

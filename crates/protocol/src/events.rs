@@ -10,12 +10,15 @@ use crate::brief::Brief;
 use crate::durations::Durations;
 use crate::ids::{NodeId, Slot, SlotRange};
 
+#[doc(hidden)]
+pub use Noted as Event;
+
 /// Events in one answer, at most: so many always fit 64 KiB.
 pub const MOST_EVENTS: usize = 800;
 
 /// What a process did or noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Event {
+pub struct Noted {
     /// Its number, from 1 in each life of the process. Later events have higher numbers.
     pub seq: u64,
     /// When, in microseconds of the process's own clock.
@@ -87,7 +90,7 @@ pub struct Events {
     /// The process's own clock at this answer, in microseconds.
     pub now_us: u64,
     /// The events asked for, oldest first.
-    pub events: Vec<Event>,
+    pub events: Vec<Noted>,
     /// Ask for events after this number next.
     pub upto: u64,
     /// Events after the number asked for that were overwritten by newer ones.
@@ -162,7 +165,7 @@ mod tests {
     fn the_largest_answer_fits_64_kib() {
         let ballot = Ballot::NONE;
         let what = What::Sent(Brief::Nack { ballot, promised: ballot });
-        let event = Event { seq: 1, at_us: 2, sync_us: 3, peer: ClientId(4).into(), what };
+        let event = Noted { seq: 1, at_us: 2, sync_us: 3, peer: ClientId(4).into(), what };
         let mut chosen = Durations::default();
         chosen.note(u64::MAX);
         let (synced, turns) = (chosen.clone(), chosen.clone());

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::ids::{ClusterId, DiskId, NodeId};
-use crate::roster::{Known, Rosters};
+use crate::roster::{Newness, Rosters};
 
 /// Most calls in one [`AskBack`]: so many fit a frame before the hello.
 pub const CALLS: usize = 64;
@@ -35,7 +35,7 @@ pub struct Hello {
     /// What the role adds.
     pub standing: Standing,
     /// The rosters that it knows.
-    pub known: Known,
+    pub known: Newness,
     /// The number of this call: random if the caller is a member, otherwise 0. Also 0 in the
     /// answer.
     pub call: u64,
@@ -51,7 +51,7 @@ impl Hello {
             to: to.into(),
             limits: cluster.limits_hash(),
             standing: Standing::default(),
-            known: Known::default(),
+            known: Newness::default(),
             call: 0,
             namesake: None,
         }
@@ -296,7 +296,7 @@ mod tests {
             from: from.into(),
             to: to.into(),
             limits: 77,
-            known: Known::default(),
+            known: Newness::default(),
             standing: Standing { cluster: cluster.map(ClusterId), ..Standing::default() },
             call: 0,
             namesake: None,

@@ -27,7 +27,7 @@ use crate::command::{Opened, Reply, SessionId};
 use crate::ids::{Ballot, DiskId, ProposerId, Revision, Slot};
 use crate::positions::{DiskAt, Positions};
 use crate::rights::Actor;
-use crate::roster::{Known, Rosters};
+use crate::roster::{Newness, Rosters};
 use crate::txn::Done;
 use crate::value::{Entry, Value};
 
@@ -36,13 +36,19 @@ pub use address::{Address, Message};
 pub use attach::{Attach, AttachState};
 pub use change::{Change, Progress, Wish};
 pub use formation::{FormStep, Formation, Founding};
-pub use look::{Event, Granted, Look, Part, Place, Seen, Sight, Want, Watch};
+pub use look::{Event, Granted, Part, Place, Query, Shown, Sight, Want, Watch};
 pub use reads::{
     AsOf, Consistency, Read, ReadOutcome, ReadReplies, ReadRepliesBuilder, ReadReply, Reads, ReadsBuilder,
 };
 pub use snapshot::{Chains, NoSnapshot, SnapshotChunk, SnapshotFetch};
 pub use status::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status, Transfer};
 pub use votes::{Accepted, Promise, Vote};
+
+#[doc(hidden)]
+pub use Query as Look;
+
+#[doc(hidden)]
+pub use Shown as Seen;
 
 /// The messages that an acceptor receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -62,14 +68,14 @@ pub enum ToAcceptor {
         /// Comes back in the answer.
         probe: u64,
         /// The rosters that the sender knows.
-        known: Known,
+        known: Newness,
     },
     /// Asks for the highest slot that the acceptor voted on.
     QuorumRead {
         /// Comes back in the answer.
         round: u64,
         /// The rosters that the sender knows.
-        known: Known,
+        known: Newness,
     },
     /// Asks for chosen values.
     Fetch(Fetch),
@@ -197,7 +203,7 @@ pub struct Subscribe {
     /// How to stream values to it.
     pub wants: Wants,
     /// The rosters that it knows.
-    pub known: Known,
+    pub known: Newness,
 }
 
 /// How a leader streams chosen values to a learner.
@@ -289,7 +295,7 @@ pub enum ToLearner {
         request: u64,
     },
     /// A client looks at many keys.
-    Look(Look),
+    Look(Query),
     /// A client wants to hear of the next changes.
     Watch(Watch),
     /// It no longer does.
@@ -372,7 +378,7 @@ pub enum ToClient {
         status: Status,
     },
     /// What a learner sees of many keys.
-    Seen(Seen),
+    Seen(Shown),
     /// The results of a transaction's steps. They come before its reply, or never: a learner to
     /// which the client turns later doesn't have them.
     Done {

@@ -16,6 +16,9 @@ use crate::limits::Limits;
 use crate::quorum::QuorumSystem;
 use crate::wire;
 
+#[doc(hidden)]
+pub use Newness as Known;
+
 /// An acceptor, as the disk that it votes with.
 pub type Voter = (AcceptorId, DiskId);
 
@@ -134,7 +137,7 @@ impl Default for Rosters {
 
 /// How new a process's knowledge of rosters is: the number of the roster in force, and the ballot
 /// of the latest vote for its heir.
-pub type Known = (u64, Ballot);
+pub type Newness = (u64, Ballot);
 
 impl Rosters {
     /// After the formation with this roster.
@@ -143,12 +146,12 @@ impl Rosters {
     }
 
     /// How new this is.
-    pub fn known(&self) -> Known {
+    pub fn known(&self) -> Newness {
         (self.now.number, self.heir.as_ref().map_or(Ballot::NONE, |(ballot, _)| *ballot))
     }
 
     /// These rosters, for somebody who knows no more than `known`; nothing if it isn't news.
-    pub fn news_for(&self, known: Known) -> Option<Box<Rosters>> {
+    pub fn news_for(&self, known: Newness) -> Option<Box<Rosters>> {
         (self.known() > known).then(|| Box::new(self.clone()))
     }
 

@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use bytes::Bytes;
 use synod_client::Ended;
-use synod_protocol::brief::Told;
+use synod_protocol::brief::Briefed;
 use synod_protocol::hello::Greeting;
 use synod_protocol::message::{Message, ToLearner};
 use synod_protocol::sentences::said;

@@ -12,7 +12,7 @@ use synod_protocol::message::{
     Fetched, Message, SnapshotChunk, Status, Subscribe, ToAcceptor, ToClient, ToLearner, ToProposer, Wants,
     Wish,
 };
-use synod_protocol::roster::Known;
+use synod_protocol::roster::Newness;
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, DiskId, LearnerId, NodeId, ProposerId, Roster, Slot, Value, wire,
 };
@@ -57,7 +57,7 @@ fn synced() -> Vec<Message> {
         synced,
         pinned: None,
         wants: Wants::Late,
-        known: Known::default(),
+        known: Newness::default(),
     }))]
 }
 

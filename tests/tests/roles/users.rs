@@ -3,7 +3,7 @@
 use synod_learner::{Config, Learner};
 use synod_protocol::command::{BatchBuilder, Call, Command, Operation, Refusal, SessionId};
 use synod_protocol::message::{
-    Chosen, Consistency, Keys, Message, Place, Read, ReadOutcome, Seen, Sight, ToClient, ToLearner, Watch,
+    Chosen, Consistency, Keys, Message, Place, Read, ReadOutcome, Shown, Sight, ToClient, ToLearner, Watch,
 };
 use synod_protocol::rights::{Access, Actor, Change};
 use synod_protocol::role::{Effects, NothingToPersist, Role};
@@ -92,7 +92,7 @@ fn a7_a_watch_ends_with_its_right() {
     asked.change(&Change::Take { user: "u".into(), role: "r".into() });
     let told = asked.call(Operation::Put { key: b"a", value: b"secret" });
     let is_over = |message: &ToClient| {
-        matches!(message, ToClient::Seen(Seen { sight: Sight::Refused(Refusal::Denied), .. }))
+        matches!(message, ToClient::Seen(Shown { sight: Sight::Refused(Refusal::Denied), .. }))
     };
     assert!(told.iter().all(is_over) && !told.is_empty(), "A7: a watch outlives its right: {told:?}");
 }

@@ -40,7 +40,7 @@ fn s12_positions_of_others_are_kept_when_told_at_the_promised_ballot() {
     world.restart();
     assert_eq!(known(&world), highest);
     assert_eq!(promise(world.one(P1, prepare(5, 1, 0))).positions, highest);
-    let read = world.one(L1, ToAcceptor::QuorumRead { round: 1, known: Known::default() });
+    let read = world.one(L1, ToAcceptor::QuorumRead { round: 1, known: Newness::default() });
     let Some(Message::Learner(ToLearner::QuorumReadReply { positions: told, .. })) = read else { panic!() };
     assert_eq!(told, highest);
     // A full disk keeps its last room for promises and floors.

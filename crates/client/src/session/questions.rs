@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use synod_protocol::Revision;
-use synod_protocol::message::{Consistency, Keys, Look, Message, Place, ToLearner, Want, Watch};
+use synod_protocol::message::{Consistency, Keys, Message, Place, Query, ToLearner, Want, Watch};
 use synod_protocol::random::Random;
 
 /// A look unanswered for this long is sent again, or later if replies take longer.
@@ -30,7 +30,7 @@ const ELSEWHERE: Duration = Duration::from_secs(u64::MAX);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
     /// How keys are.
-    Look(Look),
+    Look(Query),
     /// What changes.
     Watch(Watch),
 }
@@ -146,7 +146,7 @@ impl<T> Questions<T> {
     fn ask_level(&mut self, now: Duration) {
         self.leveled = (now, self.next);
         let (consistency, keys, want) = (Consistency::Linearizable, Keys::none(), Want::Count);
-        let look = Look { id: 0, consistency, revision: None, keys, limit: 0, want };
+        let look = Query { id: 0, consistency, revision: None, keys, limit: 0, want };
         self.begin(None, Question::Look(look), now + LEVEL);
     }
 

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use synod_protocol::command::lease_bytes;
-use synod_protocol::message::{Keys, Look, Seen, Sight, Want};
+use synod_protocol::message::{Keys, Query, Shown, Sight, Want};
 use synod_protocol::txn::{Action, Txn};
 use synod_protocol::{LeaseId, Revision};
 
@@ -84,9 +84,9 @@ fn d14_a_list_of_the_past_tells_the_leases_of_then() {
     driver.choose(4, &[batch(&[put(session, 3, b"k", b"without")])]);
     for (revision, lease) in [(1, Some(LEASE)), (2, None)] {
         let (consistency, keys, want) = (Consistency::Stale, Keys::all(), Want::Records);
-        let look = Look { id: 1, consistency, revision: Some(Revision(revision)), keys, limit: 9, want };
+        let look = Query { id: 1, consistency, revision: Some(Revision(revision)), keys, limit: 9, want };
         let sent = to_client(&driver.hear(C7, ToLearner::Look(look)), C7);
-        let [ToClient::Seen(Seen { sight: Sight::Part(part), .. })] = &sent[..] else { panic!("{sent:?}") };
+        let [ToClient::Seen(Shown { sight: Sight::Part(part), .. })] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(part.found[0].record.lease, lease, "at revision {revision}");
     }
 }

@@ -1,18 +1,18 @@
 //! Lists that wait, and the states that are kept for their next parts.
 
 use synod_protocol::Revision;
-use synod_protocol::message::{Keys, Look, Seen, Sight, Want};
+use synod_protocol::message::{Keys, Query, Shown, Sight, Want};
 
 use super::reads::answer;
 use super::*;
 
 fn look(id: u64, consistency: Consistency, revision: Option<Revision>) -> ToLearner {
-    ToLearner::Look(Look { id, consistency, revision, keys: Keys::all(), limit: 9, want: Want::Records })
+    ToLearner::Look(Query { id, consistency, revision, keys: Keys::all(), limit: 9, want: Want::Records })
 }
 
 fn seen(sent: &Sent, client: ClientId) -> Vec<(u64, Sight)> {
     let seen = |message| match message {
-        ToClient::Seen(Seen { id, sight, .. }) => Some((id, sight)),
+        ToClient::Seen(Shown { id, sight, .. }) => Some((id, sight)),
         _ => None,
     };
     to_client(sent, client).into_iter().filter_map(seen).collect()

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use synod_protocol::command::{Refusal, signed};
-use synod_protocol::message::{Attach, AttachState, Keys, Look, Place, Seen, Sight, Want, Watch};
+use synod_protocol::message::{Attach, AttachState, Keys, Place, Query, Shown, Sight, Want, Watch};
 use synod_protocol::rights::{Access, Actor, Change};
 use synod_protocol::{LeaseId, wire};
 
@@ -54,14 +54,14 @@ impl Scene {
     /// What client 7 sees of these keys.
     fn look(&mut self, keys: Keys, want: Want) -> Sight {
         let (consistency, revision) = (Consistency::Stale, None);
-        let look = Look { id: 1, consistency, revision, keys, limit: u64::MAX, want };
+        let look = Query { id: 1, consistency, revision, keys, limit: u64::MAX, want };
         sight(&self.driver.hear(C7, ToLearner::Look(look))).expect("looks are answered at once")
     }
 }
 
 fn sight(sent: &Sent) -> Option<Sight> {
     to_client(sent, C7).into_iter().find_map(|message| match message {
-        ToClient::Seen(Seen { sight, .. }) => Some(sight),
+        ToClient::Seen(Shown { sight, .. }) => Some(sight),
         _ => None,
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use synod_protocol::Revision;
-use synod_protocol::message::{Attach, Event, Keys, Place, Seen, Sight, Watch};
+use synod_protocol::message::{Attach, Event, Keys, Place, Shown, Sight, Watch};
 use synod_protocol::rights::Actor;
 use synod_protocol::txn::{Action, Done, Txn};
 
@@ -21,7 +21,7 @@ fn watch(id: u64, keys: Keys, after: Place) -> ToLearner {
 fn sights(sent: &Sent, client: ClientId) -> Vec<(u64, Sight)> {
     let seen = to_client(sent, client).into_iter();
     seen.filter_map(|message| {
-        if let ToClient::Seen(Seen { id, sight, .. }) = message { Some((id, sight)) } else { None }
+        if let ToClient::Seen(Shown { id, sight, .. }) = message { Some((id, sight)) } else { None }
     })
     .collect()
 }

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use synod_protocol::brief::{Brief, Kept};
-use synod_protocol::events::{AskEvents, Event, What};
+use synod_protocol::brief::{Brief, Retention};
+use synod_protocol::events::{AskEvents, Noted, What};
 use synod_protocol::{Cluster, NodeId, Slot};
 
 use super::{
@@ -122,7 +122,7 @@ impl Minute {
 
 /// Whether a message is work on a slot.
 fn is_work(brief: &Brief) -> bool {
-    brief.kept() == Kept::AsWork
+    brief.kept() == Retention::AsWork
 }
 
 fn rare(accounts: &[Account]) -> Vec<Letter> {
@@ -153,7 +153,7 @@ fn sample(accounts: &[Account], every: u64) -> Vec<Slot> {
 
 /// What all processes tell of one slot, and the commands that may be in it.
 fn about(slot: Slot, accounts: &[Account]) -> Vec<Account> {
-    let is_about = |event: &&Event| match event.what.brief() {
+    let is_about = |event: &&Noted| match event.what.brief() {
         Some(Brief::Propose | Brief::Forward) => true,
         Some(
             brief @ (Brief::Accept { .. }
@@ -197,8 +197,8 @@ fn would_know(
 ) -> bool {
     let Some(clock) = accounts.iter().position(|account| account.node == who) else { return false };
     let events = &accounts[clock].events;
-    let time = |event: &Event| at(Moment { clock, us: event.at_us });
-    let is_like = |event: &Event| event.what.brief().is_some_and(is_work) == is_work(brief);
+    let time = |event: &Noted| at(Moment { clock, us: event.at_us });
+    let is_like = |event: &Noted| event.what.brief().is_some_and(is_work) == is_work(brief);
     events.iter().any(|event| is_like(event) && time(event) < sent_us)
         && events.iter().any(|event| time(event) > sent_us)
 }

@@ -36,7 +36,7 @@ struct World {
     random: StdRng,
     /// True time at which each clock began.
     began_us: BTreeMap<NodeId, u64>,
-    events: BTreeMap<NodeId, Vec<(u64, Event)>>,
+    events: BTreeMap<NodeId, Vec<(u64, Noted)>>,
 }
 
 impl World {
@@ -49,7 +49,7 @@ impl World {
 
     fn note(&mut self, node: NodeId, peer: NodeId, what: What, true_us: u64, sync_us: u32) {
         let at_us = true_us - self.began_us[&node];
-        self.events.entry(node).or_default().push((true_us, Event { seq: 0, at_us, sync_us, peer, what }));
+        self.events.entry(node).or_default().push((true_us, Noted { seq: 0, at_us, sync_us, peer, what }));
     }
 
     /// Sends a message at that time; tells when it arrived.
@@ -105,7 +105,7 @@ impl World {
 
     /// When, by the true clock, this message was sent or came.
     fn truth(&self, node: NodeId, peer: NodeId, brief: Brief, is_sent: bool) -> u64 {
-        let is_it = |event: &Event| match event.what {
+        let is_it = |event: &Noted| match event.what {
             What::Sent(told) => is_sent && only(SLOT, told) == brief,
             What::Received(told) => !is_sent && only(SLOT, told) == brief,
             What::Connected | What::Disconnected => false,
@@ -201,7 +201,7 @@ fn a_minute_tells_of_a_dead_leader_an_election_and_a_lost_answer() {
             world.send((acceptor, P2), Brief::Promise { ballot, votes: 0 }, asked_us + 3, 0);
         }
         let lost = AcceptorId(ACCEPTORS).into();
-        let is_lost = |event: &Event| event.peer == lost && matches!(event.what, What::Received(_));
+        let is_lost = |event: &Noted| event.peer == lost && matches!(event.what, What::Received(_));
         let accounts = {
             world.note(P2, L1, What::Connected, killed_us + 40_000, 0);
             let mut accounts = world.accounts(&[P1]);

@@ -5,7 +5,7 @@ use crate::ids::SlotRange;
 
 /// How long a process remembers what it has said or heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum Retention {
     /// Not at all: said again and again, whatever happens.
     Never,
     /// Among its latest work on slots: seconds under load.
@@ -17,7 +17,7 @@ pub enum Kept {
 impl Brief {
     /// How long a process remembers it.
     #[inline]
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> Retention {
         self.facts().0
     }
 
@@ -28,23 +28,23 @@ impl Brief {
     }
 
     #[inline]
-    fn facts(&self) -> (Kept, Option<SlotRange>) {
+    fn facts(&self) -> (Retention, Option<SlotRange>) {
         match *self {
             Brief::Accept { slots, .. }
             | Brief::Accepted { slots, .. }
             | Brief::Chosen { slots, .. }
-            | Brief::Replies { slots, .. } => (Kept::AsWork, Some(slots)),
-            Brief::Fetch { first, last } => (Kept::AsWork, SlotRange::new(first, last)),
-            Brief::Fetched { slots } => (Kept::AsWork, slots),
-            Brief::Settle { slot } => (Kept::AsWork, Some(SlotRange { first: slot, last: slot })),
-            Brief::Propose | Brief::Forward | Brief::Refused { .. } => (Kept::AsWork, None),
+            | Brief::Replies { slots, .. } => (Retention::AsWork, Some(slots)),
+            Brief::Fetch { first, last } => (Retention::AsWork, SlotRange::new(first, last)),
+            Brief::Fetched { slots } => (Retention::AsWork, slots),
+            Brief::Settle { slot } => (Retention::AsWork, Some(SlotRange { first: slot, last: slot })),
+            Brief::Propose | Brief::Forward | Brief::Refused { .. } => (Retention::AsWork, None),
             Brief::Prepare { .. }
             | Brief::Promise { .. }
             | Brief::Nack { .. }
             | Brief::Full { .. }
             | Brief::Rosters { .. }
             | Brief::Change { .. }
-            | Brief::Form => (Kept::AsRare, None),
+            | Brief::Form => (Retention::AsRare, None),
             Brief::Heartbeat { .. }
             | Brief::Follows { .. }
             | Brief::Probe
@@ -68,7 +68,7 @@ impl Brief {
             | Brief::Changes
             | Brief::Formed
             | Brief::AskStatus
-            | Brief::Status => (Kept::Never, None),
+            | Brief::Status => (Retention::Never, None),
         }
     }
 

@@ -31,7 +31,7 @@ pub enum Want {
 
 /// A question about many keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Look {
+pub struct Query {
     /// The client's number for it.
     pub id: u64,
     /// How fresh the answer must be.
@@ -46,7 +46,7 @@ pub struct Look {
     pub want: Want,
 }
 
-impl Look {
+impl Query {
     /// Turns to what follows this part, at the same revision. False if nothing does.
     pub fn go_on(&mut self, part: &Part) -> bool {
         self.revision = Some(part.revision);
@@ -99,9 +99,9 @@ pub struct Event {
     pub after: Option<Record>,
 }
 
-/// The answer to a [`Look`] or a [`Watch`].
+/// The answer to a [`Query`] or a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Seen {
+pub struct Shown {
     /// The client's number for the question.
     pub id: u64,
     /// The applied slot at which it was answered.

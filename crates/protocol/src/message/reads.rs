@@ -168,11 +168,11 @@ pub enum ReadOutcome {
 struct Answered {
     id: u64,
     as_of: AsOf,
-    found: Found,
+    found: ReadHead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-enum Found {
+enum ReadHead {
     Nothing,
     Value { stamp: Stamp, bytes: u32, lease: Option<LeaseId> },
     Busy { retry_ms: u64 },
@@ -202,10 +202,10 @@ impl ReadReplies {
         let (values, mut at) = (self.values.bytes(), 0);
         self.answered.iter().map_while(move |Answered { id, as_of, found }| {
             let outcome = match *found {
-                Found::Nothing => ReadOutcome::Value(None),
-                Found::Busy { retry_ms } => ReadOutcome::Busy { retry_ms },
-                Found::Refused(refusal) => ReadOutcome::Refused(refusal),
-                Found::Value { stamp, bytes, lease } => {
+                ReadHead::Nothing => ReadOutcome::Value(None),
+                ReadHead::Busy { retry_ms } => ReadOutcome::Busy { retry_ms },
+                ReadHead::Refused(refusal) => ReadOutcome::Refused(refusal),
+                ReadHead::Value { stamp, bytes, lease } => {
                     let end = at + bytes as usize;
                     let lent = values.get(at..end)?;
                     let small = lent.len() < SHARED_BYTES.max(values.len() / SHARED_PART);
@@ -220,8 +220,8 @@ impl ReadReplies {
 
     pub(crate) fn adds_up(&self) -> bool {
         let bytes = self.answered.iter().map(|answered| match answered.found {
-            Found::Value { bytes, .. } => bytes,
-            Found::Nothing | Found::Busy { .. } | Found::Refused(_) => 0,
+            ReadHead::Value { bytes, .. } => bytes,
+            ReadHead::Nothing | ReadHead::Busy { .. } | ReadHead::Refused(_) => 0,
         });
         sum(bytes) == self.values.len() as u64
     }
@@ -265,7 +265,7 @@ impl ReadRepliesBuilder {
     #[inline]
     pub fn push(&mut self, id: u64, as_of: AsOf, record: Option<(Stamp, &[u8], Option<LeaseId>)>) {
         let found = match record {
-            None => Found::Nothing,
+            None => ReadHead::Nothing,
             Some((stamp, value, lease)) => {
                 if self.values.is_empty() {
                     let expected =
@@ -273,7 +273,7 @@ impl ReadRepliesBuilder {
                     self.values.reserve(expected.min(EXPECTED_BYTES));
                 }
                 self.values.extend_from_slice(value);
-                Found::Value { stamp, bytes: length_of(value), lease }
+                ReadHead::Value { stamp, bytes: length_of(value), lease }
             }
         };
         self.push_found(id, as_of, found);
@@ -281,16 +281,16 @@ impl ReadRepliesBuilder {
 
     /// Adds a Busy reply.
     pub fn push_busy(&mut self, id: u64, as_of: AsOf, retry_ms: u64) {
-        self.push_found(id, as_of, Found::Busy { retry_ms });
+        self.push_found(id, as_of, ReadHead::Busy { retry_ms });
     }
 
     /// Adds the reply to a read that its client may not make.
     pub fn push_refused(&mut self, id: u64, as_of: AsOf, refusal: Refusal) {
-        self.push_found(id, as_of, Found::Refused(refusal));
+        self.push_found(id, as_of, ReadHead::Refused(refusal));
     }
 
     #[inline]
-    fn push_found(&mut self, id: u64, as_of: AsOf, found: Found) {
+    fn push_found(&mut self, id: u64, as_of: AsOf, found: ReadHead) {
         self.answered.push(Answered { id, as_of, found });
     }
 

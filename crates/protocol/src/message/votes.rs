@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Ballot, Slot, SlotRange};
 use crate::positions::{DiskAt, Positions};
-use crate::roster::{Known, Rosters};
+use crate::roster::{Newness, Rosters};
 use crate::value::Value;
 
 /// An acceptor's promise, or a chunk of it (S4).
@@ -59,7 +59,7 @@ pub struct Accepted {
     /// About how many bytes of votes its disk has room for.
     pub room_bytes: u64,
     /// Which rosters it has recorded.
-    pub known: Known,
+    pub known: Newness,
 }
 
 impl Accepted {

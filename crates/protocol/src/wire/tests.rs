@@ -6,7 +6,7 @@ mod golden;
 use super::*;
 use crate::brief::Brief;
 use crate::command::{Call, Operation, SessionId, Stamp};
-use crate::events::{AskEvents, Counts, Event, Events, Health, What};
+use crate::events::{AskEvents, Counts, Events, Health, Noted, What};
 use crate::hello::{Hello, Standing};
 use crate::ids::{AcceptorId, Ballot, ClusterId, DiskId, ProposerId, Revision, Slot, SlotRange};
 use crate::message::{Accept, AsOf, Consistency, Read, ReadRepliesBuilder, SnapshotFetch};
@@ -195,7 +195,7 @@ fn golden_bytes_of_a_viewers_question_and_its_answer() {
     assert_eq!(bytes(&Aside::Ask(ask)), expected);
     let slots = SlotRange { first: Slot(8), last: Slot(9) };
     let what = What::Sent(Brief::Accepted { ballot: ballot(), slots });
-    let event = Event { seq: 6, at_us: 7, sync_us: 8, peer: ProposerId(2).into(), what };
+    let event = Noted { seq: 6, at_us: 7, sync_us: 8, peer: ProposerId(2).into(), what };
     let counts = Counts { writes: 1, reads: 2, ..Counts::default() };
     let health = Health { version: "0.1.0".into(), free_bytes: Some(7), certified_until: None };
     let events = Events { life: 3, now_us: 9, events: vec![event], upto: 6, overwritten: 4, counts, health };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use synod_client::session::Question;
 use synod_client::{CallError, Ended, Failure, Told};
 use synod_protocol::command::Refusal;
-use synod_protocol::message::{Consistency, Found, Keys, Look, Part, Place, Want, Watch};
+use synod_protocol::message::{Consistency, Found, Keys, Part, Place, Query, Want, Watch};
 use synod_protocol::{Revision, Slot};
 
 use super::txns::{ACCOUNTS, sum_is_kept};
@@ -22,7 +22,7 @@ pub(super) struct Listing {
     /// The highest revision that any client had been told of when it began.
     since: Revision,
     /// Asks for the next part.
-    pub(super) look: Look,
+    pub(super) look: Query,
     found: Vec<Found>,
     /// Number of parts so far.
     parts: u64,
@@ -48,8 +48,8 @@ impl Listing {
     }
 }
 
-fn look(keys: Keys, limit: u64, want: Want) -> Look {
-    Look { id: 0, consistency: Consistency::Linearizable, revision: None, keys, limit, want }
+fn look(keys: Keys, limit: u64, want: Want) -> Query {
+    Query { id: 0, consistency: Consistency::Linearizable, revision: None, keys, limit, want }
 }
 
 /// What a client has heard of the keys that it watches.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use synod_acceptor::{Acceptor, Record};
 use synod_learner::Learner;
 use synod_proposer::Proposer;
-use synod_protocol::brief::{Brief, Told};
+use synod_protocol::brief::{Brief, Briefed};
 use synod_protocol::message::{Accept, Message, ProposerStatus, ToAcceptor};
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, NodeId, Roster, Rosters, Slot, Value,

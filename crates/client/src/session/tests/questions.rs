@@ -1,7 +1,7 @@
 //! Watches go on where they were, whichever connection an answer comes from.
 
 use synod_protocol::LearnerId;
-use synod_protocol::message::{Keys, Look, Part, Place, Seen, Sight, Want, Watch};
+use synod_protocol::message::{Keys, Part, Place, Query, Shown, Sight, Want, Watch};
 use synod_protocol::rights::Actor;
 
 use super::*;
@@ -37,7 +37,7 @@ fn a_late_answer_moves_no_watch_that_was_sent_again() {
         assert_eq!(bench.home(), home);
         watches.extend(questions(&mut bench).0);
         let part = Part { revision: Revision(9), count: 0, found: Vec::new(), next: None };
-        bench.tell(home, ToClient::Seen(Seen { id: looks[0], slot: Slot(9), sight: Sight::Part(part) }));
+        bench.tell(home, ToClient::Seen(Shown { id: looks[0], slot: Slot(9), sight: Sight::Part(part) }));
     }
     assert!(watches.len() > 1 && watches.iter().all(|watch| watch.after == after), "{watches:?}");
 }
@@ -59,7 +59,7 @@ fn i14_more_watches_are_sent_only_when_the_learner_has_taken_those_before() {
         sent += watches.len();
         let Some(id) = looks.last().copied() else { break };
         let part = Part { revision: Revision(9), count: 0, found: Vec::new(), next: None };
-        bench.tell(home, ToClient::Seen(Seen { id, slot: Slot(9), sight: Sight::Part(part) }));
+        bench.tell(home, ToClient::Seen(Shown { id, slot: Slot(9), sight: Sight::Part(part) }));
         bench.pass(ms(1));
     }
     assert_eq!(sent, 20_000);
@@ -70,7 +70,7 @@ fn without_a_learner_a_question_waits_for_its_deadline_and_nothing_spins() {
     let mut bench = Bench::new();
     bench.dead = (1..=3).map(|id| LearnerId(id).into()).collect();
     let (consistency, keys, want) = (Consistency::Linearizable, Keys::all(), Want::Count);
-    let look = Look { id: 0, consistency, revision: None, keys, limit: 1, want };
+    let look = Query { id: 0, consistency, revision: None, keys, limit: 1, want };
     bench.session.ask(1, Question::Look(look), ms(2_000));
     bench.pass(ms(1_900));
     assert_eq!(bench.ended(), []);
@@ -82,7 +82,7 @@ fn without_a_learner_a_question_waits_for_its_deadline_and_nothing_spins() {
 fn a_list_is_asked_for_again_at_once_when_its_learner_is_gone() {
     let mut bench = Bench::new();
     let (consistency, keys, want) = (Consistency::Linearizable, Keys::all(), Want::Count);
-    let look = Look { id: 0, consistency, revision: None, keys, limit: 1, want };
+    let look = Query { id: 0, consistency, revision: None, keys, limit: 1, want };
     bench.session.ask(1, Question::Look(look), ms(60_000));
     bench.pass(ms(1));
     let (gone, (_, asked)) = (bench.home(), questions(&mut bench));
@@ -114,7 +114,7 @@ fn a_client_that_only_watches_notices_that_its_learner_is_silent() {
     let (silent, (_, looks)) = (bench.home(), questions(&mut bench));
     for id in looks {
         let part = Part { revision: Revision(9), count: 0, found: Vec::new(), next: None };
-        bench.tell(silent, ToClient::Seen(Seen { id, slot: Slot(9), sight: Sight::Part(part) }));
+        bench.tell(silent, ToClient::Seen(Shown { id, slot: Slot(9), sight: Sight::Part(part) }));
     }
     bench.silent.insert(silent);
     bench.pass(ms(60_000));
@@ -145,7 +145,7 @@ fn a_client_whose_watches_have_ended_asks_nothing_any_more() {
     bench.pass(ms(10));
     let id = questions(&mut bench).0[0].id;
     let sight = Sight::Changes { events: Vec::new(), upto: after };
-    bench.tell(bench.home(), ToClient::Seen(Seen { id, slot: Slot(9), sight }));
+    bench.tell(bench.home(), ToClient::Seen(Shown { id, slot: Slot(9), sight }));
     assert_eq!(bench.ended().len(), 1);
     bench.pass(ms(2_000));
     questions(&mut bench);
@@ -157,11 +157,12 @@ fn a_client_whose_watches_have_ended_asks_nothing_any_more() {
 fn a_list_that_busy_learners_never_gave_ends_as_busy() {
     let mut bench = Bench::new();
     let (consistency, keys, want) = (Consistency::Linearizable, Keys::all(), Want::Count);
-    let look = Look { id: 0, consistency, revision: None, keys, limit: 1, want };
+    let look = Query { id: 0, consistency, revision: None, keys, limit: 1, want };
     bench.session.ask(1, Question::Look(look), ms(2_000));
     bench.pass(ms(10));
     let id = questions(&mut bench).1[0];
-    bench.tell(bench.home(), ToClient::Seen(Seen { id, slot: Slot(9), sight: Sight::Busy { retry_ms: 50 } }));
+    bench
+        .tell(bench.home(), ToClient::Seen(Shown { id, slot: Slot(9), sight: Sight::Busy { retry_ms: 50 } }));
     bench.dead = (1..=3).map(|id| LearnerId(id).into()).collect();
     bench.pass(ms(2_000));
     assert_eq!(bench.ended(), [(1, Err(Failure::Busy.into()))]);

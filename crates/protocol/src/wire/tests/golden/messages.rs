@@ -158,7 +158,7 @@ pub(super) fn to_learners() -> Vec<ToLearner> {
         reads(),
         ToLearner::Forward(propose()),
         ToLearner::Status { request: 1 },
-        ToLearner::Look(Look {
+        ToLearner::Look(Query {
             id: 4,
             consistency: Consistency::Linearizable,
             revision: Some(Revision(2)),
@@ -280,7 +280,7 @@ pub(super) fn to_clients() -> Vec<ToClient> {
     ];
     let steps = vec![Done::Put, Done::Deleted(2), Done::Read(Vec::new()), Done::Txn(true)];
     all.push(ToClient::Done { session: session(), sequence: 5, revision: Revision(6), steps });
-    all.extend(sights().into_iter().map(|sight| ToClient::Seen(Seen { id: 4, slot: Slot(9), sight })));
+    all.extend(sights().into_iter().map(|sight| ToClient::Seen(Shown { id: 4, slot: Slot(9), sight })));
     all.extend(statuses().into_iter().map(|status| ToClient::Status { request: 1, status }));
     all
 }
