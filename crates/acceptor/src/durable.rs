@@ -20,7 +20,7 @@ use synod_protocol::wire::Payload;
 use synod_protocol::{AcceptorId, Ballot, ClusterId, Positions, Rosters, Slot, SlotRange, Value};
 
 use crate::record::Record;
-use crate::vote::{Kept, Voted};
+use crate::vote::{StoredVote, Voted};
 
 /// The durable state without the votes: the head of every journal segment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -190,7 +190,7 @@ impl Durable {
 
     /// Chosen values of the slots from `first` to `last`, without a gap, and only within the held
     /// prefix (S6: no others may be served).
-    pub fn held_values(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, &Kept)> {
+    pub fn held_values(&self, first: Slot, last: Slot) -> impl Iterator<Item = (Slot, &StoredVote)> {
         let last = last.min(self.head.held);
         let mut next = first.max(Slot::FIRST);
         std::iter::from_fn(move || {
@@ -264,7 +264,7 @@ impl Durable {
         match record {
             Record::Voted { ballot, entries, .. } => {
                 for entry in entries.iter().filter(|entry| entry.slot >= self.head.floor) {
-                    let (slot, value) = (entry.slot, Kept::Memory(entry.value.clone()));
+                    let (slot, value) = (entry.slot, StoredVote::Memory(entry.value.clone()));
                     self.memory_bytes += entry.value.len() as u64;
                     self.evicted = self.evicted.min(slot.previous());
                     let old = self.votes.insert(slot, Voted { ballot: *ballot, value });

@@ -11,9 +11,12 @@ use crate::durable::{Durable, Head};
 use crate::record::Record;
 use crate::replay::{Replay, SegmentHead};
 
+#[doc(hidden)]
+pub use JournalItem as Found;
+
 /// What a journal holds, in the order in which it was written.
 #[derive(Debug)]
-pub enum Found<'a> {
+pub enum JournalItem<'a> {
     /// A segment begins.
     Segment {
         /// Its number.
@@ -39,18 +42,18 @@ pub enum Found<'a> {
 /// Whatever would keep the acceptor from starting: above all damage, with its file and offset.
 pub fn inspect<D: Disk>(
     disk: D,
-    mut tell: impl FnMut(Found<'_>),
+    mut tell: impl FnMut(JournalItem<'_>),
 ) -> Result<Option<(Durable, Summary)>, Error> {
     let mut replay = Replay::of_anyone();
     let recovery = Recovery::read(disk, Options::default(), |replayed| {
         match &replayed {
             Replayed::Head { segment, first_batch, blob } => {
                 let SegmentHead { head, .. } = SegmentHead::decode(blob.clone())?;
-                tell(Found::Segment { segment: *segment, first_batch: *first_batch, head: &head });
+                tell(JournalItem::Segment { segment: *segment, first_batch: *first_batch, head: &head });
             }
             Replayed::Record { place, record } => {
                 let record: Record = wire::decode_frame(record.clone())?;
-                tell(Found::Record { place: *place, record: &record });
+                tell(JournalItem::Record { place: *place, record: &record });
             }
         }
         replay.take(replayed)

@@ -9,18 +9,21 @@ use std::hash::{Hash, Hasher};
 
 use synod_protocol::{Ballot, Value};
 
+#[doc(hidden)]
+pub use StoredVote as Kept;
+
 /// The latest vote for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voted {
     /// The ballot of the vote.
     pub ballot: Ballot,
     /// The value.
-    pub value: Kept,
+    pub value: StoredVote,
 }
 
 /// A value that was voted for.
 #[derive(Clone, Debug)]
-pub enum Kept {
+pub enum StoredVote {
     /// The value is in memory.
     Memory(Value),
     /// The value is on disk only.
@@ -32,36 +35,36 @@ pub enum Kept {
     },
 }
 
-impl Kept {
+impl StoredVote {
     /// The value, if it is in memory.
     pub fn in_memory(&self) -> Option<&Value> {
         match self {
-            Kept::Memory(value) => Some(value),
-            Kept::Disk { .. } => None,
+            StoredVote::Memory(value) => Some(value),
+            StoredVote::Disk { .. } => None,
         }
     }
 
     /// Whether this is the given value.
     pub fn is(&self, value: &Value) -> bool {
         match self {
-            Kept::Memory(kept) => kept == value,
-            Kept::Disk { bytes, digest } => *bytes as usize == value.len() && *digest == value.digest(),
+            StoredVote::Memory(kept) => kept == value,
+            StoredVote::Disk { bytes, digest } => *bytes as usize == value.len() && *digest == value.digest(),
         }
     }
 
     /// The value for a message, or a hole of its length if it is on disk.
     pub fn to_send(&self) -> Value {
         match self {
-            Kept::Memory(value) => value.clone(),
-            Kept::Disk { bytes, .. } => Value::hole(*bytes),
+            StoredVote::Memory(value) => value.clone(),
+            StoredVote::Disk { bytes, .. } => Value::hole(*bytes),
         }
     }
 
     /// Length of the value, in bytes.
     pub fn bytes(&self) -> u64 {
         match self {
-            Kept::Memory(value) => value.len() as u64,
-            Kept::Disk { bytes, .. } => u64::from(*bytes),
+            StoredVote::Memory(value) => value.len() as u64,
+            StoredVote::Disk { bytes, .. } => u64::from(*bytes),
         }
     }
 
@@ -72,35 +75,35 @@ impl Kept {
 
     /// Drops the value from memory: it is on disk. A noop takes no memory, and stays.
     pub(crate) fn evict(&mut self) {
-        if let Kept::Memory(value) = self
+        if let StoredVote::Memory(value) = self
             && !value.is_noop()
         {
-            *self = Kept::Disk { bytes: self.bytes() as u32, digest: self.digest() };
+            *self = StoredVote::Disk { bytes: self.bytes() as u32, digest: self.digest() };
         }
     }
 
     fn digest(&self) -> u128 {
         match self {
-            Kept::Memory(value) => value.digest(),
-            Kept::Disk { digest, .. } => *digest,
+            StoredVote::Memory(value) => value.digest(),
+            StoredVote::Disk { digest, .. } => *digest,
         }
     }
 }
 
-impl PartialEq for Kept {
-    fn eq(&self, other: &Kept) -> bool {
+impl PartialEq for StoredVote {
+    fn eq(&self, other: &StoredVote) -> bool {
         match (self, other) {
-            (kept, Kept::Memory(value)) | (Kept::Memory(value), kept) => kept.is(value),
-            (Kept::Disk { .. }, Kept::Disk { .. }) => {
+            (kept, StoredVote::Memory(value)) | (StoredVote::Memory(value), kept) => kept.is(value),
+            (StoredVote::Disk { .. }, StoredVote::Disk { .. }) => {
                 self.bytes() == other.bytes() && self.digest() == other.digest()
             }
         }
     }
 }
 
-impl Eq for Kept {}
+impl Eq for StoredVote {}
 
-impl Hash for Kept {
+impl Hash for StoredVote {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.digest().hash(state);
     }

@@ -19,7 +19,7 @@ use crate::keys::{ABSENT, Effect, Item, Moment, ValueId};
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum Searched {
     /// Some order explains every reply.
     Order,
     /// No order does.
@@ -29,23 +29,23 @@ pub(crate) enum Found {
 }
 
 /// Looks for an order. `steps` counts the partial orders, and stops at `bound`.
-pub(crate) fn find_order(items: &[Item], steps: &mut usize, bound: usize) -> Found {
+pub(crate) fn find_order(items: &[Item], steps: &mut usize, bound: usize) -> Searched {
     let mut search = Search::new(items);
     let mut frames: Vec<Frame> = Vec::new();
     loop {
         if search.is_done() {
-            return Found::Order;
+            return Searched::Order;
         }
         if search.is_new() {
             *steps += 1;
             if *steps > bound {
-                return Found::Exhausted;
+                return Searched::Exhausted;
             }
             frames.push(Frame { taken: search.taken.len(), moves: search.moves() });
         }
         loop {
             let Some(frame) = frames.last_mut() else {
-                return Found::Nothing;
+                return Searched::Nothing;
             };
             search.go_back_to(frame.taken);
             match frame.moves.pop() {

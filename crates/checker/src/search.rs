@@ -3,7 +3,7 @@
 use crate::explain::not_explained;
 use crate::history::History;
 use crate::keys::{Item, Key, split};
-use crate::order::{Found, find_order};
+use crate::order::{Searched, find_order};
 use crate::verdict::{Check, Exhausted, Rejected, Stats};
 
 /// Partial orders that [`search`] tries before it gives up; each takes about a hundred bytes.
@@ -36,12 +36,12 @@ pub(crate) fn decide(
     (stats, bound): (&mut Stats, usize),
 ) -> Result<(), Rejected> {
     match find_order(items, &mut stats.steps, bound) {
-        Found::Order => Ok(()),
-        Found::Nothing => {
+        Searched::Order => Ok(()),
+        Searched::Nothing => {
             let violation = not_explained(check, history, key, items);
             Err(Rejected::Violation(Box::new(violation)))
         }
-        Found::Exhausted => {
+        Searched::Exhausted => {
             Err(Rejected::Exhausted(Exhausted { check, key: key.key.clone(), steps: stats.steps }))
         }
     }

@@ -5,7 +5,7 @@
 //! calls that are left are wrong, whatever the others did.
 
 use crate::keys::{Effect, Item, Moment};
-use crate::order::{Found, find_order};
+use crate::order::{Searched, find_order};
 
 /// Most partial orders tried in one attempt, and most attempts.
 const BOUND: usize = 20_000;
@@ -58,5 +58,5 @@ fn weaker(items: &[Item], needed: &[bool]) -> Vec<Item> {
 }
 
 fn is_wrong(items: &[Item]) -> bool {
-    find_order(items, &mut 0, BOUND) == Found::Nothing
+    find_order(items, &mut 0, BOUND) == Searched::Nothing
 }

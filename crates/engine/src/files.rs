@@ -110,7 +110,7 @@ impl KeeperError {
 
 /// A checkpoint file that belongs to the latest state.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct CheckpointFile {
     head: Head,
     /// Size of the file.
     bytes: u64,
@@ -133,7 +133,7 @@ pub struct CheckpointFiles<D: Disk> {
     disk: D,
     options: Options,
     /// The files of the latest checkpoint: a whole one, then the changes.
-    kept: Vec<Kept>,
+    kept: Vec<CheckpointFile>,
     /// The mark of the latest checkpoint's image, to find the changes since. Absent if the state
     /// was replaced.
     latest: Option<Mark<MemorySnapshot>>,
@@ -201,13 +201,13 @@ impl<D: Disk> CheckpointFiles<D> {
         }
         let Writing { writer, head, image, .. } = writing;
         let bytes = writer.finish().map_err(KeeperError::io("sync a checkpoint"))?;
-        self.name(Kept { head, bytes })?;
+        self.name(CheckpointFile { head, bytes })?;
         self.latest = Some(image.mark());
         Ok(Step::Over(Some(image.applied())))
     }
 
     /// Renames the finished file: it becomes the latest checkpoint.
-    fn name(&mut self, made: Kept) -> Result<(), KeeperError> {
+    fn name(&mut self, made: CheckpointFile) -> Result<(), KeeperError> {
         let obsolete = if made.head.on.is_none() { std::mem::take(&mut self.kept) } else { Vec::new() };
         let name = name_of(made.head.number);
         self.disk.rename(UNFINISHED, &name).map_err(KeeperError::io("name a checkpoint"))?;

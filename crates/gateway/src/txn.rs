@@ -55,7 +55,7 @@ struct Branches {
 }
 
 /// What must be known before a transaction can be written.
-enum Known {
+enum Needed {
     Past(RangeResponse),
     /// The key of a put that keeps its value or lease.
     Kept(Record),
@@ -135,20 +135,20 @@ impl Gateway {
 
     /// Reads what the transaction needs. Returns that, and the keys that mustn't change until the
     /// transaction is done, with their revisions.
-    async fn learn(&self, request: &TxnRequest) -> Result<(Vec<Known>, Vec<(Bytes, Revision)>), Failed> {
+    async fn learn(&self, request: &TxnRequest) -> Result<(Vec<Needed>, Vec<(Bytes, Revision)>), Failed> {
         let (mut known, mut unchanged) = (Vec::new(), Vec::new());
         for operation in all(request) {
             match operation {
                 Request::RequestRange(range) if named(range.revision).is_some() => {
                     let past = self.range(range.clone()).await;
-                    known.push(past.map_or_else(Known::Refused, Known::Past));
+                    known.push(past.map_or_else(Needed::Refused, Needed::Past));
                 }
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     unchanged.push((put.key.clone(), modified.unwrap_or_default()));
-                    let missing = || Known::Refused(Failed::invalid("key not found"));
-                    known.push(found.value.record.map_or_else(missing, Known::Kept));
+                    let missing = || Needed::Refused(Failed::invalid("key not found"));
+                    known.push(found.value.record.map_or_else(missing, Needed::Kept));
                 }
                 _ => {}
             }
@@ -208,7 +208,7 @@ fn come_to(branches: Branches, held: bool, path: &mut IntoIter<Done>, done: &mut
 }
 
 /// Writes a transaction as one of ours, with what its results become.
-fn write(request: &TxnRequest, known: &mut IntoIter<Known>) -> Result<(Txn, Branches), Failed> {
+fn write(request: &TxnRequest, known: &mut IntoIter<Needed>) -> Result<(Txn, Branches), Failed> {
     let mut txn = Txn { when: request.compare.iter().map(condition).collect(), ..Txn::default() };
     let (mut then, mut otherwise) = (Vec::new(), Vec::new());
     for operation in &request.success {
@@ -222,14 +222,14 @@ fn write(request: &TxnRequest, known: &mut IntoIter<Known>) -> Result<(Txn, Bran
 
 fn step(
     operation: &RequestOp,
-    known: &mut IntoIter<Known>,
+    known: &mut IntoIter<Needed>,
     steps: &mut Vec<Step>,
 ) -> Result<Expected, Failed> {
     Ok(match &operation.request {
         Some(Request::RequestRange(range)) if named(range.revision).is_some() => match known.next() {
-            Some(Known::Past(past)) => Expected::Past(past),
-            Some(Known::Refused(failed)) => refuse(false, failed, steps),
-            Some(Known::Kept(_)) | None => return Err(Failed::lost()),
+            Some(Needed::Past(past)) => Expected::Past(past),
+            Some(Needed::Refused(failed)) => refuse(false, failed, steps),
+            Some(Needed::Kept(_)) | None => return Err(Failed::lost()),
         },
         Some(Request::RequestRange(range)) => {
             steps.push(Step::Do(Action::Read(keys(&range.key, &range.range_end))));
@@ -239,9 +239,9 @@ fn step(
             let (mut value, mut its) = (put.value.clone(), lease(put.lease));
             if put.ignore_value || put.ignore_lease {
                 let kept = match known.next() {
-                    Some(Known::Kept(kept)) => kept,
-                    Some(Known::Refused(failed)) => return Ok(refuse(true, failed, steps)),
-                    Some(Known::Past(_)) | None => return Err(Failed::lost()),
+                    Some(Needed::Kept(kept)) => kept,
+                    Some(Needed::Refused(failed)) => return Ok(refuse(true, failed, steps)),
+                    Some(Needed::Past(_)) | None => return Err(Failed::lost()),
                 };
                 value = if put.ignore_value { kept.value } else { value };
                 its = if put.ignore_lease { kept.lease } else { its };

@@ -16,7 +16,7 @@ const TIMES: usize = 8;
 
 /// A segment older than the one that takes appends.
 #[derive(Debug)]
-struct Kept {
+struct OldSegment {
     segment: u64,
     first_batch: u64,
 }
@@ -24,7 +24,7 @@ struct Kept {
 #[derive(Debug, Default)]
 pub(crate) struct OldSegments {
     /// Oldest first.
-    kept: VecDeque<Kept>,
+    kept: VecDeque<OldSegment>,
     /// Segments begun since the last release.
     begun: u64,
     /// Segments begun in each of the last intervals between two releases; empty before the first
@@ -35,13 +35,13 @@ pub(crate) struct OldSegments {
 impl OldSegments {
     /// Adds a segment that was read, or is full.
     pub(crate) fn push(&mut self, head: &Head) {
-        self.kept.push_back(Kept { segment: head.segment, first_batch: head.first_batch });
+        self.kept.push_back(OldSegment { segment: head.segment, first_batch: head.first_batch });
     }
 
     /// Adds a segment that a synced head calls unneeded, without reading it. An earlier process
     /// kept it for reuse.
     pub(crate) fn push_unneeded(&mut self, segment: u64) {
-        self.kept.push_back(Kept { segment, first_batch: 0 });
+        self.kept.push_back(OldSegment { segment, first_batch: 0 });
         self.intervals = [self.kept.len() as u64; TIMES].into();
     }
 

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::ask::{self, AskError, Conversation};
-use history::{Answer, Heard, History, Silence};
+use history::{Answer, History, LastAnswer, Silence};
 pub use scene::*;
 pub use words::milliseconds;
 
@@ -117,7 +117,7 @@ async fn question(
     cluster: &Cluster,
     node: NodeId,
     connected: &mut Option<Conversation>,
-) -> Result<Heard, AskError> {
+) -> Result<LastAnswer, AskError> {
     let conversation = match connected {
         Some(conversation) => conversation,
         None => connected.insert(ask::begin(cluster, node, PATIENCE).await?),
@@ -132,7 +132,7 @@ async fn question(
             Some((told.life, told.counts))
         }
     };
-    Ok(Heard { status, namesake: conversation.namesake(), counts })
+    Ok(LastAnswer { status, namesake: conversation.namesake(), counts })
 }
 
 impl From<AskError> for Silence {

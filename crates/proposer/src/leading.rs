@@ -4,8 +4,8 @@
 //! down when no Phase-2 quorum answers, or no learner is subscribed. Upholds S6: only votes of this
 //! ballot count.
 
+mod backers;
 mod floor;
-mod heard;
 mod room;
 
 use std::collections::BTreeMap;
@@ -20,14 +20,14 @@ use tracing::{debug, info};
 use crate::change::Members;
 use crate::floor::Reports;
 use crate::healing::{Healing, Remedy, Supply};
-use crate::phase::Found;
+use crate::phase::Phase1Result;
 use crate::pipeline::Pipeline;
 use crate::subscribers::Subscribers;
 use crate::thrifty::{Deferred, LATE_BATCHES, Thrifty};
 use crate::{Out, Timer, ignore_stale};
+use backers::Backers;
+pub use backers::Unfit;
 use floor::Floor;
-use heard::Heard;
-pub use heard::Unfit;
 use room::Room;
 
 /// A ballot that is past Phase 1.
@@ -57,7 +57,7 @@ pub struct Leading {
     /// Their latest positions, as told to others.
     latest_positions: Positions,
     /// Acceptors and learners that answer.
-    heard: Heard,
+    heard: Backers,
     /// The chosen prefix that all acceptors have been told.
     stated: Slot,
     /// The last slot streamed to learners that want each value at once.
@@ -73,7 +73,7 @@ pub struct Leading {
 
 impl Leading {
     /// The leadership of `ballot`, with what its Phase 1 found.
-    pub fn new(ballot: Ballot, found: Found, tuning: &Tuning) -> Leading {
+    pub fn new(ballot: Ballot, found: Phase1Result, tuning: &Tuning) -> Leading {
         let (chosen, floor) = (found.inheritance.chosen, found.inheritance.floor);
         let members = Members::found(&found.rosters, found.inheritance.next.previous());
         // It has the heir voted for again, at its own ballot (M6).
@@ -90,7 +90,7 @@ impl Leading {
             is_timer_set: false,
             latest_positions: found.positions.clone(),
             positions: found.positions,
-            heard: Heard::default(),
+            heard: Backers::default(),
             stated: Slot::ZERO,
             streamed: chosen,
             streamed_late: chosen,

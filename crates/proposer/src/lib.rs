@@ -33,7 +33,7 @@ use tracing::{debug, info, warn};
 
 use floor::Reports;
 use leading::{Leading, Unfit};
-use phase::{Found, Preparing};
+use phase::{Phase1Result, Preparing};
 use probing::Probing;
 use requests::refuse;
 use subscribers::Subscribers;
@@ -148,7 +148,7 @@ impl Proposer {
         }
     }
 
-    fn lead(&mut self, ballot: Ballot, found: Found, effects: &mut Out) {
+    fn lead(&mut self, ballot: Ballot, found: Phase1Result, effects: &mut Out) {
         let leading = Box::new(Leading::new(ballot, found, &self.config.tuning));
         leading.announce();
         self.phase = Phase::Leading(leading);

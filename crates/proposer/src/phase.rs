@@ -11,6 +11,9 @@ use synod_protocol::{AcceptorId, Ballot, DiskAt, Positions, Rosters, Slot, Voter
 
 use crate::safe_value::{Inheritance, Report, inherit};
 
+#[doc(hidden)]
+pub use Phase1Result as Found;
+
 /// Phase 1 of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Preparing {
@@ -31,7 +34,7 @@ pub struct Preparing {
 
 /// What Phase 1 found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct Phase1Result {
     /// What must be proposed, and where new values start.
     pub inheritance: Inheritance,
     /// In which rosters the ballot counts.
@@ -59,7 +62,7 @@ pub enum Step {
     /// This acceptor is complete, or its next chunk was asked for already; wait.
     Waiting,
     /// A quorum is complete.
-    Done(Box<Found>),
+    Done(Box<Phase1Result>),
     /// This acceptor's disk went back: it isn't counted (S12).
     Older,
     /// An earlier chunk was lost, so this one was dropped: ask again from this slot.
@@ -146,7 +149,7 @@ impl Preparing {
         // Others weren't asked for votes up to there.
         let mut inheritance = inherit(self.known, complete.map(|(_, progress)| &progress.report));
         inheritance.floor = inheritance.floor.max(self.floor);
-        Step::Done(Box::new(Found { inheritance, rosters, positions: self.positions.clone() }))
+        Step::Done(Box::new(Phase1Result { inheritance, rosters, positions: self.positions.clone() }))
     }
 }
 

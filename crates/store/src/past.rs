@@ -29,7 +29,7 @@ const ABSENT_BYTES: usize = 96;
 
 /// A change. Small, and shares nothing by itself: noting one is a part of every put.
 #[derive(Clone, Debug)]
-struct Kept {
+struct PastChange {
     revision: Revision,
     key: Part,
     after: Option<Written>,
@@ -66,7 +66,7 @@ struct Part {
 
 #[derive(Clone, Debug, Default)]
 struct Chapter {
-    changes: Vec<Kept>,
+    changes: Vec<PastChange>,
     /// The batches of these changes, and keys that are in no batch: those of a lease that ends.
     texts: Vec<Bytes>,
     copies: Vec<Record>,
@@ -137,8 +137,8 @@ impl Past {
             version,
             lease: leases[1],
         });
-        chapter.bytes += size_of::<Kept>();
-        chapter.changes.push(Kept { revision, key, after, before });
+        chapter.bytes += size_of::<PastChange>();
+        chapter.changes.push(PastChange { revision, key, after, before });
     }
 
     /// Begins a new chapter if the last one is full. A revision is never split.
@@ -283,7 +283,7 @@ impl Past {
 /// A change, with the chapter that has its texts.
 #[derive(Clone, Copy)]
 struct Noted<'a> {
-    change: &'a Kept,
+    change: &'a PastChange,
     chapter: &'a Chapter,
 }
 

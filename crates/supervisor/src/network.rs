@@ -80,7 +80,7 @@ impl Network {
             addresses.insert((from, to), listener.local_addr()?);
             let (there, back) = (ways[&(from, to)].subscribe(), ways[&(to, from)].subscribe());
             let seed = seed.wrapping_add(doors.len() as u64) << 32;
-            doors.push((listener, Door { target, there, back, seed }));
+            doors.push((listener, Proxy { target, there, back, seed }));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (open, closed) = oneshot::channel::<()>();
@@ -130,14 +130,14 @@ pub fn between(parties: &[NodeId]) -> impl Iterator<Item = Way> {
 
 /// The listener at which one node dials another.
 #[derive(Clone, Debug)]
-struct Door {
+struct Proxy {
     target: String,
     there: watch::Receiver<Conditions>,
     back: watch::Receiver<Conditions>,
     seed: u64,
 }
 
-impl Door {
+impl Proxy {
     async fn serve(mut self, listener: TcpListener) {
         let listener = tokio::net::TcpListener::from_std(listener).expect("it doesn't block");
         loop {

@@ -5,7 +5,7 @@
 //! message leaves (I4). Nothing durable ever falls (I3), so what was told stays true. Recovery
 //! gives back what the role had.
 
-use synod_acceptor::vote::Kept;
+use synod_acceptor::vote::StoredVote;
 use synod_acceptor::{Acceptor, Durable, Record, Timer};
 use synod_protocol::message::{Message, Promise, ToAcceptor, ToLearner, ToProposer};
 use synod_protocol::role::{Effects, Persist, Released, Role};
@@ -166,7 +166,7 @@ impl AcceptorCell {
 }
 
 /// A value from the model's disk, which leaves every value in memory.
-pub(crate) fn in_memory(kept: &Kept) -> &Value {
+pub(crate) fn in_memory(kept: &StoredVote) -> &Value {
     kept.in_memory().expect("the model leaves no value to a disk")
 }
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use serde_json::{Value as Json, json};
-use synod_acceptor::inspect::{Found, inspect, is_damage};
+use synod_acceptor::inspect::{JournalItem, inspect, is_damage};
 use synod_acceptor::{Durable, Head, Record};
 use synod_console::println;
 use synod_journal::Summary;
@@ -62,10 +62,10 @@ pub(crate) fn main(arguments: impl Iterator<Item = std::ffi::OsString>) -> ExitC
     };
     let looked = ReadOnly::open(&directory).and_then(|disk| {
         inspect(disk, |found| match found {
-            Found::Segment { segment, first_batch, head } if segments => {
+            JournalItem::Segment { segment, first_batch, head } if segments => {
                 say(json, || segment_text(segment, first_batch, head), || segment_json(segment, first_batch, head));
             }
-            Found::Record { place, record } if records => {
+            JournalItem::Record { place, record } if records => {
                 let (batch, offset) = (place.batch(), place.offset());
                 say(
                     json,
@@ -73,7 +73,7 @@ pub(crate) fn main(arguments: impl Iterator<Item = std::ffi::OsString>) -> ExitC
                     || json!({ "batch": batch, "segment": place.segment(), "offset": offset, "record": record_json(record) }),
                 );
             }
-            Found::Segment { .. } | Found::Record { .. } => {}
+            JournalItem::Segment { .. } | JournalItem::Record { .. } => {}
         })
     });
     match looked {

@@ -12,7 +12,7 @@ use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Builder, ImageError, MemoryStorage, StateMachine};
 
 use super::format::{Flaw, Reader};
-use super::{CheckpointFiles, KeeperError, Kept, Options, name_of, number_of};
+use super::{CheckpointFile, CheckpointFiles, KeeperError, Options, name_of, number_of};
 use crate::stores::STORE;
 
 /// The prefix of a renamed file that can't be used.
@@ -137,7 +137,7 @@ pub fn verify<D: Disk>(mut disk: D, limits: Limits) -> Result<Verified, KeeperEr
 /// The result of reading the files once.
 struct Read {
     machine: StateMachine<MemoryStorage>,
-    kept: Vec<Kept>,
+    kept: Vec<CheckpointFile>,
     /// The first file that can't be used, with the reason. Then the other fields mean nothing.
     flaw: Option<(u64, String)>,
 }
@@ -169,7 +169,7 @@ fn read_latest<D: Disk>(
             break;
         }
     }
-    let (mut machine, mut kept): (_, Vec<Kept>) = (nothing(), Vec::new());
+    let (mut machine, mut kept): (_, Vec<CheckpointFile>) = (nothing(), Vec::new());
     for mut reader in readers.into_iter().rev() {
         let head = *reader.head();
         if head.on != kept.last().map(|kept| kept.head.number) {
@@ -187,7 +187,7 @@ fn read_latest<D: Disk>(
                 return flawed(head.number, why.to_string());
             }
         };
-        kept.push(Kept { head, bytes: reader.size() });
+        kept.push(CheckpointFile { head, bytes: reader.size() });
     }
     Ok(Read { machine, kept, flaw: None })
 }

@@ -20,7 +20,7 @@ const PACE_MS: u64 = 10_000;
 
 /// What a process answered.
 #[derive(Clone, Debug)]
-pub(super) struct Heard {
+pub(super) struct LastAnswer {
     pub(super) status: Status,
     /// Where another process called from that says it is the same node.
     pub(super) namesake: Option<SocketAddr>,
@@ -39,7 +39,7 @@ pub(super) struct Silence {
     pub(super) mismatch: bool,
 }
 
-pub(super) type Answer = Result<Heard, Silence>;
+pub(super) type Answer = Result<LastAnswer, Silence>;
 
 /// Everything that is remembered of a cluster. Times are in milliseconds since the watch began.
 #[derive(Debug)]
@@ -104,7 +104,7 @@ impl History {
 
     /// Notes what `node` answered at this moment, or that it didn't.
     pub(super) fn note(&mut self, at: u64, node: NodeId, answer: Answer) {
-        if let Ok(Heard { status: Status::Proposer(status), .. }) = &answer
+        if let Ok(LastAnswer { status: Status::Proposer(status), .. }) = &answer
             && status.phase == PhaseName::Leading
         {
             self.progress.push_back(Progress {
@@ -127,7 +127,7 @@ impl History {
             self.next_ballot += 1;
         }
         let Some(past) = self.processes.get_mut(&node) else { return };
-        if let Ok(Heard { counts: Some((life, counts)), .. }) = &answer {
+        if let Ok(LastAnswer { counts: Some((life, counts)), .. }) = &answer {
             past.counted.push_back(Counted { at, life: *life, writes: counts.writes });
             past.delays.push_back((at, *life, counts.chosen.clone()));
         }

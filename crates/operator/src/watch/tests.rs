@@ -97,7 +97,7 @@ impl Play {
     fn note(&mut self, node: NodeId) {
         let answer = match self.down.contains(&node) {
             true => Err(Silence { why: "connection refused".into(), mismatch: false }),
-            false => Ok(Heard { status: self.status(node), namesake: None, counts: self.counts(node) }),
+            false => Ok(LastAnswer { status: self.status(node), namesake: None, counts: self.counts(node) }),
         };
         self.history.note(self.now, node, answer);
     }

@@ -5,7 +5,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::{NodeId, Slot};
 
-use super::history::{Heard, History, Past, Silence};
+use super::history::{History, LastAnswer, Past, Silence};
 use crate::status::{ABOUT_NOW, grouped};
 
 /// What to say of a process.
@@ -39,7 +39,7 @@ pub(super) fn of(history: &History, node: NodeId, past: &Past) -> Words {
     let (status, namesake) = match &past.latest {
         None => return Words::new("is being asked", ["It hasn't answered yet.".into()]),
         Some(Err(silence)) => return silent(node, silence),
-        Some(Ok(Heard { status, namesake, counts: _ })) => (status, namesake),
+        Some(Ok(LastAnswer { status, namesake, counts: _ })) => (status, namesake),
     };
     let mut words = match status {
         Status::Proposer(status) => proposer(history, past, status),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use synod_protocol::{AcceptorId, QuorumSystem};
 
-use super::heard::Heard;
+use super::backers::Backers;
 
 /// What acceptors have reported in this ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -35,7 +35,7 @@ impl Room {
 
     /// Works out the room of a Phase-2 quorum. An acceptor that doesn't answer counts as
     /// full.
-    pub(crate) fn count(&mut self, quorums: &QuorumSystem, heard: &Heard) {
+    pub(crate) fn count(&mut self, quorums: &QuorumSystem, heard: &Backers) {
         let is_silent = |acceptor| !heard.is_first() && !heard.has(acceptor);
         let room = quorums.acceptors().map(|acceptor| match self.told.get(&acceptor) {
             _ if is_silent(acceptor) => 0,

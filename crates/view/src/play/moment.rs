@@ -7,7 +7,7 @@ use synod_protocol::{Ballot, NodeId};
 
 use super::moves::{Delivery, Move};
 use super::stage::{Fate, Letter, Seat, Stage};
-use super::telling::Heard;
+use super::telling::Delivered;
 
 /// Between two moves of one moment.
 const STEP: f64 = 0.28;
@@ -200,7 +200,7 @@ impl Stage {
             let copy = Letter { from, to, message, brief, drinks: drinks.clone(), sent, end: None };
             self.letters.push(copy);
         }
-        let heard = Heard { from, to, brief, drinks, replies, before };
+        let heard = Delivered { from, to, brief, drinks, replies, before };
         Ok(if self.cast.two_phase { self.tell_two_phase(&heard) } else { self.tell(&heard) })
     }
 }

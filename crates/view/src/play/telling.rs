@@ -16,7 +16,7 @@ use super::moment::{Mark, Moment, count, names};
 use super::stage::{Fate, Letter, Stage};
 
 /// A message that has arrived, and what followed.
-pub(crate) struct Heard {
+pub(crate) struct Delivered {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) brief: Brief,
@@ -59,8 +59,8 @@ impl Stage {
         letters.find_map(|letter| Some((wanted(&letter.brief)?, letter.drinks.as_str())))
     }
 
-    pub(super) fn tell(&mut self, heard: &Heard) -> Moment {
-        let Heard { from, to, brief, drinks, replies, before } = heard;
+    pub(super) fn tell(&mut self, heard: &Delivered) -> Moment {
+        let Delivered { from, to, brief, drinks, replies, before } = heard;
         let (from, to) = (*from, *to);
         match *brief {
             Brief::Prepare { .. } => self.tell_answer(heard),
@@ -143,8 +143,8 @@ impl Stage {
     }
 
     /// Tells the first message that the receiver sends.
-    pub(super) fn tell_answer(&self, heard: &Heard) -> Moment {
-        let Heard { from, to, brief, drinks, replies, .. } = heard;
+    pub(super) fn tell_answer(&self, heard: &Delivered) -> Moment {
+        let Delivered { from, to, brief, drinks, replies, .. } = heard;
         match self.letters.get(replies.clone()).and_then(|letters| letters.first()) {
             Some(answer) => {
                 let refuses = matches!(answer.brief, Brief::Nack { .. } | Brief::Refused { .. });
@@ -163,8 +163,8 @@ impl Stage {
         }
     }
 
-    pub(super) fn tell_promise(&mut self, heard: &Heard, ballot: Ballot) -> Moment {
-        let Heard { to, replies, before, .. } = heard;
+    pub(super) fn tell_promise(&mut self, heard: &Delivered, ballot: Ballot) -> Moment {
+        let Delivered { to, replies, before, .. } = heard;
         let to = *to;
         let after = self.status(to);
         let is = |status: &Option<ProposerStatus>, phase| {
@@ -212,8 +212,8 @@ impl Stage {
         Moment::new(to, Mark::Ballot, said).at(ballot)
     }
 
-    pub(super) fn tell_accept(&self, heard: &Heard, ballot: Ballot, slots: SlotRange) -> Moment {
-        let Heard { from, to, drinks, replies, before, .. } = heard;
+    pub(super) fn tell_accept(&self, heard: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
+        let Delivered { from, to, drinks, replies, before, .. } = heard;
         let promised = self.among(replies, |brief| match brief {
             Brief::Nack { promised, .. } => Some(*promised),
             _ => None,
@@ -248,8 +248,8 @@ impl Stage {
         Moment::new(*to, Mark::Plain, Said::new(what, why))
     }
 
-    pub(super) fn tell_vote(&mut self, heard: &Heard, ballot: Ballot) -> Moment {
-        let Heard { from, to, drinks, before, .. } = heard;
+    pub(super) fn tell_vote(&mut self, heard: &Delivered, ballot: Ballot) -> Moment {
+        let Delivered { from, to, drinks, before, .. } = heard;
         let after = self.status(*to);
         let leads =
             after.as_ref().filter(|after| after.phase == PhaseName::Leading && after.ballot == ballot);

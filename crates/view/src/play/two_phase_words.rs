@@ -8,13 +8,13 @@ use synod_protocol::{Ballot, NodeId};
 
 use super::moment::{Mark, Moment, count};
 use super::stage::Stage;
-use super::telling::{Heard, accept_of};
+use super::telling::{Delivered, accept_of};
 use super::two_phase::Participant;
 
 impl Stage {
     /// What the receiver did with a message.
-    pub(crate) fn tell_two_phase(&self, heard: &Heard) -> Moment {
-        let Heard { from, to, brief, drinks, replies, .. } = heard;
+    pub(crate) fn tell_two_phase(&self, heard: &Delivered) -> Moment {
+        let Delivered { from, to, brief, drinks, replies, .. } = heard;
         let all = self.cluster.quorums.count();
         let decides = self.among(replies, accept_of);
         let (mark, said) = match brief {

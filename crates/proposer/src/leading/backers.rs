@@ -24,7 +24,7 @@ pub enum Unfit {
 /// The acceptors that have answered in this ballot, by periods. The first is an election timeout.
 /// Each other one is the time after which a leader without a quorum steps down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Heard {
+pub(crate) struct Backers {
     /// In this period.
     lately: BTreeSet<AcceptorId>,
     /// In the period before.
@@ -35,7 +35,7 @@ pub(crate) struct Heard {
     period_ms: u64,
 }
 
-impl Heard {
+impl Backers {
     /// An acceptor has answered.
     pub(crate) fn note(&mut self, acceptor: AcceptorId) {
         self.lately.insert(acceptor);
