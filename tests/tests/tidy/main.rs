@@ -42,13 +42,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
     ("bench", &["protocol", "client", "operator", "console"]),
     ("gateway", &["protocol", "link", "client", "operator", "console"]),
-    (
-        "simulator",
-        &[
-            "protocol", "journal", "store", "engine", "acceptor", "proposer", "learner", "process", "client",
-            "checker", "console",
-        ],
-    ),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",
