@@ -92,7 +92,8 @@ impl Door {
 
     /// Ends all sessions in the cluster, and then the threads.
     pub fn close(self) {
-        drop(self.to);
+        // Free the port first: without a cluster, ending the sessions takes until their deadline.
+        drop((self.listener, self.to));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
 }
