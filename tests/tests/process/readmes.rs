@@ -114,7 +114,7 @@ fn run(name: &str, page: &str) {
         shell.env_remove(variable);
     }
     let path = format!("{}:{}", folder.join("bin").display(), std::env::var("PATH").unwrap());
-    shell.env("PATH", path).current_dir(&folder).process_group(0);
+    shell.env("PATH", path).env_remove("CARGO_TARGET_DIR").current_dir(&folder).process_group(0);
     let mut shell = shell.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
     let ended = shell.wait().unwrap();
     // Stop everything that the page has started and left running.
