@@ -1,8 +1,6 @@
 //! What ends a healthy daemon: SIGTERM, SIGINT, or the end of the lifeline. SIGHUP doesn't end it:
 //! people send that after moving a log file, and here there is no log file to open again.
 
-use std::io::Read;
-
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
@@ -31,26 +29,9 @@ pub(crate) fn watch<M: Send + 'static>(lifeline: bool, inputs: &Inputs<M>) -> Re
     });
     if lifeline {
         let inputs = inputs.clone();
-        // It gets its own thread: reading standard input can't be interrupted, and must not delay
-        // the end of the process.
-        std::thread::spawn(move || {
-            wait_for_end(std::io::stdin().lock());
+        synod_console::on_end_of_input(move || {
             inputs.send(Input::Stop("lifeline closed"));
         });
     }
     Ok(())
-}
-
-/// Reads to the end and ignores the bytes.
-fn wait_for_end(mut input: impl Read) {
-    let mut buffer = [0; 256];
-    loop {
-        match input.read(&mut buffer) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            // A lifeline that can't be read counts as ended.
-            Err(_) => return,
-        }
-    }
 }

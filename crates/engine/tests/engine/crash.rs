@@ -91,7 +91,7 @@ fn i10_a_process_killed_at_any_moment_leaves_a_whole_checkpoint() {
     let (mut kills, mut beyond) = (0, 0);
     for seed in &seeds {
         eprintln!("seed {seed}");
-        let (folder, mut random) = (folder(*seed), Random(*seed));
+        let (folder, mut random) = (folder(*seed), Random::new(*seed));
         let mut memory = StateMachine::new(LIMITS, MemoryStorage::default());
         for _ in 0..3 {
             let reported = run_and_kill(&folder, *seed, random.below(8), random.below(4_000) as u32);

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use synod_protocol::Revision;
 use synod_protocol::message::{Attach, Event, Keys, Place, Shown, Sight, Watch};
+use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::txn::{Action, Done, Txn};
 
@@ -124,22 +125,12 @@ fn whoever_waits_is_told_that_a_slot_has_changed_more_than_is_remembered() {
     assert_eq!(changes(&sights(&sent, C8)[0].1), (vec![("a".into(), 39)], place(39)));
 }
 
-/// Numbers that look random; the same for the same seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, most: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % most
-    }
-}
-
 /// Each revision changes several keys, with values so large that an answer ends within a revision.
 /// The watch goes on at either of two learners, also while nothing was answered.
 #[test]
 fn d18_each_change_is_told_once_and_in_order() {
     for seed in 0..20 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut drivers = [Driver::new(), Driver::of(2, |_| {})];
         let session = drivers.each_mut().map(|driver| driver.open(1))[0];
         let (mut expected, mut after, mut parts) = (VecDeque::new(), place(0), 0);

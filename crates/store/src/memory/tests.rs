@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use synod_protocol::Revision;
+use synod_protocol::random::Random;
 
 use super::*;
 use crate::storage::Snapshot;
@@ -109,23 +110,11 @@ fn storages_are_equal_if_all_their_records_are() {
     }
 }
 
-/// Steps of a splitmix64 generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}
-
 #[test]
 fn i10_a_random_storage_equals_a_map_and_its_snapshots_never_change() {
     for seed in 0..20 {
         println!("seed {seed}");
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let (mut storage, mut keys) = (MemoryStorage::default(), Keys::new());
         let mut taken: Vec<(MemorySnapshot, Keys)> = Vec::new();
         for step in 0..4_000 {
@@ -179,7 +168,7 @@ fn held(storage: &MemoryStorage) -> f64 {
 #[test]
 fn unused_memory_stays_a_share_of_used_memory() {
     println!("seed 1");
-    let (mut storage, mut random) = (MemoryStorage::default(), Random(1));
+    let (mut storage, mut random) = (MemoryStorage::default(), Random::new(1));
     let mut puts = |storage: &mut MemoryStorage, count: u64| {
         for revision in 0..count {
             let key = random.below(5_000).to_string().into_bytes();

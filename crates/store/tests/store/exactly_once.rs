@@ -113,7 +113,7 @@ impl Client {
             let key = vec![key; 1 + usize::from(random.below(20) == 0)];
             let put = |key, value| Operation::Put { key, value };
             let operation = match random.below(20) {
-                0..10 => put(key, random.next().to_le_bytes()[..random.below(9) as usize].to_vec()),
+                0..10 => put(key, random.bits().to_le_bytes()[..random.below(9) as usize].to_vec()),
                 10 => put(key, vec![0; 9]),
                 11..17 => Operation::Delete { key },
                 17 | 18 => Operation::KeepAlive,
@@ -136,7 +136,7 @@ impl Client {
 }
 
 fn run(seed: u64) -> Model {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let mut machine = StateMachine::new(LIMITS, MemoryStorage::default());
     let mut model = Model::default();
     let mut clients: Vec<Client> = Vec::new();
@@ -145,7 +145,7 @@ fn run(seed: u64) -> Model {
     for slot in (1..=SLOTS).map(Slot) {
         let mut batch = BatchBuilder::default();
         if slot == Slot::FIRST || random.below(60) == 0 {
-            batch.push(&Command::Open { nonce: u128::from(random.next()) });
+            batch.push(&Command::Open { nonce: u128::from(random.bits()) });
         }
         clients.iter_mut().for_each(|client| on_the_way.push(client.send(&mut random)));
         let mut arrived = Vec::new();
@@ -200,7 +200,7 @@ fn check_chain(machine: &StateMachine<MemoryStorage>, log: &[Value], random: &mu
     assert_eq!(replay(log), *machine);
     let mut other = log.to_vec();
     let changed = other.iter_mut().filter(|value| !value.is_noop());
-    let value = changed.max_by_key(|_| random.next()).expect("a run puts something into its log");
+    let value = changed.max_by_key(|_| random.bits()).expect("a run puts something into its log");
     let mut bytes = value.bytes().to_vec();
     let bit = random.below(bytes.len() as u64 * 8);
     bytes[(bit / 8) as usize] ^= 1 << (bit % 8);

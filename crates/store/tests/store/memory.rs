@@ -28,7 +28,8 @@ fn s10_keys_of_one_hash_are_told_apart() {
 #[test]
 fn s7_keys_keep_their_values_while_records_are_moved() {
     let (mut storage, mut expected) = (MemoryStorage::default(), BTreeMap::new());
-    let (mut random, stamp) = (Random(1), Stamp { created: Revision(1), modified: Revision(1), version: 1 });
+    let (mut random, stamp) =
+        (Random::new(1), Stamp { created: Revision(1), modified: Revision(1), version: 1 });
     for byte in (0..=u8::MAX).cycle().take(20_000) {
         let (key, value) = ([random.below(200) as u8], vec![byte; random.below(200) as usize]);
         storage.put(&key, &value, |_| stamp);

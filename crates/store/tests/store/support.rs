@@ -12,27 +12,11 @@ use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchBuilder, Call, Command, Operation, SessionId, lease_bytes};
 use synod_protocol::message::Keys;
+pub(crate) use synod_protocol::random::Random;
 use synod_protocol::txn::{Action, Is, Test, Txn};
 use synod_protocol::{LeaseId, Slot, Value};
 
 pub(crate) const LIMITS: Limits = Limits { key_bytes: 3, value_bytes: 40, session_window: 6, sessions: 4 };
-
-/// Steele et al., "Fast splittable pseudorandom number generators" (2014): splitmix64.
-#[derive(Clone)]
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-}
 
 /// The seeds to run: those of the test, or the one of `SYNOD_SEED`.
 pub(crate) fn seeds(most: u64) -> Vec<u64> {
@@ -51,7 +35,7 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) fn new(seed: u64) -> Log {
-        Log { random: Random(seed), slot: 0, sessions: Vec::new() }
+        Log { random: Random::new(seed), slot: 0, sessions: Vec::new() }
     }
 
     /// The next slot and its value.
@@ -69,7 +53,7 @@ impl Log {
         if self.sessions.is_empty() || random.below(40) == 0 {
             let id = SessionId { slot: Slot(self.slot), position };
             self.sessions.push((id, 1));
-            return builder.push(&Command::Open { nonce: random.next().into() });
+            return builder.push(&Command::Open { nonce: random.bits().into() });
         }
         let at = random.below(self.sessions.len() as u64) as usize;
         let (session, next) = self.sessions[at];
@@ -83,7 +67,7 @@ impl Log {
         }
         let key = [b'a' + random.below(4) as u8, b'a' + random.below(26) as u8, b'x', b'y'];
         let key = &key[..[0, 1, 2, 2, 2, 3, 4][random.below(7) as usize]];
-        let value = vec![random.next() as u8; random.below(44) as usize];
+        let value = vec![random.bits() as u8; random.below(44) as usize];
         let renewed = lease_bytes(&[lease, LeaseId(NonZeroU64::MIN)]);
         let own = Bytes::copy_from_slice(key);
         let put = Action::Put { key: own.clone(), value: "v".into(), lease: Some(lease) };

@@ -1,6 +1,6 @@
 //! top: the cluster's last five minutes, drawn in the terminal.
 //!
-//! Facts and sentences come from [`synod_operator::watch`]. Here are the keys and the terminal, which
+//! Facts and words come from [`synod_operator::watch`]. Here are the keys and the terminal, which
 //! is left as it was however the command ends. [`screen`] draws.
 
 mod lanes;

@@ -18,16 +18,7 @@ pub(crate) struct Cast {
 
 impl Cast {
     pub(super) fn cluster(&self) -> Cluster {
-        let mut text = "name = \"stage\"\n[tuning]\nthrifty_ms = 0\n".to_string();
-        let mut add = |table: &str, count: u16| {
-            for id in 1..=count {
-                text += &format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
-            }
-        };
-        add("acceptors", self.acceptors);
-        add("proposers", self.proposers);
-        add("learners", self.learners.max(1));
-        Cluster::parse(&text, &[]).expect("a cast makes a valid cluster file")
+        Cluster::example((self.acceptors, self.proposers, self.learners.max(1)), "[tuning]\nthrifty_ms = 0")
     }
 
     /// Everybody, from the clients to the learners.

@@ -214,7 +214,7 @@ impl Shape {
             return all.flat_map(|(path, places)| (0..places).map(move |at| (path, at))).collect();
         };
         // Choose small files as often as large ones: manifests matter as much as tables.
-        let (all, mut random) = (all.filter(|(_, places)| *places > 0).collect::<Vec<_>>(), Random(7));
+        let (all, mut random) = (all.filter(|(_, places)| *places > 0).collect::<Vec<_>>(), Random::new(7));
         (0..tries)
             .map(|_| {
                 let (path, places) = all[random.below(all.len() as u64) as usize];
@@ -239,7 +239,7 @@ impl Shape {
         let count = paths.len() as u64;
         let mut pairs: Vec<_> = (0..count * count).filter(|pair| pair / count != pair % count).collect();
         if let Some(tries) = tries {
-            let mut random = Random(5);
+            let mut random = Random::new(5);
             pairs = (0..tries).map(|_| pairs[random.below(pairs.len() as u64) as usize]).collect();
         }
         for pair in pairs {
@@ -260,7 +260,7 @@ impl Shape {
     /// Puts back each file alone as it was at each moment, then random sets of files, each from a
     /// random moment.
     pub(crate) fn older(&self, tries: Option<u64>) -> Tally {
-        let (mut tally, mut random) = (Tally::default(), Random(11));
+        let (mut tally, mut random) = (Tally::default(), Random::new(11));
         let (every, tries) = tries.map_or((1, 3_000), |tries| (5, tries));
         for moment in self.moments.iter().step_by(every) {
             for (path, content) in

@@ -163,7 +163,7 @@ pub(crate) fn a_random_log(seed: u64) {
     let disk = Some(folder.open());
     let memory = StateMachine::new(LIMITS, MemoryStorage::default());
     let mut sides = Sides { folder, disk, memory, log: Vec::new(), begun: None, kept: Slot::ZERO };
-    let (mut log, mut random) = (Log::new(seed), Random(!seed));
+    let (mut log, mut random) = (Log::new(seed), Random::new(!seed));
     let mut older: Option<(Image<DiskSnapshot>, StateMachine<MemoryStorage>)> = None;
     for _ in 0..400 {
         let (slot, value) = log.slot();

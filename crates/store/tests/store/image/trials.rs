@@ -66,7 +66,7 @@ fn run(machine: &mut Machine, log: &mut Log, slots: u64) {
 /// Takes images at random slots, in chunks of random sizes, and changes between any two of them.
 /// Builds states from them, and applies the rest of the log.
 pub(crate) fn a_random_log(seed: u64) {
-    let (mut log, mut random) = (Log::new(seed), Random(!seed));
+    let (mut log, mut random) = (Log::new(seed), Random::new(!seed));
     let mut machine = new();
     let mut taken: Vec<(Image<MemorySnapshot>, Machine)> = Vec::new();
     let mut copies: Vec<Machine> = Vec::new();
