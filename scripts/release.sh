@@ -55,6 +55,8 @@ cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes} "$tree/share/synod"
 "$bin/synod" completions fish >"$tree/share/fish/vendor_completions.d/synod.fish"
 [ $# -gt 0 ] || cargo sbom --output-format cyclone_dx_json_1_4 >"$tree/share/synod/sbom.json"
 pack -C "$out" -czf "$out/$name.tar.gz" "$name"
+# The programs share most of their code, and xz looks back far enough to see that.
+[ $# -gt 0 ] || gzip -dc "$out/$name.tar.gz" | xz -9 -T1 >"$out/$name.tar.xz"
 
 # An image is some files named by their digests. This one has the form of OCI, and the index that Docker's `load` reads.
 image=$out/image
