@@ -76,6 +76,7 @@ pub fn fail(program: &str, error: &(dyn Error + 'static)) {
 }
 
 /// Tells the service manager that this program is ready.
+#[cfg(unix)]
 pub fn ready() {
     // Without systemd, nobody waits for that.
     let _unheard = sd_notify::notify(&[sd_notify::NotifyState::Ready]);

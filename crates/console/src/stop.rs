@@ -3,7 +3,10 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+#[cfg(unix)]
+use tokio::signal::unix::{Signal as Interrupt, Signal as Terminate, SignalKind, signal};
+#[cfg(windows)]
+use tokio::signal::windows::{CtrlC as Interrupt, CtrlClose as Terminate, ctrl_c, ctrl_close};
 use tokio::sync::Notify;
 
 /// Whether the program listens to [`Stop`].
@@ -16,8 +19,8 @@ static TOLD: Notify = Notify::const_new();
 /// Listens for requests to stop. While it exists, only SIGKILL ends the program from outside.
 #[derive(Debug)]
 pub struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
+    interrupt: Interrupt,
+    terminate: Terminate,
 }
 
 impl Stop {
@@ -26,6 +29,9 @@ impl Stop {
     /// # Errors
     /// If the program can't listen to signals.
     pub fn listen() -> io::Result<Stop> {
+        #[cfg(windows)]
+        let stop = Stop { interrupt: ctrl_c()?, terminate: ctrl_close()? };
+        #[cfg(unix)]
         let stop =
             Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
         LISTENS.store(true, Ordering::Relaxed);

@@ -47,8 +47,10 @@
 //! Absent on purpose: clocks, threads, randomness, hash maps, retries, knowledge of what records
 //! mean, repair.
 
+#[cfg(unix)]
 pub mod directory;
 #[cfg(debug_assertions)]
+#[cfg(unix)]
 pub mod harsh;
 pub mod memory;
 
@@ -66,11 +68,13 @@ mod spare;
 mod staged;
 
 #[cfg(not(debug_assertions))]
+#[cfg(unix)]
 pub use directory::Directory;
 pub use disk::{Capacity, Disk, DiskFile};
 /// A daemon's directory. Releases use [`directory::Directory`] itself; in this build, tests can
 /// make it harsh.
 #[cfg(debug_assertions)]
+#[cfg(unix)]
 pub type Directory = harsh::Harsh<directory::Directory>;
 pub use error::Error;
 pub use journal::{Journal, Preparation};
