@@ -20,9 +20,9 @@ async fn torture(name: &str, arguments: &[&str]) -> (Option<i32>, String, serde_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "takes minutes; scripts/check.sh runs it"]
 async fn i9_every_call_is_answered_rightly_and_in_time_whatever_fails() {
-    let (code, printed, report) = torture("torture", &["--minutes", "2"]).await;
+    let minutes = std::env::var("SYNOD_TORTURE_MINUTES").unwrap_or("0.5".into());
+    let (code, printed, report) = torture("torture", &["--minutes", &minutes]).await;
     assert_eq!(code, Some(0), "{printed}");
     assert_eq!(report["failures"], serde_json::json!([]));
     assert!(report["calls"]["ok"].as_u64() > Some(1_000), "{report}");

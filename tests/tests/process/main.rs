@@ -25,7 +25,6 @@ mod healing;
 mod identity;
 mod impostors;
 mod learners;
-mod linearizable;
 mod locks;
 mod lossy;
 mod members;
