@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use synod_protocol::cluster::{ClusterError, Override, Protection, is_own_host};
+use synod_protocol::cluster::{ClusterError, Override, Protection, is_own_host, port_of};
 use synod_protocol::{Cluster, NodeId};
 
 /// The risk of `--insecure`.
@@ -74,6 +74,9 @@ pub enum ClusterFileError {
     /// Other hosts can reach an address, and nothing protects the connections.
     #[error("other hosts can reach {0}, and {INSECURE}; nothing was started. {ADVICE}")]
     Reachable(String),
+    /// Nothing can listen at this.
+    #[error("the address to listen at, {0:?}, {1}; nothing was started")]
+    NoAddress(String, &'static str),
 }
 
 impl ClusterFlags {
@@ -110,6 +113,7 @@ pub fn read(path: &Path, overrides: &[Override]) -> Result<(Cluster, String), Cl
 
 /// Refuses an address to listen at if others could read what goes there.
 pub fn check_listen(cluster: &Cluster, address: &str) -> Result<(), ClusterFileError> {
+    port_of(address).map_err(|why| ClusterFileError::NoAddress(address.into(), why))?;
     if cluster.protection == Protection::OwnHost && !is_own_host(address) {
         return Err(ClusterFileError::Reachable(address.into()));
     }

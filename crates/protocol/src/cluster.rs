@@ -22,7 +22,7 @@ use crate::wire;
 
 pub use crate::limits::Limits;
 pub use file::ReadError;
-pub use nodes::is_own_host;
+pub use nodes::{is_own_host, port_of};
 use nodes::{check_address, nodes};
 pub use text::tables;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use synod_protocol::cluster::port_of;
 use synod_protocol::quorum::QuorumError;
 use synod_protocol::{AcceptorId, DiskId, LearnerId, NodeId, ProposerId, QuorumSystem, Roster};
 
@@ -78,8 +79,10 @@ impl FromStr for Place {
     fn from_str(text: &str) -> Result<Place, String> {
         let (node, address) =
             text.split_once('@').ok_or_else(|| format!("`{text}` isn't like a4@host:7101"))?;
-        let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-        if port.and_then(|(_, port)| port.parse::<u16>().ok()).is_none_or(|port| port == 0) {
+        if address.contains('@') && address.contains(',') {
+            return Err("one member moves at a time: start it at its new address, then move the next".into());
+        }
+        if port_of(address).map_err(|why| format!("`{address}` {why}"))? == 0 {
             return Err(format!("`{address}` isn't host:port"));
         }
         Ok(Place { node: node_of(node)?, address: address.into() })
@@ -257,7 +260,7 @@ mod tests {
                 .contains("at least one proposer")
         );
         assert!(heir(Edit { add: vec![place("l1@h:9")], ..Edit::default() }).contains("a member already"));
-        for text in ["a4", "x4@h:1", "a0@h:1", "a4@h", "a4@:1", "@h:1"] {
+        for text in ["a4", "x4@h:1", "a0@h:1", "a4@h", "a4@:1", "@h:1", "a1@h:1,a2@h:2", "a1@http://h:1"] {
             assert!(text.parse::<Place>().is_err(), "{text}");
         }
     }

@@ -2,7 +2,7 @@
 //! The network can read and change the data of connections to those.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::{Cluster, ClusterError, Node};
 use crate::ids::{AcceptorId, DiskId, LearnerId, NodeId};
@@ -100,6 +100,28 @@ impl Cluster {
     }
 }
 
+const NO_ADDRESS: &str = "isn't host:port with a port from 1 to 65535";
+
+/// The port of `host:port`. The error says why this is no address, in words that follow it.
+pub fn port_of(address: &str) -> Result<u16, &'static str> {
+    if let Ok(address) = address.parse::<SocketAddr>() {
+        return Ok(address.port());
+    }
+    if address.contains(',') {
+        return Err("is a list: write one host:port");
+    }
+    if address.contains('/') {
+        return Err("is a URL: write host:port, without http:// or a path");
+    }
+    let (host, port) = address.rsplit_once(':').ok_or(NO_ADDRESS)?;
+    let is_fit = |letter: char| letter.is_alphanumeric() || "-_".contains(letter);
+    let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
+    let is_name = labels.all(|label| !label.is_empty() && label.chars().all(is_fit));
+    // An IPv6 address may name its interface.
+    let is_ip = host.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
+    port.parse().ok().filter(|_| is_name || is_ip).ok_or(NO_ADDRESS)
+}
+
 /// Refuses an address that isn't `host:port`, or is among those that are taken.
 pub(super) fn check_address(
     whose: impl ToString,
@@ -107,9 +129,8 @@ pub(super) fn check_address(
     addresses: &mut BTreeSet<String>,
 ) -> Result<(), ClusterError> {
     let refuse = |what| ClusterError::Address { whose: whose.to_string(), address: address.into(), what };
-    let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-    if port.and_then(|(_, port)| port.parse::<u16>().ok()).is_none_or(|port| port == 0) {
-        return Err(refuse("isn't host:port with a port from 1 to 65535"));
+    if port_of(address).map_err(refuse)? == 0 {
+        return Err(refuse(NO_ADDRESS));
     }
     let is_new = addresses.insert(address.into());
     if is_new { Ok(()) } else { Err(refuse("is used twice; every process needs its own")) }
@@ -147,6 +168,19 @@ pub fn is_own_host(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_no_address_is_named() {
+        for address in ["h:7", "a_b-1.example.:7", "10.0.0.1:7", "[::1]:7", "::1:7", "fe80::1%eth0:7"] {
+            assert_eq!(port_of(address), Ok(7), "{address}");
+        }
+        for address in ["h", ":7", " h:7", "h:7 ", "a..b:7", "a1@h:7", "h:7:7", "[::1:7", "::1", "h:70000"] {
+            assert_eq!(port_of(address), Err(NO_ADDRESS), "{address}");
+        }
+        for (address, word) in [("http://h:7", "URL"), ("h:7/", "URL"), ("h:7,a2@h:8", "list")] {
+            assert!(port_of(address).unwrap_err().contains(word), "{address}");
+        }
+    }
 
     #[test]
     fn this_host_and_other_hosts_are_told_apart() {
