@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use crate::keys::{self, Keys, KeysError, certified_name, gateway_keys, holder, keys};
-use crate::stream::{self, Incoming, Outgoing};
+use crate::stream::{self, Incoming, Mismatch, Outgoing};
 use crate::{FrameReader, Link, Outbox};
 
 /// Initial bytes of the read buffer.
@@ -75,6 +75,18 @@ pub enum LinkError {
     OtherName(NodeId),
 }
 
+impl LinkError {
+    /// Whether the caller's cluster file or certificate doesn't fit, so that waiting won't help.
+    pub fn is_mismatch(&self) -> bool {
+        match self {
+            LinkError::Refused(Refused::Certificate { .. }) | LinkError::Keys(_) => true,
+            LinkError::Refused(refused) => refused.is_mismatch(),
+            LinkError::Io(error) => error.get_ref().is_some_and(|cause| cause.is::<Mismatch>()),
+            _ => false,
+        }
+    }
+}
+
 /// Connects to `to` at this address, and sends the first greeting.
 pub async fn call(
     cluster: &Cluster,
@@ -84,7 +96,7 @@ pub async fn call(
 ) -> Result<Caller, LinkError> {
     let keys = keys(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
     let tls = keys.map(|keys| keys.call(certified_name(&holder(to), &cluster.name))).transpose()?;
-    let mut other = Caller::new(open(cluster, TcpStream::connect(address).await?, tls).await?);
+    let mut other = Caller::new(open(cluster, crate::connect(address).await?, tls).await?);
     if let Greeting::AskRosters { .. } = greeting {
         other.reader.frames.decoder_mut().set_max_frame_length(wire::CAP_MEMBERS);
     }
@@ -207,8 +219,15 @@ impl Caller {
 
     /// Waits for the other side's greeting.
     pub async fn read_greeting(mut self) -> Result<(Greeting, Caller), LinkError> {
-        let body = self.reader.frames.next().await.ok_or(LinkError::ClosedEarly)??;
-        let (greeting, release) = wire::decode_greeting(&body)?;
+        let body = self.reader.frames.next().await.ok_or(LinkError::ClosedEarly)?;
+        // An alert of TLS, or the start of its handshake.
+        if body.is_err() && matches!(self.reader.frames.read_buffer()[..], [0x15 | 0x16, 3, ..]) {
+            // Any greeting shows the other side that this one doesn't encrypt.
+            let _told = self.greet(&Greeting::Made(Vec::new())).await;
+            let why = "the other side encrypts, and this one doesn't: both need the same `tls` in their cluster file";
+            return Err(LinkError::Io(Mismatch(why.into()).into()));
+        }
+        let (greeting, release) = wire::decode_greeting(&body?)?;
         self.reader.release = release;
         Ok((greeting, self))
     }
@@ -278,7 +297,7 @@ pub async fn within<T>(
 async fn open(
     cluster: &Cluster,
     stream: TcpStream,
-    tls: Option<rustls::Connection>,
+    tls: Option<(rustls::Connection, Keys)>,
 ) -> Result<(Incoming, Outgoing), LinkError> {
     let other = stream.peer_addr()?;
     if tls.is_none() && needs_encryption(cluster.protection == Protection::OwnHost, other) {

@@ -4,19 +4,18 @@
 //! `a1.pem`. All clients have one name. A certificate has no addresses in it, so processes can
 //! move. Both sides of a connection must have one: TLS 1.3, which each connection begins anew.
 //!
-//! The files are read again when they have changed, at the next connection: nobody has to restart a
-//! process, or to signal it. New files that don't work change nothing.
-//!
 //! For etcd's clients, a gateway may have certificates of another authority: those that an etcd
 //! had.
 
-use std::collections::BTreeMap;
+pub mod examine;
+mod latest;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -29,12 +28,12 @@ use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerCo
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
 use synod_protocol::rights::Actor;
-use tracing::warn;
 use webpki::EndEntityCert;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::stream::in_words;
+use latest::Source;
 
 /// The file of the authorities that processes believe.
 pub const AUTHORITY: &str = "ca.pem";
@@ -55,15 +54,15 @@ pub struct KeysError {
 pub(crate) struct Keys {
     calls: Arc<ClientConfig>,
     answers: Arc<ServerConfig>,
+    /// Judges the certificates of others.
+    verifier: Arc<dyn ClientCertVerifier>,
+    source: Arc<Source>,
     /// When other processes will refuse the certificate, if they ask for it.
     end: Option<UnixTime>,
 }
 
 /// How somebody who speaks HTTP names it.
 pub(crate) const HTTP: &[u8] = b"http/1.1";
-
-/// The latest keys that work, by their file, and when that and the authorities' had changed.
-static LATEST: Mutex<BTreeMap<PathBuf, ([SystemTime; 2], Keys)>> = Mutex::new(BTreeMap::new());
 
 /// Who a certificate is for: the name of its file, without the extension.
 pub fn holder(node: NodeId) -> String {
@@ -117,37 +116,7 @@ pub(crate) fn gateway_keys(cluster: &Cluster) -> Result<Option<Keys>, KeysError>
 
 /// The latest keys of `holder` that work. Without a `name`, other processes don't ask for them.
 fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Keys, KeysError> {
-    let (file, authority) = (directory.join(format!("{holder}.pem")), directory.join(AUTHORITY));
-    let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
-    // A gateway's callers need no certificate if it has never seen a file of authorities. One that
-    // disappears is perhaps being replaced.
-    let never = SystemTime::UNIX_EPOCH;
-    let was_open = latest.get(&file).is_none_or(|([_, believed], _)| *believed == never);
-    let is_open = name.is_none() && was_open && !authority.exists();
-    let authority = Some(authority).filter(|_| !is_open);
-    let believed = authority.as_deref().map_or(Ok(never), changed);
-    let changes = changed(&file).and_then(|own| Ok([own, believed?]));
-    let (changes, keys) = match (changes, latest.get(&file)) {
-        // Perhaps they are being replaced.
-        (Err(_), Some((_, keys))) => return Ok(keys.clone()),
-        (Err(error), None) => return Err(error),
-        (Ok(changes), Some((then, keys))) if *then == changes => return Ok(keys.clone()),
-        (Ok(changes), known) => match (load(&file, authority.as_deref(), name), known) {
-            (Ok(keys), _) => (changes, keys),
-            (Err(error), Some((_, keys))) => {
-                warn!(%error, "goes on with the certificate that it has");
-                (changes, keys.clone())
-            }
-            (Err(error), None) => return Err(error),
-        },
-    };
-    latest.insert(file, (changes, keys.clone()));
-    Ok(keys)
-}
-
-fn changed(path: &Path) -> Result<SystemTime, KeysError> {
-    let changed = fs::metadata(path).and_then(|metadata| metadata.modified());
-    changed.map_err(|error| KeysError { path: path.into(), why: error.to_string() })
+    Source { file: directory.join(format!("{holder}.pem")), name: name.map(Into::into) }.latest()
 }
 
 /// Without an authority, callers need no certificate.
@@ -188,7 +157,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Key
     let mut answers = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&tls13)
         .map_err(own)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::clone(&verifier))
         .with_single_cert(chain.clone(), key.clone_key())
         .map_err(own)?;
     answers.send_tls13_tickets = 0;
@@ -205,7 +174,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Key
         .with_client_auth_cert(chain, key)
         .map_err(own)?;
     calls.resumption = Resumption::disabled();
-    Ok(Keys { calls: Arc::new(calls), answers: Arc::new(answers), end })
+    let source = Arc::new(Source { file: file.into(), name: name.map(Into::into) });
+    Ok(Keys { calls: Arc::new(calls), answers: Arc::new(answers), verifier, source, end })
 }
 
 /// The first moment at which others will refuse a certificate. Fails if they do now.
@@ -292,16 +262,16 @@ pub(crate) fn proves(certificate: &CertificateDer<'_>, name: &str) -> bool {
 
 impl Keys {
     /// Begins a call to the process with this certified name.
-    pub(crate) fn call(&self, name: String) -> io::Result<Connection> {
+    pub(crate) fn call(&self, name: String) -> io::Result<(Connection, Keys)> {
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let call = ClientConnection::new(Arc::clone(&self.calls), name);
-        call.map(Connection::Client).map_err(|error| io::Error::other(in_words(&error)))
+        call.map(|call| (call.into(), self.clone())).map_err(|error| io::Error::other(in_words(&error)))
     }
 
     /// Begins the answer to a call.
-    pub(crate) fn answer(&self) -> io::Result<Connection> {
+    pub(crate) fn answer(&self) -> io::Result<(Connection, Keys)> {
         let answer = ServerConnection::new(Arc::clone(&self.answers));
-        answer.map(Connection::Server).map_err(|error| io::Error::other(in_words(&error)))
+        answer.map(|answer| (answer.into(), self.clone())).map_err(|error| io::Error::other(in_words(&error)))
     }
 }
 

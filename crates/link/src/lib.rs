@@ -8,7 +8,9 @@
 mod handshake;
 mod keys;
 mod members;
+mod names;
 mod outbox;
+mod port;
 mod stream;
 
 use futures::StreamExt;
@@ -21,11 +23,13 @@ pub use handshake::{
     Arrival, Caller, LinkError, Stream, arrive, ask_back, call, dial, members, serve, stop, within,
 };
 pub use keys::{
-    AUTHORITY, GATEWAY, KeysError, certified_name, certified_until, check_gateway_keys, holder, own_user,
-    user_holder,
+    AUTHORITY, GATEWAY, KeysError, certified_name, certified_until, check_gateway_keys, examine, holder,
+    own_user, user_holder,
 };
 pub use members::{locate, present, reach};
+pub use names::connect;
 pub use outbox::Outbox;
+pub use port::Port;
 pub use stream::{Incoming, Outgoing};
 
 /// An established connection.

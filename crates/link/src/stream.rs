@@ -8,13 +8,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use rustix::net::{Shutdown, shutdown};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Connection};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::keys::HTTP;
+use crate::keys::{HTTP, Keys};
 
 /// Encrypted bytes that are read at once.
 const READ_AHEAD: usize = 64 << 10;
@@ -38,19 +39,22 @@ pub enum Incoming {
 /// Where bytes go out.
 #[derive(Debug)]
 pub struct Outgoing {
-    half: OwnedWriteHalf,
+    half: Arc<OwnedWriteHalf>,
     tls: Option<Tls>,
 }
 
 /// Splits a socket whose bytes aren't encrypted.
 pub(crate) fn plain(stream: TcpStream) -> (Incoming, Outgoing) {
     let (read, half) = stream.into_split();
-    (Incoming::Plain(read), Outgoing { half, tls: None })
+    (Incoming::Plain(read), Outgoing { half: half.into(), tls: None })
 }
 
 /// Agrees with the other side on how to encrypt. The work is done on another thread, since
 /// strangers can cause it.
-pub(crate) async fn encrypted(stream: TcpStream, mut tls: Connection) -> io::Result<(Incoming, Outgoing)> {
+pub(crate) async fn encrypted(
+    stream: TcpStream,
+    (mut tls, keys): (Connection, Keys),
+) -> io::Result<(Incoming, Outgoing)> {
     let (read, half) = stream.into_split();
     let mut read = BufReader::with_capacity(READ_AHEAD, read);
     while tls.is_handshaking() || tls.wants_write() {
@@ -74,11 +78,36 @@ pub(crate) async fn encrypted(stream: TcpStream, mut tls: Connection) -> io::Res
         if let Err(error) = agreed {
             // Tells the other side why, if it still listens.
             let _told = tls.write_tls(&mut Kernel(&half));
-            return Err(io::Error::new(ErrorKind::InvalidData, in_words(&error)));
+            return Err(failed(&error));
         }
     }
+    let half = Arc::new(half);
+    keys.watch(&half, tls.peer_certificates().unwrap_or_default())?;
     let tls = Arc::new(Mutex::new(tls));
     Ok((Incoming::Encrypted(read, Arc::clone(&tls)), Outgoing { half, tls: Some(tls) }))
+}
+
+/// The two sides differ in their `tls`, or this side's certificate is refused. Waiting won't help.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Mismatch(pub(crate) String);
+
+impl From<Mismatch> for io::Error {
+    fn from(mismatch: Mismatch) -> io::Error {
+        io::Error::new(ErrorKind::InvalidData, mismatch)
+    }
+}
+
+fn failed(error: &rustls::Error) -> io::Error {
+    use AlertDescription::{CertificateExpired, DecryptError, UnknownCA};
+    match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )
+        | rustls::Error::AlertReceived(CertificateExpired | DecryptError | UnknownCA)
+        | rustls::Error::InvalidMessage(_) => Mismatch(in_words(error)).into(),
+        _ => io::Error::new(ErrorKind::InvalidData, in_words(error)),
+    }
 }
 
 /// What went wrong, from the side that notices it.
@@ -161,8 +190,7 @@ impl AsyncRead for Incoming {
             let mut bytes = ready!(Pin::new(&mut *read).poll_fill_buf(context))?;
             let taken = tls.read_tls(&mut bytes)?;
             Pin::new(&mut *read).consume(taken);
-            tls.process_new_packets()
-                .map_err(|error| io::Error::new(ErrorKind::InvalidData, in_words(&error)))?;
+            tls.process_new_packets().map_err(|error| failed(&error))?;
         }
     }
 }
@@ -197,11 +225,15 @@ impl Outgoing {
         self.half.writable().await
     }
 
+    fn socket(&self) -> &TcpStream {
+        (*self.half).as_ref()
+    }
+
     fn poll<T>(&self, context: &mut Context<'_>, attempt: impl Fn() -> io::Result<T>) -> Poll<io::Result<T>> {
         loop {
             match attempt() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    ready!(self.half.as_ref().poll_write_ready(context))?;
+                    ready!(self.socket().poll_write_ready(context))?;
                 }
                 done => return Poll::Ready(done),
             }
@@ -235,7 +267,7 @@ impl AsyncWrite for Outgoing {
             lock(tls).send_close_notify();
         }
         ready!(self.as_mut().poll_flush(context))?;
-        Pin::new(&mut self.half).poll_shutdown(context)
+        Poll::Ready(Ok(shutdown(self.socket(), Shutdown::Write)?))
     }
 }
 
