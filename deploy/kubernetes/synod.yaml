@@ -52,6 +52,7 @@ spec:
       containers:
         - name: acceptor
           command: [synod-acceptor, --listen, "0.0.0.0:7101", --data-dir, /var/lib/synod/acceptor]
+          startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7101}}
           image: synod:0.1.0
@@ -68,6 +69,7 @@ spec:
             readOnlyRootFilesystem: true
         - name: proposer
           command: [synod-proposer, --listen, "0.0.0.0:7201"]
+          startupProbe: {httpGet: {path: /livez, port: 7201}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7201}}
           image: synod:0.1.0
@@ -76,6 +78,7 @@ spec:
           securityContext: *locked
         - name: learner
           command: [synod-learner, --listen, "0.0.0.0:7301", --data-dir, /var/lib/synod/learner]
+          startupProbe: {httpGet: {path: /livez, port: 7301}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7301}}
           image: synod:0.1.0

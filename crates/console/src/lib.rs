@@ -82,6 +82,11 @@ pub fn ready() {
     let _unheard = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
+/// Asks the service manager to wait another minute for [`ready`].
+pub fn still_starting() {
+    let _unheard = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(60_000_000)]);
+}
+
 fn unwritten(error: &io::Error) {
     let code = match error.kind() {
         ErrorKind::Interrupted => return,

@@ -38,6 +38,7 @@ mod run;
 mod setup;
 mod shutdown;
 mod sockets;
+mod starting;
 mod web;
 
 pub use arguments::{Arguments, ConfigError, Kind};

@@ -7,10 +7,12 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use synod_link::{Arrival, LinkError, within};
+use synod_link::{Arrival, Caller, LinkError, Port, within};
 use synod_process::{ConnectionId, Sparse};
+use synod_protocol::hello::Greeting;
 use synod_protocol::{Cluster, NodeId};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep};
 use tracing::{debug, warn};
 
@@ -22,14 +24,62 @@ pub(crate) const HANDSHAKES: usize = 1_024;
 /// Pause after the kernel couldn't hand over a connection (no files or memory left).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Takes callers in for ever, with at most `most` handshakes at a time.
-pub(crate) async fn listen<M: Send + 'static>(
-    node: NodeId,
-    file: Arc<Cluster>,
-    listener: TcpListener,
-    inputs: Inputs<M>,
-    most: usize,
-) {
+/// What callers bring to the run loop, whatever its role.
+enum Visit {
+    Greeted(ConnectionId, SocketAddr, Box<Greeting>, Box<Caller>),
+    Errand(Errand),
+}
+
+/// The way to the run loop. There is none while the process loads its data.
+type Way = Option<Box<dyn Fn(Visit) + Send + Sync>>;
+
+/// That way, as callers see it.
+#[derive(Clone)]
+pub(crate) struct Entrance(watch::Receiver<Way>);
+
+impl Entrance {
+    /// Without a run loop, the errand is dropped.
+    pub(crate) fn errand(&self, errand: Errand) {
+        self.send(Visit::Errand(errand));
+    }
+
+    fn send(&self, visit: Visit) {
+        if let Some(way) = &*self.0.borrow() {
+            way(visit);
+        }
+    }
+}
+
+/// An open port. Dropping it closes it.
+pub(crate) struct Listener {
+    pub(crate) address: SocketAddr,
+    way: watch::Sender<Way>,
+    _task: Task,
+}
+
+impl Listener {
+    /// Takes callers in, with at most `most` handshakes at a time.
+    pub(crate) fn start(node: NodeId, file: Cluster, port: Port, most: usize) -> Listener {
+        let (address, (way, entrance)) = (port.address(), watch::channel(None));
+        Listener {
+            address,
+            way,
+            _task: Task::spawn(listen(node, file.into(), port, Entrance(entrance), most)),
+        }
+    }
+
+    /// Hands callers to this run loop, first those that have waited for it.
+    pub(crate) fn lead_to<M: Send + 'static>(&self, inputs: Inputs<M>) {
+        self.way.send_replace(Some(Box::new(move |visit| match visit {
+            Visit::Greeted(connection, from, greeting, caller) => {
+                inputs.send(Input::Greeted(connection, Some(from), greeting, caller))
+            }
+            Visit::Errand(errand) => inputs.errand(errand),
+        })));
+    }
+}
+
+async fn listen(node: NodeId, file: Arc<Cluster>, mut listener: Port, inputs: Entrance, most: usize) {
     let (mut handshakes, mut failed, start) = (VecDeque::<Task>::new(), Sparse::default(), Instant::now());
     for connection in (0..).map(ConnectionId::of_caller) {
         let caller = match listener.accept().await {
@@ -51,17 +101,19 @@ pub(crate) async fn listen<M: Send + 'static>(
     }
 }
 
-async fn meet<M>(
+async fn meet(
     node: NodeId,
     file: Arc<Cluster>,
     connection: ConnectionId,
     (stream, address): (TcpStream, SocketAddr),
-    inputs: Inputs<M>,
+    mut inputs: Entrance,
 ) {
     let handshake = async {
         match synod_link::arrive(&file, node, stream).await? {
             Arrival::Greeted(greeting, caller) => {
-                inputs.send(Input::Greeted(connection, Some(address), greeting.into(), caller))
+                if inputs.0.wait_for(Option::is_some).await.is_ok() {
+                    inputs.send(Visit::Greeted(connection, address, greeting.into(), caller));
+                }
             }
             Arrival::Web(stream) => web::serve(&file, stream, address, &inputs).await,
         }

@@ -4,6 +4,7 @@
 use std::fmt::{Display, Write};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::param::page_size;
@@ -16,6 +17,9 @@ use synod_protocol::{Ballot, Cluster, NodeId, Slot};
 use tokio::time::Instant;
 
 use crate::data::used_bytes;
+
+/// Chosen slots that a ready learner may not have applied yet. Under load, each has some.
+const BEHIND_SLOTS: u64 = 1_000;
 
 /// What the run loop knows of this process.
 #[derive(Clone, Debug)]
@@ -64,13 +68,17 @@ impl Facts {
                 Some("it isn't open: `synod status` says what to do")
             }
             Status::Acceptor(status) if status.full => Some("its disk is full"),
-            Status::Proposer(_) if acceptors < self.cluster.quorums.phase1() => {
+            Status::Proposer(_) | Status::Learner(_) if acceptors < self.cluster.quorums.phase1() => {
                 Some("it reaches no quorum of acceptors")
             }
             Status::Learner(status) if status.in_doubt => {
                 Some("it is in doubt: `synod status` says what to do")
             }
             Status::Learner(status) if status.transfer.is_some() => Some("it is fetching the state"),
+            Status::Learner(status) if status.leader.is_none() => Some("it has heard of no leader"),
+            Status::Learner(status) if status.known.0 > status.applied.0 + BEHIND_SLOTS => {
+                Some("it is catching up")
+            }
             Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
         }
     }
@@ -213,7 +221,9 @@ impl Page {
 
     /// What every program tells, under the names that all programs use.
     fn process(&mut self, facts: &Facts) {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        // Worked out once: alerts take any change for a restart.
+        static STARTED: OnceLock<SystemTime> = OnceLock::new();
+        let started = STARTED.get_or_init(|| SystemTime::now() - facts.started.elapsed());
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
         let resident = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
@@ -223,7 +233,7 @@ impl Page {
                 "start_time_seconds",
                 "gauge",
                 "When it started, in seconds since 1970",
-                (since_1970 - facts.started.elapsed()).as_secs_f64(),
+                started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
             ),
             (
                 "cpu_seconds_total",

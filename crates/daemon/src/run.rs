@@ -24,15 +24,14 @@ use synod_protocol::message::{Message, ToClient};
 use synod_protocol::role::{Effects, Role};
 use synod_protocol::wire::{self, Payload};
 use synod_protocol::{ClientId, Cluster, NodeId};
-use tokio::net::TcpListener;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant, sleep_until};
 use tracing::{info, warn};
 
-use crate::connection::{Errand, Input, Inputs, Task};
+use crate::connection::{Errand, Input, Inputs};
 use crate::data::Data;
 use crate::failure::Failure;
-use crate::listener::{HANDSHAKES, listen};
+use crate::listener::Listener;
 use crate::metrics::{Facts, Reached};
 use crate::recorder::Recorder;
 use crate::sockets::Sockets;
@@ -85,10 +84,9 @@ where
     }
 
     /// Runs until the process is asked to stop, or can't go on.
-    pub(crate) async fn run(mut self, listener: TcpListener) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, listener: Listener) -> Result<(), Failure> {
         self.turn(Some(Input::Event(Event::Start.into())))?;
-        let (file, inputs) = (Arc::clone(&self.sockets.file), self.sockets.inputs.clone());
-        let listening = Task::spawn(listen(self.process.network.node, file, listener, inputs, HANDSHAKES));
+        listener.lead_to(self.sockets.inputs.clone());
         let (mut alarm, mut alarm_at) = (std::pin::pin!(sleep_until(self.recorder.start)), Duration::MAX);
         while self.stop.is_none() {
             // Keep an alarm that rings early enough: so it costs nothing when deadlines keep moving
@@ -105,7 +103,7 @@ where
             };
             self.turn(first)?;
         }
-        drop(listening);
+        drop(listener);
         info!(why = self.stop, "stops");
         self.sockets.drain(Instant::now() + self.last_writes).await;
         self.disk

@@ -4,29 +4,32 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
 
 use clap::Parser;
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
+use synod_link::Port;
 use synod_process::Upkeep;
 use synod_protocol::brief::Briefed;
 use synod_protocol::cluster::Protection;
 use synod_protocol::role::Role;
 use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, NodeId};
-use tokio::net::TcpListener;
 use tracing::{error, info, warn};
 
 use crate::arguments::{Arguments, Kind, Loaded};
 use crate::data::Data;
 use crate::failure::Failure;
+use crate::listener::{HANDSHAKES, Listener};
 use crate::logging::{self, READY};
 use crate::run::Shell;
+use crate::starting::Starting;
 use crate::{help, shutdown};
 
-/// A daemon that is configured, but doesn't listen yet.
+/// A daemon that is configured, but answers only probes yet.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// This process.
@@ -41,6 +44,8 @@ pub struct Setup {
     pub lifeline: bool,
     /// The directory of its data, if it has any.
     pub(crate) data: Option<Data>,
+    /// Its port, until the role runs.
+    pub(crate) starting: Arc<Mutex<Option<Starting>>>,
 }
 
 /// A daemon's whole `main`: reads the configuration, starts logging, and calls `body`, which makes
@@ -96,7 +101,19 @@ fn start(
         warn!("--insecure: {INSECURE}");
     }
     let id = arguments.observer.or(arguments.id).unwrap_or_default();
-    let ended = body(Setup { node, id, cluster, listen, lifeline: arguments.lifeline, data: None });
+    let setup = Setup {
+        node,
+        id,
+        cluster,
+        listen,
+        lifeline: arguments.lifeline,
+        data: None,
+        starting: Arc::default(),
+    };
+    let ended = match Starting::begin(&setup) {
+        Ok(starting) => body(Setup { starting: Arc::new(Some(starting).into()), ..setup }),
+        Err(error) => Err(Failure::fatal(format!("cannot start the tokio runtime: {error}"))),
+    };
     if let Err(Failure::Data(text) | Failure::Fatal(text)) = &ended {
         error!("{text}");
     }
@@ -120,12 +137,14 @@ impl Setup {
         // the listener reports it when files run out.
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Failure::fatal(format!("cannot start the tokio runtime: {error}")))?;
+        let starting = self.starting.lock().ok().and_then(|mut starting| starting.take());
+        let (runtime, listener) =
+            starting.map_or_else(|| Starting::begin(&self), Ok).map_err(Failure::fatal)?.end();
         let ended = runtime.block_on(async {
-            let listener = self.bind().await?;
+            let listener = match listener {
+                Some(listener) => listener,
+                None => self.bind().await?,
+            };
             let mut shell = Shell::new(self.node, self.cluster.clone(), role, storage);
             shutdown::watch(self.lifeline, &shell.sockets.inputs)?;
             self.announce(&listener);
@@ -135,14 +154,15 @@ impl Setup {
             // a system call. See `run`.
             tokio::spawn(shell.run(listener)).await.unwrap_or_else(|error| Err(Failure::fatal(error)))
         });
-        // Don't wait for a name that is still being resolved.
+        // Don't wait for a handshake that is still being worked out.
         runtime.shutdown_background();
         ended
     }
 
-    pub(crate) async fn bind(&self) -> Result<TcpListener, Failure> {
+    pub(crate) async fn bind(&self) -> Result<Listener, Failure> {
         let Setup { node, listen, .. } = self;
-        TcpListener::bind(listen).await.map_err(|error| {
+        let start = |port| Listener::start(*node, self.cluster.clone(), port, HANDSHAKES);
+        Port::open(listen).await.map(start).map_err(|error| {
             let advice = match error.kind() {
                 ErrorKind::AddrInUse => format!(
                     "another process listens there; find it with `ss -ltnp`; if it is an \
@@ -152,6 +172,7 @@ impl Setup {
                     "this host doesn't have that address: start {node} on the host that the cluster file names, or set \
                      --listen (SYNOD_LISTEN) to an address of this one"
                 ),
+                ErrorKind::NotFound => "is the name right, and does the name server answer? With --listen (SYNOD_LISTEN) and an address, none is needed".into(),
                 ErrorKind::PermissionDenied => "this user may not use that port: take one above 1023".into(),
                 _ => "correct the address in the cluster file, or set --listen (SYNOD_LISTEN) to HOST:PORT".into(),
             };
@@ -159,10 +180,8 @@ impl Setup {
         })
     }
 
-    fn announce(&self, listener: &TcpListener) {
-        let address =
-            listener.local_addr().map_or_else(|_| self.listen.clone(), |address| address.to_string());
-        let version = env!("CARGO_PKG_VERSION");
+    fn announce(&self, listener: &Listener) {
+        let (version, address) = (env!("CARGO_PKG_VERSION"), listener.address);
         info!(%version, %address, cluster = %self.cluster.name, "{READY}");
         synod_console::ready();
     }

@@ -31,6 +31,7 @@ use tokio::task::JoinHandle;
 
 use crate::connection::{Errand, Input, Inputs};
 use crate::failure::Failure;
+use crate::listener::{HANDSHAKES, Listener};
 use crate::run::Shell;
 
 /// Longer than any step takes: ends a test that hangs.
@@ -162,6 +163,10 @@ impl World {
         self.listeners[place].take().unwrap()
     }
 
+    fn listen(&mut self, node: NodeId, most: usize) -> Listener {
+        Listener::start(node, self.cluster.clone(), synod_link::Port::of(self.listener(node)).unwrap(), most)
+    }
+
     /// From now on, the test listens at the address of `node`, and says that the node made every
     /// call.
     fn vouch(&mut self, node: impl Into<NodeId>) {
@@ -250,7 +255,7 @@ impl World {
                 &Members { cluster: Some(ClusterId(cluster)), rosters: self.rosters.clone() },
             );
         }
-        let task = tokio::spawn(shell.run(self.listener(node)));
+        let task = tokio::spawn(shell.run(self.listen(node, HANDSHAKES)));
         Running { inputs, sees, standing, task }
     }
 

@@ -18,11 +18,12 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use tokio::sync::oneshot;
 
-use crate::connection::{Errand, Inputs};
+use crate::connection::Errand;
+use crate::listener::Entrance;
 use crate::metrics;
 
 /// Answers one request.
-pub(crate) async fn serve<M>(file: &Cluster, stream: Stream, address: SocketAddr, inputs: &Inputs<M>) {
+pub(crate) async fn serve(file: &Cluster, stream: Stream, address: SocketAddr, inputs: &Entrance) {
     let is_trusted = stream.reader().is_encrypted()
         || address.ip().to_canonical().is_loopback()
         || file.protection == Protection::Insecure;
@@ -35,14 +36,15 @@ pub(crate) async fn serve<M>(file: &Cluster, stream: Stream, address: SocketAddr
     let _left = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), answer).await;
 }
 
-async fn answer<M>(path: &str, is_trusted: bool, inputs: &Inputs<M>) -> (StatusCode, String) {
+async fn answer(path: &str, is_trusted: bool, inputs: &Entrance) -> (StatusCode, String) {
     if path == "/livez" {
         return (StatusCode::OK, "ok\n".into());
     }
     let (ask, answer) = oneshot::channel();
-    // Without a run loop, the process is about to end, and nobody answers.
     inputs.errand(Errand::Measure(ask));
-    let Ok(facts) = answer.await else { return (StatusCode::SERVICE_UNAVAILABLE, "it ends\n".into()) };
+    let Ok(facts) = answer.await else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "it isn't ready: it loads its data, or ends\n".into());
+    };
     match path {
         "/readyz" => match facts.not_ready() {
             None => (StatusCode::OK, "ok\n".into()),

@@ -1,12 +1,15 @@
 //! What processes tell Prometheus, and what is made of it: alerts and a dashboard.
 
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
-use synod_tests::{Daemons, new_folder};
+use synod_tests::{DEADLINE, Daemons, compile, new_folder};
 
 /// No key and no value may be told.
 const SECRET: &str = "hidden-from-everybody";
@@ -31,6 +34,7 @@ fn names(text: &str) -> BTreeSet<String> {
     let words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '_'));
     words
         .filter(|word| word.starts_with("synod_") || word.starts_with("process_"))
+        .filter(|word| *word != "synod_")
         .map(String::from)
         .collect()
 }
@@ -91,6 +95,10 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     let page = get(&daemons, l1, "/metrics").await.1;
     assert!(page.contains("\nsynod_learner_writes_total 10\n"), "{page}");
     assert!(page.contains("\nsynod_peer_up{peer=\"p1\"} 1\n"), "{page}");
+    let start = |page: &str| page.lines().find(|line| line.starts_with("process_start")).unwrap().to_string();
+    for _ in 0..5 {
+        assert_eq!(start(&page), start(&get(&daemons, l1, "/metrics").await.1));
+    }
     // What alerts and dashboard ask for exists. Only processes with certificates tell their end.
     let asked = queries().join("\n") + &std::fs::read_to_string(deploy("alerts.yml")).unwrap();
     told.insert("synod_certificate_end_seconds".into());
@@ -98,9 +106,53 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     assert!(missing.is_empty(), "no process tells {missing:?}");
     daemons.kill(AcceptorId(1));
     daemons.kill(AcceptorId(2));
-    let lonely = async |daemons: &Daemons| (get(daemons, p1, "/readyz").await.0 == 503).then_some(());
-    daemons.wait_for("p1 to miss its quorum", lonely).await;
+    for node in [p1, l1] {
+        let lonely = async |daemons: &Daemons| (get(daemons, node, "/readyz").await.0 == 503).then_some(());
+        daemons.wait_for("it to miss its quorum", lonely).await;
+    }
     assert_eq!(get(&daemons, p1, "/keys").await.0, 404);
+}
+
+/// A daemon that loads its data until a line comes.
+const SLOW: &str = r#"
+    use synod_daemon::{Arguments, Kind};
+    use synod_proposer::{Config, Proposer};
+    #[derive(clap::Parser)]
+    struct Flags { #[command(flatten)] daemon: Arguments }
+    fn main() -> std::process::ExitCode {
+        synod_daemon::main(Kind::Proposer, |flags: &Flags| flags.daemon.clone(), |_, setup| {
+            std::io::stdin().lines().next();
+            let config = Config::new(synod_protocol::ProposerId(1), 1, &setup.cluster);
+            setup.run(Proposer::new(config), synod_protocol::role::NothingToPersist)
+        })
+    }"#;
+
+#[tokio::test]
+async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_callers() {
+    let (daemons, p1) =
+        (Daemons::prepare("loading", (1, 1, 1), "[tuning]\nhello_timeout_ms = 30000"), ProposerId(1).into());
+    let program =
+        compile(SLOW, &["clap", "synod_daemon", "synod_proposer", "synod_protocol"], &daemons.folder);
+    // The path of a socket must be short.
+    let folder = std::fs::File::open(&daemons.folder).unwrap();
+    let told = UnixDatagram::bind(format!("/proc/self/fd/{}/told", folder.as_raw_fd())).unwrap();
+    told.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut slow = Command::new(program);
+    slow.args(["--id", "1", "--lifeline", "--log", "error", "--cluster", "cluster.toml"])
+        .current_dir(&daemons.folder);
+    let mut slow = slow.env("NOTIFY_SOCKET", "told").stdin(Stdio::piped()).spawn().unwrap();
+    let mut state = [0; 64];
+    told.recv(&mut state).unwrap();
+    assert!(state.starts_with(b"EXTEND_TIMEOUT_USEC="));
+    drop(told);
+    let probes = async {
+        assert_eq!(get(&daemons, p1, "/livez").await.0, 200);
+        let (code, text) = get(&daemons, p1, "/readyz").await;
+        assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+        writeln!(slow.stdin.as_ref().unwrap()).unwrap();
+    };
+    tokio::join!(synod::ask::status(&daemons.cluster, p1, DEADLINE), probes).0.unwrap();
+    assert!(slow.wait().unwrap().success());
 }
 
 #[test]

@@ -101,8 +101,10 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
         service.stdout(log.try_clone().unwrap()).stderr(log).current_dir(&root).env("NOTIFY_SOCKET", "told");
         running.0.push(service.spawn().unwrap());
         let mut state = [0; 64];
-        let length = told.recv(&mut state).unwrap_or_else(|error| panic!("{unit} isn't ready: {error}"));
-        assert_eq!(&state[..length], b"READY=1\n", "{unit}");
+        while !state.starts_with(b"READY=1\n") {
+            let length = told.recv(&mut state).unwrap_or_else(|error| panic!("{unit} isn't ready: {error}"));
+            assert!(matches!(&state[..length], b"READY=1\n" | b"EXTEND_TIMEOUT_USEC=60000000\n"), "{unit}");
+        }
     }
     let synod = |arguments: &[&str]| {
         let cluster = root.join("etc/synod/cluster.toml");

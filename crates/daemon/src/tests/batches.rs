@@ -175,7 +175,7 @@ async fn i14_a_process_without_work_sleeps_until_the_next_timer() {
     let start = [1, 2, 100].map(|ms| (ms as u8, Delay::exactly(ms))).into();
     let shell = Shell::new(A1.into(), world.cluster.clone(), Toy { start, ..toy }, Turns(0));
     let inputs = shell.sockets.inputs.clone();
-    let running = tokio::spawn(shell.run(world.listener(A1.into())));
+    let running = tokio::spawn(shell.run(world.listen(A1.into(), HANDSHAKES)));
     for timer in [1, 2, 100] {
         assert_eq!(patient(sees.recv()).await, Some(Seen::Timer(timer)));
     }

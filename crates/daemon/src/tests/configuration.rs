@@ -122,11 +122,12 @@ async fn an_address_in_use_is_told_with_what_to_check() {
         listen: listen.clone(),
         lifeline: false,
         data: None,
+        starting: Default::default(),
     };
-    let text = setup.bind().await.unwrap_err().to_string();
+    let text = setup.bind().await.err().unwrap().to_string();
     assert!(text.contains(&format!("a1 cannot listen on {listen}")) && text.contains("ss -ltnp"), "{text}");
     let setup = Setup { listen: "192.0.2.1:9".into(), ..setup };
-    assert!(setup.bind().await.unwrap_err().to_string().contains("this host doesn't have that address"));
+    assert!(setup.bind().await.err().unwrap().to_string().contains("this host doesn't have that address"));
 }
 
 #[test]

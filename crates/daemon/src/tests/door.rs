@@ -4,7 +4,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::listener::listen;
 
 /// Reads from a raw socket until it is closed or reset.
 async fn closes(stream: &mut TcpStream) -> Vec<u8> {
@@ -114,11 +113,11 @@ async fn i14_a_closed_connection_gives_its_place_back_though_the_caller_holds_on
 #[tokio::test]
 async fn i14_a_crowd_of_silent_callers_does_not_keep_a_quick_one_out() {
     let mut world = World::new(1, "hello_timeout_ms = 60000").await;
-    let listener = world.listener(A1.into());
+    let listener = world.listen(A1.into(), 3);
     // The toy's own listener isn't used.
     world.listeners.swap(0, 1);
     let acceptor = world.acceptor(1, Disk::default());
-    tokio::spawn(listen(A1.into(), world.cluster.clone().into(), listener, acceptor.inputs.clone(), 3));
+    listener.lead_to(acceptor.inputs.clone());
     let mut crowd = Vec::new();
     for _ in 0..5 {
         crowd.push(TcpStream::connect(world.address(A1)).await.unwrap());
