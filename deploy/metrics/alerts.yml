@@ -2,8 +2,11 @@
 groups:
   - name: synod
     rules:
+      # The jobs that are clusters, whatever they are called. A job stays one while all its processes are down.
+      - record: job:synod:known
+        expr: group by (job) ({__name__=~"synod_.+"} or up{job=~".*synod.*"} or up and on (job) last_over_time(job:synod:known[1d]))
       - alert: SynodNoLeader
-        expr: max by (job) (synod_proposer_leading) == 0 or group by (job) (up{job="synod"}) unless group by (job) (synod_proposer_leading)
+        expr: max by (job) (synod_proposer_leading) == 0 or job:synod:known unless group by (job) (synod_proposer_leading)
         for: 15s
         labels: { severity: page }
         annotations:
@@ -15,7 +18,7 @@ groups:
         annotations:
           summary: "One more failure stops {{ $labels.job }}: start the acceptors that are down"
       - alert: SynodProcessDown
-        expr: up{job="synod"} == 0
+        expr: up == 0 and on (job) job:synod:known
         for: 2m
         labels: { severity: ticket }
         annotations:
@@ -59,7 +62,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends within 30 days: `synod admin certificates` makes new ones"
       - alert: SynodRestarts
-        expr: changes(process_start_time_seconds{job="synod"}[15m]) > 3
+        expr: changes(process_start_time_seconds[15m]) > 3 and on (job) job:synod:known
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} starts again and again: its log says why"

@@ -65,3 +65,28 @@ tests:
           - exp_labels: { severity: ticket, job: synod, instance: a1 }
             exp_annotations:
               summary: "The certificate of a1 ends within 30 days: `synod admin certificates` makes new ones"
+
+  - name: a cluster of any name restarts and then stays down, and so does another program
+    interval: 1m
+    input_series:
+      - { series: 'synod_info{job="store", instance="a1"}', values: "1x10 stale" }
+      - { series: 'up{job="store", instance="a1"}', values: "1x10 0x60" }
+      - { series: 'up{job="web", instance="w"}', values: "1x10 0x60" }
+      - { series: 'process_start_time_seconds{job="store", instance="a1"}', values: "0+60x10" }
+      - { series: 'process_start_time_seconds{job="web", instance="w"}', values: "0+60x10" }
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: SynodRestarts
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: store, instance: a1 }
+            exp_annotations: { summary: "a1 starts again and again: its log says why" }
+      - eval_time: 60m
+        alertname: SynodProcessDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: store, instance: a1 }
+            exp_annotations: { summary: "a1 doesn't answer" }
+      - eval_time: 60m
+        alertname: SynodNoLeader
+        exp_alerts:
+          - exp_labels: { severity: page, job: store }
+            exp_annotations: { summary: "Nobody can write: store has no leader. `synod status` says why" }
