@@ -20,10 +20,10 @@ scrape_configs:
           - 127.0.0.1:7301
           - 127.0.0.1:7302
           - 127.0.0.1:7303
-    # If connections are encrypted (`tls` in the cluster file), add this, with any process's name:
+    # If connections are encrypted (`tls` in the cluster file), add this, with your cluster's name:
     # scheme: https
     # tls_config:
     #   ca_file: keys/ca.pem
     #   cert_file: keys/client.pem
     #   key_file: keys/client.pem
-    #   server_name: a1.five-servers.synod.internal
+    #   server_name: metrics.five-servers.synod.internal

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_link::{Frame, FrameReader, LinkError, Outbox};
+use synod_link::{Frame, FrameReader, Outbox};
 use synod_protocol::command::Operation;
 use synod_protocol::hello::Members;
 use synod_protocol::message::{Consistency, ToClient};
@@ -53,7 +53,7 @@ enum Event {
     /// The peer has answered [`Effect::Ask`].
     Answer,
     Writable,
-    /// The peer refuses the connection because the cluster files differ. `Down` follows.
+    /// The cluster file or the certificate doesn't fit the peer. `Down` follows.
     Mismatch(String),
     Down(String),
     /// The peer knows newer members than this client, or can't be reached any more.
@@ -340,10 +340,8 @@ async fn connect([file, cluster]: [Arc<Cluster>; 2], node: NodeId, number: u64, 
         }
         Err(error) => {
             let _gone = events.send((node, number, Event::OldMembers)).await;
-            if let LinkError::Refused(refused) = &error
-                && refused.is_mismatch()
-            {
-                let _gone = events.send((node, number, Event::Mismatch(refused.to_string()))).await;
+            if error.is_mismatch() {
+                let _gone = events.send((node, number, Event::Mismatch(error.to_string()))).await;
             }
             format!("{}: {error}", cluster.address(node).unwrap_or_default())
         }

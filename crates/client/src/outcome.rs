@@ -30,8 +30,8 @@ pub enum Failure {
         /// Why a connection failed last, if one did.
         trouble: Option<String>,
     },
-    /// The cluster file is another cluster's.
-    #[error("the cluster file doesn't match the running cluster: nothing was done; {why}")]
+    /// The cluster file is another cluster's, or this client has no certificate that works.
+    #[error("the certificate or the cluster file doesn't match the running cluster: nothing was done; {why}")]
     Mismatch {
         /// What a learner said.
         why: String,

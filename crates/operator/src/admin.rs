@@ -228,7 +228,7 @@ fn weigh(
     let (mut states, mut silent, mut refused) = (BTreeMap::new(), Vec::new(), None);
     for (id, answer) in answers {
         match answer {
-            Err(error @ AskError::Mismatch(_)) => return Err(FormError::Mismatch(error)),
+            Err(error) if error.is_mismatch() => return Err(FormError::Mismatch(error)),
             Err(error) => {
                 report(id, &format!("no answer: {error}"));
                 silent.push(format!("{id} ({error})"));

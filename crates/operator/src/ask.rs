@@ -35,6 +35,13 @@ pub enum AskError {
     Closed,
 }
 
+impl AskError {
+    /// Whether the cluster file or certificate of whoever asks doesn't fit the process.
+    pub fn is_mismatch(&self) -> bool {
+        matches!(self, AskError::Mismatch(_)) || matches!(self, AskError::Link(error) if error.is_mismatch())
+    }
+}
+
 impl From<LinkError> for AskError {
     fn from(error: LinkError) -> AskError {
         match error {

@@ -148,7 +148,7 @@ pub async fn back_up(
                 report(&format!("{whom}: {trouble}"));
                 if next == Next::GiveUp {
                     return Err(match trouble {
-                        Trouble::Ask(error @ AskError::Mismatch(_)) => BackUpError::Mismatch(error),
+                        Trouble::Ask(error) if error.is_mismatch() => BackUpError::Mismatch(error),
                         trouble => BackUpError::NoLearner(format!("{whom}: {trouble}")),
                     });
                 }

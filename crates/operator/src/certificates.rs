@@ -3,21 +3,28 @@
 //! Whoever has the authority's key can make a certificate for any name, so that key is only needed
 //! here, and belongs on no host of the cluster. [`synod_link`] says what a certificate proves.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use synod_link::{AUTHORITY, GATEWAY, certified_name, holder, user_holder};
+use synod_link::{AUTHORITY, GATEWAY, certified_name, examine, holder, user_holder};
+use synod_protocol::cluster::Protection;
 use synod_protocol::{ClientId, Cluster};
 
 /// The file with the authority's key.
 pub const AUTHORITY_KEY: &str = "ca.key";
+
+/// Every process has this name beside its own, since Prometheus expects one name of all.
+const METRICS: &str = "metrics";
+/// The file of a client's certificate.
+const CLIENT: &str = "client.pem";
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a certificate counts.
@@ -38,14 +45,29 @@ pub enum CertificatesError {
     },
     /// No certificate can have the user's name.
     #[error(
-        "no certificate can be made for the user {0:?}: only lower-case letters, digits, hyphens and dots can stand in one; such a user can log \
+        "no certificate can be made for the user {0:?}: only lower-case letters, digits, inner hyphens and dots can stand in one; such a user can log \
          in at a gateway with a password"
     )]
     User(String),
-    /// The authority's key can't be used, or the cluster has a name that no certificate can have.
+    /// No certificate can have this name.
     #[error(
-        "cannot make a certificate for {name}: {error}; the cluster's `name` must consist of letters, digits and hyphens"
+        "no certificate can have the name {0:?}; nothing was made; the cluster's `name` and the hosts of `gateways` must consist of \
+         letters, digits and hyphens, at most 63, with no hyphen at either end"
     )]
+    Name(String),
+    /// The cluster's authority isn't in this directory.
+    #[error(
+        "the cluster's authority isn't in {}: {why}; nothing was made; name the directory in which `synod admin certificates` made \
+         the cluster's ca.key and ca.pem", directory.display()
+    )]
+    NoAuthority {
+        /// The directory.
+        directory: PathBuf,
+        /// What is there instead.
+        why: String,
+    },
+    /// The authority's key can't be used.
+    #[error("cannot make a certificate for {name}: {error}; is ca.key the key that this command made?")]
     Refused {
         /// The name in the certificate.
         name: String,
@@ -55,55 +77,98 @@ pub enum CertificatesError {
 }
 
 /// Makes a new certificate for every process in the cluster file, one for clients, and one for
-/// gateways. They count from a day before `now`. The first call makes the authority too. Returns
-/// the files for the hosts.
+/// gateways. Renews the others in the directory too: those of users, and of later members. They
+/// count from a day before `now`. The first call makes the authority. Returns the files.
 ///
 /// # Errors
 /// If a file can't be written, or the cluster's name doesn't suit.
 pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<PathBuf>, CertificatesError> {
-    make_directory(directory)?;
-    let authority = authority(directory, now)?;
-    let nodes = cluster.nodes().chain(cluster.observers()).map(|(node, _)| (holder(node), Vec::new()));
-    let client = (holder(ClientId(0).into()), Vec::new());
+    let name = |holder: &str| certified_name(holder, &cluster.name);
+    let file = |holder: &str| directory.join(format!("{holder}.pem"));
+    let of_process = |holder: &str| (file(holder), vec![name(holder), name(METRICS)]);
+    let nodes = cluster.nodes().chain(cluster.observers()).map(|(node, _)| holder(node));
+    let mut wanted: BTreeMap<_, _> =
+        nodes.chain([GATEWAY.into()]).map(|holder| of_process(&holder)).collect();
+    wanted.insert(directory.join(CLIENT), vec![name(&holder(ClientId(0).into()))]);
     // Etcd's clients know a gateway by its host.
     let hosts = cluster.gateways.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
-    let hosts = hosts.chain(["localhost", "127.0.0.1"]).map(|host| host.trim_matches(['[', ']']).to_string());
-    let gateway = (GATEWAY.to_string(), hosts.collect());
-    let mut files = vec![directory.join(AUTHORITY)];
-    for (holder, hosts) in nodes.chain([client, gateway]) {
-        let path = directory.join(format!("{holder}.pem"));
-        make_one(&path, certified_name(&holder, &cluster.name), hosts, now, &authority)?;
-        files.push(path);
+    let hosts =
+        hosts.chain(["localhost", "127.0.0.1"]).map(|host| host.trim_matches(['[', ']', '.']).to_string());
+    wanted.entry(file(GATEWAY)).or_default().extend(hosts);
+    if let Some(unfit) = wanted.values().flatten().find(|name| !examine::is_name(name)) {
+        return Err(CertificatesError::Name(unfit.clone()));
     }
-    Ok(files)
+    // Only a certificate that has the name of its place is renewed.
+    for (place, names, _) in found(directory) {
+        let renewed = match place.split_once('/') {
+            Some((user, _)) => (directory.join(&place), vec![name(&user_holder(user))]),
+            None => of_process(place.trim_end_matches(".pem")),
+        };
+        if names.first() == renewed.1.first() {
+            wanted.entry(renewed.0).or_insert(renewed.1);
+        }
+    }
+    make_directory(directory)?;
+    let authority = authority(directory, now)?;
+    for (path, names) in &wanted {
+        make_one(directory, path, names, now, &authority)?;
+    }
+    Ok([directory.join(AUTHORITY)].into_iter().chain(wanted.into_keys()).collect())
 }
 
 /// Makes a new certificate for a user, who may do only what the user's roles may. Returns a
 /// directory with all that the user needs.
 ///
 /// # Errors
-/// If a file can't be written, or no certificate can have this name.
+/// If the cluster's authority isn't there, a file can't be written, or the name doesn't suit.
 pub fn make_for_user(
     cluster: &Cluster,
     directory: &Path,
     user: &str,
     now: SystemTime,
 ) -> Result<PathBuf, CertificatesError> {
-    let is_fit = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
-    if !user.split('.').all(|part| (1..=63).contains(&part.len()) && part.chars().all(is_fit)) {
+    let is_fit =
+        |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-.".contains(letter);
+    if !user.chars().all(is_fit) || !examine::is_name(&user_holder(user)) {
         return Err(CertificatesError::User(user.into()));
     }
-    make_directory(directory)?;
-    let authority = authority(directory, now)?;
+    let name = certified_name(&user_holder(user), &cluster.name);
+    if !examine::is_name(&name) {
+        return Err(CertificatesError::Name(name));
+    }
+    let refuse = |why| Err(CertificatesError::NoAuthority { directory: directory.into(), why });
+    if let Some(file) = [AUTHORITY_KEY, AUTHORITY].iter().find(|file| !directory.join(file).exists()) {
+        return refuse(format!("there is no {file}"));
+    }
+    if let Protection::Tls(in_use) = &cluster.protection
+        && examine::are_strangers(&in_use.join(AUTHORITY), &directory.join(AUTHORITY))
+    {
+        return refuse(format!("the cluster believes another one, in {}", in_use.display()));
+    }
     let own = directory.join(user);
-    make_directory(&own)?;
-    let (known, copy) = (directory.join(AUTHORITY), own.join(AUTHORITY));
-    fs::read_to_string(&known)
-        .and_then(|text| write(&copy, &text))
-        .map_err(|error| CertificatesError::File { path: copy, error })?;
-    let file = own.join(format!("{}.pem", holder(ClientId(0).into())));
-    make_one(&file, certified_name(&user_holder(user), &cluster.name), Vec::new(), now, &authority)?;
+    make_one(directory, &own.join(CLIENT), &[name], now, &authority(directory, now)?)?;
     Ok(own)
+}
+
+/// When each certificate in the cluster's directories ends, in seconds since 1970, by its file.
+pub(crate) fn ends(cluster: &Cluster) -> BTreeMap<String, u64> {
+    let Protection::Tls(directory) = &cluster.protection else { return BTreeMap::new() };
+    let mut ends: BTreeMap<_, _> = found(directory).map(|(place, _, end)| (place, end)).collect();
+    if let Some(other) = &cluster.gateway_tls {
+        ends.extend(found(other).map(|(place, _, end)| (other.join(place).display().to_string(), end)));
+    }
+    ends
+}
+
+/// The certificates in a directory, with place (`a1.pem`, `app/client.pem`), names and end.
+fn found(directory: &Path) -> impl Iterator<Item = (String, Vec<String>, u64)> {
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(move |entry| {
+        let name = entry.file_name().into_string().ok().filter(|name| !name.starts_with('.'))?;
+        let place = if entry.path().is_dir() { format!("{name}/{CLIENT}") } else { name };
+        let (names, end) =
+            place.ends_with(".pem").then(|| examine::names_and_end(&directory.join(&place)))??;
+        Some((place, names, end))
+    })
 }
 
 fn make_directory(path: &Path) -> Result<(), CertificatesError> {
@@ -111,17 +176,27 @@ fn make_directory(path: &Path) -> Result<(), CertificatesError> {
     made.map_err(|error| CertificatesError::File { path: path.into(), error })
 }
 
-/// Writes a new certificate with its key.
+/// Writes a new certificate with its key, if processes would take it. Beside a user's goes a copy
+/// of the authorities.
 fn make_one(
+    directory: &Path,
     path: &Path,
-    name: String,
-    hosts: Vec<String>,
+    names: &[String],
     now: SystemTime,
     authority: &Issuer<'_, KeyPair>,
 ) -> Result<(), CertificatesError> {
-    let names = [vec![name.clone()], hosts].concat();
-    let text =
-        certificate(names, now, authority).map_err(|error| CertificatesError::Refused { name, error })?;
+    let text = certificate(names.into(), now, authority)
+        .map_err(|error| CertificatesError::Refused { name: names[0].clone(), error })?;
+    let (believed, copy) = (directory.join(AUTHORITY), path.with_file_name(AUTHORITY));
+    examine::verify(&text, &believed, now).map_err(|why| CertificatesError::NoAuthority {
+        directory: directory.into(),
+        why: format!("what its ca.key signs would be refused ({why})"),
+    })?;
+    if copy != believed {
+        make_directory(path.parent().unwrap_or(directory))?;
+        let copied = fs::read_to_string(&believed).and_then(|text| write(&copy, &text));
+        copied.map_err(|error| CertificatesError::File { path: copy, error })?;
+    }
     write(path, &text).map_err(|error| CertificatesError::File { path: path.into(), error })
 }
 
@@ -146,7 +221,9 @@ fn authority(directory: &Path, now: SystemTime) -> Result<Issuer<'static, KeyPai
         None => KeyPair::generate(),
     };
     let key = key.map_err(refuse)?;
-    if known.is_none() || believed.is_none() {
+    // Its own certificate must outlast those that it signs.
+    let end = examine::names_and_end(&public).map(|(_, end)| UNIX_EPOCH + Duration::from_secs(end));
+    if known.is_none() || believed.is_none() || end.is_some_and(|end| end < now + VALID) {
         let text = params.self_signed(&key).map_err(refuse)?.pem() + &believed.unwrap_or_default();
         // First what others must believe: without the key, nothing has been signed yet.
         for (path, text) in [(&public, text), (&secret, key.serialize_pem())] {

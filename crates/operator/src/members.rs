@@ -11,6 +11,8 @@ mod edit;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join_all;
+use synod_protocol::cluster::{Protection, is_own_host};
 use synod_protocol::message::{Change, FormStep, Formation, Progress, Wish};
 use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, DiskId, NodeId, ProposerId, Roster, Rosters};
 use tokio::time::{Instant, sleep};
@@ -39,6 +41,19 @@ pub enum ChangeError {
          moved, put one living address into the file"
     )]
     Unknown,
+    /// The cluster file or the certificate doesn't fit what runs.
+    #[error("{0}")]
+    Mismatch(#[source] AskError),
+    /// Nobody would connect to this address.
+    #[error(
+        "{0} is on another host, and this cluster has no `tls`, so it would be cut off; nothing was changed"
+    )]
+    OtherHost(String),
+    /// The change gets no further.
+    #[error(
+        "nothing has moved for {0:?} ({1}); the change may still take effect: run this again, or see `synod admin members`"
+    )]
+    Stuck(Duration, String),
     /// The heir survives fewer failures.
     #[error(
         "then only {heir} acceptors may fail, and now {now} may; nothing was changed; if you want that, say so with --survive {heir}"
@@ -71,7 +86,7 @@ pub enum ChangeError {
     },
     /// Some acceptors are silent or far behind.
     #[error(
-        "{0} for {SILENCE:?}, so the members are as before; start them, or go on without waiting for them: --without {1}"
+        "{0}, so the members are as before; start them, or go on without waiting for them: --without {1}"
     )]
     Waits(String, String),
     /// Another change is under way.
@@ -110,7 +125,13 @@ pub struct Present {
 /// `timeout`.
 pub async fn present(file: &Cluster, timeout: Duration) -> Result<Present, ChangeError> {
     let own = NodeId::from(ClientId(rand::random()));
-    let mut told = synod_link::present(file, own, timeout).await.ok_or(ChangeError::Unknown)?;
+    let began = Instant::now();
+    let Some(mut told) = synod_link::present(file, own, timeout).await else {
+        let left = timeout.saturating_sub(began.elapsed());
+        let greeted = join_all(file.nodes().map(|(node, _)| ask::begin(file, node, left))).await;
+        let mismatch = greeted.into_iter().filter_map(Result::err).find(AskError::is_mismatch);
+        return Err(mismatch.map_or(ChangeError::Unknown, ChangeError::Mismatch));
+    };
     if told.rosters.now.number > file.members {
         // They may know others who know even newer ones.
         let cluster = file.with(&told.rosters, None);
@@ -127,16 +148,23 @@ pub async fn up_to_date(file: &Cluster) -> Cluster {
 }
 
 /// Changes the members as `edit` says, or finishes that. Returns the members then in force, and
-/// whether anything had to be done. `report` gets lines about the progress.
+/// whether anything had to be done. `report` gets lines about the progress. It fails when
+/// nothing has moved for `patience`.
 pub async fn change(
     file: &Cluster,
     edit: &Edit,
     patience: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<(Rosters, bool), ChangeError> {
+    let mut places = edit.moved.iter().chain(&edit.add);
+    if let Some(far) =
+        places.find(|place| file.protection == Protection::OwnHost && !is_own_host(&place.address))
+    {
+        return Err(ChangeError::OtherHost(far.address.clone()));
+    }
     let mut told = None;
     loop {
-        let present = present(file, STEP).await?;
+        let present = present(file, step(patience)).await?;
         let now = &present.rosters.now;
         let disks = let_in(&present, edit, patience, &mut report).await?;
         let heir = heir(now, edit, &disks)?;
@@ -157,6 +185,11 @@ pub async fn change(
             return Ok((rosters, true));
         }
     }
+}
+
+/// Longest time for one answer, so that a silent process leaves time to ask others.
+fn step(patience: Duration) -> Duration {
+    STEP.min(patience / 3)
 }
 
 /// Lets new acceptors into the cluster. Returns the disks of those that are new.
@@ -206,34 +239,50 @@ async fn ask_leader(
     let proposers: Vec<ProposerId> = cluster.proposers.keys().copied().collect();
     let (mut turn, mut hint, mut led_at) = (0, None, Instant::now());
     let mut silent: BTreeMap<ProposerId, String> = BTreeMap::new();
-    let (mut said, mut moved_at) = (String::new(), Instant::now());
+    let (mut said, mut moved_at, silence) = (String::new(), Instant::now(), SILENCE.min(patience));
+    // Tells what it waits for, once. Returns for how long that has been so.
+    let mut waits = |says: String| {
+        if says != said {
+            report(&says);
+            (said, moved_at) = (says, Instant::now());
+        }
+        moved_at.elapsed()
+    };
     while led_at.elapsed() < patience {
         let whom = hint.take().unwrap_or_else(|| {
             turn += 1;
             proposers[(turn - 1) % proposers.len()]
         });
         let wish = Wish { heir: heir.clone(), without: edit.without.clone() };
-        match ask::change(&cluster, whom, wish, STEP).await {
-            Ok(Change::Done { untold }) if untold.is_empty() => {
-                return Ok(Some(Rosters { now: heir.into(), since: rosters.since, heir: None }));
+        match ask::change(&cluster, whom, wish, step(patience)).await {
+            Ok(Change::Done { untold }) => {
+                let says = format!("{whom}: the members are in force; tells {}", Named(untold.clone()));
+                if untold.is_empty() || waits(says) > patience {
+                    return Ok(Some(Rosters { now: heir.into(), since: rosters.since, heir: None }));
+                }
+                (hint, led_at) = (Some(whom), Instant::now());
             }
-            Ok(Change::Done { .. }) => (hint, led_at) = (Some(whom), Instant::now()),
             Ok(Change::UnderWay(progress)) => {
                 (hint, led_at) = (Some(whom), Instant::now());
-                let says = self::progress(&progress);
-                if says != said {
-                    report(&format!("{whom}: {says}"));
-                    (said, moved_at) = (says, Instant::now());
-                }
-                if moved_at.elapsed() > SILENCE && !progress.silent.is_empty() {
+                let says = format!("{whom}: {}", self::progress(&progress));
+                let waited = waits(says.clone());
+                if waited > silence && !progress.silent.is_empty() {
                     let names = Named(progress.silent);
-                    return Err(ChangeError::Waits(format!("{names} didn't answer"), names.to_string()));
+                    return Err(ChangeError::Waits(
+                        format!("{names} didn't answer for {silence:?}"),
+                        names.to_string(),
+                    ));
+                }
+                // A checkpoint takes as long as the state is large.
+                if waited > patience && progress.learners.is_empty() {
+                    return Err(ChangeError::Stuck(patience, says));
                 }
             }
             Ok(Change::Other(other)) if other.now.number > rosters.now.number => return Ok(None),
             Ok(Change::Other(other)) => {
                 let number = other.heir.map_or(other.now.number, |(_, heir)| heir.number);
-                if led_at.elapsed() > SILENCE {
+                led_at = Instant::now();
+                if waits(format!("waits for another change, to members number {number}")) > silence {
                     return Err(ChangeError::Other(number));
                 }
                 hint = Some(whom);
@@ -244,6 +293,9 @@ async fn ask_leader(
             }
             Ok(Change::Refused { why }) => return Err(ChangeError::Refused { leader: whom, why }),
             Err(error) => drop(silent.insert(whom, error.to_string())),
+        }
+        if led_at.elapsed() > step(patience).min(SOON) {
+            waits("waits for a leader".into());
         }
         sleep(PAUSE).await;
     }

@@ -1,6 +1,7 @@
 //! The status of a cluster. Asks every process, and works out who leads and how many more may fail.
 
 mod health;
+mod table;
 mod tolerance;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,6 @@ use synod_protocol::{Cluster, ClusterId, NodeId, Slot};
 use crate::ask::{self, AskError};
 use crate::members;
 pub use health::Health;
-use health::Summary;
 pub(crate) use tolerance::ABOUT_NOW;
 pub use tolerance::{Acceptors, Behind, Learners, grouped};
 use tolerance::{Holder, Unopened, Voter};
@@ -44,6 +44,8 @@ pub struct ClusterStatus {
     pub learners: Learners,
     /// Every process of the cluster file.
     pub processes: Vec<Process>,
+    /// When each certificate in the `tls` directory ends, in seconds since 1970.
+    pub certificates: BTreeMap<String, u64>,
 }
 
 /// The leader.
@@ -148,7 +150,7 @@ pub async fn status(cluster: &Cluster) -> ClusterStatus {
         .map(|(node, address)| async move { (node, address.to_string(), examine(cluster, node).await) });
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
     for (node, address, answer) in join_all(asked).await {
-        mismatches += usize::from(matches!(answer, Err(AskError::Mismatch(_))));
+        mismatches += usize::from(answer.as_ref().is_err_and(AskError::is_mismatch));
         let (status, other) = answer.map_err(|error| error.to_string()).map_or_else(
             |error| (Err(error), None),
             |(status, health, namesake)| (Ok(status), Some((health, namesake))),
@@ -157,6 +159,7 @@ pub async fn status(cluster: &Cluster) -> ClusterStatus {
         answers.push((node, address, status));
     }
     let mut status = assess(cluster, answers);
+    status.certificates = crate::certificates::ends(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
         let Some((health, namesake)) = other else { continue };
@@ -251,6 +254,7 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
         acceptors,
         learners,
         processes,
+        certificates: BTreeMap::new(),
     }
 }
 
@@ -306,39 +310,6 @@ fn transfer(Transfer { from, slot, bytes }: &Transfer) -> String {
         (Some(from), Some(slot)) => {
             format!("fetches the snapshot of slot {slot} from {from}, {} MiB so far", bytes >> 20)
         }
-    }
-}
-
-impl std::fmt::Display for ClusterStatus {
-    /// Aligned columns for people.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mismatch = if self.mismatch { ": this cluster file doesn't match what runs" } else { "" };
-        writeln!(f, "cluster    {}{mismatch}", self.name)?;
-        match &self.leader {
-            Some(Leader { proposer, ballot, chosen }) => {
-                writeln!(f, "leader     {proposer} at ballot {ballot}, chosen up to slot {chosen}")?;
-            }
-            None => writeln!(f, "leader     none answers")?,
-        }
-        if let Some(heir) = self.heir {
-            writeln!(f, "members    about to change, from number {} to {heir}", self.members)?;
-        }
-        writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
-        writeln!(f, "learners   {}", self.learners.verdict())?;
-        write!(f, "{}", Summary(&self.processes))?;
-        writeln!(f)?;
-        let width = self.processes.iter().map(|process| process.address.len()).max().unwrap_or(0).max(7);
-        writeln!(f, "{:<4} {:<width$} {:<5} STATE", "NODE", "ADDRESS", "UP")?;
-        for Process { id, address, up, trouble, state, .. } in &self.processes {
-            let up = if *up { "yes" } else { "no" };
-            write!(f, "{id:<4} {address:<width$} {up:<5} ")?;
-            match (state, trouble) {
-                (Some(state), Some(trouble)) => writeln!(f, "{state}, {trouble}")?,
-                (Some(state), None) => writeln!(f, "{state}")?,
-                (None, trouble) => writeln!(f, "{}", trouble.as_deref().unwrap_or("no answer"))?,
-            }
-        }
-        Ok(())
     }
 }
 

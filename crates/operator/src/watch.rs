@@ -137,7 +137,7 @@ async fn question(
 
 impl From<AskError> for Silence {
     fn from(error: AskError) -> Silence {
-        Silence { why: error.to_string(), mismatch: matches!(error, AskError::Mismatch(_)) }
+        Silence { why: error.to_string(), mismatch: error.is_mismatch() }
     }
 }
 

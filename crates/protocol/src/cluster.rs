@@ -22,8 +22,8 @@ use crate::wire;
 
 pub use crate::limits::Limits;
 pub use file::ReadError;
-pub use nodes::{is_own_host, port_of};
 use nodes::{check_address, nodes};
+pub use nodes::{is_own_host, port_of};
 pub use text::tables;
 
 /// The cluster file's content, which every process knows.

@@ -10,6 +10,7 @@
 mod anything_fails;
 mod backups;
 mod browser;
+mod certificates;
 mod command;
 mod console;
 mod data_directory;
@@ -30,6 +31,7 @@ mod lossy;
 mod members;
 mod metrics;
 mod mounted;
+mod names;
 mod page;
 mod readmes;
 mod release;

@@ -1,14 +1,17 @@
 //! What runs, and how its disks are.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use synod_protocol::events::Events;
 
-use super::Process;
+use super::ClusterStatus;
 
 const DAY_S: u64 = 24 * 60 * 60;
+/// So many days before a certificate ends, the warnings begin.
+const WARNING_DAYS: u64 = 30;
 
 /// How a process is, beside its role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -35,12 +38,13 @@ impl From<Events> for Health {
     }
 }
 
-/// Two lines about all processes that answered.
-pub(super) struct Summary<'a>(pub(super) &'a [Process]);
+/// Some lines about all processes that answered.
+pub(super) struct Summary<'a>(pub(super) &'a ClusterStatus);
 
 impl Display for Summary<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let all = || self.0.iter().filter_map(|process| Some((&process.id, process.health.as_ref()?)));
+        let all =
+            || self.0.processes.iter().filter_map(|process| Some((&process.id, process.health.as_ref()?)));
         let mut versions: Vec<_> = all().map(|(_, health)| health.version.as_str()).collect();
         versions.sort_unstable();
         versions.dedup();
@@ -49,12 +53,25 @@ impl Display for Summary<'_> {
         }
         write!(f, "software   version {}, ", versions.join(" and "))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).as_ref().map_or(0, Duration::as_secs);
-        match all().filter_map(|(id, health)| Some((health.certified_until?, id))).min() {
+        let in_use = all().filter_map(|(id, health)| Some((health.certified_until?, id)));
+        let mut ends: Vec<_> =
+            in_use.chain(self.0.certificates.iter().map(|(file, end)| (*end, file))).collect();
+        ends.sort_unstable();
+        match ends.first() {
             Some((end, id)) => {
                 let days = end.saturating_sub(now) / DAY_S;
                 writeln!(f, "connections encrypted; the first certificate ends in {days} days ({id})")?;
             }
             None => writeln!(f, "connections not encrypted")?,
+        }
+        let mut ending = BTreeMap::<_, Vec<&str>>::new();
+        for (end, whose) in ends.iter().filter(|(end, _)| *end < now + WARNING_DAYS * DAY_S) {
+            ending.entry(end.checked_sub(now).map(|left| left / DAY_S)).or_default().push(whose);
+        }
+        for (days, whose) in ending {
+            let when = days.map_or("have expired".into(), |days| format!("end in {days} days"));
+            let advice = "renew them with `synod admin certificates`, and copy them";
+            writeln!(f, "warning    these certificates {when}: {}; {advice}", whose.join(", "))?;
         }
         let slowest = all().filter_map(|(id, health)| Some((health.slowest_sync_us?, id))).max();
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();

@@ -1,14 +1,14 @@
 //! admin form, admin members, admin change, admin certificates.
 
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use synod_console::{eprintln, println};
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::members::{self, Edit, Place, node_of};
 use synod_operator::{admin, status};
-use synod_protocol::{AcceptorId, NodeId};
+use synod_protocol::{AcceptorId, Cluster, NodeId};
 
 use super::{Exit, Invocation};
 
@@ -39,14 +39,15 @@ enum Step {
     /// Start new processes first, each with its id, --listen and an empty data directory; a learner
     /// may have run as an observer for long. New acceptors catch up, then the old ones vote for the
     /// new members. Clients are served meanwhile. If it is interrupted, run it again, anywhere.
-    /// When it has ended, removed processes stop, and their directories may be deleted.
+    /// When it has ended, removed processes stop, and their directories may be deleted. It gives
+    /// up when nothing has moved for --deadline-ms; with new processes, for at least 30 seconds.
     #[command(after_help = EXAMPLES)]
     Change(Change),
     /// Make certificates for all processes and clients, so that connections between hosts are
     /// encrypted
     ///
-    /// Each process proves its name with its own file, such as a1.pem. Run it again within a year,
-    /// and copy the files again: running processes take them without a restart.
+    /// Each process proves its name with its own file, such as a1.pem. Run it again within a year:
+    /// it renews all, users' too. Copy the files; running processes take them without a restart.
     Certificates {
         /// Where they are written; made if it isn't there
         directory: PathBuf,
@@ -152,24 +153,38 @@ impl Admin {
             }
             Step::Change(change) => {
                 let report = |line: &str| eprintln!("{line}");
+                // New processes may need a while to start and to catch up.
+                let has_newcomers = !(change.add.is_empty() && change.replace.is_empty());
+                let patience =
+                    invocation.deadline.max(if has_newcomers { admin::PATIENCE } else { Duration::ZERO });
                 let (rosters, changed) =
-                    members::change(&invocation.cluster, &change.into(), admin::PATIENCE, report).await?;
+                    members::change(&invocation.cluster, &change.into(), patience, report).await?;
                 let how = if changed { "done" } else { "nothing to do" };
                 eprintln!("{how}: members number {} are in force", rosters.now.number);
                 Ok(Exit::Ok)
             }
             Step::Certificates { directory, user: Some(user) } => {
                 let now = SystemTime::now();
-                let own = certificates::make_for_user(&invocation.cluster, &directory, &user, now)?;
+                // As its file has it, with the certificates that its processes use.
+                let cluster = Cluster::read(invocation.file.clone().unwrap_or_default())?;
+                let own = certificates::make_for_user(&cluster, &directory, &user, now)?;
                 let own = own.display();
                 eprintln!("made {own}: give it to the user, who names it with --tls");
                 Ok(Exit::Ok)
             }
             Step::Certificates { directory, user: None } => {
+                let is_new = !directory.join(AUTHORITY_KEY).exists();
                 let files = certificates::make(&invocation.cluster, &directory, SystemTime::now())?;
-                let names: Vec<_> =
-                    files.iter().filter_map(|file| Some(file.file_name()?.to_string_lossy())).collect();
+                let names: Vec<_> = files
+                    .iter()
+                    .filter_map(|file| Some(file.strip_prefix(&directory).ok()?.to_string_lossy()))
+                    .collect();
                 eprintln!("made {} in {}", names.join(", "), directory.display());
+                if is_new {
+                    eprintln!(
+                        "their authority is new: a cluster that runs already needs the new ca.pem first"
+                    );
+                }
                 eprintln!(
                     "each host gets ca.pem and the files of its own processes; whoever uses `synod` there, client.pem"
                 );

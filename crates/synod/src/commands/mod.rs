@@ -286,7 +286,7 @@ fn told(ended: anyhow::Result<Exit>) -> Exit {
 
 fn exit_of(error: &anyhow::Error) -> Exit {
     let asked = error.chain().find_map(|cause| cause.downcast_ref::<AskError>());
-    if matches!(asked, Some(AskError::Mismatch(_))) {
+    if asked.is_some_and(AskError::is_mismatch) {
         return Exit::Usage;
     }
     match error.chain().find_map(|cause| cause.downcast_ref::<CallError>()) {

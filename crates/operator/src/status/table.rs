@@ -1,0 +1,51 @@
+//! The status of a cluster, as text.
+
+use super::health::Summary;
+use super::{ClusterStatus, Leader, Process};
+
+impl std::fmt::Display for ClusterStatus {
+    /// Aligned columns for people.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.mismatch {
+            // Whoever isn't let in learns nothing about leader and quorum.
+            writeln!(
+                f,
+                "cluster    {}: this certificate or this cluster file doesn't match what runs",
+                self.name
+            )?;
+            return self.rows(f);
+        }
+        writeln!(f, "cluster    {}", self.name)?;
+        match &self.leader {
+            Some(Leader { proposer, ballot, chosen }) => {
+                writeln!(f, "leader     {proposer} at ballot {ballot}, chosen up to slot {chosen}")?;
+            }
+            None => writeln!(f, "leader     none answers")?,
+        }
+        if let Some(heir) = self.heir {
+            writeln!(f, "members    about to change, from number {} to {heir}", self.members)?;
+        }
+        writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
+        writeln!(f, "learners   {}", self.learners.verdict())?;
+        write!(f, "{}", Summary(self))?;
+        self.rows(f)
+    }
+}
+
+impl ClusterStatus {
+    fn rows(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        writeln!(f)?;
+        let width = self.processes.iter().map(|process| process.address.len()).max().unwrap_or(0).max(7);
+        writeln!(f, "{:<4} {:<width$} {:<5} STATE", "NODE", "ADDRESS", "UP")?;
+        for Process { id, address, up, trouble, state, .. } in &self.processes {
+            let up = if *up { "yes" } else { "no" };
+            write!(f, "{id:<4} {address:<width$} {up:<5} ")?;
+            match (state, trouble) {
+                (Some(state), Some(trouble)) => writeln!(f, "{state}, {trouble}")?,
+                (Some(state), None) => writeln!(f, "{state}")?,
+                (None, trouble) => writeln!(f, "{}", trouble.as_deref().unwrap_or("no answer"))?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! Certificates over the years: they are made, end, get lost and are replaced, while processes run.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use synod::certificates::{make, make_for_user};
+use synod_link::examine::names_and_end;
+use synod_protocol::message::ToClient;
+use synod_protocol::{AcceptorId, Cluster};
+use synod_tests::{DEADLINE, Daemons, command, connect};
+
+fn days_ago(days: u64) -> SystemTime {
+    SystemTime::now() - Duration::from_secs(days * 24 * 60 * 60)
+}
+
+async fn formed(name: &str) -> (Daemons, PathBuf) {
+    let mut daemons = Daemons::prepare(name, (1, 1, 1), "");
+    daemons.encrypt();
+    daemons.start_all();
+    daemons.form().await;
+    daemons.wait_until_serving().await;
+    let keys = daemons.folder.join("keys");
+    (daemons, keys)
+}
+
+/// Runs `synod` in the cluster's directory. Returns its exit code, and all that it has printed.
+fn synod(daemons: &Daemons, line: &str) -> (i32, String) {
+    let mut synod = command("synod");
+    synod.current_dir(&daemons.folder).env("SYNOD_CLUSTER", &daemons.file);
+    let output = synod.args(line.split(' ')).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[tokio::test]
+async fn a_clients_own_mistake_is_named_and_is_no_outage() {
+    let (daemons, _) = formed("own-mistakes").await;
+    make(&daemons.cluster, &daemons.folder.join("foreign"), days_ago(0)).unwrap();
+    make(&daemons.cluster, &daemons.folder.join("old"), days_ago(400)).unwrap();
+    let text = fs::read_to_string(&daemons.file).unwrap();
+    fs::write(daemons.folder.join("plain.toml"), text.split_once('\n').unwrap().1).unwrap();
+    let plain = Daemons::formed("own-mistakes", (1, 1, 1)).await;
+    make(&plain.cluster, &plain.folder.join("keys"), days_ago(0)).unwrap();
+    for (daemons, mistake, word) in [
+        (&daemons, "--tls none", "client.pem"),
+        (&daemons, "--tls old", "expired"),
+        (&daemons, "--tls foreign", "authority"),
+        (&daemons, "--cluster plain.toml", "`tls`"),
+        (&plain, "--tls keys", "`tls`"),
+    ] {
+        for call in ["get k", "put k v", "watch k", "status", "admin form", "admin members", "backup file"] {
+            let (code, said) = synod(daemons, &format!("{mistake} {call}"));
+            assert!(
+                code == 2 && said.contains(word) && !said.contains("quorum"),
+                "{mistake} {call}: {code} {said}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn status_warns_of_ends_and_one_command_renews_all() {
+    let (daemons, keys) = formed("ends").await;
+    let mut grown = daemons.cluster.clone();
+    grown.acceptors.insert(AcceptorId(4), String::new());
+    make(&grown, &keys, days_ago(350)).unwrap();
+    make_for_user(&daemons.cluster, &keys, "app", days_ago(370)).unwrap();
+    let (_, said) = synod(&daemons, "status");
+    assert!(said.contains("have expired: app/client.pem") && said.contains("a4.pem"), "{said}");
+    assert_eq!(synod(&daemons, "admin certificates keys").0, 0);
+    let (code, said) = synod(&daemons, "status");
+    assert!(code == 0 && !said.contains("these certificates"), "{said}");
+    let names = |file| names_and_end(&keys.join(file)).unwrap().0;
+    assert_eq!(names("app/client.pem"), ["app.client.process-test.synod.internal"]);
+    for file in ["a1.pem", "a4.pem", "p1.pem", "l1.pem"] {
+        assert_eq!(names(file)[1], "metrics.process-test.synod.internal");
+    }
+}
+
+#[test]
+fn no_certificate_is_made_that_would_be_refused() {
+    let mut daemons = Daemons::prepare("unfit", (1, 1, 1), "");
+    daemons.encrypt();
+    let at = |name| daemons.folder.join(name);
+    for name in ["my cluster", "prod-", "-prod", "", "gr\u{fc}n", &"x".repeat(64)] {
+        make(&Cluster { name: name.into(), ..daemons.cluster.clone() }, &at("none"), days_ago(0))
+            .unwrap_err();
+        make_for_user(&daemons.cluster, &at("keys"), name, days_ago(0)).unwrap_err();
+    }
+    make(&daemons.cluster, &at("foreign"), days_ago(0)).unwrap();
+    fs::copy(at("foreign/ca.key"), at("keys/ca.key")).unwrap();
+    for directory in ["none", "foreign", "keys"] {
+        let (code, said) = synod(&daemons, &format!("admin certificates {directory} --user app"));
+        assert!(
+            code != 0 && said.contains("authority isn't in") && !at(directory).join("app").exists(),
+            "{said}"
+        );
+    }
+    assert!(!at("none").exists());
+}
+
+#[tokio::test]
+async fn a_repaired_certificate_is_read_and_connections_of_the_old_authority_end() {
+    let (daemons, keys) = formed("repaired").await;
+    let (a1, new) = (AcceptorId(1), daemons.folder.join("new"));
+    // This caller keeps its files, as a thief would.
+    let stolen = make_for_user(&daemons.cluster, &keys, "thief", days_ago(0)).unwrap();
+    let protection = synod_protocol::cluster::Protection::Tls(stolen);
+    let mut link = connect(&Cluster { protection, ..daemons.cluster.clone() }, a1.into()).await.unwrap();
+    let files = make(&daemons.cluster, &new, days_ago(0)).unwrap();
+    fs::set_permissions(new.join("a1.pem"), Permissions::from_mode(0o644)).unwrap();
+    for file in files {
+        let old = keys.join(file.file_name().unwrap());
+        File::open(&file).unwrap().set_modified(old.metadata().unwrap().modified().unwrap()).unwrap();
+        fs::rename(file, old).unwrap();
+    }
+    daemons.wait_for("a1 to complain", async |daemons| daemons.log(a1).find("chmod 600")).await;
+    fs::set_permissions(keys.join("a1.pem"), Permissions::from_mode(0o600)).unwrap();
+    let read = tokio::time::timeout(DEADLINE, link.reader.message::<ToClient>()).await;
+    read.expect("the connection ends").unwrap_err();
+    assert_eq!(synod(&daemons, "--deadline-ms 30000 put k v").0, 0);
+}
