@@ -60,12 +60,14 @@ deny() {
     cargo deny --locked check --hide-inclusion-graph --allow duplicate licenses bans sources
 }
 
+counted=(scripts/build.sh release synod-{acceptor,proposer,learner,rounds})
+
 # As `scripts/bench.sh --count`. The program that starts the others needn't be fast, so it is the one that the tests have built.
 count() {
     local bin bench=${CARGO_TARGET_DIR:-target}/debug/synod-bench
     command -v valgrind >/dev/null || install valgrind || return
     [[ " ${steps[*]} " == *" test count "* ]] || scripts/build.sh dev synod-bench || return
-    bin=$(scripts/build.sh release synod-{acceptor,proposer,learner,rounds}) && "$bench" --count --bin-dir "$bin" --data-dir "$bin/../synod"
+    bin=$("${counted[@]}") && "$bench" --count --bin-dir "$bin" --data-dir "$bin/../synod"
 }
 
 step() {
@@ -98,6 +100,13 @@ run() {
 prepare
 [ $# -gt 0 ] || set -- fmt deny clippy doc test count
 steps=("$@")
+if [[ " ${steps[*]} " == *" test count "* ]]; then
+    # Earlier steps often leave a core idle. This build takes only that time; `count` waits for it, and tells its errors.
+    set -m
+    nice -n 19 "${counted[@]}" </dev/null >/dev/null 2>&1 &
+    set +m
+    trap 'kill %1 2>/dev/null' EXIT
+fi
 for name in "${steps[@]}"; do
     run "$name"
 done
