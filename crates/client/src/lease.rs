@@ -36,6 +36,7 @@ pub struct Lease {
     id: LeaseId,
     client: Client,
     is_lost: watch::Receiver<bool>,
+    ends: watch::Receiver<Instant>,
     is_revoked: bool,
 }
 
@@ -48,6 +49,11 @@ impl Lease {
     /// Whether it has ended, or may have.
     pub fn is_lost(&self) -> bool {
         *self.is_lost.borrow()
+    }
+
+    /// How long it lasts at least from now on, unless somebody revokes it.
+    pub fn left(&self) -> Duration {
+        if self.is_lost() { Duration::ZERO } else { *self.ends.borrow() - Instant::now() }
     }
 
     /// Waits until it has ended, or may have.
@@ -90,14 +96,15 @@ impl Client {
         let (sent, ttl) = (Instant::now(), ttl.max(SHORTEST));
         let id = self.grant(ttl).await?;
         let (lost, is_lost) = watch::channel(false);
-        let kept = Kept { id, ttl, sent, next: sent + ttl / 3, lost };
+        let (until, ends) = watch::channel(sent + ttl);
+        let kept = Kept { id, ttl, until, next: sent + ttl / 3, lost };
         let keeper = self.keeper.get_or_init(|| {
             let (keeper, granted) = mpsc::unbounded_channel();
             tokio::spawn(keep(self.weak(), granted));
             keeper
         });
         keeper.send(kept).map_err(|_| CallError::from(Failure::Closed))?;
-        Ok(Lease { id, client: self.clone(), is_lost, is_revoked: false })
+        Ok(Lease { id, client: self.clone(), is_lost, ends, is_revoked: false })
     }
 
     /// Grants a lease that nobody renews: it ends after its time to live, unless

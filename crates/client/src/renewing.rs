@@ -16,8 +16,8 @@ use crate::client::WeakClient;
 pub(crate) struct Kept {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
-    /// When the last renewal that was acknowledged was sent.
-    pub(crate) sent: Instant,
+    /// Its time to live after the last acknowledged renewal was sent.
+    pub(crate) until: watch::Sender<Instant>,
     /// When to renew it next.
     pub(crate) next: Instant,
     pub(crate) lost: watch::Sender<bool>,
@@ -25,7 +25,7 @@ pub(crate) struct Kept {
 
 impl Kept {
     fn ends(&self) -> Instant {
-        self.sent + self.ttl
+        *self.until.borrow()
     }
 }
 
@@ -116,7 +116,7 @@ fn take_due(kept: &mut BTreeMap<LeaseId, Kept>, now: Instant) -> Vec<LeaseId> {
 fn note_renewed(kept: &mut BTreeMap<LeaseId, Kept>, Renewed { sent, leases, gone }: Renewed) {
     for id in leases {
         if let Some(lease) = kept.get_mut(&id) {
-            lease.sent = lease.sent.max(sent);
+            lease.until.send_replace(lease.ends().max(sent + lease.ttl));
         }
     }
     for id in gone {
@@ -137,7 +137,8 @@ mod tests {
     fn kept(leases: &[(u64, u32, Instant)]) -> BTreeMap<LeaseId, Kept> {
         let lease = |(id, ttl_s, sent): &(u64, u32, Instant)| {
             let (id, ttl) = (LeaseId(NonZeroU64::new(*id).unwrap()), SECOND * *ttl_s);
-            (id, Kept { id, ttl, sent: *sent, next: *sent + ttl / 3, lost: watch::channel(false).0 })
+            let until = watch::Sender::new(*sent + ttl);
+            (id, Kept { id, ttl, until, next: *sent + ttl / 3, lost: watch::channel(false).0 })
         };
         leases.iter().map(lease).collect()
     }

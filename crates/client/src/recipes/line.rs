@@ -130,6 +130,29 @@ impl Turn {
         }
     }
 
+    /// Whether it is the first in the line at this moment.
+    pub async fn is_first(&self) -> Result<bool, CallError> {
+        Ok(self.line.places().await?.0.first().is_some_and(|first| first.key == self.key))
+    }
+
+    /// Waits until the cluster tells that this place is gone. A client that is cut off hears
+    /// nothing: wait for [`Lease::lost`] too.
+    pub async fn gone(&self) -> Result<(), CallError> {
+        let client = &self.line.client;
+        loop {
+            let deleted = async {
+                let known = client.record(self.key.clone(), Consistency::Linearizable).await?.value;
+                let mut watch = client.watch(Keys::one(self.key.clone())).after(known.revision);
+                while known.record.is_some() && watch.next().await?.after.is_some() {}
+                Ok(())
+            };
+            match deleted.await {
+                Err(error) if may_pass(&error) => {}
+                ended => return ended,
+            }
+        }
+    }
+
     /// Waits until the place before this one is gone. Returns whether there was none.
     async fn step(&self) -> Result<bool, RecipeError> {
         let (places, revision) = self.line.places().await?;
