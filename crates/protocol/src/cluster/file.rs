@@ -30,11 +30,25 @@ impl Cluster {
     /// Reads a cluster file, and finds its certificates as [`Cluster::beside`] does.
     pub fn read(path: impl AsRef<Path>) -> Result<Cluster, ReadError> {
         let path = path.as_ref();
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ReadError::Unreadable { path: path.into(), error })?;
+        let text =
+            Cluster::read_text(path).map_err(|error| ReadError::Unreadable { path: path.into(), error })?;
         let cluster =
             Cluster::parse(&text, &[]).map_err(|error| ReadError::Wrong { path: path.into(), error })?;
         Ok(cluster.beside(path))
+    }
+
+    /// The text of a cluster file. A byte that isn't UTF-8 is told with its line.
+    pub fn read_text(path: &Path) -> io::Result<String> {
+        String::from_utf8(std::fs::read(path)?).map_err(|error| {
+            let (bytes, at) = (error.as_bytes(), error.utf8_error().valid_up_to());
+            let before = bytes[..at].iter().filter(|byte| **byte == b'\n').count();
+            let text = String::from_utf8_lossy(bytes);
+            let line = text.lines().nth(before).unwrap_or_default();
+            let line: String = line.chars().filter(|letter| !letter.is_control()).take(120).collect();
+            let (number, byte) = (before + 1, bytes[at]);
+            let why = format!("line {number} (`{line}`) has the byte {byte:#04x}: save the file as UTF-8");
+            io::Error::new(io::ErrorKind::InvalidData, why)
+        })
     }
 
     /// Looks for a relative `tls` and `gateway_tls` beside the cluster file, then in the working
