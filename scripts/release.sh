@@ -72,10 +72,13 @@ digest_of() { sed 's/.*sha256:\([0-9a-f]*\).*/\1/' <<<"$1"; }
 architecture=${host%%-*}
 architecture=${architecture/x86_64/amd64} architecture=${architecture/aarch64/arm64}
 pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin
+# A home, in which `synod-supervisor up` keeps its cluster.
+mkdir -p "$tree/home/synod"
+pack -C "$tree" --owner=65532 --group=65532 -rf "$image/new" home/synod
 layer=$(blob layer.v1.tar "$image/new")
 cat >"$image/new" <<END
 {"architecture": "$architecture", "os": "linux",
- "config": {"User": "65532:65532", "Env": ["PATH=/usr/local/bin"], "Cmd": ["synod", "--help"]},
+ "config": {"User": "65532:65532", "Env": ["PATH=/usr/local/bin", "HOME=/home/synod"], "Cmd": ["synod", "--help"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(digest_of "$layer")"]}}
 END
 config=$(blob config.v1+json "$image/new")

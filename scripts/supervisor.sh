@@ -21,5 +21,5 @@ esac
 bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
-export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
+[[ " $* " == *" --dev "* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
 exec "$bin/synod-supervisor" "$@"

@@ -6,6 +6,7 @@ use clap::{ArgGroup, Parser};
 use synod_bench::growth::Condition;
 use synod_bench::rounds::Rival;
 use synod_bench::shape::{Calls, Case, Engine, Shape};
+use synod_console::duration;
 
 /// Measures a Synod cluster on this host: speed, latency, and what a call costs
 #[derive(Debug, Parser)]
@@ -44,10 +45,10 @@ pub(crate) struct Flags {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) connections: Option<u32>,
     /// Measured seconds per round [default: 5], or for a phase of --join [default: 30]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_parser = duration::seconds(1..))]
     pub(crate) seconds: Option<u64>,
     /// Seconds of load before the measurement
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = duration::seconds(0..))]
     pub(crate) warm_up_seconds: u64,
     /// Rounds per case; medians are printed [default: 3; with another build 9]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -76,13 +77,13 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) others: u32,
     /// Minutes of puts before --growth time is measured
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, value_parser = duration::minutes(0..))]
     pub(crate) minutes: u64,
     /// Instead: begin puts on a schedule, at these multiples of what waiting callers get
     #[arg(long, value_name = "FACTORS", value_delimiter = ',', num_args = 0.., default_missing_value = "0.5,1,3", conflicts_with_all = ["against", "cases", "rounds"])]
     pub(crate) overload: Option<Vec<f64>>,
     /// Milliseconds that a call may take in --overload
-    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 5_000, value_parser = duration::millis(1..))]
     pub(crate) deadline_ms: u64,
     /// Instead: measure for how long nobody can put after the leader is killed, this many times
     #[arg(long, value_name = "KILLS", num_args = 0..=1, default_missing_value = "10", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["cases", "rounds"])]

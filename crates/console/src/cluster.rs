@@ -37,6 +37,9 @@ pub enum ClusterFileError {
         "which cluster? Name its file with --cluster FILE or SYNOD_CLUSTER (deploy/local.toml is an example)"
     )]
     Unnamed,
+    /// No file was named, and the user has no cluster either.
+    #[error("{}. Or start one on this host: `synod-supervisor up`", ClusterFileError::Unnamed)]
+    NoOwn,
     /// The file can't be read.
     #[error(
         "cannot read the cluster file {}: {error}; nothing was started; name it with --cluster FILE or SYNOD_CLUSTER (deploy/local.toml is an example)",
@@ -80,6 +83,12 @@ pub enum ClusterFileError {
 }
 
 impl ClusterFlags {
+    /// Without a named file, takes that of the user's [own](crate::own) cluster.
+    pub fn or_own(mut self) -> Result<ClusterFlags, ClusterFileError> {
+        self.cluster = Some(self.cluster.or_else(crate::own::find).ok_or(ClusterFileError::NoOwn)?);
+        Ok(self)
+    }
+
     /// Reads the file. `overrides` win over its `[tuning]`.
     pub fn load(&self, overrides: &[Override]) -> Result<Cluster, ClusterFileError> {
         let path = self.cluster.as_deref().ok_or(ClusterFileError::Unnamed)?;
@@ -104,7 +113,7 @@ impl ClusterFlags {
 
 /// Like [`Cluster::read`], with overrides. Returns the file's text too.
 pub fn read(path: &Path, overrides: &[Override]) -> Result<(Cluster, String), ClusterFileError> {
-    let text = std::fs::read_to_string(path)
+    let text = Cluster::read_text(path)
         .map_err(|error| ClusterFileError::Unreadable { path: path.into(), error })?;
     let cluster = Cluster::parse(&text, overrides)
         .map_err(|error| ClusterFileError::Wrong { path: path.into(), error })?;

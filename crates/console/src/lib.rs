@@ -6,6 +6,8 @@
 //! on a terminal.
 
 pub mod cluster;
+pub mod duration;
+pub mod own;
 mod stop;
 
 use std::error::Error;

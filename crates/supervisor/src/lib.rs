@@ -19,6 +19,7 @@ mod gateways;
 pub mod layout;
 pub mod meter;
 pub mod network;
+pub mod own;
 pub mod policy;
 pub mod process;
 pub mod session;

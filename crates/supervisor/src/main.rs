@@ -1,25 +1,26 @@
 //! `synod-supervisor`: the commands `up`, `chaos`, `demo`, `soak` and `torture`. Reads flags, runs
 //! a session, and ends with an exit code.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
 use rustix::fs::Mode;
 use rustix::process::umask;
-use synod_console::{Stop, cluster, eprintln, println};
+use synod_console::{Stop, cluster, duration, eprintln, println};
 use synod_supervisor::demo::{self, Demo};
 use synod_supervisor::fault::kill;
 use synod_supervisor::layout::Layout;
 use synod_supervisor::meter::{Bounds, Size};
+use synod_supervisor::own::Own;
 use synod_supervisor::policy::{Chaos, Kind, Wishes};
 use synod_supervisor::session::Session;
 use synod_supervisor::soak::{self, Soak};
 use synod_supervisor::timeline::Printed;
 use synod_supervisor::torture::{self, Torture};
-use synod_supervisor::trial::{self, Trial};
+use synod_supervisor::trial::{self, EXAMPLE, Trial};
 
 /// Starts a cluster's daemons on this host, watches them, and restarts those that die
 #[derive(Debug, Parser)]
@@ -37,12 +38,20 @@ const AFTER: &str = "Every process's output is in DIR/logs/, an acceptor's votes
 enum Command {
     /// Start the cluster, restart processes that die, and stop everything on Ctrl-C. The first
     /// start forms the cluster
+    ///
+    /// Without a cluster file, it makes a cluster on this host and keeps it in
+    /// ~/.local/share/synod, where `synod` finds it. A line that begins with "ready" tells that the
+    /// cluster serves.
     Up {
         #[command(flatten)]
         place: Place,
         /// Only the acceptor, the proposer and the learner with this id: the others run elsewhere
         #[arg(long, value_name = "ID")]
         only: Option<u16>,
+        /// For tests of your programs: one acceptor, one proposer and one learner, on free ports.
+        /// With a new --data-dir DIR it is empty, and its cluster file is DIR/cluster.toml
+        #[arg(long, conflicts_with = "only")]
+        dev: bool,
     },
     /// Like up, but also kill (SIGKILL) and restart processes at random
     Chaos {
@@ -51,7 +60,7 @@ enum Command {
         #[command(flatten)]
         kills: Kills,
         /// Stop after this many seconds instead of on Ctrl-C
-        #[arg(long = "for", value_name = "SECONDS")]
+        #[arg(long = "for", value_name = "SECONDS", value_parser = duration::seconds(0..))]
         seconds: Option<u64>,
     },
     /// Start a new cluster, kill acceptors under a workload, check every answer, and give a verdict
@@ -59,13 +68,13 @@ enum Command {
         #[command(flatten)]
         trial: TrialFlags,
         /// Seconds that the workload runs
-        #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, default_value_t = 30, value_parser = duration::seconds(1..))]
         seconds: u64,
         /// Number of clients that work at once
         #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1024))]
         clients: u64,
         /// Milliseconds between two kills, on average
-        #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, default_value_t = 2_000, value_parser = duration::millis(1..))]
         interval_ms: u64,
     },
     /// Put into a new cluster for long while processes of every role are killed, check limits on
@@ -77,8 +86,8 @@ enum Command {
         #[command(flatten)]
         trial: TrialFlags,
         /// Minutes after which no new round begins; ends earlier if something is wrong
-        #[arg(long, default_value_t = 30.0)]
-        minutes: f64,
+        #[arg(long, default_value = "30", value_parser = duration::parse_minutes)]
+        minutes: Duration,
         /// Round to begin with
         #[arg(long, default_value_t = 0)]
         round: u64,
@@ -96,7 +105,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct TrialFlags {
     /// The cluster file; if its ports are in use, other free ones are taken
-    #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = "deploy/local.toml")]
+    #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = EXAMPLE)]
     cluster: PathBuf,
     /// Directory for this run; must not exist yet [default: target/synod/<command>-<time>]
     #[arg(long, value_name = "DIR")]
@@ -138,7 +147,7 @@ struct SoakFlags {
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
     /// Milliseconds between two kills, on average
-    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 3_000, value_parser = duration::millis(1..))]
     interval_ms: u64,
     /// Most MiB on disk for one acceptor
     #[arg(long, value_name = "MIB", default_value_t = 2_048)]
@@ -177,15 +186,32 @@ impl SoakFlags {
 
 #[derive(Debug, Args)]
 struct Place {
-    /// The cluster file
-    #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = "deploy/local.toml")]
-    cluster: PathBuf,
-    /// Directory for data, logs and timeline [default: target/synod/<name of the cluster>]
+    /// The cluster file [default: deploy/local.toml if it is there; otherwise one is made]
+    #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
+    cluster: Option<PathBuf>,
+    /// Directory for data, logs and timeline [default: target/synod/<name of the cluster>; without
+    /// a cluster file ~/.local/share/synod]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Directory of the daemons' executables [default: that of this executable]
     #[arg(long, value_name = "DIR")]
     bin_dir: Option<PathBuf>,
+}
+
+impl Place {
+    /// The cluster file, and the cluster that it belongs to if the supervisor has made it.
+    fn file(&self, is_dev: bool) -> Result<(PathBuf, Option<Own>)> {
+        let example = Path::new(EXAMPLE).exists().then(|| EXAMPLE.into());
+        if !is_dev && let Some(file) = self.cluster.clone().or(example) {
+            return Ok((file, None));
+        }
+        ensure!(
+            self.cluster == std::env::var_os("SYNOD_CLUSTER").map(PathBuf::from),
+            "--dev makes its own cluster file; nothing was started; leave out --cluster"
+        );
+        let own = Own::open(self.data_dir.clone(), is_dev)?;
+        Ok((own.file.clone(), Some(own)))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -194,7 +220,7 @@ struct Kills {
     #[arg(long)]
     seed: Option<u64>,
     /// Milliseconds between two kills, on average
-    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 2_000, value_parser = duration::millis(1..))]
     interval_ms: u64,
     /// Milliseconds that a killed process stays down: one number, or LEAST-MOST
     #[arg(long, value_name = "RANGE", default_value = "200-1500", value_parser = parse_range)]
@@ -212,7 +238,7 @@ struct Kills {
 }
 
 fn parse_range(text: &str) -> Result<(u64, u64), String> {
-    let number = |part: &str| part.trim().parse::<u64>().map_err(|error| format!("{part:?}: {error}"));
+    let number = |part: &str| duration::parse_ms(part.trim()).map_err(|error| format!("{part:?}: {error}"));
     let (least, most) = match text.split_once('-') {
         Some((least, most)) => (number(least)?, number(most)?),
         None => (number(text)?, number(text)?),
@@ -241,39 +267,43 @@ fn main() -> ExitCode {
 
 async fn run(command: Command) -> Result<ExitCode> {
     match command {
-        Command::Up { place, only } => up(&place, only, None, None).await,
-        Command::Chaos { place, kills, seconds } => up(&place, None, Some(kills), seconds).await,
+        Command::Up { place, only, dev } => up(&place, dev, only, None, None).await,
+        Command::Chaos { place, kills, seconds } => up(&place, false, None, Some(kills), seconds).await,
         Command::Demo { trial, seconds, clients, interval_ms } => {
             demo::run(Demo { trial: trial.trial("demo")?, seconds, clients, interval_ms }).await
         }
         Command::Soak(flags) => soak::run(flags.soak()?).await,
         Command::Torture { trial, minutes, round, only, lying_disks } => {
-            let lasts = Duration::try_from_secs_f64(60.0 * minutes).context("--minutes")?;
             let trial = trial.trial("torture")?;
-            torture::run(Torture { trial, lasts, round, only, lying_disks }).await
+            torture::run(Torture { trial, lasts: minutes, round, only, lying_disks }).await
         }
     }
 }
 
 async fn up(
     place: &Place,
+    is_dev: bool,
     only: Option<u16>,
     kills: Option<Kills>,
     seconds: Option<u64>,
 ) -> Result<ExitCode> {
-    let (cluster, _) = cluster::read(&place.cluster, &[])?;
-    let data_dir = match &place.data_dir {
+    let (file, own) = place.file(is_dev)?;
+    let (cluster, _) = cluster::read(&file, &[])?;
+    let data_dir = match own.as_ref().map(|own| &own.directory).or(place.data_dir.as_ref()) {
         Some(data_dir) => data_dir.clone(),
         None => trial::folders()?.1.join(&cluster.name),
     };
     let bin_dir = place.bin_dir.clone().map_or_else(own_folder, Ok)?;
     let chaos = kills.map(|kills| chaos(kills, &cluster)).transpose()?;
-    let layout = Layout::check(&place.cluster, bin_dir, &data_dir, only)?;
+    let layout = Layout::check(&file, bin_dir, &data_dir, only)?;
     let forming = layout.needs_formation().context("cannot note that the cluster is new")?;
-    println!("cluster \"{}\" of {}", cluster.name, place.cluster.display());
+    println!("cluster \"{}\" of {}", cluster.name, file.display());
     let mut asked = Stop::listen()?;
     let session =
         Session::start(&layout, layout.programs(), Printed::Everything).context("nothing was started")?;
+    let is_found = own.is_some() && place.data_dir.is_none() && place.cluster.is_none();
+    let flag = if is_found { String::new() } else { format!(" --cluster {}", layout.cluster_file.display()) };
+    tokio::spawn(tell_when_ready(session.clone(), flag));
     let supervised = asked.before(supervise(&session, &layout, forming, chaos, seconds)).await;
     let counts = session.counts();
     let killed = session.stop().await;
@@ -286,6 +316,12 @@ async fn up(
         layout.data_dir.display()
     );
     Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// `flag` is what `synod` needs to find this cluster.
+async fn tell_when_ready(session: Session, flag: String) {
+    session.until(|state| state.leader().filter(|_| state.down().is_empty())).await;
+    println!("ready: synod{flag} put greeting hello");
 }
 
 async fn supervise(

@@ -1,12 +1,14 @@
 //! A run with a new cluster, as demo, soak and torture need it.
 
+use std::fs::File;
+use std::io::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use rand::RngExt;
-use synod_console::{cluster, println};
+use synod_console::{cluster, own, println};
 use synod_operator::admin;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
@@ -23,6 +25,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Ports to use if the file's are taken. They are below those that Linux uses for outgoing
 /// connections.
 const FREE_PORTS: std::ops::Range<u16> = 12_000..32_000;
+
+/// The cluster file of a checkout. Where it is missing, the program's copy of it counts.
+pub const EXAMPLE: &str = "deploy/local.toml";
+const EXAMPLE_TEXT: &str = include_str!("../../../deploy/local.toml");
 
 /// Settings of a run with a new cluster.
 #[derive(Clone, Debug)]
@@ -49,7 +55,7 @@ impl Trial {
                 self.data_dir.display()
             );
         }
-        let file = own_cluster_file(&self.cluster, &self.data_dir)?;
+        let file = write_cluster_file(&on_free_ports(&self.cluster)?, &self.data_dir)?;
         let layout = Layout::check(&file, self.bin_dir.clone(), &self.data_dir, None)?;
         layout.needs_formation().context("cannot note that the cluster is new")?;
         Ok(layout)
@@ -102,9 +108,13 @@ pub async fn form(session: &Session, layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Copies the cluster file for this run, with other ports if its own are taken.
-fn own_cluster_file(original: &Path, data_dir: &Path) -> Result<PathBuf> {
-    let (cluster, mut text) = cluster::read(original, &[])?;
+/// The text for a copy of a cluster file, with other ports if its own are taken.
+pub(crate) fn on_free_ports(original: &Path) -> Result<String> {
+    let (cluster, mut text) = if original == Path::new(EXAMPLE) && !original.exists() {
+        (Cluster::parse(EXAMPLE_TEXT, &[])?, EXAMPLE_TEXT.to_string())
+    } else {
+        cluster::read(original, &[])?
+    };
     let certificates = |cluster: &Cluster| match &cluster.protection {
         Protection::Tls(directory) => [Some(directory.clone()), cluster.gateway_tls.clone()],
         Protection::OwnHost | Protection::Insecure => [None, cluster.gateway_tls.clone()],
@@ -126,14 +136,26 @@ fn own_cluster_file(original: &Path, data_dir: &Path) -> Result<PathBuf> {
             original.display()
         );
     }
+    Ok(text)
+}
+
+/// Writes the cluster file of a data directory. Nobody sees a part of it.
+pub(crate) fn write_cluster_file(text: &str, data_dir: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(data_dir).with_context(|| format!("cannot make {}", data_dir.display()))?;
-    let file = data_dir.join("cluster.toml");
-    std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+    let file = data_dir.join(own::FILE);
+    let write = || {
+        let path = file.with_extension("new");
+        let mut new = File::create(&path)?;
+        new.write_all(text.as_bytes())?;
+        new.sync_all()?;
+        std::fs::rename(path, &file)
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
 }
 
 /// The first of `count` free ports in a row.
-fn free_ports(count: usize) -> Result<u16> {
+pub(crate) fn free_ports(count: usize) -> Result<u16> {
     let count = u16::try_from(count).context("more processes than ports")?;
     for _ in 0..100 {
         let first = rand::rng().random_range(FREE_PORTS.start..FREE_PORTS.end - count);

@@ -70,7 +70,7 @@ async fn run(command: Command) -> Result<()> {
             asked.before(serve(port, None)).await.transpose()?;
         }
         Command::Live { cluster, port: Port { port } } => {
-            let cluster = cluster.load(&[])?;
+            let cluster = cluster.or_own()?.load(&[])?;
             asked.before(serve(port, Some(Live::new(cluster, None)))).await.transpose()?;
         }
         Command::Demo { cluster, port: Port { port } } => {
