@@ -5,9 +5,7 @@ use std::fmt::Write;
 
 /// A text that isn't bytes written like that.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{0}` has a backslash that begins nothing known: write \\\\ for a backslash, and \\xNN for any byte"
-)]
+#[error("{0}")]
 pub struct NotBytes(String);
 
 /// Shows bytes in one line.
@@ -32,6 +30,34 @@ pub fn show(bytes: &[u8]) -> String {
     text
 }
 
+/// Whether a terminal acts on this character or doesn't show it: controls, and the marks that hide,
+/// join or turn text. The two marks that choose an emoji's look aren't among them.
+pub fn is_hidden(character: char) -> bool {
+    character.is_control()
+        || matches!(u32::from(character),
+            0xad | 0x34f | 0x61c | 0x115f..=0x1160 | 0x17b4..=0x17b5 | 0x180b..=0x180f | 0x200b..=0x200f
+            | 0x2028..=0x202e | 0x2060..=0x206f | 0x3164 | 0xfe00..=0xfe0d | 0xfeff | 0xffa0 | 0xfff0..=0xfffb
+            | 0x1_bca0..=0x1_bca3 | 0x1_d173..=0x1_d17a | 0xe_0000..=0xe_0fff)
+}
+
+/// Bytes as a terminal may get them. Line ends, tabs and backslashes stay. Other controls are
+/// written as [`show`] does, and hidden marks like `\u{202e}`.
+pub fn for_terminal(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '\n' | '\t' => text.push(character),
+                _ if character.is_control() => text += &show(character.to_string().as_bytes()),
+                _ if is_hidden(character) => text.extend(character.escape_unicode()),
+                _ => text.push(character),
+            }
+        }
+        text += &show(chunk.invalid());
+    }
+    text
+}
+
 fn push_byte(text: &mut String, byte: u8) {
     write!(text, "\\x{byte:02x}").expect("a string takes everything");
 }
@@ -39,57 +65,68 @@ fn push_byte(text: &mut String, byte: u8) {
 /// The bytes that a text stands for.
 pub fn parse(text: &str) -> Result<Vec<u8>, NotBytes> {
     let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, after)) = next(rest).map_err(|()| NotBytes(text.to_string()))? {
-        bytes.push(byte);
-        rest = after;
+    let mut rest = text;
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        bytes.extend(plain.bytes());
+        rest = unescape(escape, &mut bytes).ok_or_else(|| {
+            let advice = "write \\\\ for a backslash, and \\xNN for any byte";
+            NotBytes(format!("`{text}` has a backslash that begins nothing known: {advice}"))
+        })?;
     }
+    bytes.extend(rest.bytes());
     Ok(bytes)
 }
 
 /// The words of a line, which spaces divide. Spaces within double quotes belong to the word.
 pub fn words(line: &str) -> Result<Vec<Vec<u8>>, NotBytes> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), None::<Vec<u8>>, false);
-    let mut rest = line.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        match first {
-            b'"' => {
-                is_quoted = !is_quoted;
-                word.get_or_insert_default();
-                rest = after;
-            }
-            first if first.is_ascii_whitespace() && !is_quoted => {
-                words.extend(word.take());
-                rest = after;
-            }
-            _ => {
-                let taken = next(rest).map_err(|()| NotBytes(line.to_string()))?;
-                let Some((byte, after)) = taken else { break };
-                word.get_or_insert_default().push(byte);
-                rest = after;
-            }
+    typed_words(line)?.iter().map(|word| parse(word)).collect()
+}
+
+/// The same words, with their backslashes as they were typed.
+pub fn typed_words(line: &str) -> Result<Vec<String>, NotBytes> {
+    let (mut words, mut word, mut is_quoted) = (Vec::new(), None::<String>, false);
+    let mut rest = line.chars();
+    while let Some(character) = rest.next() {
+        if character.is_ascii_whitespace() && !is_quoted {
+            words.extend(word.take());
+            continue;
         }
+        let word = word.get_or_insert_default();
+        match character {
+            '"' => is_quoted = !is_quoted,
+            '\\' => word.extend([character].into_iter().chain(rest.next())),
+            _ => word.push(character),
+        }
+    }
+    if is_quoted {
+        return Err(NotBytes("a quote isn't closed: write \\\" for a quote in a word".into()));
     }
     words.extend(word);
     Ok(words)
 }
 
-/// The first byte that a text stands for, and the rest of the text.
-fn next(text: &[u8]) -> Result<Option<(u8, &[u8])>, ()> {
-    let Some((first, after)) = text.split_first() else { return Ok(None) };
-    Ok(Some(match (first, after) {
-        (b'\\', [mark @ (b'\\' | b'"'), after @ ..]) => (*mark, after),
-        (b'\\', [b'n', after @ ..]) => (b'\n', after),
-        (b'\\', [b't', after @ ..]) => (b'\t', after),
-        (b'\\', [b'r', after @ ..]) => (b'\r', after),
-        (b'\\', [b'x', high, low, after @ ..]) => {
-            let digit = |digit: &u8| char::from(*digit).to_digit(16);
-            let byte = digit(high).zip(digit(low)).map(|(high, low)| (high * 16 + low) as u8);
-            (byte.ok_or(())?, after)
+/// Adds what the text behind a backslash stands for. Returns the rest of the text.
+fn unescape<'a>(text: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
+    let number = |digits: &str| u32::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'));
+    let (mark, rest) = text.split_at_checked(1)?;
+    match mark {
+        "\\" | "\"" => bytes.extend(mark.bytes()),
+        "n" => bytes.push(b'\n'),
+        "t" => bytes.push(b'\t'),
+        "r" => bytes.push(b'\r'),
+        "x" => {
+            let (digits, rest) = rest.split_at_checked(2)?;
+            bytes.push(number(digits)? as u8);
+            return Some(rest);
         }
-        (b'\\', _) => return Err(()),
-        (other, after) => (*other, after),
-    }))
+        "u" => {
+            let (digits, rest) = rest.strip_prefix('{')?.split_once('}')?;
+            bytes.extend(char::from_u32(number(digits)?)?.to_string().bytes());
+            return Some(rest);
+        }
+        _ => return None,
+    }
+    Some(rest)
 }
 
 #[cfg(test)]
@@ -108,6 +145,13 @@ mod tests {
     }
 
     #[test]
+    fn a_terminal_gets_only_text() {
+        let value = "\u{1b}[2J\u{9b}\r\u{202e}\u{e4}\u{200b}\u{e0041}\n\t".as_bytes();
+        assert_eq!(for_terminal(value), "\\x1b[2J\\xc2\\x9b\\r\\u{202e}\u{e4}\\u{200b}\\u{e0041}\n\t");
+        assert_eq!(parse(&for_terminal(show(value).as_bytes())).unwrap(), value);
+    }
+
+    #[test]
     fn words_may_have_spaces_in_quotes() {
         let words = |line| words(line).unwrap().into_iter().map(|word| show(&word)).collect::<Vec<_>>();
         assert_eq!(words("then  put k \"a b\" "), ["then", "put", "k", "a b"]);
@@ -117,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_lonely_backslash_is_told_with_what_to_write() {
-        for text in ["\\", "a\\q", "\\x4", "\\xg1"] {
+        for text in ["\\", "a\\q", "\\x4", "\\xg1", "\\x+1", "\\u{d800}", "\\users"] {
             assert!(parse(text).unwrap_err().to_string().contains("write \\\\ for a backslash"), "{text}");
         }
     }
