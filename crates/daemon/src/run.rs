@@ -14,6 +14,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use synod_link::Outbox;
@@ -153,6 +154,7 @@ where
         if self.process.role.gives_way() {
             (self.give_way)();
         }
+        self.process.role.on_clock(&|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64));
         let (start, mut left) = (self.recorder.start, BATCH_EVENTS);
         let arrived = std::iter::from_fn(|| {
             while left > 0 {

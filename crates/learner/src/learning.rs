@@ -2,6 +2,7 @@
 //! machine in slot order (S7). Or a peer's state replaces the learner's. Here the parts of a
 //! learner work together.
 
+use synod_protocol::command::Rules;
 use synod_protocol::message::{Chains, Chosen, Fetch, Fetched, Subscribe, ToLearner, ToProposer, Wants};
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::{Ballot, LearnerId, NodeId, ProposerId, Slot, Value};
@@ -192,7 +193,10 @@ impl<S: Storage> Learner<S> {
             false => self.clients.audience.wants(),
         };
         let known = self.state.rosters.known();
-        effects.send(proposer, ToProposer::Subscribe(Subscribe { next, synced, pinned, wants, known }));
+        effects.send(
+            proposer,
+            ToProposer::Subscribe(Subscribe { next, synced, pinned, wants, known, rules: Rules::NEWEST }),
+        );
     }
 
     pub(crate) fn subscribe_to_all(&self, effects: &mut Out) {

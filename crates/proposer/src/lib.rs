@@ -107,6 +107,8 @@ pub struct Proposer {
     rosters: Rosters,
     /// How far disks have come (S12).
     positions: Positions,
+    /// The time for headings. Without a clock, batches have none.
+    time_us: Option<u64>,
 }
 
 impl Proposer {
@@ -123,6 +125,7 @@ impl Proposer {
             subscribers: Subscribers::default(),
             rosters: Rosters::default(),
             positions: Positions::default(),
+            time_us: None,
         }
     }
 
@@ -354,8 +357,13 @@ impl Role for Proposer {
         }
     }
 
+    fn on_clock(&mut self, now_us: &dyn Fn() -> u64) {
+        self.time_us = Some(now_us());
+    }
+
     fn end_of_batch(&mut self, effects: &mut Out) {
         if let Phase::Leading(leading) = &mut self.phase {
+            leading.pipeline.head(self.time_us, self.subscribers.rules);
             leading.send_ready(&mut self.subscribers, &self.config.tuning, effects);
         }
     }

@@ -8,6 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::BytesMut;
+use synod_protocol::command::{Heading, Rules};
 use synod_protocol::message::{Accepted, NotTaken};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
@@ -72,6 +74,9 @@ pub struct Pipeline {
     /// Bytes of commands that got slots in this resend round, and in the one before it.
     opened_bytes: u64,
     pace_bytes: u64,
+    /// The heading of new batches, and the memory for the next ones.
+    heading: Option<Heading>,
+    buffer: BytesMut,
 }
 
 impl Pipeline {
@@ -92,6 +97,8 @@ impl Pipeline {
             resend_round: 0,
             opened_bytes: 0,
             pace_bytes: 0,
+            heading: None,
+            buffer: BytesMut::new(),
         }
     }
 
@@ -152,6 +159,11 @@ impl Pipeline {
         waited && self.pace_bytes > 0 && self.waiting_bytes > 2 * self.pace_bytes
     }
 
+    /// New batches get this heading.
+    pub(crate) fn head(&mut self, time_us: Option<u64>, rules: Rules) {
+        self.heading = time_us.map(|time_us| Heading { time_us, rules });
+    }
+
     /// Opens slots while the window has room: first for values that are due, then for batches of
     /// waiting commands. Returns what to send.
     ///
@@ -199,7 +211,10 @@ impl Pipeline {
             self.opened_bytes += waiting.commands.len() as u64;
             batch.extend(self.waiting.pop_front().map(|waiting| waiting.commands));
         }
-        (!batch.is_empty()).then(|| command::join(batch))
+        (!batch.is_empty()).then(|| match self.heading {
+            Some(heading) => heading.before(&batch, &mut self.buffer),
+            None => command::join(batch),
+        })
     }
 
     /// Counts votes of this ballot, and moves the chosen prefix where it can.

@@ -29,7 +29,7 @@ impl Proposer {
     }
 
     pub(crate) fn on_subscribe(&mut self, from: LearnerId, subscribe: Subscribe, effects: &mut Out) {
-        let Subscribe { next, synced, pinned, wants, known } = subscribe;
+        let Subscribe { next, synced, pinned, wants, known, rules } = subscribe;
         if let Some(news) = self.rosters().in_force().news_for(known) {
             effects.send(from, ToLearner::Rosters(news));
         }
@@ -42,6 +42,7 @@ impl Proposer {
         if self.subscribers.subscribe(from, wants) {
             debug!(learner = %from, %next, %synced, ?wants, "subscribed");
         }
+        self.subscribers.note_rules(from, rules, &self.rosters().clone());
         self.reports.note(from, synced, pinned);
         if let Phase::Leading(leading) = &mut self.phase {
             leading.raise_floor(&self.reports);

@@ -9,8 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::LearnerId;
+use synod_protocol::command::Rules;
 use synod_protocol::message::Wants;
+use synod_protocol::{LearnerId, Rosters};
 
 /// What a learner is streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,6 +26,10 @@ enum Streamed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Subscribers {
     learners: BTreeMap<LearnerId, Streamed>,
+    /// The newest rules that each learner knows. They stay when its connection is gone.
+    known: BTreeMap<LearnerId, Rules>,
+    /// The newest rules that all members and all subscribed observers know.
+    pub(crate) rules: Rules,
 }
 
 impl Subscribers {
@@ -36,6 +41,14 @@ impl Subscribers {
             Wants::Nothing => Streamed::Withheld(self.withheld_bytes(learner)),
         };
         self.learners.insert(learner, streamed).is_none()
+    }
+
+    /// `learner` knows these rules. A member that hasn't told its rules may be of any release.
+    pub(crate) fn note_rules(&mut self, learner: LearnerId, rules: Rules, rosters: &Rosters) {
+        self.known.insert(learner, rules);
+        let all = rosters.all().flat_map(|roster| roster.learners()).chain(self.all());
+        self.rules =
+            all.map(|id| self.known.get(&id).copied().unwrap_or(Rules::FIRST)).fold(rules, Rules::min);
     }
 
     /// Its connection is gone.

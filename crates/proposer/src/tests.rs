@@ -12,6 +12,7 @@ use synod_protocol::{ClientId, DiskId, LearnerId, QuorumSystem, Slot, SlotRange,
 use super::*;
 
 mod change;
+mod headings;
 mod late;
 mod leading;
 mod positions;
@@ -194,6 +195,7 @@ fn subscribe(next: u64) -> ToProposer {
         pinned: None,
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
     })
 }
 

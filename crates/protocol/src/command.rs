@@ -8,6 +8,7 @@
 //! for a reply. A call carries an [`Operation`], and its reply an [`Outcome`].
 
 mod batch;
+mod heading;
 mod operation;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ pub use crate::keys::{Record, Stamp};
 use crate::rights::Actor;
 use crate::wire;
 pub use batch::{BatchBuilder, commands, count, join, pieces, signed};
+pub use heading::{Heading, Rules};
 pub use operation::{Operation, Outcome, Refusal, check_lengths, lease_bytes, leases_in};
 
 /// A session: the place in the log of the command that opened it.

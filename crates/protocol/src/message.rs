@@ -23,7 +23,7 @@ mod votes;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Opened, Reply, SessionId};
+use crate::command::{Opened, Reply, Rules, SessionId};
 use crate::ids::{Ballot, DiskId, ProposerId, Revision, Slot};
 use crate::positions::{DiskAt, Positions};
 use crate::rights::Actor;
@@ -204,6 +204,8 @@ pub struct Subscribe {
     pub wants: Wants,
     /// The rosters that it knows.
     pub known: Newness,
+    /// The newest rules by which it can apply commands.
+    pub rules: Rules,
 }
 
 /// How a leader streams chosen values to a learner.

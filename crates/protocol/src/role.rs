@@ -52,6 +52,10 @@ pub trait Role {
     /// A timer set earlier has fired.
     fn on_timer(&mut self, timer: Self::Timer, effects: &mut Effects<Self::Record, Self::Timer>);
 
+    /// Messages are about to be handled. `now_us` tells the microseconds since 1970. Only people
+    /// read this time: nothing that a role does may depend on it.
+    fn on_clock(&mut self, _now_us: &dyn Fn() -> u64) {}
+
     /// Round trips have changed. Later waits must use these times.
     fn on_times(&mut self, _times: Times) {}
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{Command, Operation, Outcome, Refusal, SessionId, Stamp};
+use synod_protocol::command::{Command, Operation, Outcome, Refusal, Rules, SessionId, Stamp};
 use synod_protocol::rights::Actor;
 use synod_protocol::{LeaseId, Revision};
 
@@ -47,6 +47,8 @@ pub(crate) mod kind {
 /// The state that an operation may change: everything but the sessions.
 pub(crate) struct State<'a, S> {
     pub(crate) limits: &'a Limits,
+    /// The rules of the slot that is being applied.
+    pub(crate) rules: Rules,
     pub(crate) progress: &'a mut Progress,
     pub(crate) leases: &'a mut Leases,
     pub(crate) guard: &'a mut Arc<Guard>,
@@ -83,6 +85,8 @@ impl<S: Storage> State<'_, S> {
                 self.restore(key, RecordRef { stamp, value }, backup)
             }
             Operation::RestoreEnd { revision, backup } => self.restore_end(revision, backup),
+            Operation::RestoreLease { lease, ttl_ms, backup } => self.restore_lease(lease, ttl_ms, backup),
+            Operation::RestoreAttached { key, lease, backup } => self.restore_attached(key, lease, backup),
             Operation::Grant { lease, ttl_ms } => self.grant(lease, ttl_ms),
             Operation::Renew { leases } => Ok(self.renew(leases)),
             Operation::Revoke { lease } => self.revoke(lease),

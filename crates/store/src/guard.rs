@@ -43,7 +43,11 @@ pub(crate) fn needs<'a>(operation: Operation<&'a [u8]>) -> Vec<Need<'a>> {
         Operation::Grant { .. } | Operation::Renew { .. } => vec![Need::User],
         Operation::Revoke { lease } => vec![Need::User, Need::Attached(lease, Access::Write)],
         Operation::Compact { .. } => vec![Need::AnyWrite],
-        Operation::Restore { .. } | Operation::RestoreEnd { .. } | Operation::Rights { .. } => {
+        Operation::Restore { .. }
+        | Operation::RestoreEnd { .. }
+        | Operation::RestoreLease { .. }
+        | Operation::RestoreAttached { .. }
+        | Operation::Rights { .. } => {
             vec![Need::Root]
         }
         // One's own session.

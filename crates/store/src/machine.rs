@@ -10,7 +10,9 @@
 use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{Call, Command, Opened, Outcome, Record, Refusal, Reply, SessionId, commands};
+use synod_protocol::command::{
+    Call, Command, Heading, Opened, Outcome, Record, Refusal, Reply, Rules, SessionId, commands,
+};
 use synod_protocol::rights::Actor;
 use synod_protocol::{Revision, Slot, Value};
 
@@ -81,12 +83,13 @@ impl<S: Storage> StateMachine<S> {
         self.storage.expect(commands(value.bytes()).filter_map(|command| touches(&command?)));
         let mut hash = SlotHash::begin(self.progress.chain, slot, value.bytes());
         let mut applied = Applied::default();
+        let rules = Heading::of(value.bytes()).unwrap_or_default().rules;
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let (actor, command) = command.and_then(Command::unsigned).unzip();
             let actor = actor.flatten();
             match command {
-                Some(Command::Call(call)) => {
-                    let reply = self.call(slot, actor, &call, &mut hash, witness);
+                Some(Command::Call(call)) if call.operation.is_in(rules) => {
+                    let reply = self.call(slot, rules, actor, &call, &mut hash, witness);
                     hash.reply(&reply);
                     applied.replies.push(reply);
                 }
@@ -106,10 +109,10 @@ impl<S: Storage> StateMachine<S> {
                 Some(Command::Lapse { lease, renewed }) => {
                     let StateMachine { limits, progress, leases, guard, storage, .. } = self;
                     let mut state =
-                        State { limits, progress, leases, guard, storage, hash: &mut hash, witness };
+                        State { limits, rules, progress, leases, guard, storage, hash: &mut hash, witness };
                     state.lapse(lease, renewed);
                 }
-                Some(Command::Signed { .. }) | None => hash.skipped(),
+                Some(Command::Call(_) | Command::Signed { .. }) | None => hash.skipped(),
             }
         }
         self.progress.chain = hash.end();
@@ -121,6 +124,7 @@ impl<S: Storage> StateMachine<S> {
     fn call(
         &mut self,
         slot: Slot,
+        rules: Rules,
         signed: Option<Actor<&str>>,
         call: &Call<'_>,
         hash: &mut SlotHash,
@@ -139,7 +143,7 @@ impl<S: Storage> StateMachine<S> {
             Admission::Fresh => {}
         }
         let StateMachine { limits, progress, leases, guard, storage, .. } = self;
-        let mut state = State { limits, progress, leases, guard, storage, hash, witness };
+        let mut state = State { limits, rules, progress, leases, guard, storage, hash, witness };
         let outcome = state.apply((id, sequence), session.actor.as_deref(), operation);
         let outcome = outcome.unwrap_or_else(Outcome::Refused);
         if outcome == Outcome::Closed {

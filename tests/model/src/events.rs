@@ -90,6 +90,7 @@ impl Synod {
                     pinned: None,
                     wants: Wants::AtOnce,
                     known: (1, Ballot::NONE),
+                    rules: synod_protocol::command::Rules::NEWEST,
                 });
                 let proposers = (1..=self.config.proposers).map(|id| NodeId::from(ProposerId(id)));
                 sends.extend(proposers.map(|to| (to, Message::Proposer(report.clone()))));

@@ -60,6 +60,7 @@ impl ProposerCell {
                 pinned: None,
                 wants: Wants::AtOnce,
                 known: (1, Ballot::NONE),
+                rules: synod_protocol::command::Rules::NEWEST,
             });
             cell.role.on_message(learner.into(), subscribe, &mut effects).expect("learners subscribe");
         }

@@ -58,6 +58,7 @@ fn synced() -> Vec<Message> {
         pinned: None,
         wants: Wants::Late,
         known: Newness::default(),
+        rules: synod_protocol::command::Rules::NEWEST,
     }))]
 }
 

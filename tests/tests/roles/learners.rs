@@ -309,6 +309,7 @@ fn nobody_leads_for_an_observer_alone() {
         pinned: None,
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
     });
     proposer.on_message(LearnerId(7).into(), subscribe, &mut effects).unwrap();
     proposer.on_timer(synod_proposer::Timer::Probe, &mut effects);

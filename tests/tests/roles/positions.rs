@@ -98,6 +98,7 @@ impl World {
             pinned: None,
             wants: Wants::AtOnce,
             known: (1, Ballot::NONE),
+            rules: synod_protocol::command::Rules::NEWEST,
         });
         world.propose(|proposer, effects| proposer.on_rosters(&rosters(), effects));
         world.propose(|proposer, effects| proposer.on_message(L1.into(), subscribe, effects).unwrap());

@@ -85,6 +85,7 @@ pub(crate) fn probed(quorums: QuorumSystem, tuning: Tuning, last: u16) -> Propos
         pinned: None,
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
     });
     hear(&mut proposer, LearnerId(1), subscribe);
     for timer in [Timer::Probe, Timer::Stand] {

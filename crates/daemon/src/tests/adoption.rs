@@ -67,6 +67,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
             pinned: None,
             wants: Wants::AtOnce,
             known: (1, Ballot::NONE),
+            rules: synod_protocol::command::Rules::NEWEST,
         }))],
     );
     let message = ToProposer::Subscribe(Subscribe {
@@ -75,6 +76,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
         pinned: None,
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
     });
     assert_eq!(proposer.sees().await, Seen::Message(AcceptorId(3).into(), message));
 }

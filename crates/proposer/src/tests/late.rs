@@ -5,8 +5,14 @@ use super::*;
 const L2: NodeId = NodeId::Learner(LearnerId(2));
 
 fn subscribe(world: &mut World, learner: NodeId, next: u64, wants: Wants) -> Sent {
-    let subscribe =
-        Subscribe { next: Slot(next), synced: Slot::ZERO, pinned: None, wants, known: (1, Ballot::NONE) };
+    let subscribe = Subscribe {
+        next: Slot(next),
+        synced: Slot::ZERO,
+        pinned: None,
+        wants,
+        known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
+    };
     world.message(learner, ToProposer::Subscribe(subscribe))
 }
 

@@ -10,6 +10,7 @@ fn subscribe(next: u64, synced: u64) -> ToProposer {
         pinned: None,
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
+        rules: synod_protocol::command::Rules::NEWEST,
     })
 }
 

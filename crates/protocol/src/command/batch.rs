@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Command;
+use super::heading::is_heading;
 use crate::rights::Actor;
 use crate::value::Value;
 use crate::wire;
@@ -124,7 +125,8 @@ pub fn commands(batch: &Bytes) -> impl Iterator<Item = Option<Command<'_>>> {
             return Some(None);
         };
         rest = after;
-        Some(wire::decode_put(command).or_else(|| wire::decode_command(command).ok()))
+        let other = || if is_heading(command) { None } else { wire::decode_command(command).ok() };
+        Some(wire::decode_put(command).or_else(other))
     })
 }
 

@@ -9,7 +9,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::Stamp;
+use super::{Rules, Stamp};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::rights::Unfit;
@@ -95,6 +95,25 @@ pub enum Operation<B> {
         #[serde(serialize_with = "as_bytes")]
         change: B,
     },
+    /// Grants a lease of a backup. Its time begins when the restore ends.
+    RestoreLease {
+        /// The lease.
+        lease: LeaseId,
+        /// Its time to live, in milliseconds.
+        ttl_ms: u64,
+        /// The backup's checksum.
+        backup: u64,
+    },
+    /// Attaches a restored key to a restored lease.
+    RestoreAttached {
+        /// The key.
+        #[serde(serialize_with = "as_bytes")]
+        key: B,
+        /// The lease.
+        lease: LeaseId,
+        /// The backup's checksum.
+        backup: u64,
+    },
 }
 
 /// The bytes of leases that are to be renewed: 8 for each, little-endian.
@@ -137,6 +156,12 @@ impl<B: AsRef<[u8]>> Operation<B> {
             Operation::Renew { leases } => Operation::Renew { leases: leases.as_ref() },
             Operation::Compact { revision } => Operation::Compact { revision: *revision },
             Operation::Rights { change } => Operation::Rights { change: change.as_ref() },
+            &Operation::RestoreLease { lease, ttl_ms, backup } => {
+                Operation::RestoreLease { lease, ttl_ms, backup }
+            }
+            Operation::RestoreAttached { key, lease, backup } => {
+                Operation::RestoreAttached { key: key.as_ref(), lease: *lease, backup: *backup }
+            }
         }
     }
 }
@@ -148,17 +173,25 @@ impl<'a> Operation<&'a [u8]> {
     pub fn content(self) -> Option<(&'a [u8], &'a [u8])> {
         match self {
             Operation::Put { key, value } | Operation::Restore { key, value, .. } => Some((key, value)),
-            Operation::Delete { key } => Some((key, &[])),
+            Operation::Delete { key } | Operation::RestoreAttached { key, .. } => Some((key, &[])),
             Operation::Txn { body } => Some((&[], body)),
             Operation::Renew { leases } => Some((&[], leases)),
             Operation::Rights { change } => Some((&[], change)),
             Operation::KeepAlive
             | Operation::Close
             | Operation::RestoreEnd { .. }
+            | Operation::RestoreLease { .. }
             | Operation::Grant { .. }
             | Operation::Revoke { .. }
             | Operation::Compact { .. } => None,
         }
+    }
+
+    /// Whether these rules have the operation. Under others it is skipped, as any unknown bytes.
+    #[inline]
+    pub fn is_in(&self, rules: Rules) -> bool {
+        rules >= Rules::SECOND
+            || !matches!(self, Operation::RestoreLease { .. } | Operation::RestoreAttached { .. })
     }
 
     /// Refuses keys and values over the limits. Clients check this before they send, and the state
@@ -183,7 +216,10 @@ impl<'a> Operation<&'a [u8]> {
             Operation::Delete { .. } | Operation::Revoke { .. } => matches!(outcome, Outcome::Deleted { .. }),
             Operation::KeepAlive => outcome == Outcome::Renewed,
             Operation::Close => outcome == Outcome::Closed,
-            Operation::Restore { .. } | Operation::RestoreEnd { .. } => outcome == Outcome::Restored,
+            Operation::Restore { .. }
+            | Operation::RestoreEnd { .. }
+            | Operation::RestoreLease { .. }
+            | Operation::RestoreAttached { .. } => outcome == Outcome::Restored,
             Operation::Txn { .. } => matches!(outcome, Outcome::Txn { .. }),
             Operation::Grant { .. } => outcome == Outcome::Granted,
             Operation::Renew { .. } => matches!(outcome, Outcome::LeasesRenewed { .. }),

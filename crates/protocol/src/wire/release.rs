@@ -9,9 +9,9 @@
 //! 2. A new kind (of message, or of anything inside one) is the last one of its enum. Whoever
 //!    doesn't know it ignores the message, as if it were lost.
 //!
-//! So no process needs to know what an older one understands. What lies on disk, and commands in
-//! the log, must be understood by all: a release reads their new forms, and only a later release,
-//! which speaks no version before that one's, writes them.
+//! So no process needs to know what an older one understands. What lies on disk must be
+//! understood by all: a release reads its new forms, and only a later release, which speaks no
+//! version before that one's, writes them. Commands change by [`Rules`](crate::command::Rules).
 
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
@@ -28,7 +28,7 @@ pub struct Versions {
 }
 
 /// The versions that this release speaks.
-pub const SPOKEN: Versions = Versions { oldest: 13, newest: 13 };
+pub const SPOKEN: Versions = Versions { oldest: 13, newest: 14 };
 
 /// Most bytes by which a newer release makes a message longer.
 const NEW_FIELDS: usize = 256;

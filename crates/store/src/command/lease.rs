@@ -22,18 +22,24 @@ impl<S: Storage> State<'_, S> {
 
     pub(super) fn renew(&mut self, leases: &[u8]) -> Outcome {
         let slot = self.slot();
-        let gone = leases_in(leases).filter(|lease| !self.leases.renew(*lease, slot)).count();
+        let gone = leases_in(leases)
+            .filter(|lease| !self.is_restoring(*lease) && !self.leases.renew(*lease, slot))
+            .count();
         Outcome::LeasesRenewed { gone: gone as u64 }
     }
 
     pub(super) fn revoke(&mut self, lease: LeaseId) -> Result<Outcome, Refusal> {
         self.leases.get(lease).ok_or(Refusal::NoLease)?;
+        if self.is_restoring(lease) {
+            return Err(Refusal::Restoring);
+        }
         Ok(Outcome::Deleted { revision: self.end(lease) })
     }
 
     /// Ends a lease if `renewed` is still its last renewal.
     pub(crate) fn lapse(&mut self, lease: LeaseId, renewed: Slot) {
         let has_lapsed = self.leases.get(lease).is_some_and(|found| found.renewed == renewed);
+        let has_lapsed = has_lapsed && !self.is_restoring(lease);
         self.hash.lapse(lease, has_lapsed);
         if has_lapsed {
             self.end(lease);

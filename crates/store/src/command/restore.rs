@@ -2,13 +2,14 @@
 //!
 //! A restore is many commands. The first one needs a state without any mutation; the last one sets
 //! the revision. In between, the state refuses all other mutations, so that nobody writes to a
-//! state that is restored only in part.
+//! state that is restored only in part. Restored leases neither lapse nor lose keys until then.
 
-use synod_protocol::Revision;
-use synod_protocol::command::{Outcome, Refusal, Stamp};
+use synod_protocol::command::{Outcome, Refusal, Rules, Stamp};
+use synod_protocol::{LeaseId, Revision, Slot};
 
 use super::{State, kind};
 use crate::chain::SlotHash;
+use crate::lease::{Lease, MOST};
 use crate::storage::{RecordRef, Storage};
 
 /// The highest revision that a backup may have. Later mutations have the other half.
@@ -41,6 +42,39 @@ impl<S: Storage> State<'_, S> {
         Ok(Outcome::Restored)
     }
 
+    pub(super) fn restore_lease(
+        &mut self,
+        lease: LeaseId,
+        ttl_ms: u64,
+        backup: u64,
+    ) -> Result<Outcome, Refusal> {
+        assert!(self.rules >= Rules::SECOND, "S7: a lease is restored under {:?}", self.rules);
+        self.check_same_restore(backup)?;
+        if self.leases.len() >= MOST && self.leases.get(lease).is_none() {
+            return Err(Refusal::TooManyLeases { limit: MOST });
+        }
+        // It is there already if the restore is run again.
+        if !self.leases.grant(lease, ttl_ms, Slot::ZERO) {
+            self.leases.renew(lease, Slot::ZERO);
+        }
+        self.progress.restoring.get_or_insert(Restoring { backup, highest: Revision::ZERO });
+        Ok(Outcome::Restored)
+    }
+
+    pub(super) fn restore_attached(
+        &mut self,
+        key: &[u8],
+        lease: LeaseId,
+        backup: u64,
+    ) -> Result<Outcome, Refusal> {
+        self.check_same_restore(backup)?;
+        self.storage.get(key).ok_or(Refusal::BadRevision)?;
+        self.leases.get(lease).filter(|lease| is_restored(*lease)).ok_or(Refusal::NoLease)?;
+        self.leases.attach(key, Some(lease));
+        self.hash.attach(lease);
+        Ok(Outcome::Restored)
+    }
+
     pub(super) fn restore_end(&mut self, revision: Revision, backup: u64) -> Result<Outcome, Refusal> {
         self.check_same_restore(backup)?;
         let highest = self.progress.restoring.map_or(Revision::ZERO, |restoring| restoring.highest);
@@ -48,9 +82,17 @@ impl<S: Storage> State<'_, S> {
             return Err(Refusal::BadRevision);
         }
         self.hash.restore_end(revision);
+        for (id, _) in self.leases.clone().after(None).filter(|(_, lease)| is_restored(*lease)) {
+            self.leases.renew(id, self.progress.applied.next());
+        }
         self.progress.restoring = None;
         self.progress.revision = revision;
         Ok(Outcome::Restored)
+    }
+
+    /// Whether a lease waits for the end of its restore.
+    pub(super) fn is_restoring(&self, lease: LeaseId) -> bool {
+        self.progress.restoring.is_some() && self.leases.get(lease).is_some_and(is_restored)
     }
 
     /// Refuses other mutations while a restore is under way.
@@ -76,6 +118,11 @@ impl SlotHash {
     pub(crate) fn restore_end(&mut self, revision: Revision) {
         self.parts([&[kind::RESTORE_END], &revision.0.to_le_bytes()]);
     }
+}
+
+/// Whether a lease comes from the restore under way: every other one was granted at a slot.
+fn is_restored(lease: Lease) -> bool {
+    lease.renewed == Slot::ZERO
 }
 
 /// Whether a log can produce such a stamp.

@@ -81,6 +81,8 @@ impl Model {
             }
             Operation::Restore { .. }
             | Operation::RestoreEnd { .. }
+            | Operation::RestoreLease { .. }
+            | Operation::RestoreAttached { .. }
             | Operation::Txn { .. }
             | Operation::Grant { .. }
             | Operation::Revoke { .. }

@@ -12,7 +12,7 @@ use commands::commands;
 use messages::{to_acceptors, to_clients, to_learners, to_proposers};
 
 /// The files, from the oldest version to the newest.
-const FILES: [&str; 1] = [include_str!("golden/13.txt")];
+const FILES: [&str; 2] = [include_str!("golden/13.txt"), include_str!("golden/14.txt")];
 
 /// What a file says above its first message.
 const ABOUT: &str = "\

@@ -82,7 +82,7 @@ fn changes() -> [Change; 12] {
 
 pub(super) fn commands(see: &mut dyn FnMut(&Command<'_>)) {
     let stamp = Stamp { created: Revision(1), modified: Revision(2), version: 3 };
-    let operations: [Operation<&[u8]>; 11] = [
+    let operations: [Operation<&[u8]>; 13] = [
         Operation::Put { key: b"k", value: b"vw" },
         Operation::Delete { key: b"k" },
         Operation::KeepAlive,
@@ -94,6 +94,8 @@ pub(super) fn commands(see: &mut dyn FnMut(&Command<'_>)) {
         Operation::Revoke { lease: LEASE },
         Operation::Renew { leases: &[1, 0, 0, 0, 0, 0, 0, 0] },
         Operation::Compact { revision: Revision(2) },
+        Operation::RestoreLease { lease: LEASE, ttl_ms: 7, backup: 6 },
+        Operation::RestoreAttached { key: b"k", lease: LEASE, backup: 6 },
     ];
     let changes = changes().map(|change| encode_place(&change));
     let call = |operation| Command::Call(Call { session: session(), sequence: 5, lowest: 2, operation });

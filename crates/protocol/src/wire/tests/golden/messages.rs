@@ -72,7 +72,14 @@ pub(super) fn to_acceptors() -> Vec<ToAcceptor> {
 pub(super) fn to_proposers() -> Vec<ToProposer> {
     let subscribe = |pinned, wants| {
         let known = rosters().known();
-        ToProposer::Subscribe(Subscribe { next: Slot(4), synced: Slot(2), pinned, wants, known })
+        ToProposer::Subscribe(Subscribe {
+            next: Slot(4),
+            synced: Slot(2),
+            pinned,
+            wants,
+            known,
+            rules: crate::command::Rules::NEWEST,
+        })
     };
     let promise = Promise {
         ballot: ballot(),
