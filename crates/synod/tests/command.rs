@@ -112,7 +112,7 @@ async fn usage_and_a_bad_cluster_file_exit_with_2() {
     let output = run(command, Vec::new()).await;
     assert!(code(&output) == 2 && messages(&output).contains("/nowhere.toml"), "{}", messages(&output));
     let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
-    command.arg("status");
+    command.arg("status").env("XDG_DATA_HOME", site.file.with_extension("none"));
     let output = run(command, Vec::new()).await;
     assert!(code(&output) == 2 && messages(&output).contains("--cluster"), "{}", messages(&output));
 }
@@ -305,10 +305,11 @@ async fn ctrl_c_ends_what_runs_and_not_the_prompt() {
 }
 
 #[tokio::test]
-async fn without_a_terminal_it_tells_that_a_command_is_missing() {
-    let site = site("missing").await;
-    let output = site.synod(&[], b"get k\n").await;
-    assert!(code(&output) == 2 && messages(&output).contains("subcommand"), "{}", messages(&output));
+async fn without_a_terminal_it_runs_the_lines_of_its_input() {
+    let site = site("lines").await;
+    let output = site.synod(&[], b"put k v\nget k\n").await;
+    assert_eq!((code(&output), &output.stdout[..]), (0, &b"v\n"[..]), "{}", messages(&output));
+    assert_eq!(site.fake.state().machine.sessions(), Vec::new(), "the session was ended");
 }
 
 #[tokio::test]

@@ -41,7 +41,6 @@ enum Step {
     /// new members. Clients are served meanwhile. If it is interrupted, run it again, anywhere.
     /// When it has ended, removed processes stop, and their directories may be deleted. It gives
     /// up when nothing has moved for --deadline-ms; with new processes, for at least 30 seconds.
-    #[command(after_help = EXAMPLES)]
     Change(Change),
     /// Make certificates for all processes and clients, so that connections between hosts are
     /// encrypted
@@ -56,15 +55,6 @@ enum Step {
         user: Option<String>,
     },
 }
-
-const EXAMPLES: &str = "\
-Examples:
-  synod admin change --replace a2                     # a2's disk was lost; it runs with an empty directory
-  synod admin change --replace a2=a4@h4.example:7101  # a4 runs there, with an empty directory
-  synod admin change --add a4@h4:7101,a5@h5:7101      # grow from three acceptors to five
-  synod admin change --remove a4,a5 --survive 1       # and shrink again
-  synod admin change --add l4@h4:7301 --remove l2
-  synod admin change --move p1@h9:7201                # start it there afterwards";
 
 /// What shall be different.
 #[derive(Debug, Args)]

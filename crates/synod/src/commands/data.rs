@@ -1,21 +1,23 @@
 //! put, get, delete.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Read};
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
-use synod_client::txn::{Action, Done, Is, Test, Txn};
-use synod_client::{Client, Committed, Found, Keys, LeaseId};
-use synod_console::{Output, eprintln, println};
+use synod_client::txn::{Action, Done, Txn};
+use synod_client::{CallError, Client, Failure, Found, Keys, LeaseId, Record};
+use synod_console::{duration, eprintln, println};
 use synod_operator::explain::{Watch, journey};
 use synod_operator::text;
 use synod_protocol::Revision;
 use synod_protocol::command::Stamp;
 use synod_protocol::message::Consistency;
 
-use super::output::Form;
-use super::{Exit, Invocation};
+use super::condition::{Condition, change_if};
+use super::output::{self, Form};
+use super::{Exit, Invocation, Source, Usage};
 
 /// `delete --prefix` removes so many keys at once.
 const DELETED_AT_ONCE: u64 = 10_000;
@@ -24,21 +26,13 @@ const DELETED_AT_ONCE: u64 = 10_000;
 #[derive(Debug, Args)]
 pub(super) struct Put {
     /// Also print the way of this put: who said what to whom, and how long disks took
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = Condition::FLAGS)]
     explain: bool,
     /// Attach the key to a lease, which `synod lease grant` prints: they end together
     #[arg(long, value_name = "LEASE", value_parser = super::lease::lease)]
     lease: Option<LeaseId>,
-    /// Only if the key isn't there; otherwise do nothing, and end with exit code 1
-    #[arg(long, conflicts_with = "explain")]
-    if_absent: bool,
-    /// Only if the key has this version, as `get --verbose` tells it; otherwise do nothing, and end
-    /// with exit code 1
-    #[arg(long, value_name = "N", conflicts_with_all = ["explain", "if_absent"])]
-    if_version: Option<u64>,
-    /// The value is written as `list` shows it: \xNN is a byte, \n a line's end, \\ a backslash
-    #[arg(long, requires = "value")]
-    escaped: bool,
+    #[command(flatten)]
+    condition: Condition,
     /// The key
     key: String,
     /// The value; read from standard input, any bytes, if it isn't given
@@ -57,6 +51,12 @@ pub(super) struct Get {
     /// What it was at this revision
     #[arg(long, value_name = "N", conflicts_with = "stale")]
     revision: Option<u64>,
+    /// Wait at most so long, such as 30s, until the key is there; then end with exit code 1
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, conflicts_with_all = ["stale", "revision"])]
+    wait: Option<Duration>,
+    /// Wait until the key has this value; without --wait, for as long as it takes
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true, conflicts_with_all = ["stale", "revision"])]
+    until: Option<String>,
     /// How it is printed; a table has the key too
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Form::Raw)]
     output: Form,
@@ -72,22 +72,25 @@ pub(super) struct Delete {
     key: String,
     /// Remove all keys that begin so. If there are many, in parts: others may see some of them gone
     /// already
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = Condition::FLAGS)]
     prefix: bool,
+    #[command(flatten)]
+    condition: Condition,
 }
 
 impl Put {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let value = match self.value {
-            Some(value) if self.escaped => text::parse(&value)?.into(),
-            Some(value) => Bytes::from(value),
+            Some(value) => self.condition.value(&value)?,
+            None if self.condition.escaped => bail!(Usage("--escaped needs the value as an argument".into())),
             None => read_value(invocation)?,
         };
         let (client, watch) = (invocation.client(), Watch::start());
         let key = Bytes::from(text::parse(&self.key)?);
-        if self.if_absent || self.if_version.is_some() {
+        let tests = self.condition.tests()?;
+        if !tests.is_empty() {
             let put = Action::Put { key: key.clone(), value, lease: self.lease };
-            return put_if(&client, key, put, self.if_version.unwrap_or(0)).await;
+            return change_if(&client, key, tests, put).await;
         }
         let answer = match self.lease {
             Some(lease) => client.put_leased(key, value, lease).await,
@@ -106,35 +109,15 @@ impl Put {
     }
 }
 
-/// Puts if the key has that version; it has none if it is absent.
-async fn put_if(client: &Client, key: Bytes, put: Action<Bytes>, version: u64) -> anyhow::Result<Exit> {
-    let keys = Keys::one(key);
-    let txn = Txn::new()
-        .when(keys.clone(), Test::Version(Is::Equal, version))
-        .then(put)
-        .otherwise(Action::Read(keys));
-    let Committed { revision, seen, .. } = client.txn(txn).await?.value;
-    if let Some(revision) = revision {
-        eprintln!("ok, revision {revision}");
-        return Ok(Exit::Ok);
-    }
-    match seen.as_ref().map(|seen| &seen.steps[..]) {
-        Some([Done::Read(found)]) => match &found[..] {
-            [Found { record, .. }] => eprintln!("nothing was done: it has version {}", record.stamp.version),
-            _ => eprintln!("nothing was done: it isn't there"),
-        },
-        _ => eprintln!("nothing was done: it has another version"),
-    }
-    Ok(Exit::Failed)
-}
-
 impl Get {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
         let consistency = if self.stale { Consistency::Stale } else { Consistency::Linearizable };
         let key = Bytes::from(text::parse(&self.key)?);
         let name = key.clone();
+        let awaited = self.wait(&client, &key).await?;
         let (record, slot) = match self.revision {
+            _ if awaited.is_some() => (awaited, None),
             Some(revision) => {
                 let found = client.list(Keys::one(key)).at(Revision(revision)).next().await?;
                 (found.map(|found| found.record), None)
@@ -151,6 +134,10 @@ impl Get {
             eprintln!("not found");
             return Ok(Exit::Failed);
         };
+        if !self.is_wanted(&record) {
+            eprintln!("it still has another value");
+            return Ok(Exit::Failed);
+        }
         let Stamp { created, modified, version } = record.stamp;
         if self.verbose {
             eprintln!("created at revision {created}, modified at {modified}, version {version}");
@@ -159,11 +146,42 @@ impl Get {
             self.output.found(&Found { key: name, record }, false);
             return Ok(Exit::Ok);
         }
-        let end: &[u8] = if std::io::stdout().is_terminal() { b"\n" } else { b"" };
-        Output.write_all(&record.value)?;
-        Output.write_all(end)?;
-        Output.flush()?;
+        output::print(&record.value);
+        if output::is_terminal() || invocation.source == Source::Script {
+            output::print(b"\n");
+        }
         Ok(Exit::Ok)
+    }
+
+    fn is_wanted(&self, record: &Record) -> bool {
+        self.until.as_ref().is_none_or(|value| record.value == value.as_bytes())
+    }
+
+    /// The first record that is wanted, also if it lasted only a moment. None if the time is over.
+    async fn wait(&self, client: &Client, key: &Bytes) -> Result<Option<Record>, CallError> {
+        let Some(patience) = self.wait.or(self.until.as_ref().map(|_| Duration::MAX)) else {
+            return Ok(None);
+        };
+        let follow = async || {
+            let known = client.record(key.clone(), Consistency::Linearizable).await?.value;
+            let (mut record, mut watch) =
+                (known.record, client.watch(Keys::one(key.clone())).after(known.revision));
+            while !record.as_ref().is_some_and(|record| self.is_wanted(record)) {
+                record = watch.next().await?.after;
+            }
+            Ok(record)
+        };
+        let through_outages = async {
+            loop {
+                match follow().await {
+                    Err(CallError::Failed(
+                        Failure::NoQuorum { .. } | Failure::Busy | Failure::Compacted { .. },
+                    )) => {}
+                    ended => return ended,
+                }
+            }
+        };
+        tokio::time::timeout(patience, through_outages).await.unwrap_or(Ok(None))
     }
 }
 
@@ -173,6 +191,10 @@ impl Delete {
         let key = text::parse(&self.key)?;
         if self.prefix {
             return delete_all(&client, Keys::prefix(key)).await;
+        }
+        let tests = self.condition.tests()?;
+        if !tests.is_empty() {
+            return change_if(&client, key.clone().into(), tests, Action::Delete(Keys::one(key))).await;
         }
         let answer = client.delete(key).await?;
         let Some(revision) = answer.value else {

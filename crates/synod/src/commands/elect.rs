@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use synod_console::{Stop, eprintln, println};
+use synod_console::{Stop, duration, eprintln, println};
 use synod_operator::text;
 
+use super::output::Form;
 use super::{Exit, Invocation};
 
 /// Stand for election and lead until stopped; or tell who leads, and each new leader
@@ -19,8 +20,8 @@ pub(super) struct Elect {
     /// What others see if this candidate leads, such as its address. Without it, nobody stands:
     /// each leader is printed
     value: Option<String>,
-    /// Seconds after which another leads if this machine isn't heard of
-    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// Time after which another leads if this machine isn't heard of: seconds, or like 5m
+    #[arg(long, value_name = "TIME", default_value_t = 10, value_parser = duration::seconds(1..=86_400))]
     ttl: u64,
 }
 
@@ -32,7 +33,7 @@ impl Elect {
             let mut leaders = client.observe(name);
             while let Some(leader) = stop.before(leaders.next()).await {
                 let leader = leader?;
-                println!("{}\t{}", leader.token, text::show(&leader.value));
+                Form::Table.line(&[leader.token.to_string().as_bytes(), &leader.value]);
             }
             return Ok(Exit::Ok);
         };

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use synod_client::LeaseId;
-use synod_console::{Stop, eprintln, println};
+use synod_console::{Stop, duration, eprintln, println};
 
 use super::output::Form;
 use super::{Exit, Invocation};
@@ -23,8 +23,8 @@ pub(super) struct Lease {
 enum Step {
     /// Grant a lease and print it. `synod put --lease` attaches keys to it
     Grant {
-        /// Seconds that it lives after each renewal
-        #[arg(value_name = "TTL", value_parser = clap::value_parser!(u64).range(1..=4_000_000_000))]
+        /// How long it lives after each renewal: seconds, or like 5m
+        #[arg(value_name = "TTL", value_parser = duration::seconds(1..=4_000_000_000))]
         ttl: u64,
     },
     /// Renew a lease until stopped. Exit code 1 if it has ended

@@ -2,23 +2,22 @@
 
 use std::collections::VecDeque;
 
-use anyhow::bail;
+use anyhow::ensure;
 use clap::Args;
-use synod_client::Keys;
+use synod_client::{Found, Keys};
 use synod_console::{eprintln, println};
 use synod_operator::text;
 use synod_protocol::Revision;
 
-use super::output::Form;
+use super::output::{self, Form};
+use super::range::Which;
 use super::{Exit, Invocation};
 
 /// Print keys with their values, in order and all as they were at one moment.
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// The beginning of the keys; or FROM..TO for the keys from FROM up to TO, which isn't printed.
-    /// Either may be left out
-    #[arg(value_name = "PREFIX|FROM..TO", default_value = "")]
-    keys: String,
+    #[command(flatten)]
+    keys: Which,
     /// At most so many keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -28,6 +27,9 @@ pub(super) struct List {
     /// Print only the keys
     #[arg(long = "keys")]
     keys_only: bool,
+    /// Print only the keys, byte for byte, each with a zero byte behind it: for `xargs -0`
+    #[arg(long, short = '0', conflicts_with_all = ["count", "output"])]
+    print0: bool,
     /// Print only how many there are
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
     count: bool,
@@ -41,7 +43,7 @@ pub(super) struct List {
 
 impl List {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let mut list = invocation.client().list(range(&self.keys)?);
+        let mut list = invocation.client().list(self.keys.keys()?);
         if let Some(revision) = self.revision {
             list = list.at(Revision(revision));
         }
@@ -52,39 +54,48 @@ impl List {
             println!("{}", list.count().await?);
             return Ok(Exit::Ok);
         }
-        if self.keys_only {
+        if self.keys_only || self.print0 {
             list = list.keys_only();
         }
         let mut last = VecDeque::new();
         while let Some(found) = list.next().await? {
             if !self.reverse {
-                self.output.found(&found, self.keys_only);
+                self.print(&found)?;
                 continue;
             }
             last.push_front(found);
             last.truncate(usize::try_from(self.limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX));
         }
-        last.iter().for_each(|found| self.output.found(found, self.keys_only));
+        last.iter().try_for_each(|found| self.print(found))?;
         if let Some(revision) = list.revision() {
             eprintln!("as of revision {revision}");
         }
+        self.warn_of_dots(invocation).await;
         Ok(Exit::Ok)
     }
-}
 
-/// `service/`, `a..b`, `a..` or nothing.
-pub(super) fn range(typed: &str) -> anyhow::Result<Keys> {
-    let Some((first, end)) = typed.split_once("..") else { return Ok(Keys::prefix(text::parse(typed)?)) };
-    let (first, end) = (text::parse(first)?, text::parse(end)?);
-    if end.is_empty() {
-        return Ok(Keys { first: first.into(), end: None });
+    fn print(&self, found: &Found) -> anyhow::Result<()> {
+        if self.print0 {
+            // The reader would take its parts for two other keys.
+            ensure!(
+                !found.key.contains(&0),
+                "the key {} has a zero byte: use --keys",
+                text::show(&found.key)
+            );
+            output::print(&[&found.key[..], b"\0"].concat());
+        } else {
+            self.output.found(found, self.keys_only);
+        }
+        Ok(())
     }
-    if end <= first {
-        bail!(
-            "there is nothing from {:?} up to {:?}: the second must come later in the alphabet",
-            text::show(&first),
-            text::show(&end)
-        );
+
+    /// Says so if a range is also the beginning of a key.
+    async fn warn_of_dots(&self, invocation: &Invocation) {
+        let Some(typed) = self.keys.range() else { return };
+        let Ok(prefix) = text::parse(typed) else { return };
+        if let Ok(Some(_)) = invocation.client().list(Keys::prefix(prefix)).keys_only().limit(1).next().await
+        {
+            eprintln!("{typed} was taken as FROM..TO; for the keys that begin so, add --prefix");
+        }
     }
-    Ok(Keys::range(first, end))
 }

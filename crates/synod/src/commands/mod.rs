@@ -1,17 +1,23 @@
-//! Arguments of the `synod` command, and what becomes an exit code.
+//! Arguments of the `synod` command, and what each of its commands gets.
 
 mod admin;
 mod backup;
 mod compact;
+mod condition;
 mod data;
 mod elect;
+mod examples;
+mod exit;
 mod explain;
+mod import;
 mod incr;
 mod lease;
+mod lines;
 mod list;
 mod lock;
 mod output;
 mod prompt;
+mod range;
 mod status;
 mod tools;
 mod top;
@@ -26,40 +32,22 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use clap::{Args, CommandFactory, Parser, Subcommand};
-use synod_client::{CallError, Client, Failure, Options};
+use anyhow::{Context, bail};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use rustix::fs::{FileType, fstat};
+use synod_client::{Client, Options};
 use synod_console::cluster::ClusterFlags;
-use synod_console::fail;
-use synod_operator::ask::AskError;
+use synod_console::{duration, fail};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Override;
 use synod_protocol::tuning::Tuning;
 
+use exit::{Exit, Usage, told};
+
 /// How long a command waits for its session to end; one that can't be ended expires by itself.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-const EXAMPLES: &str = "\
-Examples:
-  synod --cluster deploy/local.toml           # a prompt for all these commands
-  synod --cluster deploy/local.toml put greeting hello
-  synod --cluster deploy/local.toml get greeting
-  export SYNOD_CLUSTER=deploy/local.toml      # instead of --cluster each time
-  synod put picture < picture.png             # a value from standard input, any bytes
-  synod get picture > copy.png                # raw bytes, nothing added
-  synod delete greeting                       # exit code 1 if it wasn't there
-  synod list service/                         # all keys that begin so, with their values
-  synod lock reports -- ./make-reports        # on one machine at a time
-  synod watch service/                        # changes, as they happen
-  synod txn 'if absent lock' 'then put lock me' 'else get lock'
-  synod status
-  synod put --explain greeting hello          # and show the way of this put through the cluster
-  synod top                                   # the same, live
-  synod workload --clients 64 --seconds 10
-  synod role grant reader read config/        # and `synod user list` says who has the role
-  synod backup monday.backup                  # of a running cluster
-  synod --cluster new.toml restore monday.backup
-
+const CODES: &str = "\
 Exit codes:
   0  ok
   1  not found, or failed for certain
@@ -71,9 +59,10 @@ Exit codes:
 ///
 /// A put or delete that was acknowledged is on the disks of a quorum of acceptors and takes effect
 /// once. A get sees every write acknowledged before it began. Data goes to standard output,
-/// messages to standard error. Without a command, this is a prompt.
+/// messages to standard error. Without a command, this is a prompt, or runs the lines of standard
+/// input. Without a cluster file, it uses the cluster that `synod-supervisor up` has made.
 #[derive(Debug, Parser)]
-#[command(name = "synod", version, after_help = EXAMPLES)]
+#[command(name = "synod", version, after_help = CODES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: ClusterFlags,
@@ -83,16 +72,30 @@ pub(crate) struct Arguments {
     /// (synod_client=debug)
     #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", global = true, default_value = "warn")]
     log: String,
+    /// With commands on standard input: go on after a line has failed. The exit code is that of the
+    /// first failure
+    #[arg(long, short = 'k')]
+    keep_going: bool,
     #[command(subcommand)]
     command: Option<Command>,
+}
+
+impl Arguments {
+    /// All commands, with their examples.
+    fn described() -> clap::Command {
+        let apart = |flag: clap::Arg| {
+            if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
+        };
+        examples::below(examples::with(Arguments::command().mut_args(apart), "synod"), "")
+    }
 }
 
 /// What the command line and each line of the prompt have.
 #[derive(Debug, Args)]
 struct Patience {
-    /// Milliseconds within which every call ends, one way or the other
+    /// Milliseconds within which every call ends, one way or the other; or like 30s
     #[arg(long, env = "SYNOD_DEADLINE_MS", value_name = "MS", global = true, default_value_t = 5_000,
-          value_parser = clap::value_parser!(u64).range(1..=86_400_000))]
+          value_parser = duration::millis(1..=86_400_000))]
     deadline_ms: u64,
 }
 
@@ -100,12 +103,13 @@ struct Patience {
 enum Command {
     /// Set a key to a value, given as an argument or on standard input
     Put(data::Put),
-    /// Print a key's value: raw bytes, with a line end added only for a terminal
+    /// Print a key's value: raw bytes for a file or pipe, text for a terminal
     Get(data::Get),
     /// Remove a key and say whether it was there
     Delete(data::Delete),
     /// Print keys with their values, in order and all as they were at one moment
     List(list::List),
+    Import(import::Import),
     Incr(incr::Incr),
     Lease(lease::Lease),
     Lock(lock::Lock),
@@ -131,30 +135,12 @@ enum Command {
     Tool(tools::Tool),
 }
 
-/// How the command ended.
+/// Where commands come from. Prompt and script read standard input, so that commands can't.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Exit {
-    Ok,
-    /// Not found, or failed for certain.
-    Failed,
-    Usage,
-    NoQuorum,
-    Unknown,
-    /// That of a command that was run.
-    Of(u8),
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> ExitCode {
-        ExitCode::from(match exit {
-            Exit::Ok => 0,
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::NoQuorum => 3,
-            Exit::Unknown => 4,
-            Exit::Of(code) => code,
-        })
-    }
+enum Source {
+    Arguments,
+    Prompt,
+    Script,
 }
 
 /// What every command gets.
@@ -166,19 +152,22 @@ struct Invocation {
     deadline: Duration,
     /// Absent until a command needs it. All lines of a prompt share its session.
     client: OnceCell<Client>,
-    /// Whether the prompt reads standard input, so that commands can't.
-    is_prompt: bool,
+    source: Source,
 }
 
 /// Runs the command that the program's arguments name, or the prompt.
 pub(crate) fn run() -> ExitCode {
-    let mut arguments = Arguments::parse();
+    if let Some(ended) = lock::guard::run_if_asked() {
+        return ended;
+    }
+    let parsed = Arguments::from_arg_matches(&Arguments::described().get_matches());
+    let mut arguments = parsed.unwrap_or_else(|error| error.exit());
     let command = match arguments.command.take() {
         // Needs no cluster, and so no cluster file.
         Some(Command::Tool(tool)) => return told(tool.run()).into(),
-        None if !(stdin().is_terminal() && stdout().is_terminal()) => {
+        None if !(has_script() || stdin().is_terminal() && stdout().is_terminal()) => {
             // Tells what is missing, and ends the program.
-            Arguments::command().subcommand_required(true).arg_required_else_help(true).get_matches();
+            Arguments::described().subcommand_required(true).arg_required_else_help(true).get_matches();
             return Exit::Usage.into();
         }
         command => command,
@@ -197,6 +186,7 @@ pub(crate) fn run() -> ExitCode {
     let ended = runtime.block_on(async {
         let ended = match command {
             Some(command) => command.run(&invocation).await,
+            None if has_script() => prompt::script::run(&mut invocation, arguments.keep_going).await,
             None => prompt::run(&mut invocation).await,
         };
         let exit = told(ended);
@@ -222,6 +212,7 @@ impl Command {
             Command::Get(get) => get.run(invocation).await,
             Command::Delete(delete) => delete.run(invocation).await,
             Command::List(list) => list.run(invocation).await,
+            Command::Import(import) => import.run(invocation).await,
             Command::Incr(incr) => incr.run(invocation).await,
             Command::Lease(lease) => lease.run(invocation).await,
             Command::Lock(lock) => lock.run(invocation).await,
@@ -255,6 +246,7 @@ impl Command {
             | Command::Delete(_)
             | Command::Txn(_)
             | Command::Compact(_)
+            | Command::Import(_)
             | Command::Incr(_)
             | Command::Lease(_)
             | Command::Lock(_)
@@ -276,44 +268,21 @@ impl Command {
     }
 }
 
-/// Tells why it failed, if it did.
-fn told(ended: anyhow::Result<Exit>) -> Exit {
-    ended.unwrap_or_else(|error| {
-        fail("synod", error.as_ref());
-        exit_of(&error)
-    })
-}
-
-fn exit_of(error: &anyhow::Error) -> Exit {
-    let asked = error.chain().find_map(|cause| cause.downcast_ref::<AskError>());
-    if asked.is_some_and(AskError::is_mismatch) {
-        return Exit::Usage;
-    }
-    match error.chain().find_map(|cause| cause.downcast_ref::<CallError>()) {
-        Some(CallError::Unknown) => Exit::Unknown,
-        Some(CallError::Failed(Failure::NoQuorum { .. })) => Exit::NoQuorum,
-        Some(CallError::Failed(Failure::Mismatch { .. })) => Exit::Usage,
-        Some(CallError::Failed(
-            Failure::Busy
-            | Failure::TooManySessions
-            | Failure::Refused(_)
-            | Failure::Compacted { .. }
-            | Failure::Future
-            | Failure::Closed,
-        ))
-        | None => Exit::Failed,
-    }
+/// Whether standard input is a file or a pipe: neither a terminal nor /dev/null.
+fn has_script() -> bool {
+    fstat(stdin()).is_ok_and(|input| FileType::from_raw_mode(input.st_mode) != FileType::CharacterDevice)
 }
 
 fn prepare(arguments: &Arguments) -> anyhow::Result<(Invocation, tokio::runtime::Runtime)> {
     let filter = tracing_subscriber::EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("--log {:?} is no filter", arguments.log))?;
     synod_console::log_lines().with_env_filter(filter).init();
-    let cluster = arguments.cluster.load(&overrides())?;
+    let flags = arguments.cluster.clone().or_own()?;
+    let cluster = flags.load(&overrides())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let deadline = Duration::from_millis(arguments.patience.deadline_ms);
-    let file = arguments.cluster.cluster.clone();
-    Ok((Invocation { cluster, file, deadline, client: OnceCell::new(), is_prompt: false }, runtime))
+    let file = flags.cluster;
+    Ok((Invocation { cluster, file, deadline, client: OnceCell::new(), source: Source::Arguments }, runtime))
 }
 
 /// `SYNOD_<KEY>` for each tuning key.
@@ -334,11 +303,14 @@ impl Invocation {
 
     /// Standard input, for a command that reads its data there.
     fn input(&self) -> anyhow::Result<Stdin> {
-        ensure!(
-            !self.is_prompt,
-            "commands can't read standard input at the prompt: write all in the line; nothing was done"
-        );
-        Ok(stdin())
+        let place = match self.source {
+            Source::Arguments => return Ok(stdin()),
+            Source::Prompt => "at the prompt",
+            Source::Script => "in a script",
+        };
+        bail!(Usage(format!(
+            "commands can't read standard input {place}: write all in the line; nothing was done"
+        )))
     }
 
     /// Ends the session, if there is one.

@@ -1,8 +1,10 @@
 //! How commands print data: for people, for programs, or byte for byte.
 
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{IsTerminal, Write, stdout};
+use std::sync::LazyLock;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,9 +17,9 @@ use synod_operator::text;
 pub(super) enum Form {
     /// Lines for people; bytes that a terminal can't show are written \xNN
     Table,
-    /// JSON for programs, an object a line; keys and values are written as in a table
+    /// JSON for programs, an object a line; values as they are, keys as they are typed
     Json,
-    /// Keys and values byte for byte; otherwise the same as a table
+    /// Keys and values byte for byte, except on a terminal; otherwise the same as a table
     Raw,
 }
 
@@ -32,15 +34,14 @@ impl Form {
             Form::Raw => words.join(&b'\t'),
         };
         line.push(b'\n');
-        // After an error, the program was asked to stop already.
-        let _asked = Output.write_all(&line);
+        print(&line);
     }
 
     /// Prints a key with its value and revisions, or without the value.
     pub(super) fn found(self, found: &Found, keys_only: bool) {
         let Found { key, record } = found;
         match self {
-            Form::Json => println!("{}", object(found, keys_only)),
+            Form::Json => print_json(&object(found, keys_only)),
             Form::Table | Form::Raw if keys_only => self.line(&[key]),
             Form::Table | Form::Raw => self.line(&[key, &record.value]),
         }
@@ -64,7 +65,46 @@ pub(super) fn object(Found { key, record }: &Found, keys_only: bool) -> Value {
         "created": stamp.created.0, "modified": stamp.modified.0, "version": stamp.version,
     });
     if !keys_only {
-        object["value"] = text::show(&record.value).into();
+        set_value(&mut object, "value", &record.value);
     }
     object
+}
+
+/// Sets a field to a value as it is. A value that isn't UTF-8 is written as in a table, and is
+/// whole in a second field.
+pub(super) fn set_value(object: &mut Value, field: &str, value: &[u8]) {
+    if let Ok(text) = str::from_utf8(value) {
+        object[field] = text.into();
+    } else {
+        object[field] = text::show(value).into();
+        object[format!("{field}_base64")] = BASE64_STANDARD.encode(value).into();
+    }
+}
+
+/// Prints what others have written: byte for byte to files and pipes, only text to a terminal.
+pub(super) fn print(bytes: &[u8]) {
+    let shown = is_terminal().then(|| text::for_terminal(bytes));
+    // After an error, the program was asked to stop already.
+    let _asked =
+        Output.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| Output.flush());
+}
+
+/// Prints a line of JSON. For a terminal, hidden marks are written with JSON's own escapes.
+pub(super) fn print_json(object: &Value) {
+    let mut line = object.to_string();
+    if is_terminal() {
+        for character in std::mem::take(&mut line).chars() {
+            if text::is_hidden(character) {
+                line.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+            } else {
+                line.push(character);
+            }
+        }
+    }
+    println!("{line}");
+}
+
+pub(super) fn is_terminal() -> bool {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| stdout().is_terminal());
+    *IS_TERMINAL
 }

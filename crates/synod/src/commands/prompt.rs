@@ -3,6 +3,7 @@
 //! Another thread reads the lines: reading blocks, and the client's connections need this one.
 
 mod complete;
+pub(super) mod script;
 mod words;
 
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use synod_console::{Stop, eprintln};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
-use super::{Command, Exit, Invocation, Patience, told};
+use super::{Command, Exit, Invocation, Patience, Source, examples, told};
 use complete::Completer;
 use words::Words;
 
@@ -46,7 +47,7 @@ type Reader = Editor<Completer, FileHistory>;
 
 /// Reads lines and runs their commands, until Ctrl-D.
 pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
-    invocation.is_prompt = true;
+    invocation.source = Source::Prompt;
     let (deadline, history) = (invocation.deadline, history());
     let mut reader = reader(Completer::new(invocation.client()), history.as_deref())?;
     let terminal = tcgetattr(std::io::stdin())?;
@@ -73,10 +74,10 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
             Err(error) => return Err(error).context("cannot read from this terminal"),
         };
         remember(&mut reader, &line, history.as_deref());
-        if ["exit", "quit"].contains(&line.trim()) {
+        if is_farewell(&line) {
             return Ok(Exit::Ok);
         }
-        let Some((command, own_deadline)) = parse(&line) else { continue };
+        let Ok((command, own_deadline)) = parse(&mut commands(), &line) else { continue };
         invocation.deadline = own_deadline.unwrap_or(deadline);
         let (is_change, mut interrupt) = (command.is_change(), signal(SignalKind::interrupt())?);
         tokio::select! {
@@ -85,32 +86,44 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
             () = unheard(&mut interrupt) => tell_doubt(is_change),
             () = unheard(&mut terminate) => return Ok(Exit::Ok),
             ended = command.run(invocation) => {
-                told(ended);
+                if let exit @ Exit::Signal(_) = told(ended) {
+                    return Ok(exit);
+                }
             }
         }
     }
 }
 
+fn commands() -> clap::Command {
+    examples::below(Line::command(), "")
+}
+
+fn is_farewell(line: &str) -> bool {
+    ["exit", "quit"].contains(&line.trim())
+}
+
 /// The line's command, and its deadline if it has one. Tells why there is none, or the help that
-/// the line asks for.
-fn parse(line: &str) -> Option<(Command, Option<Duration>)> {
+/// the line asks for, and returns how such a line ends.
+fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Duration>), Exit> {
     let Words { words, open } = words::split(line);
     if let Some(quote) = open {
         eprintln!("the line has a {quote} that isn't closed; a {quote} in a word stands in other quotes");
-        return None;
+        return Err(Exit::Usage);
     }
     let words: Vec<String> = words.into_iter().map(|(_, word)| word).collect();
     let words = words::without_program(&words);
     if words.is_empty() {
-        return None;
+        return Err(Exit::Ok);
     }
-    let parsed = Line::command().try_get_matches_from(words).and_then(|matches| {
+    let parsed = commands.try_get_matches_from_mut(words).and_then(|matches| {
         let has_deadline = matches.value_source("deadline_ms") == Some(ValueSource::CommandLine);
         let Line { patience, command } = Line::from_arg_matches(&matches)?;
         Ok((command, has_deadline.then(|| Duration::from_millis(patience.deadline_ms))))
     });
     // If the terminal is gone, the next line can't be read either.
-    parsed.inspect_err(|error| drop(error.print())).ok()
+    parsed
+        .inspect_err(|error| drop(error.print()))
+        .map_err(|error| if error.use_stderr() { Exit::Usage } else { Exit::Ok })
 }
 
 /// Says what Ctrl-C leaves open, behind the terminal's `^C`.

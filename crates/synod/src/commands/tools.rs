@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use clap::{CommandFactory, Subcommand};
+use clap::Subcommand;
 use clap_complete::Shell;
 use synod_console::Output;
 
@@ -32,12 +32,12 @@ impl Tool {
             Tool::VerifyBackup(verify) => return verify.run(),
             Tool::Completions { shell } => {
                 let mut script = Vec::new();
-                clap_complete::generate(shell, &mut Arguments::command(), "synod", &mut script);
+                clap_complete::generate(shell, &mut Arguments::described(), "synod", &mut script);
                 Output.write_all(&script)?;
             }
             Tool::Man { directory } => {
                 std::fs::create_dir_all(&directory)
-                    .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory))
+                    .and_then(|()| clap_mangen::generate_to(Arguments::described(), &directory))
                     .with_context(|| format!("cannot write manual pages to {}", directory.display()))?;
             }
         }

@@ -6,18 +6,18 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use synod_client::txn::{Action, Done, Is, Test, Txn};
+use synod_client::txn::{Action, Condition, Done, Is, Step, Test, Txn};
 use synod_client::{Committed, Keys};
-use synod_console::{eprintln, println};
+use synod_console::eprintln;
 use synod_operator::text;
 use synod_protocol::Revision;
 
-use super::output::{Form, object};
-use super::{Exit, Invocation, list};
+use super::output::{Form, object, print_json};
+use super::{Exit, Invocation, Usage, lines, range};
 
 const LINES: &str = "\
 Lines:
-  if KEY = VALUE               also != < >; a key that isn't there has an empty value
+  if KEY = VALUE               also != < >; none holds for a key that isn't there
   if version KEY = 3           how often it was set since it was made; 0 if it isn't there
   if modified KEY = 17         the revision that set it; `created`: the one that made it
   if absent KEY
@@ -28,12 +28,9 @@ Lines:
   then list PREFIX|FROM..TO    `then delete-all PREFIX|FROM..TO` removes them
   else ...                     done if a condition doesn't hold
 
-Words with spaces stand in \"double quotes\"; \\xNN is any byte.
+Words with spaces stand in \"double quotes\"; \\xNN is any byte; # begins a comment.
 
-Example, a lock that only one can get:
-  synod txn 'if absent lock' 'then put lock me' 'else get lock'
-
-Exit code 1 if a condition didn't hold.";
+Exit code 1 if a condition didn't hold, 2 if a line can't be understood.";
 
 /// Do several things at once, or none of them: if all conditions hold, one list of steps, otherwise
 /// another.
@@ -50,15 +47,15 @@ pub(super) struct Transact {
 
 impl Transact {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let text = if self.lines.is_empty() { read_lines(invocation)? } else { self.lines.join("\n") };
-        let txn = parse(&text)?;
+        let text = if self.lines.is_empty() { read_lines(invocation)? } else { self.lines.join("\n").into() };
+        let txn = parse(lines::text(&text, 1)?).map_err(|error| Usage(format!("{error:#}")))?;
         let Committed { held, revision, seen } = invocation.client().txn(txn).await?.value;
         let steps = seen.map(|seen| seen.steps);
         match &steps {
             _ if self.output == Form::Json => {
                 let steps = steps.map(|steps| steps.iter().map(step).collect::<Vec<_>>());
                 let revision = revision.map(|revision| revision.0);
-                println!("{}", json!({"held": held, "revision": revision, "steps": steps}));
+                print_json(&json!({"held": held, "revision": revision, "steps": steps}));
             }
             Some(steps) => steps.iter().for_each(|done| print(done, self.output)),
             None => eprintln!("what was read is lost: the learner that knew it has stopped; read it again"),
@@ -92,35 +89,21 @@ fn step(done: &Done) -> Value {
     }
 }
 
-fn read_lines(invocation: &Invocation) -> anyhow::Result<String> {
+fn read_lines(invocation: &Invocation) -> anyhow::Result<Vec<u8>> {
     let stdin = invocation.input()?;
     if stdin.is_terminal() {
         eprintln!("reading lines such as `if absent KEY`, `then put KEY VALUE`; end them with Ctrl-D");
     }
-    let mut lines = String::new();
-    stdin.lock().read_to_string(&mut lines).context("cannot read standard input; nothing was done")?;
+    let mut lines = Vec::new();
+    stdin.lock().read_to_end(&mut lines).context("cannot read standard input; nothing was done")?;
     Ok(lines)
 }
 
 /// The transaction that the lines describe.
 fn parse(lines: &str) -> anyhow::Result<Txn> {
     let mut txn = Txn::new();
-    for (number, line) in lines.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-        let add = || -> anyhow::Result<Txn> {
-            let words = text::words(line)?;
-            let Some((first, rest)) = words.split_first() else { return Ok(txn.clone()) };
-            let txn = txn.clone();
-            Ok(match &first[..] {
-                b"if" => {
-                    let (key, test) = condition(rest)?;
-                    txn.when(Keys::one(key), test)
-                }
-                b"then" => txn.then(action(rest)?),
-                b"else" => txn.otherwise(action(rest)?),
-                _ => bail!("it must begin with `if`, `then` or `else`"),
-            })
-        };
-        txn = add().with_context(|| {
+    for (number, line) in lines.lines().enumerate() {
+        add_commented(&mut txn, line).with_context(|| {
             format!(
                 "line {} ({line}) can't be understood; nothing was done (`synod txn --help` shows how)",
                 number + 1
@@ -133,6 +116,29 @@ fn parse(lines: &str) -> anyhow::Result<Txn> {
         );
     }
     Ok(txn)
+}
+
+/// Adds a line. A word that begins with # is a key or value where the line needs one, as in `then
+/// put colour #fff`. Elsewhere it begins a comment.
+fn add_commented(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
+    let parts = line.match_indices('#').map(|(at, _)| &line[..at]);
+    let mut parts = parts.filter(|part| part.is_empty() || part.ends_with(char::is_whitespace));
+    add(txn, line).or_else(|error| if parts.any(|part| add(txn, part).is_ok()) { Ok(()) } else { Err(error) })
+}
+
+fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
+    let words = text::typed_words(line)?;
+    let Some((first, rest)) = words.split_first() else { return Ok(()) };
+    match first.as_str() {
+        "if" => {
+            let (key, test) = condition(&text::words(line)?[1..])?;
+            txn.when.push(Condition { keys: Keys::one(key), test });
+        }
+        "then" => txn.then.push(Step::Do(action(rest)?)),
+        "else" => txn.otherwise.push(Step::Do(action(rest)?)),
+        _ => bail!("it must begin with `if`, `then` or `else`"),
+    }
+    Ok(())
 }
 
 fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Test<Bytes>)> {
@@ -151,7 +157,7 @@ fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Test<Bytes>)> {
             };
             (key, test)
         }
-        _ => bail!("a condition has two, three or four words after `if`"),
+        _ => bail!("a condition is like `absent KEY`, `present KEY`, `KEY = VALUE` or `version KEY = 3`"),
     };
     Ok((key.clone(), test))
 }
@@ -166,16 +172,16 @@ fn comparison(word: &[u8]) -> anyhow::Result<Is> {
     })
 }
 
-fn action(words: &[Vec<u8>]) -> anyhow::Result<Action<Bytes>> {
+fn action(words: &[String]) -> anyhow::Result<Action<Bytes>> {
     let [what, key, rest @ ..] = words else { bail!("it lacks a step, or its key") };
-    let one = || Keys::one(key.clone());
+    let one = || text::parse(key).map(Keys::one);
     Ok(match (&what[..], rest) {
-        (b"put", [value]) => Action::put(key.clone(), value.clone()),
-        (b"put", _) => bail!("`put` needs a key and a value; a value with spaces stands in double quotes"),
-        (b"delete", []) => Action::Delete(one()),
-        (b"get", []) => Action::Read(one()),
-        (b"delete-all", []) => Action::Delete(list::range(&text::show(key))?),
-        (b"list", []) => Action::Read(list::range(&text::show(key))?),
+        ("put", [value]) => Action::put(text::parse(key)?, text::parse(value)?),
+        ("put", _) => bail!("`put` needs a key and a value; a value with spaces stands in double quotes"),
+        ("delete", []) => Action::Delete(one()?),
+        ("get", []) => Action::Read(one()?),
+        ("delete-all", []) => Action::Delete(range::parse(key)?),
+        ("list", []) => Action::Read(range::parse(key)?),
         _ => bail!("a step is put, get, delete, list or delete-all, with one key"),
     })
 }
@@ -199,10 +205,19 @@ mod tests {
     }
 
     #[test]
+    fn comments_are_left_out_and_escaped_dots_are_no_range() {
+        let lines =
+            "# a \" \\\r\nthen put a #fff # white\nthen put b \"x # y\"\n #\nthen delete-all a\\x2e\\x2eb #c";
+        let puts = Txn::new().then(Action::put("a", "#fff")).then(Action::put("b", "x # y"));
+        assert_eq!(parse(lines).unwrap(), puts.then(Action::Delete(Keys::prefix("a..b"))));
+    }
+
+    #[test]
     fn what_cannot_be_understood_is_told_with_its_line() {
         for (lines, why) in [
             ("", "nothing to do"),
             ("then put a b c", "double quotes"),
+            ("then put a \"b # c", "isn't closed"),
             ("if a ~ b", "must be one of"),
             ("if version a = x", "is no number"),
             ("if size a = 3", "only `version`"),

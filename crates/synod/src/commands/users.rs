@@ -3,15 +3,16 @@
 use std::io::{IsTerminal, stdin};
 
 use anyhow::{Context, ensure};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 use synod_client::rights::{Access, Change, Rights, Secret};
 use synod_client::{Keys, Password};
-use synod_console::{eprintln, println};
+use synod_console::eprintln;
 use synod_operator::text;
 
-use super::output::Form;
-use super::{Exit, Invocation, list};
+use super::output::{Form, print_json};
+use super::range::{self, Which};
+use super::{Exit, Invocation, Usage};
 
 /// Who may do what: users have roles, and a role may read or write certain keys
 ///
@@ -70,11 +71,14 @@ pub(super) enum Role {
         #[command(flatten)]
         keys: Which,
     },
-    /// Take that back. Name the keys as they were granted
+    /// Take that back. Name the keys as they were granted, or as `synod role list` prints them
     Revoke {
         role: String,
         #[command(flatten)]
         keys: Which,
+        /// The keys, if the word before them is the access.
+        #[arg(hide = true)]
+        listed: Option<String>,
     },
 }
 
@@ -91,36 +95,6 @@ pub(super) enum Allowed {
     ReadWrite,
 }
 
-/// Keys as grants name them.
-#[derive(Debug, Args)]
-pub(super) struct Which {
-    /// The beginning of the keys; or FROM..TO for the keys from FROM up to TO. Either may be left
-    /// out: `..` is all keys
-    #[arg(value_name = "PREFIX|FROM..TO")]
-    keys: String,
-    /// Only the key that is called exactly so
-    #[arg(long)]
-    exact: bool,
-}
-
-impl Which {
-    fn parse(&self) -> anyhow::Result<Keys> {
-        ensure!(!self.keys.is_empty(), "which keys? `..` is all of them; nothing was done");
-        if self.exact { Ok(Keys::one(text::parse(&self.keys)?)) } else { list::range(&self.keys) }
-    }
-
-    /// What is typed for these keys.
-    fn typed(keys: &Keys) -> String {
-        let first = text::show(&keys.first);
-        match (&keys.end, keys.single()) {
-            (None, _) => format!("{first}.."),
-            (_, Some(key)) => format!("{} --exact", text::show(key)),
-            _ if *keys == Keys::prefix(keys.stem()) => text::show(&keys.stem()),
-            (Some(end), None) => format!("{first}..{}", text::show(end)),
-        }
-    }
-}
-
 impl User {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let change = match self {
@@ -128,7 +102,7 @@ impl User {
                 for (user, known) in rights(invocation).await?.users {
                     let roles = Vec::from_iter(known.roles);
                     match output {
-                        Form::Json => println!("{}", json!({ "user": user, "roles": roles })),
+                        Form::Json => print_json(&json!({ "user": user, "roles": roles })),
                         form => form.line(&[user.as_bytes(), roles.join(", ").as_bytes()]),
                     }
                 }
@@ -160,18 +134,20 @@ impl Role {
         let change = match self {
             Role::List { output } => {
                 for (role, grants) in rights(invocation).await?.roles {
-                    let grants = grants.iter().map(|(keys, access)| (access.to_string(), Which::typed(keys)));
+                    let grants = grants.iter().map(|(keys, access)| (access.to_string(), range::typed(keys)));
                     match output {
                         Form::Json => {
                             let may: Vec<_> = grants
                                 .map(|(access, keys)| json!({ "access": access, "keys": keys }))
                                 .collect();
-                            println!("{}", json!({ "role": role, "may": may }));
+                            print_json(&json!({ "role": role, "may": may }));
                         }
-                        form => {
+                        Form::Table | Form::Raw => {
                             let may: Vec<_> =
                                 grants.map(|(access, keys)| format!("{access} {keys}")).collect();
-                            form.line(&[role.as_bytes(), may.join(", ").as_bytes()]);
+                            let role = if output == Form::Raw { role } else { text::show(role.as_bytes()) };
+                            // The keys have their backslashes already.
+                            Form::Raw.line(&[role.as_bytes(), may.join(", ").as_bytes()]);
                         }
                     }
                 }
@@ -185,12 +161,46 @@ impl Role {
                     Allowed::Write => Access::Write,
                     Allowed::ReadWrite => Access::ReadWrite,
                 };
-                Change::Grant { role, keys: keys.parse()?, access }
+                Change::Grant { role, keys: keys.named_keys()?, access }
             }
-            Role::Revoke { role, keys } => Change::Revoke { role, keys: keys.parse()? },
+            Role::Revoke { role, keys, listed } => {
+                Change::Revoke { keys: revoked(invocation, &role, keys, listed).await?, role }
+            }
         };
         make(invocation, change).await
     }
+}
+
+/// The keys that `revoke` names. A right may be copied from `role list` with its access and its
+/// `--exact`, as one argument or as several.
+async fn revoked(
+    invocation: &Invocation,
+    role: &str,
+    mut which: Which,
+    second: Option<String>,
+) -> anyhow::Result<Keys> {
+    let typed = which.keys.clone().unwrap_or_default();
+    if second.is_none() && !typed.contains(' ') {
+        return which.named_keys();
+    }
+    let grants = rights(invocation).await?.roles.remove(role).unwrap_or_default();
+    if let Some(second) = second {
+        which.keys = Some(second);
+        let keys = which.named_keys()?;
+        ensure!(
+            grants.get(&keys).is_none_or(|access| access.to_string() == typed),
+            Usage(format!("{role} has `{}` for these keys, not `{typed}`; nothing was done", grants[&keys]))
+        );
+        return Ok(keys);
+    }
+    let named = which.named_keys();
+    if named.as_ref().is_ok_and(|keys| grants.contains_key(keys)) {
+        return named;
+    }
+    let listed = grants.into_iter().find(|(keys, access)| {
+        typed.strip_prefix(&format!("{access} ")).unwrap_or(&typed) == range::typed(keys)
+    });
+    listed.map_or(named, |(keys, _)| Ok(keys))
 }
 
 async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {

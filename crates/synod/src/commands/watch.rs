@@ -5,15 +5,15 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::json;
-use synod_client::{Event, Keys};
-use synod_console::{eprintln, println};
+use synod_client::Event;
+use synod_console::eprintln;
 use synod_operator::text;
 use synod_protocol::Revision;
-use synod_protocol::command::Record;
 use tokio::io::AsyncWriteExt;
 
-use super::output::Form;
-use super::{Exit, Invocation, list};
+use super::output::{Form, print_json, set_value};
+use super::range::Which;
+use super::{Exit, Invocation};
 
 /// Print changes as they happen, each once and in order, until you press Ctrl-C.
 ///
@@ -22,13 +22,8 @@ use super::{Exit, Invocation, list};
 /// SYNOD_REVISION.
 #[derive(Debug, Args)]
 pub(super) struct Watch {
-    /// The beginning of the keys; or FROM..TO for the keys from FROM up to TO. Either may be left
-    /// out
-    #[arg(value_name = "PREFIX|FROM..TO", default_value = "")]
-    keys: String,
-    /// Only the key that is called exactly so
-    #[arg(long)]
-    exact: bool,
+    #[command(flatten)]
+    keys: Which,
     /// Begin with the first change after this revision, not with the next one
     #[arg(long, value_name = "N")]
     after: Option<u64>,
@@ -45,8 +40,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let keys = if self.exact { Keys::one(text::parse(&self.keys)?) } else { list::range(&self.keys)? };
-        let mut watch = invocation.client().watch(keys);
+        let mut watch = invocation.client().watch(self.keys.keys()?);
         if let Some(after) = self.after {
             watch = watch.after(Revision(after));
         }
@@ -67,9 +61,14 @@ impl Watch {
         let number = revision.to_string();
         match (self.output, after) {
             (Form::Json, _) => {
-                let shown = |record: &Option<Record>| record.as_ref().map(|record| text::show(&record.value));
-                let (key, value, before) = (text::show(key), shown(after), shown(before));
-                println!("{}", json!({"revision": revision.0, "key": key, "value": value, "before": before}));
+                let key = text::show(key);
+                let mut object = json!({"revision": revision.0, "key": key, "value": null, "before": null});
+                for (field, record) in [("value", after), ("before", before)] {
+                    if let Some(record) = record {
+                        set_value(&mut object, field, &record.value);
+                    }
+                }
+                print_json(&object);
             }
             (form, Some(record)) => form.line(&[number.as_bytes(), b"put", key, &record.value]),
             (form, None) => form.line(&[number.as_bytes(), b"delete", key]),

@@ -5,19 +5,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use synod_client::workload::{self, Config, Mix, Second};
-use synod_console::{Stop, eprintln, fail, println};
+use synod_console::{Stop, duration, eprintln, fail, println};
 use tokio::sync::oneshot;
 
 use super::output::Form;
 use super::{Exit, Invocation};
 
-const EXAMPLES: &str = "\
-Examples:
-  synod workload                                       # 16 clients, 10 s, half puts
-  synod workload --clients 1024 --put 100 --get 0 --delete 0
-  synod workload --clients 1 --seconds 5 --output json # one object on standard output
-  synod workload --seed 7                              # the same choice of operations each time
-
+const ENDS: &str = "\
 Ctrl-C ends it early; a second one at once. Exits with 1 if an answer was wrong, with 3 if no call was answered.";
 
 /// Drive the cluster with calls, measure, and check every answer.
@@ -26,7 +20,7 @@ Ctrl-C ends it early; a second one at once. Exits with 1 if an answer was wrong,
 /// answer may be. At the end every key is read back, compared with what was acknowledged, and
 /// removed.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = ENDS)]
 pub(super) struct Workload {
     /// Logical clients, each with one call in flight
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -35,8 +29,8 @@ pub(super) struct Workload {
     /// at least 4
     #[arg(long, default_value_t = 0)]
     sessions: u32,
-    /// How long new calls are begun, seconds
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// How long new calls are begun: seconds, or like 5m
+    #[arg(long, default_value_t = 10, value_parser = duration::seconds(1..=86_400))]
     seconds: u64,
     /// Stop earlier, after so many answered calls
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]

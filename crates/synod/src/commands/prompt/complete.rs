@@ -49,7 +49,7 @@ impl Completer {
         let mut keys = Vec::new();
         let all = async {
             while let Ok(Some(found)) = list.next().await {
-                keys.push(text::show(&found.key));
+                keys.push(text::for_terminal(text::show(&found.key).as_bytes()).replace("..", r"\x2e\x2e"));
             }
         };
         // What has come by then is offered.
@@ -76,7 +76,8 @@ fn place(commands: &Command, before: &[String], begun: &str) -> Place {
             command = chosen;
         } else if let Some(flag) = word.strip_prefix("--") {
             let known = command.get_arguments().find(|argument| argument.get_long() == Some(flag));
-            waiting = known.filter(|argument| argument.get_action().takes_values());
+            waiting = known
+                .filter(|argument| argument.get_action().takes_values() && !argument.is_require_equals_set());
         } else {
             arguments += 1;
         }
@@ -96,7 +97,7 @@ fn place(commands: &Command, before: &[String], begun: &str) -> Place {
         );
     }
     match argument {
-        Some(argument) if ["key", "keys"].contains(&argument.get_id().as_str()) => Place::Key,
+        Some(argument) if ["key", "keys", "from", "to"].contains(&argument.get_id().as_str()) => Place::Key,
         Some(argument) if !argument.get_possible_values().is_empty() => {
             let values = argument.get_possible_values();
             Place::Words(values.iter().map(|value| value.get_name().to_string()).collect())

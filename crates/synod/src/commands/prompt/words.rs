@@ -33,6 +33,15 @@ pub(super) fn split(line: &str) -> Words {
     Words { words, open }
 }
 
+/// A script's line without its comment. Behind a command, that begins with a # which stands alone:
+/// `put colour #fff` has none.
+pub(super) fn without_comment(line: &str) -> &str {
+    let begins = |(number, (at, word)): &(usize, (usize, String))| {
+        line[*at..].starts_with('#') && (*number == 0 || word == "#")
+    };
+    split(line).words.into_iter().enumerate().find(begins).map_or(line, |(_, (at, _))| &line[..at])
+}
+
 /// The words without the program's name, with which examples begin.
 pub(super) fn without_program(words: &[String]) -> &[String] {
     match words {

@@ -1,0 +1,59 @@
+//! All processes that one process has started, also those that left its group or session.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use anyhow::ensure;
+use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
+
+/// Makes this process the parent of every orphan below it, so that none leaves its tree.
+pub(super) fn adopt_orphans() -> anyhow::Result<()> {
+    // In the /proc of another namespace, the numbers mean other processes.
+    let own = std::fs::read_link("/proc/self").unwrap_or_default();
+    ensure!(
+        own == Path::new(&std::process::id().to_string()),
+        "a lock needs /proc to find what its command starts: mount it; the command was not run"
+    );
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// The processes below `root`, parents first; without the `spared` ones and what is below these.
+pub(super) fn below(root: Pid, spared: &[Pid]) -> Vec<Pid> {
+    let mut children: HashMap<Pid, Vec<Pid>> = HashMap::new();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    for (pid, parent) in entries.filter_map(|entry| with_parent(&entry.path())) {
+        if !spared.contains(&pid) {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    let (mut found, mut next) = (children.remove(&root).unwrap_or_default(), 0);
+    while let Some(pid) = found.get(next) {
+        found.extend(children.remove(pid).unwrap_or_default());
+        next += 1;
+    }
+    found
+}
+
+/// Sends a signal to each of these processes that still exists.
+pub(super) fn signal(processes: &[Pid], signal: Signal) {
+    for pid in processes {
+        let _gone = kill_process(*pid, signal);
+    }
+}
+
+/// Sends SIGSTOP to all processes below `root`, also to those that they start meanwhile.
+pub(super) fn stop(root: Pid) {
+    let mut seen = HashSet::new();
+    let mut is_stopped_now = |pid: &Pid| seen.insert(*pid) && kill_process(*pid, Signal::STOP).is_ok();
+    while below(root, &[]).into_iter().filter(&mut is_stopped_now).count() > 0 {}
+}
+
+/// The process of a directory in /proc, and its parent.
+fn with_parent(directory: &Path) -> Option<(Pid, Pid)> {
+    let pid = |text: &str| Pid::from_raw(text.parse().ok()?);
+    let own = pid(directory.file_name()?.to_str()?)?;
+    // "PID (NAME) STATE PARENT ..", where the name may be any bytes.
+    let line = std::fs::read(directory.join("stat")).ok()?;
+    let parent = pid(String::from_utf8_lossy(&line).rsplit_once(") ")?.1.split(' ').nth(1)?)?;
+    Some((own, parent))
+}
