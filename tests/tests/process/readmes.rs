@@ -6,16 +6,19 @@
 //! project's top, but the cluster files have other ports, so that the page's cluster meets no
 //! other. If a page links to the cluster that is started by hand, that cluster is started first.
 
+use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use synod_tests::{Block, DEADLINE, bin_dir, new_folder};
 
 const NOT_RUN: &str = "<!-- not run: ";
 const NEEDS: &str = "<!-- needs: ";
+pub(crate) const README: &str = include_str!("../../../README.md");
 const INSTALL: &str = include_str!("../../../deploy/docs/install.md");
 /// The link to the cluster that the manual's examples use, and the heading that it leads to.
 const BY_HAND: (&str, &str) = ("(install.md#start-a-cluster-by-hand)", "Start a cluster by hand\n");
@@ -23,7 +26,12 @@ const BY_HAND: (&str, &str) = ("(install.md#start-a-cluster-by-hand)", "Start a 
 /// Programs that a reader needn't have: a `cargo` for programs that are built already, `up` as if
 /// in another terminal, and a `pgrep` that sees only the processes of that `up`.
 const STAND_INS: &[(&str, &str)] = &[
-    ("bin/cargo", r#"[ "$*" = "build --release" ]"#),
+    (
+        "bin/cargo",
+        r#"[ "$*" = "build --release" ] && exit
+[ "$1 $2 $3" = "install --locked --git" ] && shift 4 || exit 1
+for program; do cp -l "$HOME/target/release/$program" "$HOME/bin" || exit; done"#,
+    ),
     (
         "bin/pgrep",
         r#"[ "$1" = -n ] && shift && only=tail
@@ -68,7 +76,7 @@ fn blocks(page: &str) -> (Vec<String>, usize) {
 /// The text with `addresses` in place of the cluster files' own.
 fn on_ports(text: &str, addresses: &[String]) -> String {
     // 2379 comes first: a port that was put in, such as 23791, may begin like it.
-    let own = [(2378, 1), (7100, 6), (7200, 3), (7300, 3), (7306, 1)];
+    let own = [(2378, 1), (7100, 6), (7200, 4), (7300, 3), (7306, 1)];
     let own = own.into_iter().flat_map(|(base, count)| (1..=count).map(move |id| base + id));
     own.zip(addresses)
         .fold(text.to_string(), |text, (port, address)| text.replace(&format!("127.0.0.1:{port}"), address))
@@ -95,7 +103,8 @@ fn top(name: &str, addresses: &[String]) -> PathBuf {
     folder
 }
 
-fn run(name: &str, page: &str) {
+/// Runs the blocks of a page.
+pub(crate) fn run(name: &str, page: &str) {
     let (blocks, left_out) = blocks(page);
     println!("{name}: runs {} shell blocks, leaves out {left_out}", blocks.len());
     if blocks.is_empty() {
@@ -114,6 +123,7 @@ fn run(name: &str, page: &str) {
         shell.env_remove(variable);
     }
     let path = format!("{}:{}", folder.join("bin").display(), std::env::var("PATH").unwrap());
+    shell.env("HOME", &folder).env_remove("XDG_DATA_HOME").env_remove("XDG_STATE_HOME");
     shell.env("PATH", path).env_remove("CARGO_TARGET_DIR").current_dir(&folder).process_group(0);
     let mut shell = shell.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
     let ended = shell.wait().unwrap();
@@ -122,7 +132,8 @@ fn run(name: &str, page: &str) {
     let _all_gone = kill_process_group(group, Signal::KILL);
     let printed = std::fs::read_to_string(folder.join("page.log")).unwrap();
     assert!(ended.success(), "{name}: {ended}; in {}:\n{printed}", folder.display());
-    std::fs::remove_dir_all(folder).unwrap();
+    // A supervisor's daemons may still write while they end.
+    let _left = std::fs::remove_dir_all(folder);
 }
 
 /// The pages in and below `folder`, without build output and version control.
@@ -140,16 +151,43 @@ fn pages(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// The section of the manual that starts a cluster by hand.
+pub(crate) fn by_hand() -> &'static str {
+    INSTALL.split("\n## ").find(|section| section.starts_with(BY_HAND.1)).unwrap()
+}
+
+/// Runs the README's way from nothing to a stored key outside a checkout. `first` installs the
+/// programs.
+pub(crate) fn from_nothing(name: &str, first: &str) {
+    // While one of its usual ports is taken, `up` draws all of them, and so meets no other cluster.
+    static TAKEN: OnceLock<Option<TcpListener>> = OnceLock::new();
+    TAKEN.get_or_init(|| TcpListener::bind("127.0.0.1:7303").ok());
+    let [_, up, put, get] = installed()[..] else { panic!("the README has other than four commands") };
+    let ready = "until grep -q ^ready: up.log; do kill -0 $!; sleep 0.1; done";
+    let checks = "[ $(synod get greeting) = hello ]\nkill $!\nwait $!";
+    let before = "mkdir elsewhere; cd elsewhere; exec >up.log; URL=file:///synod";
+    run(name, &["```sh", before, first, up, ready, put, get, checks, "```"].join("\n"));
+}
+
+/// The README's commands for a reader without a clone.
+fn installed() -> Vec<&'static str> {
+    let lines = README.lines().skip_while(|line| !line.starts_with("cargo install"));
+    lines.take_while(|line| *line != "```").collect()
+}
+
+#[test]
+fn four_commands_lead_from_nothing_to_a_stored_key() {
+    from_nothing("readme-installed", installed()[0]);
+}
+
 #[test]
 fn every_page_does_what_it_says() {
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let (link, heading) = BY_HAND;
-    let by_hand = INSTALL.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let pages = pages(project);
     assert!(pages.len() > 10, "the walk found only {pages:?}");
     for path in pages {
         let page = std::fs::read_to_string(&path).unwrap();
-        let first = if page.contains(link) { by_hand } else { "" };
+        let first = if page.contains(BY_HAND.0) { by_hand() } else { "" };
         let name = path.strip_prefix(project).unwrap().to_str().unwrap().replace('/', "-");
         run(&name, &format!("{first}\n{page}"));
     }

@@ -16,6 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use synod_tests::{DEADLINE, Daemons, bin_dir, command, new_folder};
 
+use crate::readmes::{README, from_nothing};
+
 /// A file of the project.
 fn project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -113,6 +115,11 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     synod(&["admin", "form"]);
     synod(&["put", "greeting", "hello"]);
     assert_eq!(synod(&["get", "greeting"]), "hello");
+    drop(running);
+
+    // The same archive, as the README uses it.
+    let unpack = README.split('`').find(|code| code.starts_with("tar ")).unwrap().replace("/usr/local", "~");
+    from_nothing("readme-archive", &format!("ln -s '{}'/*.gz .\n{unpack}", root.display()));
 }
 
 /// The object in `document`, which has no field that Kubernetes doesn't know.

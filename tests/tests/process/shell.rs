@@ -1,0 +1,22 @@
+//! `synod` in a shell: pipes, signals and terminals. The scripts are in the folder beside this
+//! file. Each has a home directory with a cluster of `up --dev`, and fails with its first command
+//! that does.
+
+fn run(name: &str, script: &str) {
+    crate::readmes::run(name, &format!("```sh\n{}\n{script}\n```", include_str!("shell/before.sh")));
+}
+
+#[test]
+fn what_is_written_can_be_read_back() {
+    run("shell-data", include_str!("shell/data.sh"));
+}
+
+#[test]
+fn conditions_scripts_and_mistakes_have_their_exit_codes() {
+    run("shell-codes", include_str!("shell/codes.sh"));
+}
+
+#[test]
+fn nothing_that_a_lock_has_started_outlives_it() {
+    run("shell-locks", include_str!("shell/locks.sh"));
+}
