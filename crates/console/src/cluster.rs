@@ -49,6 +49,7 @@ pub enum ClusterFileError {
         /// The file.
         path: PathBuf,
         /// Why.
+        #[source]
         error: io::Error,
     },
     /// The file is wrong, or a setting that overrides it.

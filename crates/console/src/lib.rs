@@ -7,6 +7,9 @@
 
 pub mod cluster;
 pub mod duration;
+#[cfg(unix)]
+pub mod files;
+pub mod log;
 pub mod own;
 mod stop;
 
@@ -18,6 +21,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 
+use log::Log;
 pub use stop::{Stop, on_end_of_input};
 
 /// Exit code after the reader has closed the pipe: the one that a shell shows for SIGPIPE.
@@ -58,7 +62,8 @@ pub fn print(text: Arguments<'_>) {
 
 /// Prints a line to standard error, for [`eprintln!`].
 pub fn tell(text: Arguments<'_>) {
-    match io::stderr().write_all(format!("{text}\n").as_bytes()) {
+    let to: &mut dyn Write = if log::is_detached() { &mut Log } else { &mut io::stderr() };
+    match to.write_all(format!("{text}\n").as_bytes()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => unwritten(&error),
         // If standard error doesn't work, nobody can be told.
         Ok(()) | Err(_) => {}
@@ -104,7 +109,7 @@ fn unwritten(error: &io::Error) {
 }
 
 /// Log lines on standard error, with colours if that is a terminal and `NO_COLOR` isn't set.
-pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> io::Stderr> {
+pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> Log> {
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
-    tracing_subscriber::fmt().with_writer(io::stderr as fn() -> io::Stderr).with_ansi(colours)
+    tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(colours)
 }
