@@ -4,6 +4,7 @@
 //! Runs the daemon's own recovery, on any disk, and changes nothing (I16). Absent on purpose:
 //! printing, and repair. A damaged acceptor gets a new disk (S12).
 
+use synod_journal::trouble::Meaning;
 use synod_journal::{Disk, Error, Options, Place, Recovery, Replayed, Summary};
 use synod_protocol::wire;
 
@@ -64,12 +65,5 @@ pub fn inspect<D: Disk>(
 
 /// Whether this error means that the journal is damaged, rather than that it couldn't be read.
 pub fn is_damage(error: &Error) -> bool {
-    match error {
-        Error::Damaged { .. } | Error::Missing { .. } | Error::Format { .. } | Error::Refused { .. } => true,
-        Error::Io { .. }
-        | Error::NoSpace { .. }
-        | Error::Locked { .. }
-        | Error::Directory { .. }
-        | Error::Options { .. } => false,
-    }
+    matches!(error.meaning(), Meaning::Damaged | Meaning::Wrong)
 }

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use synod_journal::trouble::{Meaning, Trouble};
 use synod_journal::{Capacity, Disk, Journal, Options, Place, Preparation, Recovery};
 use synod_protocol::hello::NEW_DISK;
 use synod_protocol::role::Persist;
@@ -58,6 +59,17 @@ pub enum KeeperError {
     },
 }
 
+impl From<KeeperError> for Trouble {
+    fn from(error: KeeperError) -> Trouble {
+        let meaning = match &error {
+            KeeperError::Journal(error) => error.meaning(),
+            KeeperError::Foreign(_) | KeeperError::SmallDisk { .. } => Meaning::Wrong,
+            KeeperError::NotThere { .. } => Meaning::Damaged,
+        };
+        Trouble::new(meaning, error)
+    }
+}
+
 /// Segments on one disk, at least; on a small disk they are shorter. Only whole segments can be
 /// dropped, so shorter ones free space earlier.
 const SEGMENTS: u64 = 16;
@@ -67,8 +79,8 @@ const LEAST_BLOCKS: u64 = 256;
 const LEAST_SEGMENTS: u64 = 8;
 /// Turns between two requests for space while the disk is full.
 const FULL_TURNS: u32 = 16;
-/// When the disk has space again, the next segment is prepared in at most this many turns, however
-/// small a step is: until then the acceptor doesn't vote on new slots.
+/// When the disk has space again, the next segment is prepared in at most this many turns and
+/// steps: until then the acceptor doesn't vote on new slots.
 const TURNS_BACK: u64 = 16;
 
 /// One acceptor's journal. Its effects are released through it.
@@ -237,7 +249,9 @@ impl<D: Disk> VoteLog<D> {
             Ok(Preparation::Unfinished) => Ok(true),
             Err(error) if error.is_no_space() => {
                 if !self.full {
-                    error!(%error, "the disk is full: refuses new votes until there is space for another segment");
+                    let is_full = matches!(error, synod_journal::Error::NoSpace { .. });
+                    let cause = if is_full { "the disk is full" } else { "the system gives no file" };
+                    error!(%error, "{cause}: refuses new votes until there is space for another segment");
                 }
                 self.full = true;
                 Ok(false)
@@ -249,9 +263,12 @@ impl<D: Disk> VoteLog<D> {
     /// On a full disk: drops unneeded segments, or takes a part of the free space. True if there
     /// was any.
     fn make_room(&mut self) -> Result<bool, KeeperError> {
-        let enough = self.journal.prepared_bytes() + self.options.segment_bytes / TURNS_BACK;
+        // Each step costs a sync, so a turn's part is one step, not many small ones.
+        let part_bytes = (self.options.segment_bytes / TURNS_BACK).next_multiple_of(self.options.block_bytes);
+        let enough = self.journal.prepared_bytes() + part_bytes;
         loop {
-            let more = self.step()?;
+            let step = self.journal.prepare_step_of(part_bytes.max(self.options.prepare_step_bytes));
+            let more = self.note_space(step)?;
             if !more || self.journal.prepared_bytes() >= enough {
                 return Ok(more);
             }

@@ -292,7 +292,7 @@ impl Role for Acceptor {
             warn!(
                 formation = ?self.durable.head().formation,
                 "its disk isn't part of any cluster, so it doesn't vote: form a new cluster with `synod admin form`; if the \
-                 cluster is formed already, let this disk in with `synod admin change --replace {id}`, or --add"
+                 cluster is formed already: is the disk mounted? If the old one is lost, let this disk in with `synod admin change --replace {id}`, or --add"
             );
         }
         self.leave(effects);

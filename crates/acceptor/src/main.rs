@@ -11,8 +11,7 @@ use std::process::ExitCode;
 use synod_acceptor::keeper::VoteLog;
 use synod_acceptor::{Acceptor, Config};
 use synod_daemon::{Arguments, Failure, Kind, Setup};
-use synod_journal::directory::LOCK;
-use synod_journal::{Directory, Options};
+use synod_journal::Options;
 use synod_protocol::AcceptorId;
 
 use commands::journal;
@@ -46,11 +45,9 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     let config = Config::new(AcceptorId(setup.id), &setup.cluster);
     let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
     let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
-    let disk = Directory::open(&flags.data_dir).map_err(Failure::fatal)?;
-    let setup = setup.keeps_data(flags.data_dir.join(LOCK))?;
-    let opened = VoteLog::open(disk, options, config.id, config.limits.digest(), config.cache_bytes);
-    let (mut keeper, durable) =
-        opened.map_err(|error| Failure::data(format!("{}: {error}", flags.data_dir.display())))?;
+    let (setup, (mut keeper, durable)) = setup.open_data(&flags.data_dir, |disk| {
+        VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
+    })?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
     let mut acceptor = Acceptor::new(config, durable);
     keeper.tell(&mut acceptor).map_err(Failure::fatal)?;

@@ -4,6 +4,8 @@
 
 use std::fmt::Display;
 
+use synod_journal::trouble::{Meaning, Trouble, may_pass};
+
 use crate::arguments::ConfigError;
 
 /// Why a daemon couldn't start, or had to stop. The text says what happened, what is safe, and what
@@ -49,6 +51,15 @@ impl Failure {
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
-        Failure::configuration(error)
+        if may_pass(&error) { Failure::fatal(error) } else { Failure::configuration(error) }
+    }
+}
+
+impl From<Trouble> for Failure {
+    fn from(Trouble { meaning, text }: Trouble) -> Self {
+        match meaning {
+            Meaning::Passing | Meaning::Restart => Failure::Fatal(text),
+            Meaning::Damaged | Meaning::Wrong => Failure::Data(text),
+        }
     }
 }

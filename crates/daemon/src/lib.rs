@@ -33,6 +33,7 @@ mod help;
 mod listener;
 mod logging;
 mod metrics;
+mod opening;
 mod recorder;
 mod run;
 mod setup;

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use synod_console::files;
 use synod_link::{Arrival, Caller, LinkError, Port, within};
 use synod_process::{ConnectionId, Sparse};
 use synod_protocol::hello::Greeting;
@@ -14,7 +15,7 @@ use synod_protocol::{Cluster, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::connection::{Errand, Input, Inputs, Task};
 use crate::web;
@@ -79,8 +80,21 @@ impl Listener {
     }
 }
 
+/// Raises the limit of open files, and lowers `connections` to what it allows. Members and
+/// handshakes must find room however many clients there are.
+pub(crate) fn fit_to_files(cluster: &mut Cluster) {
+    files::raise_limit();
+    let files = files::for_callers();
+    let most = files.saturating_sub(32 + (files / 4).min(2 * HANDSHAKES as u64)).max(files / 4);
+    if most < cluster.tuning.connections {
+        info!(most, "the limit of open files (ulimit -Hn) allows fewer clients than `connections`");
+        cluster.tuning.connections = most;
+    }
+}
+
 async fn listen(node: NodeId, file: Arc<Cluster>, mut listener: Port, inputs: Entrance, most: usize) {
     let (mut handshakes, mut failed, start) = (VecDeque::<Task>::new(), Sparse::default(), Instant::now());
+    let most = most.min(files::for_callers().div_ceil(8) as usize);
     for connection in (0..).map(ConnectionId::of_caller) {
         let caller = match listener.accept().await {
             Ok(caller) => caller,
@@ -92,6 +106,14 @@ async fn listen(node: NodeId, file: Arc<Cluster>, mut listener: Port, inputs: En
                 continue;
             }
         };
+        if !files::admits(&caller.0) {
+            inputs.errand(Errand::Refused(files::TOO_MANY.into()));
+            continue;
+        }
+        if handshakes.len() >= most {
+            // Those whose hello is there already aren't slow: let them finish.
+            tokio::task::yield_now().await;
+        }
         handshakes.retain(|task| !task.0.is_finished());
         if handshakes.len() >= most {
             handshakes.pop_front();

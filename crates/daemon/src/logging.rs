@@ -4,6 +4,8 @@
 //! A panic is a broken rule or a bug. It is logged with its place, and ends the process at once,
 //! before anything half done can be sent.
 
+use synod_console::log;
+use synod_journal::trouble::Trouble;
 use synod_protocol::NodeId;
 use tracing::span::EnteredSpan;
 use tracing::{error, error_span};
@@ -31,6 +33,7 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, ConfigError> {
 
 /// Starts logging. Every line names this process while the returned span lives.
 pub(crate) fn start(node: NodeId, format: LogFormat, filter: EnvFilter) -> EnteredSpan {
+    log::detach();
     let builder = synod_console::log_lines().with_env_filter(filter);
     // Fails only if this process has a subscriber already: then that one logs.
     let _already_there = match format {
@@ -38,8 +41,15 @@ pub(crate) fn start(node: NodeId, format: LogFormat, filter: EnvFilter) -> Enter
         LogFormat::Json => builder.json().flatten_event(true).with_span_list(false).try_init(),
     };
     std::panic::set_hook(Box::new(move |panic| {
+        // From where no error can be returned, such as a read of the state.
+        if let Some(trouble) = panic.payload().downcast_ref::<Trouble>() {
+            error!(%node, "{trouble}");
+            log::flush();
+            std::process::exit(1);
+        }
         let place = panic.location().map_or_else(|| "an unknown place".into(), ToString::to_string);
         error!(%node, %place, message = panic_text(panic), "stopped by a broken assertion; nothing more is sent");
+        log::flush();
         std::process::abort();
     }));
     // At error level, so that every filter but "off" shows the process's name.

@@ -61,6 +61,9 @@ pub(crate) struct Reached {
 impl Facts {
     /// Why nobody should rely on this process yet.
     pub(crate) fn not_ready(&self) -> Option<&'static str> {
+        if self.health.is_read_only {
+            return Some("its disk is read-only");
+        }
         let acceptors =
             self.peers.iter().filter(|peer| peer.is_up && matches!(peer.node, NodeId::Acceptor(_))).count();
         match &self.status {

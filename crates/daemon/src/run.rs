@@ -244,6 +244,8 @@ where
         Health {
             version: env!("CARGO_PKG_VERSION").into(),
             free_bytes: self.data.as_ref().map(Data::free_bytes),
+            is_read_only: self.data.as_ref().is_some_and(Data::is_read_only),
+            is_in_memory: self.data.as_ref().is_some_and(|data| data.is_in_memory),
             // It had a certificate that works when it started.
             certified_until: synod_link::certified_until(&self.sockets.file, self.process.network.node)
                 .ok()
@@ -294,7 +296,7 @@ where
     fn broken(&self, what: &str, error: &dyn Display) -> Failure {
         Failure::fatal(format!(
             "S3: {} could not {what}: {error}; nothing that depends on it was sent, and it isn't tried again; check the \
-             disk, then start this process again",
+             disk (is the disk mounted? Has it room?), then start this process again",
             self.process.network.node
         ))
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use clap::Parser;
 use rustix::fs::Mode;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+use rustix::process::umask;
 use synod_console::cluster::INSECURE;
 use synod_console::eprintln;
 use synod_link::Port;
@@ -66,18 +66,23 @@ pub fn main<C: Parser>(
         Ok(parsed) => parsed,
         Err(error) => error.exit(),
     };
-    match start(kind, &arguments(&parsed), &known, |setup| body(&parsed, setup)) {
+    let code = match start(kind, &arguments(&parsed), &known, |setup| body(&parsed, setup)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             match &failure {
                 // Printed for whoever typed the command: the log may not exist yet.
                 Failure::Configuration(text) => eprintln!("synod-{}: {text}", kind.name()),
+                Failure::Fatal(text) if !tracing::dispatcher::has_been_set() => {
+                    eprintln!("synod-{}: {text}", kind.name())
+                }
                 // `start` has logged it.
                 Failure::Data(_) | Failure::Fatal(_) => {}
             }
             ExitCode::from(failure.exit_code())
         }
-    }
+    };
+    synod_console::log::flush();
+    code
 }
 
 fn start(
@@ -86,9 +91,10 @@ fn start(
     known: &BTreeSet<String>,
     body: impl FnOnce(Setup) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let Loaded { cluster, node, listen, unknown } = arguments.load(kind, known, std::env::vars_os())?;
+    let Loaded { mut cluster, node, listen, unknown } = arguments.load(kind, known, std::env::vars_os())?;
     let filter = logging::filter(&arguments.log)?;
     let _named = logging::start(node, arguments.log_format, filter);
+    crate::listener::fit_to_files(&mut cluster);
     if !cluster.retired.is_empty() {
         let keys = cluster.retired.join(", ");
         warn!(%keys, "ignores these keys of [tuning]: these timeouts follow the network by themselves; delete the keys");
@@ -124,7 +130,7 @@ impl Setup {
     /// This process keeps its data in the directory of the file `lock`, which it has locked. Other
     /// users lose their access, and the process ends if the directory disappears.
     pub fn keeps_data(self, lock: PathBuf) -> Result<Setup, Failure> {
-        Ok(Setup { data: Some(Data::held_by(lock)?), ..self })
+        Ok(Setup { data: Some(Data::held_by(self.node, lock)?), ..self })
     }
 
     /// Listens, runs `role` until the process is asked to stop, and shuts down cleanly.
@@ -133,10 +139,6 @@ impl Setup {
         R: Role<Message: Payload + Briefed + Send, Record: Send, Timer: Send> + Send + 'static,
         S: Upkeep<R> + Send + 'static,
     {
-        // The usual limit of 1,024 open files is less than `connections`. If it can't be raised,
-        // the listener reports it when files run out.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let starting = self.starting.lock().ok().and_then(|mut starting| starting.take());
         let (runtime, listener) =
             starting.map_or_else(|| Starting::begin(&self), Ok).map_err(Failure::fatal)?.end();

@@ -9,19 +9,26 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::ops::RangeBounds;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
+use rustix::process::{Resource, getrlimit};
+use synod_journal::trouble::{Meaning, Trouble, is_missing, patiently};
 
-use crate::error::{EngineError, TOLD};
+use crate::error::{EngineError, TOLD, gives_up};
+use crate::foreign;
 use crate::manifest::{self, Manifest};
 use crate::open::Options;
 
 /// Most table files that are open at once.
-const OPEN_FILES: usize = 400;
+const OPEN_FILES: u64 = 400;
+/// How long a failed read is tried again. The learner does nothing else meanwhile, not even stop.
+/// So it ends after this time, and its next start goes on waiting.
+const PATIENCE: Duration = Duration::from_secs(30);
 /// Most compactions after one set of writes. Each may make another necessary, one level deeper.
 const COMPACTIONS: usize = 4;
 /// Most sets of writes that wait for compaction. A manifest has room for 255.
@@ -50,6 +57,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Repeats a read while its error may pass.
+fn reading<T>(read: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    patiently(PATIENCE, EngineError::meaning, read)
+}
+
 impl Base {
     /// Opens the tree in `folder`, or creates it. Everything in it is synced when this returns.
     pub(crate) fn open(folder: &Path, options: Options) -> Result<Base, EngineError> {
@@ -61,10 +73,12 @@ impl Base {
             manifest::check_tables(folder, manifest)?;
         }
         let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        let tree = Config::new(folder, next.clone(), visible.clone())
+        // A daemon keeps a quarter of its files from callers, and may have several trees.
+        let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, OPEN_FILES);
+        let config = Config::new(folder, next.clone(), visible.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
-            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES))))
-            .open()?;
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(files as usize))));
+        let tree = foreign::hidden(folder, || config.open())?;
         for table in tree.current_version().iter_tables() {
             if table.path.file_name() != Some(table.id().to_string().as_ref()) {
                 return Err(EngineError::Damaged(format!(
@@ -106,7 +120,7 @@ impl Base {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<lsm_tree::UserValue>, EngineError> {
-        Ok(self.0.tree.get(key, SeqNo::MAX)?)
+        reading(|| Ok(self.0.tree.get(key, SeqNo::MAX)?))
     }
 
     /// Writes a set, sorted by key, and syncs it: all of it or nothing. If the disk is full
@@ -156,12 +170,16 @@ impl Base {
         let Inner { folder, tree, .. } = &*self.0;
         let first = tree.next_table_id();
         let Err(error) = work(tree).map_err(EngineError::from) else { return Ok(()) };
-        if !error.is_no_space() {
+        if !error.io_error().is_some_and(gives_up) {
             return Err(error);
         }
         // If `current` was replaced, these tables are the state already.
         let number = tree.current_version().id();
-        if manifest::read_current(folder)?.is_none_or(|(current, _)| current != number) {
+        if reading(|| manifest::read_current(folder))
+            .ok()
+            .flatten()
+            .is_none_or(|(current, _)| current != number)
+        {
             return Err(EngineError::Halfway(Box::new(error)));
         }
         for id in first..tree.next_table_id() {
@@ -183,16 +201,24 @@ impl Base {
     pub(crate) fn stop(&self, error: impl Into<EngineError>) -> ! {
         let error = error.into();
         self.tell(&error);
-        panic!("{error}")
+        assert!(!is_proof(&error), "{error}");
+        let text = format!("{}: is the disk mounted? {error}", self.folder().display());
+        std::panic::panic_any(Trouble::new(Meaning::Restart, text))
     }
 
     /// If this error means damage, leaves a note for the next start. Otherwise each start might
     /// notice the damage late, and fail again.
     pub(crate) fn tell(&self, error: &EngineError) {
-        if error.is_damage() {
+        if is_proof(error) {
             let _tried = std::fs::write(self.0.folder.join(TOLD), format!("{error}\n"));
         }
     }
+}
+
+/// Whether wrong bytes were read. A file that is missing may be back with its volume: the next
+/// start looks for it.
+fn is_proof(error: &EngineError) -> bool {
+    error.is_damage() && !error.io_error().is_some_and(is_missing)
 }
 
 /// The tree at one moment. The tree keeps this data while the snapshot exists.
@@ -202,13 +228,21 @@ pub(crate) struct BaseSnapshot {
 }
 
 impl BaseSnapshot {
-    /// Keys and values in order.
-    pub(crate) fn range<R: RangeBounds<Vec<u8>>>(
+    /// Keys and values in order. After a failed read it begins anew, behind the last key.
+    pub(crate) fn range(
         &self,
-        range: R,
-    ) -> impl Iterator<Item = Result<(lsm_tree::UserKey, lsm_tree::UserValue), EngineError>> + use<R> {
-        let found = self.base.0.tree.range::<Vec<u8>, R>(range, self.sees, None);
-        found.map(|guard| guard.into_inner().map_err(EngineError::from))
+        (first, end): (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    ) -> impl Iterator<Item = Result<(lsm_tree::UserKey, lsm_tree::UserValue), EngineError>> {
+        let (mut rest, mut last) = (None, None::<lsm_tree::UserKey>);
+        let mut next = move || {
+            let found = rest.get_or_insert_with(|| {
+                let first = last.as_ref().map_or_else(|| first.clone(), |key| Bound::Excluded(key.to_vec()));
+                self.base.0.tree.range::<Vec<u8>, _>((first, end.clone()), self.sees, None)
+            });
+            let found = found.next().map(Guard::into_inner).transpose().inspect_err(|_| rest = None)?;
+            Ok(found.inspect(|(key, _)| last = Some(key.clone())))
+        };
+        std::iter::from_fn(move || reading(&mut next).transpose())
     }
 
     pub(crate) fn base(&self) -> &Base {

@@ -3,16 +3,19 @@
 use std::io;
 use std::path::PathBuf;
 
+use synod_journal::trouble::{Meaning, is_full, is_missing, is_refusal};
 use synod_store::ImageError;
 
 /// The file in a store that notes damage which was found while the store was in use.
 pub(crate) const TOLD: &str = "damaged";
-/// Linux's error for a sector that can't be read. It counts as damage.
-const EIO: i32 = 5;
 
-/// Whether an operation failed because the disk is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded].contains(&error.kind())
+/// Whether a write is given up, to be made anew later. Logs the system's reason unless the disk is
+/// full: the learner says that itself.
+pub(crate) fn gives_up(error: &io::Error) -> bool {
+    if is_refusal(error) && !is_full(error) {
+        tracing::warn!(%error, "can't write to its data directory: tries again later");
+    }
+    is_refusal(error)
 }
 
 /// Why a store on disk can't be opened or written.
@@ -20,8 +23,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 pub enum EngineError {
     /// The tree failed: an I/O error, no room, or files it can't read.
     #[error(
-        "the store on disk failed: {0:?}; what the cluster acknowledged is safe with the other learners and the acceptors. If the disk \
-         is full, make room and start again; if the store is damaged, start again: the state is fetched from a peer"
+        "the store on disk failed: {0:?}; what the cluster acknowledged is safe with the other learners and the acceptors. If the store \
+         is damaged, start again: the state is fetched from a peer"
     )]
     Tree(#[from] lsm_tree::Error),
     /// A file can't be read or synced.
@@ -72,7 +75,7 @@ impl EngineError {
         move |source| EngineError::Io { what, path, source }
     }
 
-    fn io_error(&self) -> Option<&io::Error> {
+    pub(crate) fn io_error(&self) -> Option<&io::Error> {
         match self {
             EngineError::Tree(lsm_tree::Error::Io(error)) | EngineError::Io { source: error, .. } => {
                 Some(error)
@@ -86,24 +89,29 @@ impl EngineError {
         }
     }
 
-    /// Whether the disk had no room for a write. The store is unchanged then.
+    /// Whether the system refused a write, mostly for lack of room. The store is unchanged then.
     pub fn is_no_space(&self) -> bool {
-        matches!(self, EngineError::Uncompacted { .. }) || self.io_error().is_some_and(is_full)
+        matches!(self, EngineError::Uncompacted { .. }) || self.io_error().is_some_and(is_refusal)
     }
 
-    /// Whether files are missing, unreadable or damaged. Then another start won't help.
+    /// Whether files are missing or damaged.
     pub fn is_damage(&self) -> bool {
-        use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+        self.meaning() == Meaning::Damaged
+    }
+
+    /// What follows if a store can't be opened or read for this reason.
+    pub(crate) fn meaning(&self) -> Meaning {
         match self {
+            EngineError::Io { what: "sync", source, .. } => Meaning::of_write(source),
             EngineError::Tree(lsm_tree::Error::Io(error)) | EngineError::Io { source: error, .. } => {
-                [InvalidData, NotFound, UnexpectedEof].contains(&error.kind())
-                    || error.raw_os_error() == Some(EIO)
+                // The manifest names every file, so none may be missing.
+                let is_flaw = is_missing(error) || error.kind() == io::ErrorKind::InvalidData;
+                if is_flaw { Meaning::Damaged } else { Meaning::of_read(error) }
             }
-            EngineError::Tree(_) | EngineError::Damaged(_) => true,
-            EngineError::Image(error) => !matches!(error, ImageError::OtherLimits),
-            EngineError::Halfway(_) | EngineError::Uncompacted { .. } | EngineError::KeysTooLong { .. } => {
-                false
-            }
+            EngineError::Image(ImageError::OtherLimits) | EngineError::KeysTooLong { .. } => Meaning::Wrong,
+            EngineError::Tree(_) | EngineError::Damaged(_) | EngineError::Image(_) => Meaning::Damaged,
+            EngineError::Uncompacted { .. } => Meaning::Passing,
+            EngineError::Halfway(_) => Meaning::Restart,
         }
     }
 }

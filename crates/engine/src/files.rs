@@ -5,7 +5,7 @@
 //! it replaces. Once the changes take as much room as the whole checkpoint, the next one is whole.
 //! Upholds the disk's part of S7 (each checkpoint is the state of one slot), S8 and S11 (a slot is
 //! reported as synced only when it is). A crash at any moment leaves the latest synced checkpoint
-//! (I16). Files that can't be read get another name. They are never served and never removed (I12).
+//! (I16). Damaged files get another name. They are never served and never removed (I12).
 //! Absent on purpose: threads.
 
 mod format;
@@ -14,11 +14,12 @@ mod recovery;
 use std::io;
 
 use synod_journal::Disk;
+use synod_journal::trouble::{Meaning, Trouble};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId};
 use synod_store::{Changes, Cursor, Image, Mark, MemorySnapshot};
 
-use crate::error::is_full;
+use crate::error::gives_up;
 use crate::keep::{CheckpointWriter, Step};
 use format::{Head, Writer};
 pub use recovery::{Recovered, SetAside, Verified, verify};
@@ -53,7 +54,15 @@ impl Options {
 /// Why a directory can't be used by this learner.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
-    /// A disk operation failed.
+    /// A read failed. That says nothing about the file.
+    #[error("can't read {name}: {source}; it is left as it is")]
+    Unread {
+        /// The file.
+        name: String,
+        /// The disk's reason.
+        source: io::Error,
+    },
+    /// Another disk operation failed.
     #[error("can't {what}: {source}; earlier checkpoints are unchanged")]
     Io {
         /// What was tried.
@@ -101,10 +110,19 @@ impl KeeperError {
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> KeeperError {
         |source| KeeperError::Io { what: what.into(), source }
     }
+}
 
-    /// Whether the disk is full, and nothing else is wrong.
-    fn is_no_space(&self) -> bool {
-        matches!(self, KeeperError::Io { source, .. } if is_full(source))
+impl From<KeeperError> for Trouble {
+    fn from(error: KeeperError) -> Trouble {
+        let meaning = match &error {
+            KeeperError::Unread { source, .. } => Meaning::of_read(source),
+            KeeperError::Io { source, .. } => Meaning::of_write(source),
+            KeeperError::OtherEngine
+            | KeeperError::OtherLearner { .. }
+            | KeeperError::OtherLimits
+            | KeeperError::Format { .. } => Meaning::Wrong,
+        };
+        Trouble::new(meaning, error)
     }
 }
 
@@ -146,7 +164,7 @@ fn name_of(number: u64) -> String {
     format!("checkpoint-{number:016x}")
 }
 
-fn number_of(name: &str) -> Option<u64> {
+pub(crate) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 16)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
     (name_of(number) == name).then_some(number)
@@ -179,7 +197,7 @@ impl<D: Disk> CheckpointFiles<D> {
     /// takes room that others may need. If it can't be removed, the next checkpoint overwrites it.
     fn give_up(&mut self, error: KeeperError) -> Result<Step, KeeperError> {
         self.writing = None;
-        if !error.is_no_space() {
+        if !matches!(&error, KeeperError::Io { source, .. } if gives_up(source)) {
             return Err(error);
         }
         let _tried = self.disk.remove(UNFINISHED).and_then(|()| self.disk.sync_directory());
@@ -210,8 +228,13 @@ impl<D: Disk> CheckpointFiles<D> {
     fn name(&mut self, made: CheckpointFile) -> Result<(), KeeperError> {
         let obsolete = if made.head.on.is_none() { std::mem::take(&mut self.kept) } else { Vec::new() };
         let name = name_of(made.head.number);
-        self.disk.rename(UNFINISHED, &name).map_err(KeeperError::io("name a checkpoint"))?;
+        if let Err(error) = self.disk.rename(UNFINISHED, &name) {
+            self.kept.extend(obsolete);
+            return Err(KeeperError::io("name a checkpoint")(error));
+        }
         self.disk.sync_directory().map_err(KeeperError::io("sync the directory"))?;
+        // If a removal is refused, the next checkpoint can't build on the last mark.
+        self.latest = None;
         self.number = made.head.number;
         self.kept.push(made);
         for kept in &obsolete {

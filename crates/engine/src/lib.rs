@@ -30,6 +30,7 @@
 mod base;
 mod error;
 pub mod files;
+mod foreign;
 mod keep;
 mod layer;
 mod manifest;

@@ -65,6 +65,9 @@ pub(crate) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
     let Some((number, checksum)) = read_current(folder)? else {
         return match std::fs::read_dir(folder.join(TABLES)).map(|mut entries| entries.next()) {
             Ok(Some(_)) => Err(damaged("it has tables, and `current` is missing")),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(EngineError::io("list", folder.join(TABLES))(error))
+            }
             Ok(None) | Err(_) => Ok(None),
         };
     };
@@ -90,7 +93,7 @@ pub(crate) fn read(folder: &Path) -> Result<Option<Manifest>, EngineError> {
 /// contents is damaged.
 fn contents(
     file_bytes: u64,
-    read: impl Fn(u64, usize) -> Option<Vec<u8>>,
+    mut read: impl FnMut(u64, usize) -> Option<Vec<u8>>,
 ) -> Option<Vec<(Vec<u8>, u64, u64)>> {
     let end = file_bytes.checked_sub(TRAILER as u64)?;
     let trailer = read(end, TRAILER)?;
@@ -144,10 +147,13 @@ pub(crate) fn check_tables(folder: &Path, manifest: &Manifest) -> Result<(), Eng
         let path = table_path(folder, *id);
         let file = File::open(&path).map_err(EngineError::io("open", &path))?;
         let file_bytes = file.metadata().map_err(EngineError::io("read", &path))?.len();
+        let mut read = Ok(());
         let found = contents(file_bytes, |at, bytes| {
             let mut content = vec![0; bytes];
-            file.read_exact_at(&mut content, at).ok().map(|()| content)
+            read = file.read_exact_at(&mut content, at);
+            read.is_ok().then_some(content)
         });
+        read.map_err(EngineError::io("read", &path))?;
         if found.is_none() {
             return Err(damaged(format!("the end of table {id} is damaged")));
         }

@@ -11,14 +11,16 @@ use std::fs;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use synod_journal::trouble::{Meaning, Trouble};
 use synod_journal::{Directory, Disk, DiskFile};
 use synod_protocol::cluster::Limits;
 use synod_protocol::{ClusterId, LearnerId, Slot};
 use synod_store::{Image, StateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::error::{EngineError, is_full};
-use crate::files::create_empty;
+use crate::error::{EngineError, gives_up};
+use crate::files::{self, create_empty};
+use crate::foreign;
 use crate::keep::{CheckpointWriter, Step};
 use crate::open::{Options, open};
 use crate::storage::{DiskSnapshot, DiskStorage};
@@ -97,8 +99,8 @@ pub struct Folders {
     number: u64,
 }
 
-fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> String + 'a {
-    move |error| format!("can't {what} {}: {error}", path.display())
+fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Trouble + 'a {
+    move |error| Trouble::new(Meaning::of_read(&error), format!("can't {what} {}: {error}", path.display()))
 }
 
 /// Opens the state in the directory `locked`.
@@ -107,15 +109,18 @@ pub fn open_stores(
     learner: LearnerId,
     limits: Limits,
     options: Options,
-) -> Result<Opened, String> {
+) -> Result<Opened, Trouble> {
     let directory = locked.path();
     let owner = find_owner(directory)?;
     if let Some(Owned { learner: found, .. }) = owner
         && found != learner
     {
-        return Err(format!(
-            "{} is the store of {found}, not of {learner}: nothing was changed; give {learner} its own --data-dir",
-            directory.display()
+        return Err(Trouble::new(
+            Meaning::Wrong,
+            format!(
+                "{} is the store of {found}, not of {learner}: nothing was changed; give {learner} its own --data-dir",
+                directory.display()
+            ),
         ));
     }
     let numbers = numbers(directory)?;
@@ -124,19 +129,28 @@ pub fn open_stores(
     let (mut found, mut set_aside) = (None, None);
     if let Some(Owned { number, .. }) = owner {
         let folder = folder_of(directory, number);
-        match open_state(&folder, limits, options) {
-            Ok(machine) => found = Some((machine, number)),
-            Err(Unopened::Damaged(why)) => set_aside = Some((put_aside(directory, &folder)?, why)),
-            Err(Unopened::Other(why)) => return Err(why),
+        let opened = match open_state(&folder, limits, options) {
+            // Damage stays. A read that came back short, or a file that was away, may not.
+            Err(Trouble { meaning: Meaning::Damaged, .. }) => open_state(&folder, limits, options),
+            opened => opened,
+        };
+        match opened {
+            Ok(machine) => found = Some(machine),
+            Err(Trouble { meaning: Meaning::Damaged, text }) => {
+                set_aside = Some((put_aside(directory, &folder, numbers.contains(&number))?, text));
+            }
+            Err(trouble) => return Err(trouble),
         }
     }
-    let kept = found.as_ref().map(|(_, number)| *number);
-    for other in numbers.into_iter().filter(|number| Some(*number) != kept) {
-        remove(&folder_of(directory, other))?;
+    for other in numbers.into_iter().filter(|number| owner.is_none_or(|owner| owner.number != *number)) {
+        remove(&folder_of(directory, other));
     }
     let machine = match found {
-        Some((machine, _)) => machine,
-        None => folders.make().map_err(|error| format!("{}: {error}", directory.display()))?,
+        Some(machine) => machine,
+        None => folders.make().map_err(|error| {
+            let meaning = error.io_error().map_or(error.meaning(), Meaning::of_write);
+            Trouble::new(meaning, format!("{}: {error}", directory.display()))
+        })?,
     };
     let cluster = owner.map(|owner| owner.cluster);
     let stores = Stores { directory: locked, learner, owner, written: None, naming: None };
@@ -144,15 +158,18 @@ pub fn open_stores(
 }
 
 /// The numbers of the stores in a directory.
-fn numbers(directory: &Path) -> Result<Vec<u64>, String> {
+fn numbers(directory: &Path) -> Result<Vec<u64>, Trouble> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
         let name = entry.map_err(failed("list", directory))?.file_name().to_string_lossy().into_owned();
-        if name.starts_with("checkpoint-") {
-            return Err(format!(
-                "{} holds checkpoints of the memory engine: nothing was changed; start with --engine memory, or give another --data-dir: \
+        if files::number_of(&name).is_some() {
+            return Err(Trouble::new(
+                Meaning::Wrong,
+                format!(
+                    "{} holds checkpoints of the memory engine: nothing was changed; start with --engine memory, or give another --data-dir: \
                  the state is then fetched from a peer",
-                directory.display()
+                    directory.display()
+                ),
             ));
         }
         numbers.extend(number_of(Path::new(&name)));
@@ -164,74 +181,69 @@ fn folder_of(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{STORE}{number}"))
 }
 
-fn number_of(folder: &Path) -> Option<u64> {
-    folder.file_name()?.to_str()?.strip_prefix(STORE)?.parse().ok()
+pub(crate) fn number_of(folder: &Path) -> Option<u64> {
+    foreign::number(folder.file_name()?.to_str()?.strip_prefix(STORE)?)
 }
 
-/// Why the store with the state can't be opened.
-enum Unopened {
-    Damaged(String),
-    Other(String),
-}
-
-fn open_state(
-    folder: &Path,
-    limits: Limits,
-    options: Options,
-) -> Result<StateMachine<DiskStorage>, Unopened> {
-    if !folder.is_dir() {
-        return Err(Unopened::Damaged(format!("{} is missing", folder.display())));
+fn open_state(folder: &Path, limits: Limits, options: Options) -> Result<StateMachine<DiskStorage>, Trouble> {
+    let damaged = |what| Trouble::new(Meaning::Damaged, format!("{} {what}", folder.display()));
+    if !folder.try_exists().map_err(failed("look for", folder))? {
+        return Err(damaged("is missing"));
     }
-    let unopened = |error: EngineError| {
-        let why = format!("{}: {error}", folder.display());
-        if error.is_damage() { Unopened::Damaged(why) } else { Unopened::Other(why) }
-    };
+    let unopened =
+        |error: EngineError| Trouble::new(error.meaning(), format!("{}: {error}", folder.display()));
     let machine = open(folder, limits, options).map_err(unopened)?;
     if machine.applied() == Slot::ZERO {
-        return Err(Unopened::Damaged(format!("{} has no checkpoint", folder.display())));
+        return Err(damaged("has no checkpoint"));
     }
     Ok(machine)
 }
 
 /// Renames a damaged store. Removes an earlier one, so that damaged stores don't fill the disk.
-fn put_aside(directory: &Path, folder: &Path) -> Result<PathBuf, String> {
+fn put_aside(directory: &Path, folder: &Path, exists: bool) -> Result<PathBuf, Trouble> {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let renamed = directory.join(format!("{ASIDE}{name}"));
-    if !folder.is_dir() {
+    if !exists {
         return Ok(renamed);
     }
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
         let path = entry.map_err(failed("list", directory))?.path();
         let is_aside = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(ASIDE));
         if is_aside && path.is_dir() {
-            remove(&path)?;
+            remove(&path);
         }
     }
     fs::rename(folder, &renamed).map_err(failed("rename", folder))?;
     Ok(renamed)
 }
 
-fn remove(folder: &Path) -> Result<(), String> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", folder)(error)),
-        Ok(()) | Err(_) => Ok(()),
+/// Removes a store that nobody needs. What stays, such as a foreign file, only takes room.
+fn remove(folder: &Path) {
+    if let Err(error) = fs::remove_dir_all(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(folder = %folder.display(), %error, "can't remove a store that nobody needs");
     }
 }
 
 /// Reads `owner`, if it exists.
-pub fn find_owner(directory: &Path) -> Result<Option<Owned>, String> {
+pub fn find_owner(directory: &Path) -> Result<Option<Owned>, Trouble> {
+    // Without an owner all stores are removed. Only a list proves that there is none: a file isn't
+    // found either while its volume is away.
+    let entries: Vec<_> =
+        fs::read_dir(directory).and_then(Iterator::collect).map_err(failed("list", directory))?;
+    if entries.iter().all(|entry| entry.file_name() != OWNER) {
+        return Ok(None);
+    }
     let path = directory.join(OWNER);
-    let text = match fs::read_to_string(&path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("read", &path)(error)),
-    };
-    Owned::read(&text).map(Some).ok_or_else(|| {
-        format!(
+    let bytes = fs::read(&path).map_err(failed("read", &path))?;
+    Owned::read(&String::from_utf8_lossy(&bytes)).map(Some).ok_or_else(|| {
+        let text = format!(
             "{} is damaged, so nobody knows whose store this is: nothing was changed; move the directory away and start again: the \
              state is fetched from a peer",
             path.display()
-        )
+        );
+        Trouble::new(Meaning::Damaged, text)
     })
 }
 
@@ -245,11 +257,11 @@ fn write_owner(directory: &mut impl Disk, owner: Owned) -> io::Result<()> {
 }
 
 impl Stores {
-    /// Removes all stores that are older than the one with this number.
-    fn remove_before(&self, number: u64) -> Result<(), String> {
+    /// Removes all stores before the one with this number, or else the next start does.
+    fn remove_before(&self, number: u64) {
         let directory = self.directory.path();
-        let mut older = numbers(directory)?.into_iter().filter(|older| *older < number);
-        older.try_for_each(|older| remove(&folder_of(directory, older)))
+        let older = numbers(directory).into_iter().flatten().filter(|older| *older < number);
+        older.for_each(|older| remove(&folder_of(directory, older)));
     }
 }
 
@@ -283,11 +295,11 @@ impl CheckpointWriter for Stores {
     fn step(&mut self) -> Result<Step, String> {
         let (slot, owner) = self.naming.take().expect("steps are done while a checkpoint isn't over");
         match write_owner(&mut self.directory, owner) {
-            Err(error) if is_full(&error) => return Ok(Step::Over(None)),
+            Err(error) if gives_up(&error) => return Ok(Step::Over(None)),
             written => written.map_err(failed("write the owner of", self.directory.path()))?,
         }
         self.owner = Some(owner);
-        self.remove_before(owner.number)?;
+        self.remove_before(owner.number);
         Ok(Step::Over(Some(slot)))
     }
 
@@ -312,13 +324,13 @@ impl Folders {
     pub fn empty(&mut self, state: &DiskStorage) -> Result<Option<DiskStorage>, String> {
         let last = folder_of(&self.directory, self.number);
         if state.vault().folder() != last {
-            remove(&last)?;
+            remove(&last);
         }
         match self.make() {
             Ok(machine) => Ok(Some(machine.into_storage())),
             Err(error) if error.is_no_space() => {
                 // Remove the part that was made before the disk was full.
-                remove(&folder_of(&self.directory, self.number))?;
+                remove(&folder_of(&self.directory, self.number));
                 Ok(None)
             }
             Err(error) => Err(format!("{}: {error}", self.directory.display())),

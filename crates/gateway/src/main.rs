@@ -7,9 +7,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
-use synod_console::{Stop, fail, println};
+use synod_console::{Stop, fail, log};
 use synod_gateway::import::Import;
 use synod_gateway::{Door, ready};
+use synod_journal::trouble::may_pass;
 use synod_link::{KeysError, check_gateway_keys};
 
 /// Where clients connect if the cluster file names no gateway.
@@ -56,18 +57,27 @@ fn main() -> ExitCode {
         Some(flags) => like_etcd::start(flags),
         None => {
             let flags = Flags::parse();
+            if flags.command.is_none() {
+                log::detach();
+            }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(flags)))
         }
     };
-    match ended {
+    let code = match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             fail("synod-gateway", error.as_ref());
             let is_wrong = error.is::<ClusterFileError>() || error.is::<KeysError>();
-            if is_wrong { ExitCode::from(STARTED_WRONGLY) } else { ExitCode::FAILURE }
+            if is_wrong && !may_pass(error.as_ref()) {
+                ExitCode::from(STARTED_WRONGLY)
+            } else {
+                ExitCode::FAILURE
+            }
         }
-    }
+    };
+    log::flush();
+    code
 }
 
 async fn run(flags: Flags) -> Result<()> {
@@ -88,12 +98,9 @@ async fn run(flags: Flags) -> Result<()> {
     let door = Door::open(&cluster, &listen).await;
     let door =
         door.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
-    println!("{}", ready(std::slice::from_ref(&door.address)));
+    log::announce(ready(std::slice::from_ref(&door.address)));
     synod_console::ready();
-    let ended = asked.before(door.take()).await;
+    asked.before(door.take()).await;
     door.close();
-    match ended {
-        Some(Err(error)) => Err(error).context("no more connections can be taken"),
-        Some(Ok(_)) | None => Ok(()),
-    }
+    Ok(())
 }

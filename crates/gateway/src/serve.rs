@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::Request;
 use hyper::body::Incoming;
@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use synod_client::Options;
 use synod_client::rights::Actor;
+use synod_console::{eprintln, files};
 use synod_link::within;
 use synod_protocol::Cluster;
 use tokio::net::{TcpListener, TcpStream};
@@ -36,6 +37,11 @@ const MOST_STREAMS: u32 = 1 << 20;
 /// Calls that a client may give up before it is taken for an attacker.
 const MOST_RESETS: usize = 1 << 16;
 
+/// Pause after the system couldn't hand over a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Time until the log tells again of connections that weren't taken.
+const QUIET: Duration = Duration::from_secs(10);
+
 /// A port where etcd's clients connect, and the threads that serve them.
 #[derive(Debug)]
 pub struct Door {
@@ -52,6 +58,7 @@ impl Door {
     /// # Errors
     /// If the address is in use, or the system has no threads to give.
     pub async fn open(cluster: &Cluster, address: &str) -> io::Result<Door> {
+        files::raise_limit();
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?.to_string();
         let (members, logins) = (Arc::new(Members::new(cluster, &address)), Arc::default());
@@ -77,15 +84,27 @@ impl Door {
         Ok(())
     }
 
-    /// Takes connections until the future is dropped.
-    ///
-    /// # Errors
-    /// If the port is lost.
-    pub async fn take(&self) -> io::Result<Infallible> {
+    /// Takes connections until the future is dropped. Refuses those that would leave no files for
+    /// its own calls to the cluster.
+    pub async fn take(&self) -> Infallible {
+        let mut quiet_until = Instant::now();
         for to in self.to.iter().cycle() {
-            let (stream, _) = self.listener.accept().await?;
-            // A thread ends only after this one.
-            let _served = to.send(stream.into_std()?);
+            let why = match self.listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
+                Ok(stream) if files::admits(&stream) => {
+                    // A thread ends only after this one.
+                    let _served = to.send(stream);
+                    continue;
+                }
+                Ok(_refused) => files::TOO_MANY.into(),
+                Err(error) => {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    error.to_string()
+                }
+            };
+            if Instant::now() >= quiet_until {
+                quiet_until = Instant::now() + QUIET;
+                eprintln!("synod-gateway: can't take a connection: {why}");
+            }
         }
         unreachable!("there is a thread")
     }

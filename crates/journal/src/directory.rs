@@ -2,11 +2,12 @@
 //! Writes that must be durable at once are direct ones, where the file system can do them.
 //!
 //! Opening takes an exclusive lock, so that two processes never write one journal; the operating
-//! system releases it when the process ends, however it ends. Absent on purpose: buffering, retries
-//! of a failed sync (S3).
+//! system releases it when the process ends, however it ends. The directory itself is locked, since
+//! a file can be deleted; and a file in it, which earlier releases and other hosts go by. Absent on
+//! purpose: buffering, retries of a failed sync (S3).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, IoSlice, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,24 +41,13 @@ impl Directory {
     pub fn open(path: impl Into<PathBuf>) -> Result<Directory, Error> {
         let path = path.into();
         let failed = |source| Error::Directory { directory: path.clone(), source: Arc::new(source) };
-        create_durably(&path).map_err(failed)?;
+        create_durably(&path)?;
         let handle = File::open(&path).map_err(failed)?;
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path.join(LOCK))
-            .map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(Error::Locked { pid: holder(&mut lock), directory: path });
-            }
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
+        // Some file systems can't lock a directory. There the file's lock must do.
+        if let Err(TryLockError::WouldBlock) = handle.try_lock() {
+            return Err(locked(&path));
         }
-        lock.set_len(0).map_err(failed)?;
-        writeln!(lock, "{}", std::process::id()).map_err(failed)?;
+        let lock = lock_file(&path)?;
         Ok(Directory { path, handle, direct: Support::default(), _lock: lock })
     }
 
@@ -74,30 +64,50 @@ impl Directory {
     }
 }
 
+/// Locks the file [`LOCK`] in a directory, creating it when absent, and writes this process's id
+/// into its first line.
+///
+/// # Errors
+/// As for [`Directory::open`].
+pub fn lock_file(directory: &Path) -> Result<File, Error> {
+    let failed = |source| Error::Directory { directory: directory.into(), source: Arc::new(source) };
+    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(directory.join(LOCK));
+    let mut lock = lock.map_err(failed)?;
+    match lock.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Err(locked(directory)),
+        Err(TryLockError::Error(source)) => return Err(failed(source)),
+    }
+    // The id is only for messages: a full disk must not prevent the start.
+    let _tried = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
+    Ok(lock)
+}
+
 /// Creates the missing part of the path and syncs the parent of each folder that was created.
-fn create_durably(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
+fn create_durably(path: &Path) -> Result<(), Error> {
+    let failed = |source| Error::Directory { directory: path.into(), source: Arc::new(source) };
+    if path.try_exists().map_err(failed)? {
         return Ok(());
     }
     let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(parent) if !parent.as_os_str().is_empty() => {
+            create_durably(parent)?;
+            parent
+        }
         Some(_) | None => Path::new("."),
     };
-    create_durably(parent)?;
+    let handle = File::open(parent).map_err(failed)?;
     match fs::create_dir(path) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
-    File::open(parent)?.sync_all()
+    handle.sync_all().map_err(|source| Error::io("sync", &parent.to_string_lossy(), source))
 }
 
-/// The process id written in the lock file; "unknown" while its holder has not written it yet.
-fn holder(lock: &mut File) -> String {
-    let mut text = String::new();
-    match lock.read_to_string(&mut text) {
-        Ok(_) if !text.trim().is_empty() => text.trim().to_owned(),
-        Ok(_) | Err(_) => "unknown".to_owned(),
-    }
+/// Names the process that holds a directory; "unknown" if the lock file doesn't tell.
+fn locked(directory: &Path) -> Error {
+    let text = fs::read_to_string(directory.join(LOCK)).unwrap_or_default();
+    Error::Locked { pid: text.lines().next().unwrap_or("unknown").into(), directory: directory.into() }
 }
 
 fn names(path: &Path) -> io::Result<Vec<String>> {

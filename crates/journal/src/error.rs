@@ -5,6 +5,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::trouble::{Meaning, Trouble, is_missing};
+
 /// What to do about a journal that has lost votes which it may have promised to keep (S12).
 const REMEDY: &str = "This acceptor may have voted on what is lost, so it must not start. What a quorum of the other \
     acceptors holds is safe. Keep this directory as it is. Once `synod status` says that a quorum of acceptors is up without this one, \
@@ -16,10 +18,7 @@ const REMEDY: &str = "This acceptor may have voted on what is lost, so it must n
 pub enum Error {
     /// A disk operation failed. The journal does not retry it (S3): after a failed sync, what is on
     /// the disk is unknown.
-    #[error(
-        "can't {action} {name}: {source}. Everything acknowledged is synced. The operation is not retried: \
-         stop the process, check the disk, then start again"
-    )]
+    #[error("can't {action} {name}: {source}. Everything acknowledged is synced")]
     Io {
         /// The operation, as a verb.
         action: &'static str,
@@ -40,6 +39,16 @@ pub enum Error {
         name: String,
         /// Its size.
         needed_bytes: u64,
+    },
+
+    /// The system gives no file for another segment at the moment. As after [`Error::NoSpace`], the
+    /// journal still takes batches that fit into its own space.
+    #[error("can't open {name}: {source}. Everything acknowledged is safe")]
+    NoFile {
+        /// The file that was to be prepared.
+        name: String,
+        /// The operating system's error.
+        source: Arc<io::Error>,
     },
 
     /// A segment lacks data that the journal knows to be synced.
@@ -99,7 +108,7 @@ pub enum Error {
     },
 
     /// The directory can't be opened, created or locked.
-    #[error("can't open the directory {}: {source}. Nothing was changed", directory.display())]
+    #[error("can't open the directory {}: {source}. Nothing was changed; is the disk mounted?", directory.display())]
     Directory {
         /// The directory.
         directory: PathBuf,
@@ -119,7 +128,23 @@ impl Error {
     /// Whether the journal stays usable after this error.
     #[must_use]
     pub fn is_no_space(&self) -> bool {
-        matches!(self, Error::NoSpace { .. })
+        matches!(self, Error::NoSpace { .. } | Error::NoFile { .. })
+    }
+
+    /// What follows if a journal can't be opened for this reason.
+    #[must_use]
+    pub fn meaning(&self) -> Meaning {
+        match self {
+            Error::Io {
+                action: "read" | "read the size of" | "open" | "list" | "look for", source, ..
+            }
+            | Error::Directory { source, .. } => Meaning::of_read(source),
+            Error::Io { source, .. } => Meaning::of_write(source),
+            Error::NoSpace { .. } | Error::NoFile { .. } => Meaning::Passing,
+            Error::Locked { .. } => Meaning::Restart,
+            Error::Damaged { .. } | Error::Missing { .. } => Meaning::Damaged,
+            Error::Format { .. } | Error::Refused { .. } | Error::Options { .. } => Meaning::Wrong,
+        }
     }
 
     /// The system's error, if a read has failed in a way that shows no damage. A read changes
@@ -127,8 +152,7 @@ impl Error {
     #[must_use]
     pub fn failed_read(&self) -> Option<&io::Error> {
         let Error::Io { action: "read", source, .. } = self else { return None };
-        let is_gone = matches!(source.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound);
-        (!is_gone).then_some(source)
+        (!is_missing(source)).then_some(source)
     }
 
     pub(crate) fn io(action: &'static str, name: &str, source: io::Error) -> Error {
@@ -137,5 +161,11 @@ impl Error {
 
     pub(crate) fn damaged(name: &str, offset: u64, what: impl Into<String>) -> Error {
         Error::Damaged { name: name.to_owned(), offset, what: what.into() }
+    }
+}
+
+impl From<Error> for Trouble {
+    fn from(error: Error) -> Trouble {
+        Trouble::new(error.meaning(), error)
     }
 }

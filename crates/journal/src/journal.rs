@@ -138,8 +138,16 @@ impl<D: Disk> Journal<D> {
     /// [`Error::NoSpace`]: the journal still takes batches that fit into its own space; see
     /// [`Journal::room_bytes`]. Any other error ends this journal.
     pub fn prepare_step(&mut self) -> Result<Preparation, Error> {
+        self.prepare_step_of(self.options.prepare_step_bytes)
+    }
+
+    /// Like [`Journal::prepare_step`], with a step of so many bytes.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn prepare_step_of(&mut self, step_bytes: u64) -> Result<Preparation, Error> {
         self.check_poison()?;
-        let step = self.drop_or_prepare();
+        let step = self.drop_or_prepare(step_bytes);
         self.poison_on_failure(step)
     }
 
@@ -308,11 +316,11 @@ impl<D: Disk> Journal<D> {
         scan::read_batch(file, name, head, place)
     }
 
-    fn drop_or_prepare(&mut self) -> Result<Preparation, Error> {
+    fn drop_or_prepare(&mut self, prepare_step_bytes: u64) -> Result<Preparation, Error> {
         let unneeded = self.unneeded_before();
         // Close the file: a removed file keeps its space while it is open.
         self.reading = self.reading.take().filter(|opened| opened.head.segment >= unneeded);
-        self.next_files.step(&mut self.disk, &self.options, unneeded)
+        self.next_files.step(&mut self.disk, &Options { prepare_step_bytes, ..self.options }, unneeded)
     }
 
     fn prepare_batch(&mut self, entry_bytes: u64) -> Result<Preparation, Error> {

@@ -21,7 +21,7 @@
 //!   segment-…   if a synced head or seal calls only newer ones needed: it waits to be used again
 //!   spare       the next segment, while it is being prepared
 //!   reserve     a segment for a full disk
-//! LOCK      held by the process that has the directory open
+//! LOCK      locked, like the directory itself, by the process that has the directory open
 //! ```
 //!
 //! What recovery does after bit rot, a stale or misdirected block, or a lost file (one at a time):
@@ -45,7 +45,7 @@
 //! [`Recovery::start`], whose one effect is a new segment that appears whole or not at all).
 //!
 //! Absent on purpose: clocks, threads, randomness, hash maps, retries, knowledge of what records
-//! mean, repair.
+//! mean, repair. [`trouble`] tells the caller which errors are worth another attempt.
 
 #[cfg(unix)]
 pub mod directory;
@@ -53,6 +53,7 @@ pub mod directory;
 #[cfg(unix)]
 pub mod harsh;
 pub mod memory;
+pub mod trouble;
 
 mod disk;
 mod error;

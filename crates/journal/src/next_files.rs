@@ -7,6 +7,7 @@
 use crate::format::segment_name;
 use crate::old_segments::OldSegments;
 use crate::spare::Spare;
+use crate::trouble::may_pass;
 use crate::{Disk, DiskFile, Error, Options, Preparation};
 
 #[derive(Debug)]
@@ -89,12 +90,13 @@ impl<F: DiskFile> NextFiles<F> {
         let Some(segment) = self.old_segments.pop_oldest() else { return Ok(false) };
         let name = &segment_name(segment);
         let failed = |action| move |source| Error::io(action, name, source);
-        let file = disk.open(name).map_err(failed("open"))?;
-        let size = file.size().map_err(failed("read the size of"))?;
-        if size == options.segment_bytes {
-            self.spare.adopt(disk, name, (file, options.segment_bytes))?;
-        } else {
-            disk.remove(name).map_err(failed("remove"))?;
+        match disk.open(name).and_then(|file| Ok((file.size()?, file))) {
+            Ok((size, file)) if size == options.segment_bytes => {
+                self.spare.adopt(disk, name, (file, options.segment_bytes))?;
+            }
+            Err(error) if !may_pass(&error) => return Err(failed("open")(error)),
+            // Reuse only saves time: a file that can't be opened isn't waited for.
+            Ok(_) | Err(_) => disk.remove(name).map_err(failed("remove"))?,
         }
         Ok(true)
     }

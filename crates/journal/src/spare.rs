@@ -7,9 +7,10 @@
 //! never pass a checksum. When a file takes another's name, that name is synced at once: of two
 //! renames, a crash may keep only the later one, and then the wrong file would be the segment.
 
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, IoSlice};
 
 use crate::format::{RESERVE, SPARE};
+use crate::trouble::{is_full, may_pass};
 use crate::{Disk, DiskFile, Error};
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -87,7 +88,12 @@ impl<F: DiskFile> Spare<F> {
         let failed = |action| move |source| space_or_io(action, name, target_bytes, source);
         let file = match &mut self.file {
             Some(file) => file,
-            None => self.file.insert(disk.create(name).map_err(failed("create"))?),
+            None => match disk.create(name) {
+                Err(source) if may_pass(&source) && !is_full(&source) => {
+                    return Err(Error::NoFile { name: name.to_owned(), source: source.into() });
+                }
+                created => self.file.insert(created.map_err(failed("create"))?),
+            },
         };
         let end = target_bytes.min(self.ready_bytes.saturating_add(step_bytes));
         write_zeros(file, self.ready_bytes, end).map_err(failed("write zeros to"))?;
@@ -151,10 +157,9 @@ fn write_zeros<F: DiskFile>(file: &mut F, from: u64, end: u64) -> io::Result<()>
 /// A full disk isn't a failed disk here: the spare isn't part of the log, and is written again from
 /// the start.
 fn space_or_io(action: &'static str, name: &str, needed_bytes: u64, source: io::Error) -> Error {
-    match source.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            Error::NoSpace { name: name.to_owned(), needed_bytes }
-        }
-        _ => Error::io(action, name, source),
+    if is_full(&source) {
+        Error::NoSpace { name: name.to_owned(), needed_bytes }
+    } else {
+        Error::io(action, name, source)
     }
 }

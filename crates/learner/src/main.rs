@@ -13,8 +13,7 @@ use std::process::ExitCode;
 use synod_daemon::{Arguments, Failure, Kind, Setup};
 use synod_engine::files::CheckpointFiles;
 use synod_engine::{files, stores};
-use synod_journal::directory::LOCK;
-use synod_journal::{Directory, Disk};
+use synod_journal::Disk;
 use synod_learner::{Config, Learner};
 use synod_protocol::LearnerId;
 use synod_protocol::role::{Never, Persist};
@@ -86,15 +85,12 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     // to this one's.
     let id = LearnerId(setup.id);
     let mut config = Config::new(id, synod_daemon::random_u64(), &setup.cluster);
-    let directory = Directory::open(&flags.data_dir).map_err(Failure::fatal)?;
-    let setup = setup.keeps_data(flags.data_dir.join(LOCK))?;
-    let unusable =
-        |error: &dyn std::fmt::Display| Failure::data(format!("{}: {error}", flags.data_dir.display()));
     match flags.engine {
         Engine::Memory => {
             let seed = synod_daemon::random_u64();
-            let opened = CheckpointFiles::open(directory, files::Options::new(id, config.limits, seed));
-            let (keeper, recovered) = opened.map_err(|error| unusable(&error))?;
+            let options = files::Options::new(id, config.limits, seed);
+            let (setup, (keeper, recovered)) =
+                setup.open_data(&flags.data_dir, |directory| CheckpointFiles::open(directory, options))?;
             for aside in &recovered.set_aside {
                 tracing::warn!(
                     file = aside.name,
@@ -112,8 +108,8 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
             config.engine = "disk";
             let cache_bytes = config.tuning.engine_cache_bytes;
             let options = synod_engine::Options { cache_bytes, ..synod_engine::Options::default() };
-            let opened = stores::open_stores(directory, id, config.limits, options);
-            let mut opened = opened.map_err(|error| unusable(&error))?;
+            let open = |directory| stores::open_stores(directory, id, config.limits, options);
+            let (setup, mut opened) = setup.open_data(&flags.data_dir, open)?;
             if let Some((renamed, why)) = &opened.set_aside {
                 tracing::warn!(
                     renamed = %renamed.display(),

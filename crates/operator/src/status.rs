@@ -163,7 +163,7 @@ pub async fn status(cluster: &Cluster) -> ClusterStatus {
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
         let Some((health, namesake)) = other else { continue };
-        process.health = Some(health);
+        (process.trouble, process.health) = (health.trouble(), Some(health));
         if let Some(address) = namesake {
             let id = &process.id;
             process.trouble =

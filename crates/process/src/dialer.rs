@@ -212,7 +212,7 @@ impl Network {
             }
             (Judgement::NotFormed, _) | (_, None) => format!(
                 "{to} is not formed: it doesn't vote; run `synod admin form` once every acceptor runs; if the cluster was \
-                 formed already, it lost its disk: run `synod admin change --replace {to}`"
+                 formed already: is the disk mounted? If it lost its disk: run `synod admin change --replace {to}`"
             ),
             (Judgement::Member | Judgement::Waiting, _) if self.is_left_behind(to, &address, standing) => {
                 format!("{to} was replaced, and has another address than in the cluster file")

@@ -110,6 +110,10 @@ pub struct Health {
     pub free_bytes: Option<u64>,
     /// When others will refuse its certificate, in seconds since 1970; absent if it needs none.
     pub certified_until: Option<u64>,
+    /// Whether its disk takes no writes.
+    pub is_read_only: bool,
+    /// Whether its data directory is in memory, and so is lost when the host stops.
+    pub is_in_memory: bool,
 }
 
 /// What a process has done since it started. The difference of two answers tells what it did in
@@ -175,6 +179,7 @@ mod tests {
             version: "10.10.10".into(),
             free_bytes: Some(u64::MAX),
             certified_until: Some(u64::MAX),
+            ..Health::default()
         };
         let told = Events { life: 1, now_us: 2, events, upto: 3, overwritten: 4, counts, health };
         let mut frame = Vec::new();

@@ -58,6 +58,7 @@ counters! {
     OtherAtAddress: "calls that reached another process";
     CertificateRefused: "calls that failed for a certificate";
     NamesakeRefused: "namesakes found out by a call back";
+    CheckpointUnread: "reads of a checkpoint that failed once";
     ReadFailed: "reads of a vote that failed once";
     OldDiskBack: "old disks put in again";
     StrangerVotes: "votes of disks that are no members";

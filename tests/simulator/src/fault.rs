@@ -8,7 +8,7 @@ use std::fmt;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 
 use crate::plan::Us;
-pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_stops};
+pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_reads, draw_stops};
 
 /// Shapes of partitions: full ones, and the partial ones described by NIFTY (OSDI 2020) and
 /// OmniPaxos (EuroSys 2023).
@@ -189,6 +189,13 @@ pub enum Fault {
         /// The proposer.
         node: NodeId,
     },
+    /// One read of a learner's checkpoint files fails at its next start.
+    CheckpointUnread {
+        /// The learner.
+        node: NodeId,
+        /// Reads that work before it.
+        reads: u64,
+    },
     /// The next read of a vote fails, and only that one.
     ReadError {
         /// The acceptor.
@@ -282,6 +289,9 @@ impl fmt::Display for Fault {
             Fault::Move { node } => write!(f, "{node} is to move"),
             Fault::Certificate { node, us } => write!(f, "{node}'s certificate fails for {:.1} ms", ms(us)),
             Fault::Namesake { node } => write!(f, "another process calls as {node}"),
+            Fault::CheckpointUnread { node, reads } => {
+                write!(f, "at the next start of {node}, a read fails after {reads} others")
+            }
             Fault::ReadError { node } => write!(f, "the next read of {node} fails"),
             Fault::Join { observer } => write!(f, "{observer} joins as an observer"),
             Fault::Cut { shape, pairs, us } => {

@@ -59,6 +59,9 @@ impl<T: Teller> World<T> {
             Fault::Certificate { node, us } => self.replace_certificate(node, us),
             Fault::Namesake { node } => self.call_as(node),
             Fault::ReadError { node } => self.nodes[self.seating.place(node)].fails_to_read = true,
+            Fault::CheckpointUnread { node, reads } => {
+                self.nodes[self.seating.place(node)].failing_reads.push(reads)
+            }
             Fault::Pause { node, us } => self.pause(node, us),
             Fault::Drift { node, per_mille } => {
                 let (place, now) = (self.place(node), self.now);

@@ -10,7 +10,8 @@
 mod engines;
 
 use synod_engine::Step;
-use synod_journal::memory::MemoryDisk;
+use synod_journal::memory::{Fault, MemoryDisk, Operation};
+use synod_journal::trouble::Meaning;
 use synod_learner::{Config, Timer};
 use synod_process::{Batch, Process};
 use synod_protocol::hello::Standing;
@@ -115,8 +116,28 @@ impl<T: Teller> World<T> {
         let stores = &self.plan.stores;
         match folder {
             Some(folder) => open_folder(folder, config, stores.bounds),
-            None => open_files(disk.unwrap_or_default(), config, stores.chunk_bytes),
+            None => Ok(open_files(disk.unwrap_or_default(), config, stores.chunk_bytes)?),
         }
+    }
+
+    /// Opens a learner's store as its daemon does: again after a read that failed.
+    fn open_patiently(&mut self, place: usize, config: Config) -> Result<Opened, String> {
+        let disk = self.nodes[place].disk.clone();
+        while let Some(disk) = disk.as_ref().filter(|disk| disk.planted() == 0 && !disk.is_off())
+            && let Some(reads) = self.nodes[place].failing_reads.pop()
+        {
+            disk.plant_on(Operation::Read, reads, Fault::Fails);
+            let opened = open_files(disk.clone(), config.clone(), self.plan.stores.chunk_bytes);
+            disk.clear_faults();
+            match opened {
+                Err(trouble) if trouble.meaning == Meaning::Passing => {
+                    self.story.note(self.now, || format!("{} tries again: {trouble}", config.id));
+                    self.see(Happening::CheckpointUnread);
+                }
+                opened => return Ok(opened?),
+            }
+        }
+        self.open_store(disk, self.nodes[place].folder.as_ref(), config)
     }
 
     /// Reads a learner's checkpoints. `None` if they can't be read for a reason that the run
@@ -135,8 +156,7 @@ impl<T: Teller> World<T> {
         }
         let config = Config::new(id, life, &self.plan.cluster);
         let is_observer = self.plan.cluster.is_observer(id);
-        let node = &self.nodes[place];
-        let opened = self.open_store(node.disk.clone(), node.folder.as_ref(), config);
+        let opened = self.open_patiently(place, config);
         let us = self.disk_time(place);
         self.nodes[place].busy_until = self.now + us;
         let Opened { learner, is_found, set_aside } = match opened {

@@ -90,6 +90,8 @@ pub(crate) struct Node {
     pub(crate) is_replaced: bool,
     /// Whether the next read of a vote fails.
     pub(crate) fails_to_read: bool,
+    /// For a learner's next attempts to recover: reads that work before one fails.
+    pub(crate) failing_reads: Vec<u64>,
     /// Where a server listens.
     pub(crate) address: String,
     /// Until when others refuse its certificate.
@@ -134,6 +136,7 @@ impl Node {
             went_back: false,
             is_replaced: false,
             fails_to_read: false,
+            failing_reads: Vec::new(),
             address: crate::surroundings::address_of(id, 0),
             uncertified_until: 0,
             old_disk: None,

@@ -43,6 +43,7 @@ pub(crate) mod stream {
     pub(crate) const CHANGES: u64 = 13;
     pub(crate) const COPIES: u64 = 14;
     pub(crate) const AROUND: u64 = 15;
+    pub(crate) const READS: u64 = 20;
 }
 
 /// Seeds with the same remainder have the same plan.
@@ -216,6 +217,7 @@ impl Plan {
         plan.faults.extend(fault::draw_changes(&mut Random::new(seed, stream::CHANGES), &plan));
         plan.faults.extend(fault::draw_copies(&mut Random::new(seed, stream::COPIES), &plan));
         plan.faults.extend(fault::draw_around(&mut Random::new(seed, stream::AROUND), &plan));
+        plan.faults.extend(fault::draw_reads(&mut Random::new(seed, stream::READS), &plan));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }

@@ -91,6 +91,7 @@ fn drop_clients(plan: &mut Plan) {
         | Fault::Move { .. }
         | Fault::Certificate { .. }
         | Fault::Namesake { .. }
+        | Fault::CheckpointUnread { .. }
         | Fault::ReadError { .. }
         | Fault::Join { .. }
         | Fault::ReplaceDisk { .. }

@@ -32,7 +32,8 @@ async fn data_is_for_its_process_alone_and_missed_when_it_goes() {
     for node in nodes {
         fs::remove_dir_all(daemons.data_dir(node)).unwrap();
         let (code, log) = daemons.ended(node).await;
-        assert_eq!(code, Some(3), "{log}");
+        assert_eq!(code, Some(1), "it may come back: {log}");
+        assert!(log.contains("is the disk mounted?"), "{log}");
         assert!(log.contains("was removed, renamed or replaced") && log.contains("synod status"), "{log}");
     }
 }

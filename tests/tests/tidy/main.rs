@@ -41,7 +41,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     // These form clusters or ask processes how they are, as the `synod` command does.
     ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
     ("bench", &["protocol", "client", "operator", "console"]),
-    ("gateway", &["protocol", "link", "client", "operator", "console"]),
+    // The journal says what an error of the system means.
+    ("gateway", &["protocol", "journal", "link", "client", "operator", "console"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",

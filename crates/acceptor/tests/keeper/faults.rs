@@ -1,5 +1,10 @@
 //! What the keeper still has after power losses, failures and damage, each at every possible place.
 
+use synod_acceptor::keeper::VoteLog;
+use synod_journal::Options;
+use synod_journal::memory::MemoryDisk;
+use synod_protocol::AcceptorId;
+
 use crate::trials::{
     a_carried_vote, a_kill_on_a_full_disk, every_batch_on_a_full_disk, every_bit_flip, every_failure,
     every_power_loss, segments_go, take_runs, truncating, voting,
@@ -50,4 +55,18 @@ fn s3_a_batch_of_any_size_on_a_disk_with_any_space_ends_nothing() {
 #[test]
 fn s3_a_process_killed_on_a_full_disk_starts_again() {
     a_kill_on_a_full_disk();
+}
+
+#[test]
+fn i15_after_a_full_disk_few_syncs_make_room_however_small_the_steps() {
+    let options = Options { segment_bytes: 16 << 10, block_bytes: 64, prepare_step_bytes: 64 };
+    let disk = MemoryDisk::new();
+    let (mut votes, _) = VoteLog::open(disk.clone(), options, AcceptorId(1), 0, u64::MAX).unwrap();
+    let used_bytes = || disk.sizes().iter().map(|(_, bytes)| bytes).sum();
+    disk.limit(Some(used_bytes()));
+    while votes.idle().unwrap() {}
+    disk.limit(None);
+    disk.take_cost();
+    while votes.idle().unwrap() {}
+    assert_eq!((used_bytes(), disk.take_cost().syncs), (48 << 10, 32), "16 each for spare and reserve");
 }

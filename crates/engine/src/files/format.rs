@@ -48,11 +48,11 @@ pub(crate) struct Head {
 }
 
 /// Why a checkpoint file can't be used.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Flaw {
-    /// The disk's own reason.
+    /// The disk's own reason. The file may be sound.
     #[error("can't be read: {0}")]
-    Unreadable(String),
+    Unreadable(std::io::Error),
     /// The end is missing.
     #[error("ends at offset {offset}, before its end mark: it was cut")]
     Cut {
@@ -185,7 +185,7 @@ pub(crate) struct Reader<F> {
 impl<F: DiskFile> Reader<F> {
     /// Reads the head.
     pub(crate) fn open(file: F) -> Result<Reader<F>, Flaw> {
-        let size = file.size().map_err(|error| Flaw::Unreadable(error.to_string()))?;
+        let size = file.size().map_err(Flaw::Unreadable)?;
         let mut bytes = [0; HEAD_BYTES];
         read(&file, size, 0, &mut bytes)?;
         let head = Head::read(&bytes)?;
@@ -244,7 +244,7 @@ fn read<F: DiskFile>(file: &F, size: u64, offset: u64, bytes: &mut [u8]) -> Resu
     if offset + bytes.len() as u64 > size {
         return Err(Flaw::Cut { offset: size });
     }
-    file.read_at(offset, bytes).map_err(|error| Flaw::Unreadable(error.to_string()))
+    file.read_at(offset, bytes).map_err(Flaw::Unreadable)
 }
 
 #[cfg(test)]
@@ -268,6 +268,6 @@ mod tests {
         for chunk in &chunks {
             assert!(reader.chunk().unwrap().is_some_and(|found| found == *chunk));
         }
-        assert_eq!(reader.chunk(), Ok(None));
+        assert_eq!(reader.chunk().unwrap(), None);
     }
 }

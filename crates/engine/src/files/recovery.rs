@@ -2,9 +2,9 @@
 //! used.
 //!
 //! A whole checkpoint and the changes after it are read in the order of their numbers. A file that
-//! can't be used is renamed, and the others are read again: an older state will do, since the
+//! is damaged is renamed, and the others are read again: an older state will do, since the
 //! learner gets the rest from the log or a peer. If recovery is interrupted, the next one has the
-//! same result (I16).
+//! same result (I16). A failed read moves no file: the caller tries again.
 
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::cluster::Limits;
@@ -13,7 +13,7 @@ use synod_store::{Builder, ImageError, MemoryStorage, StateMachine};
 
 use super::format::{Flaw, Reader};
 use super::{CheckpointFile, CheckpointFiles, KeeperError, Options, name_of, number_of};
-use crate::stores::STORE;
+use crate::stores;
 
 /// The prefix of a renamed file that can't be used.
 const ASIDE: &str = "unusable-";
@@ -66,7 +66,7 @@ fn numbers_of(names: &[String]) -> Vec<u64> {
 }
 
 fn list<D: Disk>(disk: &D) -> Result<Vec<String>, KeeperError> {
-    disk.names().map_err(KeeperError::io("list the directory"))
+    disk.names().map_err(|source| KeeperError::Unread { name: "the directory".into(), source })
 }
 
 pub(super) fn open<D: Disk>(
@@ -74,7 +74,7 @@ pub(super) fn open<D: Disk>(
     options: Options,
 ) -> Result<(CheckpointFiles<D>, Recovered), KeeperError> {
     let names = list(&disk)?;
-    if names.iter().any(|name| name.starts_with(STORE)) {
+    if names.iter().any(|name| stores::number_of(name.as_ref()).is_some()) {
         return Err(KeeperError::OtherEngine);
     }
     let mut numbers = numbers_of(&names);
@@ -155,9 +155,12 @@ fn read_latest<D: Disk>(
         |number, why: String| Ok(Read { machine: nothing(), kept: Vec::new(), flaw: Some((number, why)) });
     let mut readers = Vec::new();
     for number in numbers.iter().rev() {
-        let reader = match open_file(disk, *number)? {
+        let reader = match open_file(disk, *number) {
             Ok(reader) => reader,
             Err(Flaw::Format(format)) => return Err(KeeperError::Format { name: name_of(*number), format }),
+            Err(Flaw::Unreadable(source)) => {
+                return Err(KeeperError::Unread { name: name_of(*number), source });
+            }
             Err(why) => return flawed(*number, why.to_string()),
         };
         let (found, on) = (reader.head().learner, reader.head().on);
@@ -183,6 +186,9 @@ fn read_latest<D: Disk>(
             Err(Unusable::Image { error: ImageError::OtherLimits, .. }) => {
                 return Err(KeeperError::OtherLimits);
             }
+            Err(Unusable::File(Flaw::Unreadable(source))) => {
+                return Err(KeeperError::Unread { name: name_of(head.number), source });
+            }
             Err(why @ (Unusable::File(_) | Unusable::Image { .. })) => {
                 return flawed(head.number, why.to_string());
             }
@@ -206,17 +212,12 @@ impl Unusable {
     }
 }
 
-fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Result<Reader<D::File>, Flaw>, KeeperError> {
-    let name = name_of(number);
-    let file = disk.open(&name).map_err(KeeperError::io(format!("open {name}")))?;
-    Ok(Reader::open(file).and_then(|reader| {
-        let is_named = reader.head().number == number;
-        if is_named {
-            Ok(reader)
-        } else {
-            Err(Flaw::Damaged { offset: 0, what: "it has another file's name" })
-        }
-    }))
+fn open_file<D: Disk>(disk: &mut D, number: u64) -> Result<Reader<D::File>, Flaw> {
+    let reader = Reader::open(disk.open(&name_of(number)).map_err(Flaw::Unreadable)?)?;
+    if reader.head().number != number {
+        return Err(Flaw::Damaged { offset: 0, what: "it has another file's name" });
+    }
+    Ok(reader)
 }
 
 fn take_all<F: DiskFile>(

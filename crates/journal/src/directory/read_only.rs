@@ -6,14 +6,15 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{LOCK, RealFile, holder, names};
+use super::{LOCK, RealFile, locked, names};
 use crate::{Capacity, Disk, Error};
 
-/// A directory for tools that read a journal. While it is open, daemons can't open it, if there is
-/// a lock file; other readers can.
+/// A directory for tools that read a journal. While it is open, daemons can't open it; other
+/// readers can.
 #[derive(Debug)]
 pub struct ReadOnly {
     path: PathBuf,
+    _directory: File,
     _lock: Option<File>,
 }
 
@@ -26,14 +27,20 @@ impl ReadOnly {
         let path = path.into();
         let failed = |source| Error::Directory { directory: path.clone(), source: Arc::new(source) };
         std::fs::read_dir(&path).map_err(failed)?;
-        let mut lock = match File::open(path.join(LOCK)) {
+        let _directory = File::open(&path).map_err(failed)?;
+        if let Err(TryLockError::WouldBlock) = _directory.try_lock_shared() {
+            return Err(locked(&path));
+        }
+        let lock = match File::open(path.join(LOCK)) {
             Ok(lock) => lock,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ReadOnly { path, _lock: None }),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok(ReadOnly { path, _directory, _lock: None });
+            }
             Err(source) => return Err(failed(source)),
         };
         match lock.try_lock_shared() {
-            Ok(()) => Ok(ReadOnly { path, _lock: Some(lock) }),
-            Err(TryLockError::WouldBlock) => Err(Error::Locked { pid: holder(&mut lock), directory: path }),
+            Ok(()) => Ok(ReadOnly { path, _directory, _lock: Some(lock) }),
+            Err(TryLockError::WouldBlock) => Err(locked(&path)),
             Err(TryLockError::Error(source)) => Err(failed(source)),
         }
     }

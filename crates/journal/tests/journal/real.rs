@@ -54,6 +54,8 @@ fn a_second_process_is_refused_by_the_lock() {
     let Error::Locked { directory, pid } = &error else { panic!("{error}") };
     assert_eq!((directory, pid), (&path, &std::process::id().to_string()));
     assert!(error.to_string().contains(&format!("{} is in use by process {pid}", path.display())), "{error}");
+    fs::remove_file(path.join("LOCK")).unwrap();
+    assert!(matches!(Directory::open(&path), Err(Error::Locked { .. })), "also without the file");
     drop(first);
     Directory::open(&path).unwrap();
 }

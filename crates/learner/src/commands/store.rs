@@ -90,6 +90,7 @@ fn look(directory: &Path, cluster: Option<&Path>) -> Result<Looked, String> {
         }
         error @ (KeeperError::OtherLimits
         | KeeperError::OtherEngine
+        | KeeperError::Unread { .. }
         | KeeperError::Io { .. }
         | KeeperError::OtherLearner { .. }
         | KeeperError::Format { .. }) => error.to_string(),

@@ -25,6 +25,21 @@ pub struct Health {
     /// When others will refuse its certificate, in seconds since 1970. Absent if connections aren't
     /// encrypted.
     pub certified_until: Option<u64>,
+    /// Whether its disk takes no writes.
+    pub is_read_only: bool,
+    /// Whether its data directory is in memory, and so is lost when the host stops.
+    pub is_in_memory: bool,
+}
+
+impl Health {
+    /// What is wrong with its disk.
+    pub(super) fn trouble(&self) -> Option<String> {
+        let troubles = [
+            (self.is_read_only, "its disk is read-only"),
+            (self.is_in_memory, "its data is in memory (tmpfs), and is lost when its host stops"),
+        ];
+        troubles.into_iter().find(|(has, _)| *has).map(|(_, text)| text.into())
+    }
 }
 
 impl From<Events> for Health {
@@ -34,6 +49,8 @@ impl From<Events> for Health {
             free_bytes: health.free_bytes,
             slowest_sync_us: counts.synced.within_us(1.0),
             certified_until: health.certified_until,
+            is_read_only: health.is_read_only,
+            is_in_memory: health.is_in_memory,
         }
     }
 }

@@ -197,10 +197,11 @@ fn golden_bytes_of_a_viewers_question_and_its_answer() {
     let what = What::Sent(Brief::Accepted { ballot: ballot(), slots });
     let event = Noted { seq: 6, at_us: 7, sync_us: 8, peer: ProposerId(2).into(), what };
     let counts = Counts { writes: 1, reads: 2, ..Counts::default() };
-    let health = Health { version: "0.1.0".into(), free_bytes: Some(7), certified_until: None };
+    let health =
+        Health { version: "0.1.0".into(), free_bytes: Some(7), is_in_memory: true, ..Health::default() };
     let events = Events { life: 3, now_us: 9, events: vec![event], upto: 6, overwritten: 4, counts, health };
     let expected = concat!(
-        "cb000000",                                 // length of what follows
+        "cd000000",                                 // length of what follows
         "00000000",                                 // no head: an aside
         "01000000",                                 // Aside::Events
         "0300000000000000",                         // life
@@ -221,6 +222,7 @@ fn golden_bytes_of_a_viewers_question_and_its_answer() {
         "00000000000000000000000000000000",         // no turn
         "0500000000000000302e312e30",               // the version
         "01070000000000000000",                     // free bytes, no certificate
+        "0001",                                     // writable, in memory
     );
     assert_eq!(bytes(&Aside::Events(events.into())), expected);
     let message = body(&Message::Acceptor(accept()));

@@ -106,6 +106,16 @@ pub(crate) fn draw_around(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> 
     faults
 }
 
+/// Draws failed reads of learners.
+pub(crate) fn draw_reads(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
+    let count = if random.happens(500) { random.between(1, 8) } else { 0 };
+    let mut read = || {
+        let (node, reads) = (some_learner(random, plan), random.magnitude(1, 40) - 1);
+        (random.between(0, plan.faulty_us), Fault::CheckpointUnread { node, reads })
+    };
+    (0..count).map(|_| read()).collect()
+}
+
 /// Draws the faults of learners' stores.
 pub(crate) fn draw_of_stores(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
     let mut faults = Vec::new();

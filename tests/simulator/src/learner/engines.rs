@@ -8,6 +8,7 @@ use synod_engine::stores::open_stores;
 use synod_engine::{CheckpointWriter, DiskStorage, Options as Bounds, Step};
 use synod_journal::Directory;
 use synod_journal::memory::MemoryDisk;
+use synod_journal::trouble::Trouble;
 use synod_learner::{Checkpoint, Config, Learner};
 use synod_protocol::Slot;
 use synod_protocol::message::ToLearner;
@@ -129,9 +130,9 @@ pub(crate) struct Opened {
 }
 
 /// A learner whose keys lie in memory, with checkpoint files.
-pub(super) fn open_files(disk: MemoryDisk, config: Config, chunk_bytes: u64) -> Result<Opened, String> {
+pub(super) fn open_files(disk: MemoryDisk, config: Config, chunk_bytes: u64) -> Result<Opened, Trouble> {
     let options = Options { chunk_bytes, ..Options::new(config.id, config.limits, 0) };
-    let (keep, recovered) = CheckpointFiles::open(disk, options).map_err(|error| error.to_string())?;
+    let (keep, recovered) = CheckpointFiles::open(disk, options)?;
     let Recovered { machine, cluster, set_aside } = recovered;
     let role = Learner::recovered(config, machine, cluster);
     let empty: Empty<_> = Box::new(|_: &_| Ok(Some(MemoryStorage::default())));

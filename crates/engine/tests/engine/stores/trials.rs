@@ -94,3 +94,23 @@ pub(crate) fn an_owner_after_a_longer_one() {
     assert_eq!(opened(&folder).machine.applied(), slot);
     std::fs::remove_dir_all(&folder).unwrap();
 }
+
+pub(crate) fn foreign_files() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("foreign-{}", std::process::id()));
+    let Opened { mut machine, stores: mut keep, .. } = opened(&folder);
+    let slot = apply(&mut machine, 3);
+    assert_eq!(keep_all(&mut keep, &mut machine), Some(slot));
+    drop((machine, keep));
+    let names =
+        [".nfs0001", "lost+found/#12", "0~", "00", "v1.bak", "version", "checkpoint-notes", "store-1.old/x"];
+    let paths =
+        ["", "store-1", "store-1/tables"].map(|place| names.map(|name| folder.join(place).join(name)));
+    for path in paths.as_flattened() {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, "foreign").unwrap();
+    }
+    let found = opened(&folder);
+    assert_eq!((found.machine.applied(), found.set_aside), (slot, None));
+    assert_eq!(paths.as_flattened().iter().find(|path| !path.exists()), None);
+    std::fs::remove_dir_all(&folder).unwrap();
+}
