@@ -43,5 +43,6 @@ mod shell;
 mod steady;
 mod strangers;
 mod supervisor;
+mod troubles;
 mod updates;
 mod votes;

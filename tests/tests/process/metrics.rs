@@ -15,7 +15,7 @@ use synod_tests::{DEADLINE, Daemons, compile, new_folder};
 const SECRET: &str = "hidden-from-everybody";
 
 /// Asks a process over HTTP. Returns the code and the text.
-async fn get(daemons: &Daemons, node: NodeId, path: &str) -> (u16, String) {
+pub(crate) async fn get(daemons: &Daemons, node: NodeId, path: &str) -> (u16, String) {
     let address = format!("http://{}{path}", daemons.cluster.address(node).unwrap());
     let ask = move || {
         let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();

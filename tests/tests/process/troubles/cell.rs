@@ -1,0 +1,177 @@
+//! One cell of the matrix: a trouble comes and goes, while a client puts and lists at the gateway.
+
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::net::TcpStream;
+use std::os::unix::fs::symlink;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::site::{GATEWAY, Site, Unit};
+use super::{How, Meanwhile, Victim, When};
+
+const LASTS: Duration = Duration::from_secs(10);
+/// Pause between two puts while the trouble lasts.
+const PACE: Duration = Duration::from_millis(300);
+/// Puts after which there are checkpoints, and the acceptor has dropped its first votes.
+const FIRST_PUTS: usize = 12;
+
+/// Returns how long after the trouble a put had succeeded, and how often the victim has ended.
+pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) -> (Duration, u32) {
+    let (mut site, mut load) = (Site::formed(victim, how), Load::default());
+    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "a put before the trouble"));
+    if when != When::InService {
+        site.victim().kill();
+    }
+    let crowd = begin(&mut site, how);
+    let (began, before, mut rounds) = (Instant::now(), load.acknowledged.len(), 0);
+    site.wait_for("the trouble to strike, and to have its effect", |site| {
+        if began.elapsed() >= rounds * PACE {
+            rounds += 1;
+            load.step(site);
+            if rounds % 4 == 0 {
+                // A caller, for a process that would need no new connection.
+                drop(knock(site));
+                if when == When::AtManyStarts {
+                    site.victim().kill();
+                }
+            }
+        }
+        let has_effect = match meanwhile {
+            Meanwhile::Serves => load.acknowledged.len() > before,
+            Meanwhile::Ends => site.victim().ends > 0,
+            Meanwhile::RunsOn | Meanwhile::Returns => true,
+        };
+        began.elapsed() >= LASTS && has_effect && has_struck(site, how, &crowd)
+    });
+    drop(crowd);
+    end(&mut site, how);
+    let over = Instant::now();
+    load.succeed(&mut site, "a put after the trouble");
+    let (took, ends) = (over.elapsed(), site.victim().ends);
+    // It goes on beyond the room that it had, and its disk has everything too.
+    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "more puts"));
+    site.units.iter_mut().for_each(Unit::kill);
+    load.succeed(&mut site, "a put after all were killed");
+    for (place, unit) in site.units.iter().enumerate() {
+        let may_end = place == site.victim && matches!(meanwhile, Meanwhile::Returns | Meanwhile::Ends);
+        assert!(may_end || unit.ends == 0, "process {place} has ended");
+    }
+    for entry in fs::read_dir(site.folder.join("l1")).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(!name.to_string_lossy().starts_with("unusable"), "a sound file was set aside: {name:?}");
+    }
+    (took, ends)
+}
+
+fn knock(site: &Site) -> Option<TcpStream> {
+    TcpStream::connect_timeout(&site.address(site.victim).parse().unwrap(), LASTS).ok()
+}
+
+/// Returns the connections of a crowd.
+fn begin(site: &mut Site, how: How) -> Vec<TcpStream> {
+    let data = site.data();
+    match how {
+        How::Calls(..) | How::Unconfigured => site.switch.set(true),
+        How::Away => {
+            fs::create_dir(data.with_extension("away")).unwrap();
+            exchange(site);
+        }
+        How::Unlocked => fs::remove_file(data.join("LOCK")).unwrap(),
+        How::Crowd => return (0..110).map(|_| knock(site).unwrap()).collect(),
+        How::Moved => {
+            symlink("127.0.0.2", data.with_extension("new")).unwrap();
+            fs::rename(data.with_extension("new"), data.with_extension("test")).unwrap();
+        }
+        How::Stopped => site.victim().signal(Signal::STOP),
+    }
+    Vec::new()
+}
+
+fn has_struck(site: &Site, how: How, crowd: &[TcpStream]) -> bool {
+    match how {
+        How::Calls(..) | How::Unconfigured => site.switch.has_struck(),
+        How::Away | How::Unlocked => site.data().join("LOCK").exists(),
+        How::Crowd => crowd.iter().any(|mut caller| {
+            caller.set_nonblocking(true).unwrap();
+            !caller.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        }),
+        How::Moved => knock(site).is_some(),
+        // No process can escape that signal.
+        How::Stopped => true,
+    }
+}
+
+fn end(site: &mut Site, how: How) {
+    match how {
+        How::Calls(..) | How::Unconfigured => site.switch.set(false),
+        How::Away => exchange(site),
+        How::Stopped => site.victim().signal(Signal::CONT),
+        How::Unlocked | How::Crowd | How::Moved => {}
+    }
+}
+
+/// Puts another directory at the victim's path in one step, as a mount does.
+fn exchange(site: &Site) {
+    renameat_with(CWD, site.data(), CWD, site.data().with_extension("away"), RenameFlags::EXCHANGE).unwrap();
+}
+
+/// A client. In each round it puts a new key, and lists all. Keys are digits, read as base64.
+#[derive(Default)]
+struct Load {
+    acknowledged: Vec<String>,
+    rounds: u32,
+    /// The round under way. Returns its key if the put has succeeded, and the list if that has.
+    round: Option<JoinHandle<(Option<String>, Option<Value>)>>,
+}
+
+impl Load {
+    /// Checks the round if it has ended. Returns whether both calls have succeeded.
+    fn check(&mut self) -> bool {
+        let Some(round) = self.round.take_if(|round| round.is_finished()) else { return false };
+        let (key, list) = round.join().unwrap();
+        self.acknowledged.extend(key.clone());
+        let Some(list) = list else { return false };
+        let found = list["kvs"].as_array().map_or(&[][..], Vec::as_slice);
+        for key in &self.acknowledged {
+            let copies = found.iter().filter(|found| found["key"] == *key && found["value"] == key.repeat(9));
+            assert_eq!(copies.count(), 1, "S8: {key} was acknowledged, and the list is {list}");
+        }
+        key.is_some()
+    }
+
+    /// Begins the next round, unless one is under way.
+    fn step(&mut self, site: &Site) {
+        self.check();
+        if self.round.is_none() {
+            self.rounds += 1;
+            let (address, key) = (site.address(GATEWAY), format!("{:08}", self.rounds));
+            self.round = Some(std::thread::spawn(move || {
+                let put = call(&address, "put", json!({"key": key, "value": key.repeat(9)}));
+                (put.map(|_| key), call(&address, "range", json!({"key": "AA==", "range_end": "AA=="})))
+            }));
+        }
+    }
+
+    /// Waits until a round that begins from here on has succeeded.
+    fn succeed(&mut self, site: &mut Site, what: &str) {
+        let before = self.rounds;
+        site.wait_for(what, |site| {
+            let has_succeeded = self.check() && self.rounds > before;
+            if !has_succeeded {
+                self.step(site);
+            }
+            has_succeeded
+        });
+    }
+}
+
+fn call(address: &str, name: &str, request: Value) -> Option<Value> {
+    let config = ureq::Agent::config_builder().proxy(None).timeout_global(Some(Duration::from_secs(3)));
+    let answer = config.build().new_agent().post(format!("http://{address}/v3/kv/{name}")).send_json(request);
+    answer.ok()?.body_mut().read_json().ok()
+}

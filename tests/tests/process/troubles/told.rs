@@ -1,0 +1,138 @@
+//! What processes say of their troubles, and what they refuse.
+
+use std::path::Path;
+
+use rustix::io::Errno;
+use synod_client::{Client, Options};
+use synod_protocol::{AcceptorId, LearnerId, NodeId};
+use synod_tests::{DEADLINE, Daemons, command, connect};
+
+use super::site::{Switch, TUNING};
+use crate::learners::{put, wait_until_synced};
+use crate::metrics::get;
+
+const A1: NodeId = NodeId::Acceptor(AcceptorId(1));
+const L1: NodeId = NodeId::Learner(LearnerId(1));
+
+/// Starts a node whose calls can be made to fail. A learner has the disk engine.
+fn start(daemons: &mut Daemons, node: NodeId, calls: &str, error: Errno, is_on: bool) -> Switch {
+    let (data, mut switch) = (daemons.data_dir(node), None);
+    daemons.start_as(node, |command| {
+        command.env("SYNOD_ENGINE", "disk");
+        switch.insert(Switch::new(command, calls, error.raw_os_error(), &data)).set(is_on);
+    });
+    switch.unwrap()
+}
+
+async fn formed(node: NodeId, calls: &str, error: Errno) -> (Daemons, Switch) {
+    let mut daemons = Daemons::prepare("told", (1, 1, 1), TUNING);
+    let switch = start(&mut daemons, node, calls, error, false);
+    daemons.start_all();
+    daemons.form().await;
+    put(&daemons, 1, 10).await.close().await.unwrap();
+    wait_until_synced(&daemons, LearnerId(1), 4).await;
+    (daemons, switch)
+}
+
+async fn logs(daemons: &Daemons, node: NodeId, text: &str) {
+    daemons.wait_for(text, async |daemons| daemons.log(node).contains(text).then_some(())).await;
+}
+
+fn status(daemons: &Daemons) -> String {
+    let output = command("synod").arg("--cluster").arg(&daemons.file).arg("status").output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn a_read_only_disk_is_told_and_waited_for() {
+    let (mut daemons, switch) = formed(A1, "open-to-write", Errno::ROFS).await;
+    switch.set(true);
+    assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 isn't ready: its disk is read-only\n".into()));
+    assert!(status(&daemons).contains("its disk is read-only"));
+    switch.set(false);
+    assert!(!status(&daemons).contains("read-only"));
+    daemons.kill(A1);
+    start(&mut daemons, A1, "open-to-write", Errno::ROFS, true);
+    logs(&daemons, A1, "waits for its disk").await;
+    daemons.stop(A1).await;
+}
+
+#[tokio::test]
+async fn data_in_memory_is_told() {
+    let mut daemons = Daemons::prepare("synod-in-memory", (1, 1, 1), "");
+    let memory = Path::new("/dev/shm").join(daemons.folder.file_name().unwrap());
+    if let Err(error) = std::fs::create_dir(&memory) {
+        return eprintln!("SKIPPED: no /dev/shm: {error}");
+    }
+    std::os::unix::fs::symlink(&memory, daemons.data_dir(L1)).unwrap();
+    daemons.start(L1);
+    daemons.wait_for("l1", async |daemons| daemons.status(L1).await).await;
+    let status = status(&daemons);
+    daemons.stop(L1).await;
+    std::fs::remove_dir_all(memory).unwrap();
+    assert!(
+        status.contains("in memory (tmpfs)") && daemons.log(L1).contains("in memory (tmpfs)"),
+        "{status}"
+    );
+}
+
+#[tokio::test]
+async fn a_failed_read_of_a_table_is_tried_again() {
+    let (mut daemons, _) = formed(L1, "read", Errno::IO).await;
+    daemons.stop(L1).await;
+    let switch = start(&mut daemons, L1, "read", Errno::IO, true);
+    logs(&daemons, L1, "waits for its disk").await;
+    switch.set(false);
+    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    client.get("key-0").await.unwrap();
+    switch.set(true);
+    let passes = async {
+        let again = async |daemons: &Daemons| daemons.log(L1).matches("waits for its disk").nth(1).map(drop);
+        daemons.wait_for("a read to fail", again).await;
+        switch.set(false);
+    };
+    let (found, ()) = tokio::join!(client.get("key-1"), passes);
+    assert_eq!(found.unwrap().value.as_deref(), Some(&b"value-1"[..]));
+}
+
+#[tokio::test]
+async fn clients_leave_files_for_segments_checkpoints_and_members() {
+    for node in [A1, L1] {
+        let (mut daemons, _) = formed(node, "few-files", Errno::MFILE).await;
+        let (client, mut crowd) = (put(&daemons, 2, 1).await, Vec::new());
+        for _ in 0..100 {
+            crowd.extend(connect(&daemons.cluster, node).await);
+        }
+        assert!((10..100).contains(&crowd.len()), "{} were let in", crowd.len());
+        daemons.kill(synod_protocol::ProposerId(1));
+        daemons.start_all();
+        for _ in 0..40 {
+            client.put("key", "value").await.unwrap();
+        }
+        assert!(!daemons.log(node).contains("Too many open files"), "{}", daemons.log(node));
+    }
+}
+
+#[tokio::test]
+async fn the_directory_of_another_role_is_refused() {
+    let (mut daemons, _) = formed(L1, "", Errno::IO).await;
+    daemons.kill_all();
+    for (from, to) in [("a1", "other"), ("l1", "a1"), ("other", "l1")] {
+        std::fs::rename(daemons.folder.join(from), daemons.folder.join(to)).unwrap();
+    }
+    for (node, whose) in [(L1, "of an acceptor (a1), not of l1"), (A1, "of a learner (l1), not of a1")] {
+        daemons.start(node);
+        let (code, log) = daemons.ended(node).await;
+        assert!(code == Some(3) && log.contains(whose), "{code:?}: {log}");
+    }
+}
+
+#[test]
+fn units_give_up_only_after_codes_2_and_3() {
+    for unit in ["role@", "gateway"] {
+        let path = format!("{}/../deploy/systemd/{unit}.service", env!("CARGO_MANIFEST_DIR"));
+        let text = std::fs::read_to_string(path).unwrap();
+        let (unit, service) = text.split_once("[Service]").unwrap();
+        assert!(unit.contains("\nStartLimitIntervalSec=0\n") && service.contains("\nRestart=always\n"));
+    }
+}
