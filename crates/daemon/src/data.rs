@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
-use synod_journal::directory::lock_file;
+use synod_journal::directory::{LOCK, lock_file};
 use synod_journal::trouble::{Meaning, Trouble, is_missing};
 use synod_protocol::NodeId;
 use tokio::time::{Duration, Instant};
@@ -83,10 +83,7 @@ impl Data {
 
     /// Whether its disk takes no writes.
     pub(crate) fn is_read_only(&self) -> bool {
-        // After an error, ext4 may refuse writes without showing it in its flags.
-        let opened = File::options().write(true).open(&self.lock);
-        opened.is_err_and(|error| error.kind() == ErrorKind::ReadOnlyFilesystem)
-            || statvfs(&self.directory).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY))
+        is_read_only(&self.directory)
     }
 
     /// Free room on its disk.
@@ -147,6 +144,14 @@ impl Data {
         }
         Ok(true)
     }
+}
+
+/// Whether the disk of a data directory takes no writes.
+pub(crate) fn is_read_only(directory: &Path) -> bool {
+    // After an error, ext4 may refuse writes without showing it in its flags.
+    let opened = File::options().write(true).open(directory.join(LOCK));
+    opened.is_err_and(|error| error.kind() == ErrorKind::ReadOnlyFilesystem)
+        || statvfs(directory).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// Writes the name of its holder into the second line of a lock file. It is only for messages.

@@ -18,7 +18,7 @@ use tokio::time::{Duration, Instant, sleep};
 use tracing::{debug, info, warn};
 
 use crate::connection::{Errand, Input, Inputs, Task};
-use crate::web;
+use crate::{opening, web};
 
 /// Most handshakes under way.
 pub(crate) const HANDSHAKES: usize = 1_024;
@@ -133,6 +133,10 @@ async fn meet(
     let handshake = async {
         match synod_link::arrive(&file, node, stream).await? {
             Arrival::Greeted(greeting, caller) => {
+                let waiting = opening::waiting().clone();
+                if let Some(why) = waiting {
+                    return caller.reply(&Greeting::Refused(why)).await;
+                }
                 if inputs.0.wait_for(Option::is_some).await.is_ok() {
                     inputs.send(Visit::Greeted(connection, address, greeting.into(), caller));
                 }

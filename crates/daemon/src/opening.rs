@@ -2,18 +2,24 @@
 //!
 //! Each attempt begins with the path, like a new process: meanwhile a volume may be mounted there.
 
-use std::cell::LazyCell;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_journal::Directory;
 use synod_journal::directory::LOCK;
 use synod_journal::trouble::{Meaning, Trouble, patiently};
 use synod_protocol::NodeId;
+use synod_protocol::hello::Refused;
 
-use crate::data::{Data, name_in, roles_in};
+use crate::data::{Data, is_read_only, name_in, roles_in};
 use crate::{Failure, Kind, Setup};
+
+/// What callers are told while this process waits for its disk.
+pub(crate) fn waiting() -> MutexGuard<'static, Option<Refused>> {
+    static WAITING: Mutex<Option<Refused>> = Mutex::new(None);
+    WAITING.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 impl Setup {
     /// Locks the data directory at `path`, creating it when absent, and lets `read` recover from
@@ -31,31 +37,27 @@ impl Setup {
                 |Trouble { meaning, text }| Trouble::new(meaning, format!("{}: {text}", path.display()));
             Ok((data, read(directory).map_err(|error| named(error.into()))?))
         };
-        let waiting = LazyCell::new(|| self.lifeline.then(end_with_input));
         let meaning = |trouble: &Trouble| {
             if trouble.meaning == Meaning::Passing {
-                LazyCell::force(&waiting);
+                let why = Refused::WaitsForDisk { refused_by: self.node, is_read_only: is_read_only(path) };
+                if waiting().replace(why).is_none() && self.lifeline {
+                    synod_console::on_end_of_input(end_if_waiting);
+                }
             }
             trouble.meaning
         };
         let (data, recovered) = patiently(Duration::MAX, meaning, &mut attempt)?;
-        drop(waiting);
+        *waiting() = None;
         Ok((Setup { data: Some(data), ..self }, recovered))
     }
 }
 
-/// While the result lives, the end of standard input ends the process at once. Recovery may be
-/// interrupted anywhere (I16).
-fn end_with_input() -> Arc<()> {
-    let waiting = Arc::new(());
-    let seen = Arc::downgrade(&waiting);
-    synod_console::on_end_of_input(move || {
-        if seen.strong_count() > 0 {
-            synod_console::log::flush();
-            std::process::exit(0);
-        }
-    });
-    waiting
+/// Recovery may be interrupted anywhere (I16). After it, the run loop holds the lifeline.
+fn end_if_waiting() {
+    if waiting().is_some() {
+        synod_console::log::flush();
+        std::process::exit(0);
+    }
 }
 
 /// Fails if the directory has data, and all of it is another role's.

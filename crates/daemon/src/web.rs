@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use crate::connection::Errand;
 use crate::listener::Entrance;
-use crate::metrics;
+use crate::{metrics, opening};
 
 /// Answers one request.
 pub(crate) async fn serve(file: &Cluster, stream: Stream, address: SocketAddr, inputs: &Entrance) {
@@ -39,6 +39,9 @@ pub(crate) async fn serve(file: &Cluster, stream: Stream, address: SocketAddr, i
 async fn answer(path: &str, is_trusted: bool, inputs: &Entrance) -> (StatusCode, String) {
     if path == "/livez" {
         return (StatusCode::OK, "ok\n".into());
+    }
+    if let Some(why) = &*opening::waiting() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
     }
     let (ask, answer) = oneshot::channel();
     inputs.errand(Errand::Measure(ask));

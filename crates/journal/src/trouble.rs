@@ -7,6 +7,7 @@
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
@@ -77,7 +78,8 @@ pub fn is_missing(error: &io::Error) -> bool {
 #[must_use]
 pub fn may_pass(error: &(dyn Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
-    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let mut causes = causes
+        .filter_map(|cause| cause.downcast_ref::<Arc<io::Error>>().map(Arc::as_ref).or(cause.downcast_ref()));
     causes.any(|cause| cause.raw_os_error().is_some() && Meaning::of_read(cause) == Meaning::Passing)
 }
 

@@ -47,6 +47,14 @@ pub const GATEWAY: &str = "gateway";
 pub struct KeysError {
     path: PathBuf,
     why: String,
+    /// The system's error, if the file can't be read.
+    source: Option<Arc<io::Error>>,
+}
+
+impl KeysError {
+    fn unread(path: &Path, error: io::Error) -> KeysError {
+        KeysError { path: path.into(), why: error.to_string(), source: Some(error.into()) }
+    }
 }
 
 /// The certificate and key of one process, ready to be used.
@@ -121,7 +129,7 @@ fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Keys, Ke
 
 /// Without an authority, callers need no certificate.
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Keys, KeysError> {
-    let refuse = |path: &Path, why: String| KeysError { path: path.into(), why };
+    let refuse = |path: &Path, why: String| KeysError { path: path.into(), why, source: None };
     let own = |error: rustls::Error| refuse(file, in_words(&error));
     let mut roots = RootCertStore::empty();
     if let Some(authority) = authority {
@@ -130,7 +138,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Key
         }
     }
     let chain = certificates(file)?;
-    let key = PrivateKeyDer::from_pem_file(file)
+    let key = PrivateKeyDer::from_pem_slice(&fs::read(file).map_err(|error| KeysError::unread(file, error))?)
         .map_err(|_| refuse(file, "it has no private key beside the certificate".into()))?;
     let mode = fs::metadata(file).map(|metadata| metadata.permissions().mode()).unwrap_or_default();
     if mode & 0o007 != 0 {
@@ -195,8 +203,8 @@ fn end(others: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Result<
 
 /// The certificates in a file: at least one.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, KeysError> {
-    let refuse = |why: String| KeysError { path: path.into(), why };
-    let text = fs::read(path).map_err(|error| refuse(error.to_string()))?;
+    let refuse = |why: String| KeysError { path: path.into(), why, source: None };
+    let text = fs::read(path).map_err(|error| KeysError::unread(path, error))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let all = all.map_err(|error| refuse(error.to_string()))?;
     if all.is_empty() { Err(refuse("it has no certificate".into())) } else { Ok(all) }

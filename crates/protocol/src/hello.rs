@@ -225,6 +225,14 @@ pub enum Refused {
         /// Who called.
         from: NodeId,
     },
+    /// It can't open its data yet.
+    #[error("{refused_by} waits: its disk {}", if *is_read_only { "is read-only" } else { "has no room or can't be read; its log says more" })]
+    WaitsForDisk {
+        /// Who refused.
+        refused_by: NodeId,
+        /// Whether the disk takes no writes.
+        is_read_only: bool,
+    },
 }
 
 impl Refused {

@@ -77,7 +77,7 @@ impl Source {
 }
 
 fn stamp(path: &Path) -> Result<Stamp, KeysError> {
-    let file = fs::metadata(path).map_err(|error| KeysError { path: path.into(), why: error.to_string() })?;
+    let file = fs::metadata(path).map_err(|error| KeysError::unread(path, error))?;
     Ok((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
 }
 

@@ -128,8 +128,10 @@ SENDING(send, (int fd, const void *from, size_t n, int flags), (fd, from, n, fla
 
 ssize_t recv(int fd, void *to, size_t n, int flags) {
     if (NAMED("deaf") && is_silent(fd)) {
-        while (REAL(recv)(fd, to, n, 0) > 0) continue;
-        return errno = EAGAIN, -1;
+        // Its end gets through: epoll tells of it anyway.
+        ssize_t got;
+        while ((got = REAL(recv)(fd, to, n, 0)) > 0) continue;
+        return got;
     }
     return ON("receive") && is_connection(fd) && fails() ? -1 : REAL(recv)(fd, to, n, flags);
 }

@@ -54,7 +54,20 @@ async fn a_read_only_disk_is_told_and_waited_for() {
     daemons.kill(A1);
     start(&mut daemons, A1, "open-to-write", Errno::ROFS, true);
     logs(&daemons, A1, "waits for its disk").await;
+    let told = async |daemons: &Daemons| status(daemons).contains("its disk is read-only").then_some(());
+    daemons.wait_for("status to tell it", told).await;
+    assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 waits: its disk is read-only\n".into()));
     daemons.stop(A1).await;
+}
+
+#[tokio::test]
+async fn a_failed_read_of_a_certificate_is_no_wrong_start() {
+    let mut daemons = Daemons::prepare("unread-keys", (1, 1, 1), "");
+    daemons.encrypt();
+    let keys = daemons.folder.join("keys");
+    daemons.start_as(A1, |command| Switch::new(command, "read", Errno::IO.raw_os_error(), &keys).set(true));
+    let (code, log) = daemons.ended(A1).await;
+    assert!(code == Some(1) && log.contains("Input/output error"), "{code:?}: {log}");
 }
 
 #[tokio::test]
