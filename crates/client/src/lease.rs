@@ -31,6 +31,9 @@ const IN_ONE_CALL: usize = 1_024;
 /// acknowledged was sent, if no learner's clock is more than a sixteenth too fast. From that moment
 /// on it counts as lost here. But a program that was paused may notice late: don't rely on a lease
 /// where something must never be done twice, pass a fencing token on (see [`Lock`](crate::Lock)).
+///
+/// The time of an outage doesn't count in the cluster. So a lost lease is renewed until it has
+/// surely [ended](Lease::ended). If a renewal succeeds, it never ended, and is no longer lost.
 #[derive(Debug)]
 pub struct Lease {
     id: LeaseId,
@@ -63,6 +66,12 @@ impl Lease {
         let _is_over = is_lost.wait_for(|is_lost| *is_lost).await;
     }
 
+    /// Waits until the cluster says that it has ended. During an outage, this goes on waiting.
+    pub async fn ended(&self) {
+        // The task that renews drops its end of the channel then.
+        let _has_ended = self.is_lost.clone().wait_for(|_| false).await.is_err();
+    }
+
     /// Ends it at once, and removes its keys.
     pub async fn revoke(mut self) -> Result<(), CallError> {
         self.is_revoked = true;
@@ -93,11 +102,16 @@ impl Client {
     /// # }
     /// ```
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, CallError> {
+        self.kept_lease(ttl, false).await
+    }
+
+    /// `gives_up`: renewals end once the lease may have ended.
+    pub(crate) async fn kept_lease(&self, ttl: Duration, gives_up: bool) -> Result<Lease, CallError> {
         let (sent, ttl) = (Instant::now(), ttl.max(SHORTEST));
         let id = self.grant(ttl).await?;
         let (lost, is_lost) = watch::channel(false);
         let (until, ends) = watch::channel(sent + ttl);
-        let kept = Kept { id, ttl, until, next: sent + ttl / 3, lost };
+        let kept = Kept { id, ttl, until, next: sent + ttl / 3, gives_up, lost };
         let keeper = self.keeper.get_or_init(|| {
             let (keeper, granted) = mpsc::unbounded_channel();
             tokio::spawn(keep(self.weak(), granted));
@@ -176,23 +190,34 @@ impl Client {
         let mut gone = Vec::new();
         let mut parts: Vec<&[LeaseId]> = leases.chunks(IN_ONE_CALL).collect();
         while let Some(part) = parts.pop() {
-            let ended = self.operate(Operation::Renew { leases: lease_bytes(part) }).await;
-            let ended = match ended {
-                Ok(At { value: Outcome::LeasesRenewed { gone }, .. }) => gone,
+            match self.operate(Operation::Renew { leases: lease_bytes(part) }).await.map(|at| at.value) {
+                Ok(Outcome::LeasesRenewed { gone: 0 }) => {}
+                Ok(Outcome::LeasesRenewed { gone: all }) if all == part.len() as u64 => {
+                    gone.extend_from_slice(part)
+                }
+                Ok(Outcome::LeasesRenewed { .. }) => gone.extend(self.ended_among(part).await?),
                 Ok(_) => return Err(CallError::Unknown),
                 // In a cluster for small values alone: in smaller parts.
-                Err(CallError::Failed(Failure::Refused(Refusal::ValueTooLong { .. }))) if part.len() > 1 => 1,
+                Err(CallError::Failed(Failure::Refused(Refusal::ValueTooLong { .. }))) if part.len() > 1 => {
+                    parts.extend(part.chunks(part.len().div_ceil(2)));
+                }
                 Err(error) => return Err(error),
-            };
-            if ended == part.len() as u64 {
-                gone.extend_from_slice(part);
-            } else if ended > 0 {
-                // The cluster tells how many, not which.
-                let (first, second) = part.split_at(part.len() / 2);
-                parts.extend([first, second]);
             }
         }
         Ok(gone)
+    }
+
+    /// Names the leases that have ended, with one round of reads. The reply to a renewal is kept in
+    /// every learner's state, so it has only their number.
+    async fn ended_among(&self, leases: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
+        let asked: Vec<_> = leases.iter().map(|id| self.leases_in(Keys::one(number(id.0.get())))).collect();
+        let mut ended = Vec::new();
+        for (lease, found) in leases.iter().zip(asked) {
+            if found.await?.is_empty() {
+                ended.push(*lease);
+            }
+        }
+        Ok(ended)
     }
 
     /// All leases that haven't ended, in the order of their numbers.
@@ -230,13 +255,16 @@ impl Client {
         Ok(self.leases_in(Keys::one(number(lease.0.get()))).await?.first().copied())
     }
 
-    async fn leases_in(&self, keys: Keys) -> Result<Vec<Granted>, CallError> {
+    /// Asks at once, before the answer is awaited.
+    fn leases_in(&self, keys: Keys) -> impl Future<Output = Result<Vec<Granted>, CallError>> {
         let (consistency, want) = (Consistency::Linearizable, Want::Leases);
         let look = Query { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
-        let ended = self.ask(Question::Look(look))?.await.unwrap_or(Err(Failure::Closed.into()));
-        match ended?.value {
-            Told::Leases(some) => Ok(some),
-            _ => Err(Failure::Closed.into()),
+        let asked = self.ask(Question::Look(look));
+        async move {
+            match asked?.await.unwrap_or(Err(Failure::Closed.into()))?.value {
+                Told::Leases(some) => Ok(some),
+                _ => Err(Failure::Closed.into()),
+            }
         }
     }
 

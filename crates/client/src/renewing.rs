@@ -1,4 +1,6 @@
 //! The task that renews a client's leases, many in one call.
+//!
+//! It tries until the cluster says that a lease has ended: a lease outlives an outage, however long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ pub(crate) struct Kept {
     pub(crate) until: watch::Sender<Instant>,
     /// When to renew it next.
     pub(crate) next: Instant,
+    /// Whether to stop once it may have ended: the holder of a lock has then stopped its work.
+    pub(crate) gives_up: bool,
     pub(crate) lost: watch::Sender<bool>,
 }
 
@@ -42,8 +46,8 @@ struct Renewed {
 pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceiver<Kept>) {
     let client = Arc::new(client);
     let mut kept: BTreeMap<LeaseId, Kept> = BTreeMap::new();
-    let mut renewals: JoinSet<Option<Renewed>> = JoinSet::new();
-    // There may be very many, so they are looked through only when one of them is due.
+    let mut renewals: JoinSet<Result<Renewed, Vec<LeaseId>>> = JoinSet::new();
+    // There may be very many, so they are looked through only for a renewal.
     let mut wake: Option<Instant> = None;
     loop {
         tokio::select! {
@@ -56,9 +60,12 @@ pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceive
                 None => return,
             },
             Some(renewed) = renewals.join_next(), if !renewals.is_empty() => {
-                if let Ok(Some(renewed)) = renewed {
-                    note_renewed(&mut kept, renewed);
+                match renewed {
+                    Ok(Ok(renewed)) => note_renewed(&mut kept, renewed, Instant::now()),
+                    Ok(Err(leases)) => note_failed(&mut kept, &leases, Instant::now()),
+                    Err(_) => {}
                 }
+                wake = next_wake(&kept);
                 continue;
             }
             () = sleep_until(wake) => {}
@@ -69,8 +76,11 @@ pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceive
         if !due.is_empty() {
             let client = Arc::clone(&client);
             renewals.spawn(async move {
-                let gone = client.upgrade()?.renew(&due).await.ok()?;
-                Some(Renewed { sent: now, leases: due, gone })
+                let Some(client) = client.upgrade() else { return Err(due) };
+                match client.renew(&due).await {
+                    Ok(gone) => Ok(Renewed { sent: now, leases: due, gone }),
+                    Err(_) => Err(due),
+                }
             });
         }
         wake = next_wake(&kept);
@@ -84,20 +94,21 @@ async fn sleep_until(wake: Option<Instant>) {
     }
 }
 
-/// Forgets leases that nobody holds any more, or that are lost.
+/// Tells of leases that may have ended. Forgets those that nobody holds any more.
 fn drop_over(kept: &mut BTreeMap<LeaseId, Kept>, now: Instant) {
     kept.retain(|_, lease| {
         let is_over = lease.ends() <= now;
         if is_over {
             lease.lost.send_replace(true);
         }
-        !is_over && !lease.lost.is_closed()
+        !(lease.lost.is_closed() || (is_over && lease.gives_up))
     });
 }
 
 /// When a lease is due, or lost.
 fn next_wake(kept: &BTreeMap<LeaseId, Kept>) -> Option<Instant> {
-    kept.values().map(|lease| lease.next.min(lease.ends())).min()
+    let wake = |lease: &Kept| if *lease.lost.borrow() { lease.next } else { lease.next.min(lease.ends()) };
+    kept.values().map(wake).min()
 }
 
 /// If a lease is due: all that are due soon, so that they are renewed together from then on.
@@ -113,15 +124,27 @@ fn take_due(kept: &mut BTreeMap<LeaseId, Kept>, now: Instant) -> Vec<LeaseId> {
     .collect()
 }
 
-fn note_renewed(kept: &mut BTreeMap<LeaseId, Kept>, Renewed { sent, leases, gone }: Renewed) {
+/// A renewal has failed: the next one comes sooner.
+fn note_failed(kept: &mut BTreeMap<LeaseId, Kept>, leases: &[LeaseId], now: Instant) {
     for id in leases {
-        if let Some(lease) = kept.get_mut(&id) {
-            lease.until.send_replace(lease.ends().max(sent + lease.ttl));
+        if let Some(lease) = kept.get_mut(id) {
+            lease.next = lease.next.min(now + lease.ttl / 12);
         }
     }
+}
+
+fn note_renewed(kept: &mut BTreeMap<LeaseId, Kept>, Renewed { sent, leases, gone }: Renewed, now: Instant) {
     for id in gone {
         if let Some(lease) = kept.remove(&id) {
             lease.lost.send_replace(true);
+        }
+    }
+    for id in leases {
+        if let Some(lease) = kept.get_mut(&id) {
+            lease.until.send_replace(lease.ends().max(sent + lease.ttl));
+            if lease.ends() > now {
+                lease.lost.send_if_modified(std::mem::take);
+            }
         }
     }
 }
@@ -137,8 +160,17 @@ mod tests {
     fn kept(leases: &[(u64, u32, Instant)]) -> BTreeMap<LeaseId, Kept> {
         let lease = |(id, ttl_s, sent): &(u64, u32, Instant)| {
             let (id, ttl) = (LeaseId(NonZeroU64::new(*id).unwrap()), SECOND * *ttl_s);
-            let until = watch::Sender::new(*sent + ttl);
-            (id, Kept { id, ttl, until, next: *sent + ttl / 3, lost: watch::channel(false).0 })
+            (
+                id,
+                Kept {
+                    id,
+                    ttl,
+                    until: watch::Sender::new(*sent + ttl),
+                    next: *sent + ttl / 3,
+                    gives_up: true,
+                    lost: watch::channel(false).0,
+                },
+            )
         };
         leases.iter().map(lease).collect()
     }
@@ -162,10 +194,27 @@ mod tests {
         let mut kept = kept(&[(1, 12, start), (2, 12, start)]);
         let leases: Vec<LeaseId> = kept.keys().copied().collect();
         let renewed = |sent, gone| Renewed { sent, leases: leases.clone(), gone };
-        note_renewed(&mut kept, renewed(start + SECOND * 4, vec![leases[1]]));
+        note_renewed(&mut kept, renewed(start + SECOND * 4, vec![leases[1]]), start);
         // The answer to an earlier one comes late.
-        note_renewed(&mut kept, renewed(start + SECOND, Vec::new()));
+        note_renewed(&mut kept, renewed(start + SECOND, Vec::new()), start);
         assert_eq!(kept.into_values().map(|lease| lease.ends()).collect::<Vec<_>>(), [start + SECOND * 16]);
+    }
+
+    #[test]
+    fn a_lease_that_may_have_ended_is_tried_until_a_fresh_renewal_is_acknowledged() {
+        let start = Instant::now();
+        let mut kept = kept(&[(1, 12, start)]);
+        let lease = kept.values_mut().next().unwrap();
+        lease.gives_up = false;
+        let (lost, now) = (lease.lost.subscribe(), start + SECOND * 60);
+        drop_over(&mut kept, now);
+        let leases = take_due(&mut kept, now);
+        note_failed(&mut kept, &leases, now);
+        assert_eq!(next_wake(&kept), Some(now + SECOND));
+        for (sent, is_lost) in [(now - SECOND * 12, true), (now, false)] {
+            note_renewed(&mut kept, Renewed { sent, leases: leases.clone(), gone: Vec::new() }, now);
+            assert_eq!(*lost.borrow(), is_lost);
+        }
     }
 
     #[test]

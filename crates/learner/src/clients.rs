@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 use crate::acting::Acting;
 use crate::attach::Attachments;
 use crate::audience::Audience;
-use crate::expiry::{Idle, LEASE_SWEEP_MS, SWEEPS, lease_sweeps};
+use crate::expiry::{Idle, LEASE_SWEEP_MS, Outage, SWEEPS, lease_sweeps};
 use crate::forward::Forwarded;
 use crate::outgoing::Outgoing;
 use crate::reads::{Asked, Rounds, Waiting};
@@ -30,6 +30,7 @@ pub(crate) struct Clients {
     forwarded: Forwarded,
     idle: Idle<SessionId>,
     pub(crate) idle_leases: Idle<LeaseId>,
+    pub(crate) outage: Outage,
     /// Whether leases are counted: only while there are any.
     counts_leases: bool,
     /// The answers of this batch, grouped by client. Empty between batches.
@@ -52,6 +53,7 @@ impl Clients {
             forwarded: Forwarded::new(config.life),
             idle: Idle::new(),
             idle_leases: Idle::new(),
+            outage: Outage::default(),
             counts_leases: false,
             outgoing: Outgoing::new(tuning.peer_queue_bytes / 2),
         }
@@ -346,6 +348,9 @@ impl Clients {
     /// The same for leases.
     pub(crate) fn on_lapse_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.counts_leases = false;
+        if !self.outage.counts(state.leader().is_some(), &mut self.idle_leases) {
+            return;
+        }
         let leases = state.machine.leases().after(None);
         let idle =
             self.idle_leases.sweep(leases.map(|(id, lease)| (id, lease.renewed, lease_sweeps(lease.ttl_ms))));

@@ -8,6 +8,10 @@
 //! So no lease ends early (D24). The learner sees a renewal only after it was sent, and then counts
 //! a sixteenth more than the time to live. A lease lives for its whole time after its last
 //! acknowledged renewal was sent, if the learner's clock is at most a sixteenth too fast.
+//!
+//! Nobody can renew a lease while no leader takes commands, so that time doesn't count. After an
+//! [`Outage`], each lease has its whole time again. A quick change of leaders is no outage:
+//! otherwise frequent elections would keep the leases of dead holders for ever.
 
 use synod_protocol::Slot;
 
@@ -19,6 +23,43 @@ pub(crate) const LEASE_SWEEP_MS: u64 = 250;
 /// Sweeps over leases that one with this time to live must be idle for (D24).
 pub(crate) fn lease_sweeps(ttl_ms: u64) -> u64 {
     ttl_ms.saturating_add(ttl_ms.div_ceil(16)).div_ceil(LEASE_SWEEP_MS)
+}
+
+/// Sweeps in a row without a leader that make an outage.
+const OUTAGE_SWEEPS: u8 = 3;
+
+/// Whether leases can be renewed, as far as this learner can tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Outage {
+    /// Rounds of subscriptions that began since a leader with room was heard. It sends several
+    /// heartbeats in each round.
+    silent_rounds: u8,
+    /// Sweeps in a row that didn't count.
+    missed_sweeps: u8,
+}
+
+impl Outage {
+    /// The leader was heard. Without room on the acceptors' disks, it takes no renewals.
+    pub(crate) fn note_leader(&mut self, room_bytes: u64) {
+        if room_bytes > 0 {
+            self.silent_rounds = 0;
+        }
+    }
+
+    /// A round of subscriptions begins. Silence matters only if there are leases.
+    pub(crate) fn next_round(&mut self, has_leases: bool) {
+        self.silent_rounds = self.silent_rounds.saturating_add(has_leases.into());
+    }
+
+    /// Whether this sweep counts. In an outage, forgets what earlier sweeps have counted.
+    pub(crate) fn counts<Id>(&mut self, is_led: bool, idle: &mut Idle<Id>) -> bool {
+        let counts = is_led && self.silent_rounds < 2;
+        self.missed_sweeps = if counts { 0 } else { self.missed_sweeps.saturating_add(1) };
+        if self.missed_sweeps >= OUTAGE_SWEEPS {
+            idle.seen.clear();
+        }
+        counts
+    }
 }
 
 /// What the last sweep has seen, of sessions or of leases.

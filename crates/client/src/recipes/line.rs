@@ -85,7 +85,7 @@ impl Line {
 
     /// Goes to the end of the line and waits to be the first.
     pub(super) async fn wait(self, value: Bytes, ttl: Duration) -> Result<Held, RecipeError> {
-        let lease = self.client.lease(ttl).await?;
+        let lease = self.client.kept_lease(ttl, true).await?;
         let turn = self.enter(lease.id(), value).await?;
         tokio::select! {
             is_first = turn.first() => is_first?,

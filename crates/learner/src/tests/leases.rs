@@ -90,3 +90,29 @@ fn d14_a_list_of_the_past_tells_the_leases_of_then() {
         assert_eq!(part.found[0].record.lease, lease, "at revision {revision}");
     }
 }
+
+#[test]
+fn d24_after_an_outage_a_lease_has_its_whole_time_and_after_a_quick_election_what_was_left() {
+    let silent: fn(&mut Driver) = |driver| (0..2).for_each(|_| drop(driver.fire(Timer::Subscribe)));
+    let gone: fn(&mut Driver) = |driver| drop(driver.link(ProposerId(2), false));
+    let full: fn(&mut Driver) = |driver| {
+        for _ in 0..2 {
+            driver.fire(Timer::Subscribe);
+            let ToLearner::Chosen(heartbeat) = chosen(5, 2, 3, 4, &[]) else { unreachable!() };
+            driver.hear(ProposerId(2), ToLearner::Chosen(Chosen { room_bytes: 0, ..heartbeat }));
+        }
+    };
+    for (name, trouble) in [("silent", silent), ("gone", gone), ("full", full)] {
+        for (sweeps, left) in [(2, 1), (3, 5), (300, 5)] {
+            let (mut driver, _) = granted();
+            (0..4).for_each(|_| drop(driver.fire(Timer::Lapse)));
+            for _ in 0..sweeps {
+                trouble(&mut driver);
+                assert_eq!(proposed(&driver.fire(Timer::Lapse)), [], "D24: lapses in an outage ({name})");
+            }
+            driver.hear(ProposerId(3), chosen(6, 3, 3, 4, &[]));
+            let lived = (0..9).position(|_| proposed(&driver.fire(Timer::Lapse)) == [lapse(2)]);
+            assert_eq!(lived, Some(left), "D24: after an outage of {sweeps} sweeps ({name})");
+        }
+    }
+}

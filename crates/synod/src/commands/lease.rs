@@ -6,11 +6,14 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use synod_client::LeaseId;
+use synod_client::{CallError, Client, Failure, LeaseId};
 use synod_console::{Stop, duration, eprintln, println};
 
 use super::output::Form;
 use super::{Exit, Invocation};
+
+/// The pause before a call that has failed is made again.
+const AGAIN: Duration = Duration::from_millis(100);
 
 /// Keys that go when nobody renews them: grant a lease, keep, revoke, list
 #[derive(Debug, Args)]
@@ -27,7 +30,7 @@ enum Step {
         #[arg(value_name = "TTL", value_parser = duration::seconds(1..=4_000_000_000))]
         ttl: u64,
     },
-    /// Renew a lease until stopped. Exit code 1 if it has ended
+    /// Renew a lease until stopped, also through outages. Exit code 1 if it has ended
     Keep {
         /// The lease
         #[arg(value_parser = lease)]
@@ -62,17 +65,7 @@ impl Lease {
                 eprintln!("granted for {ttl} s");
             }
             Step::Keep { lease } => {
-                let all = client.leases().await?;
-                let Some(found) = all.iter().find(|found| found.lease == lease) else {
-                    bail!("there is no lease {lease}: it has ended, or never was");
-                };
-                let (every, mut stop) = (Duration::from_millis(found.ttl_ms) / 3, Stop::listen()?);
-                while client.renew(&[lease]).await?.is_empty() {
-                    if stop.before(tokio::time::sleep(every)).await.is_none() {
-                        return Ok(Exit::Ok);
-                    }
-                }
-                bail!("lease {lease} has ended");
+                Stop::listen()?.before(keep(&client, lease)).await.transpose()?;
             }
             Step::Revoke { lease } => {
                 client.revoke(lease).await?;
@@ -90,5 +83,38 @@ impl Lease {
             }
         }
         Ok(Exit::Ok)
+    }
+}
+
+/// Renews a lease. Ends only with an error.
+async fn keep(client: &Client, lease: LeaseId) -> anyhow::Result<()> {
+    let Some(found) = until_answered(|| client.granted(lease)).await? else {
+        bail!("there is no lease {lease}: it has ended, or never was");
+    };
+    let leases = [lease];
+    while until_answered(|| client.renew(&leases)).await?.is_empty() {
+        tokio::time::sleep(Duration::from_millis(found.ttl_ms) / 3).await;
+    }
+    bail!("lease {lease} has ended");
+}
+
+/// Calls again for as long as the cluster is away: leases don't end meanwhile.
+async fn until_answered<T, F>(call: impl Fn() -> F) -> Result<T, CallError>
+where
+    F: Future<Output = Result<T, CallError>>,
+{
+    let mut is_told = false;
+    loop {
+        match call().await {
+            Err(
+                CallError::Unknown
+                | CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy | Failure::TooManySessions),
+            ) => {}
+            answer => return answer,
+        }
+        if !std::mem::replace(&mut is_told, true) {
+            eprintln!("the cluster takes no renewal: tries again until it does; `synod status` says why");
+        }
+        tokio::time::sleep(AGAIN).await;
     }
 }
