@@ -1,6 +1,7 @@
 //! The task that renews a client's leases, many in one call.
 //!
-//! It tries until the cluster says that a lease has ended: a lease outlives an outage, however long.
+//! It tries until the cluster says that a lease has ended: a lease outlives an outage, however
+//! long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use synod_process::Complaints;
 use synod_protocol::durations::Durations;
 use synod_protocol::events::{Counts, Health};
 use synod_protocol::message::{Formation, PhaseName, Status};
+use synod_protocol::spare::SpareDisks;
 use synod_protocol::{Ballot, Cluster, NodeId, Slot};
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(crate) struct Facts {
     pub(crate) received_bytes: u64,
     /// What the role says.
     pub(crate) status: Status,
+    /// Disks that may be lost, if the role knows.
+    pub(crate) spare_disks: Option<SpareDisks>,
     /// What the recorder has counted.
     pub(crate) counts: Counts,
     /// Connections.
@@ -266,6 +269,11 @@ impl Page {
             "How long everybody else waited while messages were handled",
             &facts.counts.turns,
         );
+        if let Some(SpareDisks { acceptors, learners }) = facts.spare_disks {
+            self.head("synod_spare_disks", "gauge", "While it leads: disks of this kind that may be lost");
+            self.line(format_args!("synod_spare_disks{{kind=\"acceptor\"}} {acceptors}"));
+            self.line(format_args!("synod_spare_disks{{kind=\"learner\"}} {learners}"));
+        }
         self.gauge("connections", "Connections with processes and clients", facts.connections);
         self.head("synod_peer_up", "gauge", "Whether this process of the cluster is connected");
         for Reached { node, is_up, .. } in &facts.peers {

@@ -281,6 +281,7 @@ where
             cluster: cluster.clone(),
             started: self.recorder.start,
             status: status.expect("every role answers this at once"),
+            spare_disks: self.process.role.spare_disks(),
             counts: self.recorder.counts().clone(),
             complaints: network.complaints.clone(),
             dropped: self.sockets.dropped.count(),

@@ -7,7 +7,7 @@
 //! threads.
 
 use synod_protocol::role::Delay;
-use synod_protocol::tuning::Tuning;
+use synod_protocol::tuning::{Tuning, journal_bytes};
 use synod_protocol::{ClusterId, Slot};
 use synod_store::{Image, StateMachine, Storage};
 use tracing::{debug, info, warn};
@@ -15,9 +15,6 @@ use tracing::{debug, info, warn};
 use crate::room::Wait;
 use crate::state::State;
 use crate::{Out, Timer};
-
-/// Least bytes that a slot may cost in an acceptor's journal: a batch takes whole blocks.
-const BLOCK_BYTES: u64 = 4 << 10;
 
 /// A checkpoint that must be made durable.
 #[derive(Clone, Debug)]
@@ -51,6 +48,8 @@ pub(crate) struct Checkpoints {
     since_bytes: u64,
     /// Bytes of new slots for which acceptors have room, as the leader says.
     pub(crate) room_bytes: u64,
+    /// Whether the leader has asked for a checkpoint that hasn't begun.
+    is_asked_for: bool,
     stage: Stage,
     /// Whether a peer's state has replaced this learner's since the last checkpoint.
     is_other: bool,
@@ -67,6 +66,7 @@ impl Checkpoints {
             synced: applied,
             since_bytes: 0,
             room_bytes: u64::MAX,
+            is_asked_for: false,
             stage: Stage::Idle,
             is_other: false,
             wait: Wait::default(),
@@ -80,7 +80,14 @@ impl Checkpoints {
     }
 
     pub(crate) fn note_applied(&mut self, value_bytes: u64) {
-        self.since_bytes += value_bytes.max(1).next_multiple_of(BLOCK_BYTES);
+        self.since_bytes += journal_bytes(value_bytes);
+    }
+
+    /// The leader tells the acceptors' room. It tells less to ask for a checkpoint, and its next
+    /// message doesn't take that back.
+    pub(crate) fn note_room(&mut self, room_bytes: u64) {
+        self.room_bytes = room_bytes;
+        self.is_asked_for |= room_bytes == 1 && self.stage == Stage::Idle && self.since_bytes > 0;
     }
 
     /// A peer's state has replaced the learner's.
@@ -94,7 +101,8 @@ impl Checkpoints {
     }
 
     pub(crate) fn is_due<S: Storage>(&self, state: &State<S>) -> bool {
-        let is_urgent = self.is_other || self.is_full() || state.machine.storage().is_full();
+        let is_urgent =
+            self.is_asked_for || self.is_other || self.is_full() || state.machine.storage().is_full();
         (is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)) && self.may_begin(state)
     }
 
@@ -114,6 +122,7 @@ impl Checkpoints {
     pub(crate) fn begin<S: Storage>(&mut self, state: &mut State<S>) -> Option<Checkpoint<S::Snapshot>> {
         let cluster = state.cluster.filter(|_| self.may_begin(state))?;
         (self.stage, self.since_bytes) = (Stage::Writing, 0);
+        self.is_asked_for = false;
         let is_other = std::mem::take(&mut self.is_other);
         Some(Checkpoint { image: state.machine.checkpoint(), cluster, is_other })
     }

@@ -32,7 +32,8 @@ impl<S: Storage> Learner<S> {
             self.state.leader = ballot;
         }
         if ballot == self.state.leader {
-            self.checkpoints.room_bytes = chosen.room_bytes;
+            self.checkpoints.note_room(chosen.room_bytes);
+            self.clients.outage.note_leader(chosen.room_bytes);
         } else {
             self.ignore_deposed_leader(from, ballot);
         }
@@ -207,6 +208,7 @@ impl<S: Storage> Learner<S> {
         // A checkpoint may have made room in the storage.
         self.learn_waiting(effects);
         self.clients.audience.next_round(&self.clients.attachments);
+        self.clients.outage.next_round(!self.state.machine.leases().is_empty());
         self.subscribe_to_all(effects);
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }

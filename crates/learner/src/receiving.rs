@@ -58,6 +58,8 @@ struct UnderWay<S> {
     has_moved: bool,
     /// Whether the log says already that nobody can help.
     is_told: bool,
+    /// Milliseconds for which no chunk has come.
+    idle_ms: u64,
     /// The wait for room on disk.
     wait: Wait,
 }
@@ -75,13 +77,15 @@ impl<S> UnderWay<S> {
             was_asked: false,
             has_moved: false,
             is_told: false,
+            idle_ms: 0,
             wait: Wait::default(),
         }
     }
 
     /// Throws away the chunks that have come.
     fn start_over(&mut self) {
-        *self = UnderWay { from: self.from, is_told: self.is_told, ..UnderWay::new(self.least) };
+        let UnderWay { from, is_told, idle_ms, .. } = *self;
+        *self = UnderWay { from, is_told, idle_ms, ..UnderWay::new(self.least) };
     }
 }
 
@@ -160,6 +164,7 @@ impl<S: Storage> Receiving<S> {
         let Some(under_way) = &mut self.under_way else { return };
         let was_asked = under_way.was_asked;
         if !std::mem::take(&mut under_way.has_moved) {
+            under_way.idle_ms += state.config.tuning.times.resend_ms;
             if was_asked {
                 self.turn_to_next_peer(state);
             }
@@ -177,7 +182,7 @@ impl<S: Storage> Receiving<S> {
         let Some(under_way) = &mut self.under_way else { return };
         if peers.iter().all(|peer| under_way.refused.contains(peer)) {
             let Some((slot, _)) = under_way.building else {
-                say_stuck(state.machine.applied().next(), under_way);
+                say_stuck(state, under_way);
                 under_way.start_over();
                 // Until the timer fires, ask for the log again: an acceptor that was out of reach
                 // may have it. Otherwise two peers that lack the same slots would wait for each
@@ -277,7 +282,7 @@ impl<S: Storage> Receiving<S> {
             return None;
         }
         under_way.bytes += chunk.bytes.len() as u64;
-        (under_way.has_moved, under_way.from) = (true, Some(from));
+        (under_way.has_moved, under_way.idle_ms, under_way.from) = (true, 0, Some(from));
         if let Some(next) = chunk.next {
             under_way.cursor = next;
             let is_full = builder.is_full();
@@ -349,11 +354,14 @@ fn set_transfer_timer<S: Storage>(state: &State<S>, effects: &mut Out) {
     effects.set_timer(Timer::Transfer, Delay::exactly(state.config.tuning.times.resend_ms));
 }
 
-/// Logs that no connected learner can help, once in each transfer.
-fn say_stuck<S>(next: Slot, under_way: &mut UnderWay<S>) {
-    if !std::mem::replace(&mut under_way.is_told, true) {
+/// Logs that no connected learner can help, once in each transfer. Not before peers have had the
+/// time to connect.
+fn say_stuck<S: Storage>(state: &State<S>, under_way: &mut UnderWay<S>) {
+    let tuning = &state.config.tuning;
+    let has_tried = under_way.idle_ms >= tuning.reconnect_max_ms.saturating_add(tuning.hello_timeout_ms);
+    if has_tried && !std::mem::replace(&mut under_way.is_told, true) {
         error!(
-            %next,
+            next = %state.machine.applied().next(),
             floor = %under_way.least.next(),
             "no acceptor keeps the next slot any more, and no connected learner has applied it: can't go on, and tries again. Nothing \
              that was acknowledged is lost while one other learner has its data directory: start that learner. If all of them are \

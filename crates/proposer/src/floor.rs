@@ -1,11 +1,12 @@
 //! The floor: the first slot that acceptors must keep. It follows from what learners report as
 //! synced (S11).
 //!
-//! Of L learners, f_l = (L - 1) / 2 may lose their disks. A slot may be dropped once one more than
-//! f_l have synced it: then some disk still has it after f_l losses, and f_l dead learners don't
-//! keep the log for ever. While members change, that must be so in both rosters (M9). A learner
-//! that transfers a snapshot pins slots: they are kept while that learner is connected. Observers
-//! (learners that are no members) don't count.
+//! A slot stays until every learner has synced it, so any one learner's disk is enough. But the
+//! leader waits only within a budget (`leading/grace.rs`): dead learners must not keep the log for
+//! ever. Even then, of L learners, f_l = (L - 1) / 2 may lose their disks: no slot is dropped
+//! before one more than f_l have synced it. While members change, that must be so in both rosters
+//! (M9). A learner that transfers a snapshot pins slots: they are kept while that learner is
+//! connected. Observers (learners that are no members) don't count.
 //!
 //! A floor that was announced once stays true: the slots below it are chosen, and enough learners
 //! have synced them. So a leader takes over floors that acceptors tell with their votes, up to the
@@ -50,14 +51,24 @@ impl Reports {
 
     /// One more than f_l learners of `roster` have synced every slot up to here.
     pub(crate) fn synced_by(&self, roster: &Roster) -> Slot {
-        let mut synced: Vec<Slot> =
-            self.synced.iter().filter(|(id, _)| roster.has(**id)).map(|(_, synced)| *synced).collect();
+        self.synced_among(roster, |_| true)
+    }
+
+    /// A learner has synced every slot up to here. Zero without a report.
+    pub(crate) fn synced_of(&self, learner: LearnerId) -> Slot {
+        self.synced.get(&learner).copied().unwrap_or_default()
+    }
+
+    /// Like [`Reports::synced_by`], with only the reports that count.
+    pub(crate) fn synced_among(&self, roster: &Roster, counts: impl Fn(LearnerId) -> bool) -> Slot {
+        let members = self.synced.iter().filter(|(id, _)| roster.has(**id) && counts(**id));
+        let mut synced: Vec<Slot> = members.map(|(_, synced)| *synced).collect();
         synced.sort_unstable_by(|a, b| b.cmp(a));
         let needed = roster.learners().count().saturating_sub(1) / 2 + 1;
         synced.get(needed - 1).copied().unwrap_or_default()
     }
 
-    /// The leader's floor, given its floor so far and its chosen prefix. It never falls.
+    /// The highest floor that S11 allows, given the floor so far and the chosen prefix.
     pub fn floor(&self, so_far: Slot, chosen: Slot, rosters: &Rosters) -> Slot {
         let enough = rosters.all().map(|roster| self.synced_by(roster)).min().unwrap_or_default();
         let counts = |id: &LearnerId| rosters.all().any(|roster| roster.has(*id));

@@ -6,6 +6,7 @@
 
 mod backers;
 mod floor;
+mod grace;
 mod room;
 
 use std::collections::BTreeMap;
@@ -18,7 +19,6 @@ use synod_protocol::{AcceptorId, Ballot, DiskAt, DiskId, Positions, Roster, Rost
 use tracing::{debug, info};
 
 use crate::change::Members;
-use crate::floor::Reports;
 use crate::healing::{Healing, Remedy, Supply};
 use crate::phase::Phase1Result;
 use crate::pipeline::Pipeline;
@@ -28,6 +28,7 @@ use crate::{Out, Timer, ignore_stale};
 use backers::Backers;
 pub use backers::Unfit;
 use floor::Floor;
+use grace::Grace;
 use room::Room;
 
 /// A ballot that is past Phase 1.
@@ -67,6 +68,8 @@ pub struct Leading {
     late_bytes: u64,
     /// Nobody needs slots below it (S11).
     floor: Floor,
+    /// Slots that stay only for learners that are behind.
+    grace: Grace,
     /// Room for votes on the acceptors' disks.
     room: Room,
 }
@@ -96,6 +99,7 @@ impl Leading {
             streamed_late: chosen,
             late_bytes: 0,
             floor: Floor::new(floor, chosen),
+            grace: Grace::default(),
             room: Room::default(),
             rosters,
         }
@@ -185,11 +189,6 @@ impl Leading {
     /// Whether a Phase-2 quorum may have room for new votes.
     pub fn has_room(&self) -> bool {
         self.room.bytes() > 0
-    }
-
-    /// Raises the floor as far as the learners' reports allow.
-    pub fn raise_floor(&mut self, reports: &Reports) {
-        self.floor.follow(reports, self.pipeline.chosen(), &self.rosters);
     }
 
     /// Sends new slots to the acceptors, and chosen ones to the learners.
@@ -287,6 +286,7 @@ impl Leading {
         let chosen = self.chosen_from(first, u64::MAX);
         let bytes: u64 = chosen.values.iter().map(|value| value.len() as u64).sum();
         subscribers.withhold(bytes);
+        self.grace.note_chosen(&chosen.values);
         for learner in subscribers.at_once() {
             effects.send(learner, ToLearner::Chosen(chosen.clone()));
         }

@@ -8,6 +8,7 @@
 //! sessions, files, clocks.
 
 pub mod change;
+mod config;
 mod election;
 pub mod floor;
 pub mod healing;
@@ -22,39 +23,21 @@ pub mod thrifty;
 
 use std::sync::Arc;
 
-use synod_protocol::cluster::Cluster;
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Accepted, Fetched, NotTaken, ToAcceptor, ToProposer};
 use synod_protocol::role::{Delay, Effects, Misdirected, Never, Role};
+use synod_protocol::spare::SpareDisks;
 use synod_protocol::times::Times;
-use synod_protocol::tuning::Tuning;
 use synod_protocol::{AcceptorId, Ballot, NodeId, Positions, ProposerId, Roster, Rosters};
 use tracing::{debug, info, warn};
 
+pub use config::Config;
 use floor::Reports;
 use leading::{Leading, Unfit};
 use phase::{Phase1Result, Preparing};
 use probing::Probing;
 use requests::refuse;
 use subscribers::Subscribers;
-
-/// What a proposer knows at its start.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Config {
-    /// This proposer's id.
-    pub id: ProposerId,
-    /// 64 random bits drawn for this life of the process (S5).
-    pub life: u64,
-    /// Timeouts and limits.
-    pub tuning: Tuning,
-}
-
-impl Config {
-    /// What proposer `id` needs of a cluster file. Draw `life` at random for each start.
-    pub fn new(id: ProposerId, life: u64, cluster: &Cluster) -> Config {
-        Config { id, life, tuning: cluster.tuning.clone() }
-    }
-}
 
 /// A proposer's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -164,7 +147,7 @@ impl Proposer {
 
     fn heartbeat(&mut self, effects: &mut Out) {
         if let Phase::Leading(leading) = &mut self.phase {
-            leading.raise_floor(&self.reports);
+            leading.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             leading.heartbeat(&self.subscribers, &self.config.tuning, effects);
             effects.set_timer(Timer::Heartbeat, Delay::exactly(self.config.tuning.times.heartbeat_ms));
         }
@@ -386,6 +369,11 @@ impl Role for Proposer {
             // Promises will tell of it again.
             Phase::Probing(_) | Phase::Preparing(_) => self.rosters.heir.as_ref().map(|(_, heir)| heir),
         }
+    }
+
+    fn spare_disks(&self) -> Option<SpareDisks> {
+        let Phase::Leading(leading) = &self.phase else { return None };
+        Some(leading.spare_disks(&self.reports, &self.subscribers))
     }
 
     fn positions(&self) -> Option<&Positions> {

@@ -45,9 +45,13 @@ impl Proposer {
         self.subscribers.note_rules(from, rules, &self.rosters().clone());
         self.reports.note(from, synced, pinned);
         if let Phase::Leading(leading) = &mut self.phase {
-            leading.raise_floor(&self.reports);
+            leading.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             let withheld_bytes = self.subscribers.withheld_bytes(from);
-            let chosen = leading.chosen_from(next, self.config.tuning.chunk_bytes);
+            let mut chosen = leading.chosen_from(next, self.config.tuning.chunk_bytes);
+            let is_member = leading.rosters.now.has(from);
+            if is_member && leading.urges(synced, next, &self.subscribers, &self.config.tuning) {
+                chosen.room_bytes = chosen.room_bytes.min(1);
+            }
             effects.send(from, ToLearner::Chosen(Chosen { withheld_bytes, ..chosen }));
         }
     }

@@ -56,6 +56,11 @@ impl Subscribers {
         self.learners.remove(&learner);
     }
 
+    /// Whether `learner` is subscribed.
+    pub fn has(&self, learner: LearnerId) -> bool {
+        self.learners.contains_key(&learner)
+    }
+
     /// All subscribed learners.
     pub fn all(&self) -> impl Iterator<Item = LearnerId> {
         self.learners.keys().copied()

@@ -7,11 +7,13 @@ use synod_protocol::message::{
     Accept, Message, Promise, Propose, Subscribe, ToClient, ToLearner, Vote, Wants, Wish,
 };
 use synod_protocol::role::{self, NothingToPersist, TimerOrder};
+use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, DiskId, LearnerId, QuorumSystem, Slot, SlotRange, Value};
 
 use super::*;
 
 mod change;
+mod grace;
 mod headings;
 mod late;
 mod leading;

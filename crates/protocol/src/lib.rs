@@ -39,6 +39,7 @@ pub mod rights;
 pub mod role;
 pub mod roster;
 pub mod sentences;
+pub mod spare;
 pub mod times;
 pub mod tuning;
 pub mod txn;

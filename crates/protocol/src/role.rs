@@ -15,6 +15,7 @@ use crate::ids::{ClusterId, NodeId, Slot};
 use crate::message::{Address, Message};
 use crate::positions::Positions;
 use crate::roster::{Roster, Rosters};
+use crate::spare::SpareDisks;
 use crate::times::Times;
 use crate::value::Value;
 use crate::wire;
@@ -80,6 +81,11 @@ pub trait Role {
     /// How far acceptors' disks have come (S12), as this role knows. Absent for a role that counts
     /// no quorums. The shell refuses acceptors whose disks went back.
     fn positions(&self) -> Option<&Positions> {
+        None
+    }
+
+    /// How many disks the cluster may lose at the moment. Only a leader knows.
+    fn spare_disks(&self) -> Option<SpareDisks> {
         None
     }
 

@@ -7,6 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::times::Times;
 
+/// Least bytes that a slot may cost in an acceptor's journal: a batch takes whole blocks.
+pub const SLOT_BYTES: u64 = 4 << 10;
+
+/// Bytes that a slot with a value of this size may take in an acceptor's journal.
+#[inline]
+pub fn journal_bytes(value_bytes: u64) -> u64 {
+    value_bytes.max(1).next_multiple_of(SLOT_BYTES)
+}
+
 macro_rules! tuning {
     ($($(#[doc = $doc:literal])+ $name:ident = $default:expr, $least:expr;)+) => {
         /// The numbers of `[tuning]` in a cluster file. Missing ones have their defaults.
@@ -81,8 +90,8 @@ tuning! {
     /// Milliseconds without a request after which a learner drops a snapshot that others were
     /// fetching.
     snapshot_keep_ms = 5_000, 1;
-    /// While others fetch a snapshot, acceptors keep at most so many bytes of new values for them,
-    /// plus three times the bytes fetched. Beyond that, the snapshot is dropped.
+    /// Bytes of new values after which acceptors no longer keep slots for a learner that is away or
+    /// behind. While it fetches a snapshot, three times the bytes fetched are added.
     pin_bytes = 1 << 30, 1;
     /// Bytes of the latest changes that a learner keeps. With them, older revisions can be read,
     /// and watches can go on at another learner.

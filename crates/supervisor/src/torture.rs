@@ -40,7 +40,8 @@ use scene::Scene;
 /// Number of hosts with clients.
 const HOSTS: u64 = 4;
 /// Small values, so that every round has checkpoints, new segments and slow transfers.
-const TUNING: [&str; 3] = ["checkpoint_bytes=4194304", "segment_bytes=1048576", "join_bytes_per_s=1048576"];
+const TUNING: [&str; 4] =
+    ["checkpoint_bytes=4194304", "pin_bytes=16777216", "segment_bytes=1048576", "join_bytes_per_s=1048576"];
 
 /// Settings of a torture.
 #[derive(Clone, Debug)]

@@ -71,6 +71,7 @@ counters! {
     StoreRotFound: "rotten checkpoints set aside";
     StoreFull: "checkpoints for which the disk had no room";
     StoreLost: "learners' disks lost";
+    LastStoreLeft: "losses after which one learner's disk had what acceptors dropped";
     StoreAudit: "checks of what a loss of power would leave of a learner's store";
     ObserverJoined: "observers started";
     SnapshotInstalled: "states installed from other learners";

@@ -2,6 +2,7 @@
 //! that is needed to print and repeat them.
 
 mod draw;
+mod fires;
 
 use std::fmt;
 
@@ -9,6 +10,7 @@ use synod_protocol::{AcceptorId, LearnerId, NodeId};
 
 use crate::plan::Us;
 pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_reads, draw_stops};
+pub(crate) use fires::draw_fires;
 
 /// Shapes of partitions: full ones, and the partial ones described by NIFTY (OSDI 2020) and
 /// OmniPaxos (EuroSys 2023).

@@ -42,6 +42,7 @@ impl<T: Teller> World<T> {
             Fault::WipeDisk { learner, down_us } => {
                 self.see(Happening::StoreLost);
                 self.wipe_disk(learner, down_us);
+                return self.ledger.has_holder(&mut self.coverage);
             }
             Fault::CutShort { is_giver, chunks, down_us } => {
                 self.transfers.cut_short(is_giver, chunks, down_us)

@@ -273,7 +273,7 @@ fn lead_on<T: Teller>(world: &mut World<T>) -> Check {
     check(more <= 1, "I15", || format!("{more} elections, though nothing was wrong with the leader"))
 }
 
-/// The floor must rise to what enough learners have synced, though others are dead.
+/// The floor must rise to what all learners have synced. The dead hold it only within the budget.
 fn truncate<T: Teller>(world: &mut World<T>) -> Check {
     let alive: Vec<LearnerId> = world
         .nodes
@@ -284,7 +284,7 @@ fn truncate<T: Teller>(world: &mut World<T>) -> Check {
             NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Client(_) => None,
         })
         .collect();
-    let droppable = world.ledger.droppable(&alive);
+    let droppable = world.ledger.overdue(&alive, &world.plan.cluster.tuning);
     let end = world.now + SLACK * world.patience_us();
     let done = world.run(end, |world| world.ledger.floor() > droppable)?;
     check(done, "I14", || {

@@ -10,8 +10,9 @@ use synod_protocol::{AcceptorId, LearnerId};
 use synod_tests::{Daemons, command};
 
 const SIZES: (u16, u16, u16) = (3, 2, 3);
-/// Checkpoints after a few puts, so that acceptors drop slots below the floor.
-const TUNING: &str = "[tuning]\nsegment_bytes = 65536\ncheckpoint_bytes = 65536\nchunk_bytes = 2048\nlearner_tail_bytes = 1000\n";
+/// Checkpoints after a few puts, so that acceptors drop slots, soon also without a dead learner.
+const TUNING: &str = "[tuning]\nsegment_bytes = 65536\ncheckpoint_bytes = 65536\nchunk_bytes = 2048\nlearner_tail_bytes = 1000\n\
+                      pin_bytes = 32768\n";
 pub(crate) const L3: LearnerId = LearnerId(3);
 
 pub(crate) async fn formed(name: &str) -> Daemons {
@@ -141,6 +142,7 @@ async fn s7_a_damaged_store_is_found_and_the_state_fetched_from_a_peer() {
         let aside = path.with_file_name(format!("unusable-{}", path.file_name().unwrap().to_string_lossy()));
         assert_eq!(std::fs::read(aside).unwrap(), content, "what was damaged is kept");
     }
+    assert!(!log.contains("restore a backup"), "it gave up before it had tried: {log}");
     assert_eq!(client.get("key-7").await.unwrap().value.as_deref(), Some(&b"value-2"[..]));
     // The other learner's state is soon on disk, and the next start uses it.
     wait_until_synced(&daemons, L3, 20).await;

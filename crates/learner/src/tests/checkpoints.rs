@@ -144,3 +144,19 @@ fn s11_a_checkpoint_is_due_before_acceptors_run_out_of_room() {
     driver.learner.on_checkpoint(Some(image.applied()));
     assert!(!tell(&mut driver, 5, 0), "there is nothing to write down");
 }
+
+#[test]
+fn s8_a_checkpoint_that_the_leader_asks_for_is_written_once_whatever_it_streams_next() {
+    let mut driver = Driver::new();
+    driver.choose(1, &fillers(1..=2));
+    let ToLearner::Chosen(heartbeat) = chosen(5, 2, 2, 3, &[]) else { unreachable!() };
+    let asks = ToLearner::Chosen(Chosen { room_bytes: 1, ..heartbeat });
+    driver.hear(ProposerId(2), asks.clone());
+    driver.choose(3, &[filler(3)]);
+    assert_eq!(driver.learner.next_checkpoint().unwrap().image.applied(), Slot(3));
+    driver.choose(4, &[filler(4)]);
+    driver.hear(ProposerId(2), asks);
+    driver.choose(5, &[filler(5)]);
+    driver.learner.on_checkpoint(Some(Slot(3)));
+    assert!(!is_due(&driver.learner), "it was asked again while it wrote");
+}

@@ -27,6 +27,7 @@ impl std::fmt::Display for ClusterStatus {
         }
         writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
+        writeln!(f, "may lose   {}", self.spare_disks())?;
         write!(f, "{}", Summary(self))?;
         self.rows(f)
     }

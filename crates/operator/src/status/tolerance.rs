@@ -8,11 +8,19 @@
 //! synced all of those (S8, S11).
 
 use serde::Serialize;
+pub(crate) use synod_protocol::spare::ABOUT_NOW;
+use synod_protocol::spare::SpareDisks;
 use synod_protocol::{AcceptorId, LearnerId, QuorumSystem, Slot};
 
-/// An acceptor that lacks at most so many slots has nearly all. Some are always missing, since the
-/// answers come at different moments.
-pub(crate) const ABOUT_NOW: u64 = 1_024;
+use super::ClusterStatus;
+
+impl ClusterStatus {
+    /// The disks that may be lost at this moment, in words.
+    pub fn spare_disks(&self) -> String {
+        let (acceptors, learners) = (self.acceptors.more_failures, self.learners.more_failures);
+        SpareDisks { acceptors, learners }.among(self.learners.count)
+    }
+}
 
 /// An acceptor that is up and open in this cluster.
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +101,7 @@ pub(super) fn acceptors(
         unformed: unopened.len(),
         quorum: roomy >= phase2 && (electable || led),
         electable,
-        more_failures: whole.saturating_sub(phase1).min(useful.saturating_sub(phase2)),
+        more_failures: SpareDisks::new(quorums, whole, useful, 0).acceptors,
         behind: voters
             .iter()
             .filter(|voter| !is_whole(voter))
@@ -178,7 +186,7 @@ pub struct Learners {
     pub count: usize,
     /// How many are up and serve.
     pub up: usize,
-    /// How many must have synced a slot before acceptors drop it.
+    /// How many must have synced a slot before acceptors drop it, however long others are away.
     pub needed_to_drop: usize,
     /// Below this slot some acceptor has dropped what was chosen.
     pub floor: u64,

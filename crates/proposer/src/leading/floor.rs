@@ -1,9 +1,7 @@
 //! The leader's floor: the first slot that acceptors need to keep (S11). It follows the learners'
 //! reports ([`crate::floor`]) and the floors that acceptors tell. Pure state.
 
-use synod_protocol::{Rosters, Slot};
-
-use crate::floor::Reports;
+use synod_protocol::Slot;
 
 /// The floor of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -33,19 +31,15 @@ impl Floor {
         self.told
     }
 
-    /// Raises it as far as the learners' reports allow.
-    pub(crate) fn follow(&mut self, reports: &Reports, chosen: Slot, rosters: &Rosters) {
-        self.raise(reports.floor(self.at, chosen, rosters), chosen);
-    }
-
     /// An acceptor has told its own floor: true for all, as far as this ballot has chosen.
     pub(crate) fn note(&mut self, told: Slot, chosen: Slot) {
         self.told = self.told.max(told);
         self.raise(self.at, chosen);
     }
 
-    fn raise(&mut self, floor: Slot, chosen: Slot) {
-        self.at = floor.max(self.told.min(chosen.next()));
+    /// Raises it to `floor`, or to what acceptors have told.
+    pub(crate) fn raise(&mut self, floor: Slot, chosen: Slot) {
+        self.at = self.at.max(floor).max(self.told.min(chosen.next()));
     }
 
     /// Another round of healing: for how many the chosen prefix has been stuck below a floor that

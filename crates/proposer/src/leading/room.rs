@@ -51,6 +51,12 @@ impl Room {
         self.quorum_bytes
     }
 
+    /// The room of the acceptor that has least, of those that answer.
+    pub(crate) fn least_bytes(&self, heard: &Backers) -> u64 {
+        let answering = self.told.iter().filter(|(acceptor, _)| heard.has(**acceptor));
+        answering.map(|(_, bytes)| *bytes).min().unwrap_or(u64::MAX)
+    }
+
     /// Acceptors whose disks are full.
     pub(crate) fn full(&self) -> impl Iterator<Item = AcceptorId> {
         self.told.iter().filter(|(_, bytes)| **bytes == 0).map(|(acceptor, _)| *acceptor)

@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn subscribe(next: u64, synced: u64) -> ToProposer {
+pub(super) fn subscribe(next: u64, synced: u64) -> ToProposer {
     ToProposer::Subscribe(Subscribe {
         next: Slot(next),
         synced: Slot(synced),
@@ -14,7 +14,7 @@ fn subscribe(next: u64, synced: u64) -> ToProposer {
     })
 }
 
-fn floors(sent: &Sent) -> Vec<u64> {
+pub(super) fn floors(sent: &Sent) -> Vec<u64> {
     let told = |(_, message): &(NodeId, Message)| match message {
         Message::Acceptor(ToAcceptor::Accept(accept)) => Some(accept.floor.0),
         _ => None,
@@ -40,14 +40,14 @@ fn dropped(ballot: Ballot, floor: u64, held: u64) -> ToProposer {
 }
 
 /// What learners are told of the room that acceptors have.
-fn room_told(sent: Sent) -> Option<u64> {
+pub(super) fn room_told(sent: Sent) -> Option<u64> {
     sent.iter().find_map(|(_, message)| match message {
         Message::Learner(ToLearner::Chosen(chosen)) => Some(chosen.room_bytes),
         _ => None,
     })
 }
 
-fn room(ballot: Ballot, room_bytes: u64) -> ToProposer {
+pub(super) fn room(ballot: Ballot, room_bytes: u64) -> ToProposer {
     let ToProposer::Accepted(told) = accepted(ballot, &[], 0) else { unreachable!() };
     ToProposer::Accepted(Accepted { room_bytes, ..told })
 }

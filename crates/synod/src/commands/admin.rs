@@ -8,6 +8,7 @@ use synod_console::{eprintln, println};
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::members::{self, Edit, Place, node_of};
 use synod_operator::{admin, status};
+use synod_protocol::spare::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, NodeId};
 
 use super::{Exit, Invocation};
@@ -124,6 +125,7 @@ impl Admin {
             Step::Form => {
                 let report = |acceptor, line: &str| eprintln!("{acceptor}: {line}");
                 let formed = admin::form(&invocation.cluster, admin::PATIENCE, report).await?;
+                tell_spare_disks(&invocation.cluster, formed.already).await;
                 let how = if formed.already { "already formed" } else { "formed" };
                 eprintln!("{how}: cluster {}", formed.cluster);
                 Ok(Exit::Ok)
@@ -183,4 +185,14 @@ impl Admin {
             }
         }
     }
+}
+
+/// Tells which disks may be lost. A new cluster has no data, and its learners needn't run yet.
+async fn tell_spare_disks(cluster: &Cluster, has_data: bool) {
+    let (acceptors, learners) = (cluster.quorums.count(), cluster.learners.len());
+    let spare = match has_data {
+        true => status::status(cluster).await.spare_disks(),
+        false => SpareDisks::new(&cluster.quorums, acceptors, acceptors, learners).among(learners),
+    };
+    eprintln!("may lose {spare}");
 }

@@ -31,8 +31,9 @@ impl Ledger {
     pub(crate) fn on_sent(&mut self, from: NodeId, message: &Message, now: Us, seen: &mut Coverage) -> Check {
         match (from, message) {
             (NodeId::Acceptor(id), Message::Proposer(message)) => {
-                if matches!(message, ToProposer::Accepted(accepted) if accepted.is_full()) {
-                    seen.see(Happening::FullDisk);
+                if let ToProposer::Accepted(accepted) = message {
+                    seen.add(Happening::FullDisk, accepted.is_full().into());
+                    self.stores.on_room(accepted.room_bytes);
                 }
                 self.on_sent_by_acceptor(id, message)
             }

@@ -1,13 +1,15 @@
 //! What learners have on disk, and what acceptors may drop because of that: I10, I11, S11.
 //!
-//! A slot may be dropped once f_l + 1 configured learners have synced it. Plans lose at most f_l
-//! learners, so at least one of them still has it. A learner's state is compared as a whole with
-//! the ledger's state at that slot, with sessions and kept replies.
+//! A slot may be dropped once all configured learners have synced it, or f_l + 1 of them if the
+//! budget for the others is used up. Whichever disks a plan loses, one learner must still have it.
+//! A learner's state is compared as a whole with the ledger's state at that slot, with sessions and
+//! kept replies.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use synod_protocol::cluster::Cluster;
+use synod_protocol::tuning::{SLOT_BYTES, Tuning, journal_bytes};
 use synod_protocol::{AcceptorId, LearnerId, Slot};
 use synod_store::{Cursor, MemoryStorage, StateMachine};
 
@@ -21,6 +23,10 @@ pub(super) struct Stores {
     /// How many learners must have synced a slot before it may be dropped.
     needed: usize,
     configured: Vec<LearnerId>,
+    /// The learners that have been members all the time: every leader waits for them.
+    founders: Vec<LearnerId>,
+    /// The smallest budget that a leader may have had: `pin_bytes`, or a room that was told.
+    budget_bytes: u64,
     /// The last slot that each learner has synced.
     synced: BTreeMap<LearnerId, Slot>,
     /// The last slot that each learner had ever synced, even if its disk was lost since.
@@ -36,6 +42,8 @@ impl Stores {
         Stores {
             needed: spare_learners(cluster) + 1,
             configured: cluster.learners.keys().copied().collect(),
+            founders: cluster.learners.keys().copied().collect(),
+            budget_bytes: cluster.tuning.pin_bytes,
             synced: BTreeMap::new(),
             highest: BTreeMap::new(),
             floor: Slot::FIRST,
@@ -50,6 +58,12 @@ impl Stores {
     /// These learners count from here on.
     pub(super) fn regroup(&mut self, learners: impl Iterator<Item = LearnerId>) {
         self.configured = learners.collect();
+        self.founders.retain(|id| self.configured.contains(id));
+    }
+
+    /// Somebody tells of so much room on acceptors' disks.
+    pub(super) fn on_room(&mut self, room_bytes: u64) {
+        self.budget_bytes = self.budget_bytes.min(room_bytes);
     }
 
     pub(super) fn is_configured(&self, id: LearnerId) -> bool {
@@ -94,6 +108,26 @@ impl Ledger {
         let mut synced: Vec<Slot> = configured.filter_map(synced).collect();
         synced.sort_unstable_by(|a, b| b.cmp(a));
         synced.get(self.stores.needed - 1).copied().unwrap_or(Slot::ZERO)
+    }
+
+    /// The highest slot that must be dropped: all learners have it, or the budget is surely used
+    /// up.
+    pub(crate) fn overdue(&self, alive: &[LearnerId], tuning: &Tuning) -> Slot {
+        let synced = |id| self.stores.synced.get(id).copied().filter(|_| alive.contains(id));
+        let by_all = self.stores.configured.iter().map(synced).min().flatten().unwrap_or_default();
+        let slots = (tuning.pin_bytes + tuning.checkpoint_bytes).div_ceil(SLOT_BYTES);
+        by_all.max(self.droppable(alive).min(Slot(self.prefix().0.saturating_sub(slots))))
+    }
+
+    /// S8: after a loss, some learner's disk has all that acceptors have dropped.
+    pub(crate) fn has_holder(&self, seen: &mut Coverage) -> Check {
+        let floor = self.stores.floor;
+        if floor == Slot::FIRST {
+            return Ok(());
+        }
+        let holders = self.stores.synced.values().filter(|synced| synced.next() >= floor).count();
+        seen.add(Happening::LastStoreLeft, u64::from(holders == 1));
+        check(holders > 0, "S8", || format!("no learner's disk has the slots below {floor} any more"))
     }
 
     /// I10: a learner's state must be the one that follows from the chosen values.
@@ -165,6 +199,17 @@ impl Ledger {
             format!(
                 "{who} drops the slots below {floor}, but enough learners have synced those up to {enough} only"
             )
+        })?;
+        let Stores { founders, highest, budget_bytes, .. } = &self.stores;
+        let lacks = |id: &&LearnerId| highest.get(id).copied().unwrap_or_default().next() < floor;
+        // Lower floors were checked when they became durable.
+        let Some(left) = founders.iter().find(lacks).filter(|_| floor > self.stores.floor) else {
+            return Ok(());
+        };
+        let bytes: u64 =
+            self.chosen.range(floor..).map(|(_, (_, value))| journal_bytes(value.len() as u64)).sum();
+        check(bytes >= *budget_bytes, "I11", || {
+            format!("{who} drops the slots below {floor}, which {left} lacks, after only {bytes} more bytes")
         })
     }
 

@@ -2,20 +2,18 @@
 //! rise, and which disks may be lost.
 //!
 //! In plans without checkpoints, acceptors keep every slot, and any learner may be lost at the end.
-//! With checkpoints, acceptors drop slots that f_l + 1 learners have synced. So at most f_l
-//! learners may be dead at the end, or ever lose their disk (S8).
+//! With checkpoints, acceptors may drop slots that f_l + 1 learners have synced. So at most f_l
+//! learners may be dead at the end, or lose their disk at any time (S8). Fires take more.
 
 use synod_engine::Options;
 use synod_protocol::LearnerId;
 use synod_protocol::NodeId;
 use synod_protocol::cluster::Cluster;
+use synod_protocol::tuning::SLOT_BYTES;
 
 use super::{Plan, Us};
 use crate::random::Random;
 use crate::surroundings::address_of;
-
-/// Least bytes that a slot counts towards `checkpoint_bytes`.
-const SLOT_BYTES: u64 = 4 << 10;
 
 /// Plans in which a learner has the disk engine, per thousand of those with checkpoints.
 const ON_DISK: u64 = 50;
