@@ -8,6 +8,7 @@ use crate::readmes::{by_hand, run};
 /// A second cluster, and a terminal for lines that go on until somebody ends them.
 const BEFORE: &str = r#"
 set -a -o pipefail
+SYNOD_DEADLINE_MS=30s
 synod-supervisor up --dev --data-dir new >new.log &
 until grep -q ^ready new.log; do kill -0 $!; sleep 0.1; done
 cp new/cluster.toml new.toml

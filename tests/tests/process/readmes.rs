@@ -165,7 +165,8 @@ pub(crate) fn from_nothing(name: &str, first: &str) {
     let [_, up, put, get] = installed()[..] else { panic!("the README has other than four commands") };
     let ready = "until grep -q ^ready: up.log; do kill -0 $!; sleep 0.1; done";
     let checks = "[ $(synod get greeting) = hello ]\nkill $!\nwait $!";
-    let before = "mkdir elsewhere; cd elsewhere; exec >up.log; URL=file:///synod";
+    let before =
+        "mkdir elsewhere; cd elsewhere; exec >up.log; export URL=file:///synod SYNOD_DEADLINE_MS=30s";
     run(name, &["```sh", before, first, up, ready, put, get, checks, "```"].join("\n"));
 }
 
