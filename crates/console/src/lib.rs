@@ -90,6 +90,7 @@ pub fn ready() {
 }
 
 /// Asks the service manager to wait another minute for [`ready`].
+#[cfg(unix)]
 pub fn still_starting() {
     let _unheard = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(60_000_000)]);
 }
