@@ -113,8 +113,10 @@ fn manifests_follow_the_arrows(files: &Files) -> Vec<String> {
             continue;
         };
         let manifest: toml::Table = text.parse().unwrap();
+        let targets = manifest.get("target").and_then(toml::Value::as_table);
         for table in ["dependencies", "build-dependencies", "dev-dependencies"] {
-            let named = manifest.get(table).and_then(toml::Value::as_table).into_iter().flatten();
+            let tables = targets.into_iter().flatten().filter_map(|(_, target)| target.get(table));
+            let named = tables.chain(manifest.get(table)).filter_map(toml::Value::as_table).flatten();
             for ours in named.filter_map(|(dependency, _)| folder_of(dependency)) {
                 if !allowed.contains(&ours) && ours != name {
                     complaints.push(format!("{path}: {name} may not stand on {ours} ([{table}])"));
@@ -132,7 +134,7 @@ fn crates_stand_only_on_what_the_arrows_allow() {
         ("crates/journal/Cargo.toml", "[dev-dependencies]\nsynod-protocol.workspace = true"),
         ("crates/stranger/Cargo.toml", "[dependencies]"),
         ("crates/learner/Cargo.toml", "[dependencies]\nsynod-store.workspace = true"),
-        ("crates/client/Cargo.toml", "[dependencies]\nsynod.workspace = true"),
+        ("crates/client/Cargo.toml", "[target.x.dependencies]\nsynod.workspace = true"),
     ];
     hold(manifests_follow_the_arrows, &bad, 4);
 }
