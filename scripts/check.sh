@@ -3,6 +3,7 @@
 # what is missing of them where it can. Works on a clean clone and from any directory; CARGO_TARGET_DIR is respected.
 #   scripts/check.sh                all steps
 #   scripts/check.sh fmt clippy     only these (fmt deny clippy doc test count)
+#   scripts/check.sh page           on request: synod-view for browsers, macOS and Windows, and the test of its site
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
@@ -70,6 +71,11 @@ count() {
     bin=$("${counted[@]}") && "$bench" --count --bin-dir "$bin" --data-dir "$bin/../synod"
 }
 
+page() {
+    local wasm
+    wasm=$(scripts/page.sh --check) && SYNOD_WASM=$wasm cargo test --locked --workspace --test process page::a_site
+}
+
 step() {
     local name=$1
     shift
@@ -83,6 +89,7 @@ run() {
     case $1 in
     fmt) step fmt cargo fmt --all --check ;;
     deny) step deny deny ;;
+    page) step page page ;;
     count) step count count ;;
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
     doc) RUSTDOCFLAGS="-D warnings" step doc cargo doc --locked --workspace --no-deps ;;
@@ -93,7 +100,7 @@ run() {
         SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
             --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
         ;;
-    *) fail "no step called $1; there are fmt, deny, clippy, doc, test, count" ;;
+    *) fail "no step called $1; there are fmt, deny, clippy, doc, test, count, page" ;;
     esac
 }
 

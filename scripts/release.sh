@@ -19,6 +19,7 @@ if [ -z "$bin" ]; then
     command -v cargo-sbom >/dev/null || cargo install --locked cargo-sbom
     RUSTFLAGS="-C target-feature=+crt-static -C opt-level=3" cargo build --profile dist --locked --target "$host" "${programs[@]/#/--package=}"
     bin=$target/$host/dist
+    scripts/page.sh
 fi
 version=$("$bin/synod" --version | cut -d' ' -f2)
 out=$target/release-files
@@ -49,6 +50,12 @@ done
 cat deploy/systemd/{gateway.service,hardened.conf} >"$tree/lib/systemd/system/synod-gateway.service"
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
 cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes} "$tree/share/synod"
+wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
+if [ -f "$wasm" ]; then
+    install -m 644 "$wasm" "$tree/share/synod"
+else
+    echo "release.sh: \`synod-view site\` won't work in this release; run scripts/page.sh first" >&2
+fi
 "$bin/synod" man "$tree/share/man/man1"
 "$bin/synod" completions bash >"$tree/share/bash-completion/completions/synod"
 "$bin/synod" completions zsh >"$tree/share/zsh/site-functions/_synod"

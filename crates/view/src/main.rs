@@ -1,16 +1,20 @@
-//! `synod-view`: prints an address, and serves the page there.
+//! `synod-view`: serves the page or writes it into a folder, and judges students' programs.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use rustix::fs::Mode;
-use rustix::process::umask;
-use synod_console::cluster::ClusterFlags;
 use synod_console::{Stop, fail, println};
-use synod_view::live::Live;
-use synod_view::{demo, server};
+use synod_view::judge::template::{Language, template};
+use synod_view::judge::{Exam, MANUAL, Role, judge};
+use synod_view::page::Contents;
+use synod_view::server::{self, Site};
+#[cfg(all(unix, feature = "live"))]
+use {
+    synod_console::cluster::ClusterFlags,
+    synod_view::{demo, live::Live},
+};
 
 /// See Paxos agree, in the browser: lessons, a cluster to play with, and a live one
 #[derive(Debug, Parser)]
@@ -18,6 +22,9 @@ use synod_view::{demo, server};
 struct Flags {
     #[command(subcommand)]
     command: Command,
+    /// Adds the lessons in this folder: a .toml file each
+    #[arg(long, global = true, value_name = "DIR")]
+    lessons: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -25,6 +32,7 @@ enum Command {
     /// Learn and play: the roles that ship, moved by hand
     Play(Port),
     /// The same, and watch a running cluster
+    #[cfg(all(unix, feature = "live"))]
     Live {
         #[command(flatten)]
         cluster: ClusterFlags,
@@ -32,12 +40,39 @@ enum Command {
         port: Port,
     },
     /// The same with a new cluster on this host, whose processes can be killed in the browser
+    #[cfg(all(unix, feature = "live"))]
     Demo {
         /// The cluster file; if its ports are in use, other free ones are taken
         #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE", default_value = "deploy/local.toml")]
         cluster: PathBuf,
         #[command(flatten)]
         port: Port,
+    },
+    /// Write lessons and Play into a folder that any web server can serve
+    Site {
+        /// The folder
+        dir: PathBuf,
+        /// The roles as WebAssembly, if they aren't where a release or scripts/page.sh puts them
+        #[arg(long, value_name = "FILE")]
+        wasm: Option<PathBuf>,
+    },
+    /// Judge your own acceptor or proposer, in any language
+    #[command(after_long_help = MANUAL.lines().filter(|line| !line.starts_with('<') && !line.starts_with("```")).collect::<Vec<_>>().join("\n"), term_width = 0)]
+    Judge {
+        #[command(flatten)]
+        exam: Exam,
+        /// Show a broken rule on the board, in the browser
+        #[arg(long)]
+        show: bool,
+        #[command(flatten)]
+        port: Port,
+    },
+    /// Print a program with gaps, to fill in for the judge
+    Template {
+        /// What the program is
+        role: Role,
+        /// What it is written in
+        language: Language,
     },
 }
 
@@ -49,53 +84,71 @@ struct Port {
 }
 
 fn main() -> ExitCode {
-    // The demo's data and logs are readable for this user alone.
-    umask(Mode::RWXG | Mode::RWXO);
     let flags = Flags::parse();
+    // For the judge, 1 means a broken rule.
+    let failure = if matches!(flags.command, Command::Judge { .. }) { 2 } else { 1 };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ended = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(flags.command)));
-    match ended {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            fail("synod-view", error.as_ref());
-            ExitCode::FAILURE
-        }
-    }
+    let ended = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(flags)));
+    ended.inspect_err(|error| fail("synod-view", error.as_ref())).unwrap_or(failure).into()
 }
 
-async fn run(command: Command) -> Result<()> {
-    let mut asked = Stop::listen()?;
+/// Returns the exit code.
+async fn run(Flags { command, lessons }: Flags) -> Result<u8> {
+    let mut contents = Contents::new(lessons.as_deref())?;
     match command {
-        Command::Play(Port { port }) => {
-            asked.before(serve(port, None)).await.transpose()?;
+        Command::Play(port) => port.serve(&mut Stop::listen()?, contents, |site| site).await?,
+        #[cfg(all(unix, feature = "live"))]
+        Command::Live { cluster, port } => {
+            let live = Live::new(cluster.or_own()?.load(&[])?, None);
+            port.serve(&mut Stop::listen()?, contents, |site| site.watching(live)).await?;
         }
-        Command::Live { cluster, port: Port { port } } => {
-            let cluster = cluster.or_own()?.load(&[])?;
-            asked.before(serve(port, Some(Live::new(cluster, None)))).await.transpose()?;
-        }
-        Command::Demo { cluster, port: Port { port } } => {
+        #[cfg(all(unix, feature = "live"))]
+        Command::Demo { cluster, port } => {
+            // The demo's data and logs are readable for this user alone.
+            rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+            let mut asked = Stop::listen()?;
             let started = asked.before(demo::start(cluster)).await.transpose()?;
-            let Some((layout, session)) = started else { return Ok(()) };
+            let Some((layout, session)) = started else { return Ok(0) };
             let live = Live::new(layout.cluster.clone(), Some(session.clone()));
-            let shown = asked.before(async {
-                tokio::select! {
-                    ended = serve(port, Some(live)) => ended,
-                    () = demo::work(&layout) => Ok(()),
-                }
-            });
-            let ended = shown.await.transpose();
+            let ended = tokio::select! {
+                ended = port.serve(&mut asked, contents, |site| site.watching(live)) => ended,
+                () = demo::work(&layout) => Ok(()),
+            };
             session.stop().await;
             std::fs::remove_dir_all(&layout.data_dir).context("cannot remove what the processes wrote")?;
             ended?;
         }
+        Command::Site { dir, wasm } => {
+            contents.write(&dir, wasm)?;
+            println!(
+                "Put {0} on any web server. To try it: python3 -m http.server -b 127.0.0.1 -d {0}",
+                dir.display()
+            );
+        }
+        Command::Judge { exam, show, port } => {
+            let report = judge(exam).map_err(anyhow::Error::msg)?;
+            println!("{report}");
+            contents.run = report.trace().cloned();
+            if show && contents.run.is_some() {
+                port.serve(&mut Stop::listen()?, contents, |site| site).await?;
+            } else if report.exit_code() == 1 {
+                println!("With --show before the --, the steps open on the board.");
+            }
+            return Ok(report.exit_code());
+        }
+        Command::Template { role, language } => println!("{}", template(role, language)),
     }
-    Ok(())
+    Ok(0)
 }
 
-async fn serve(port: u16, live: Option<Live>) -> Result<()> {
-    let listener =
-        server::listen(port).await.with_context(|| format!("port {port}: choose another with --port"))?;
-    let site = server::Site::new(&listener, live)?;
-    println!("Open {} in a browser. Ctrl-C ends it.", site.address());
-    server::serve(listener, site).await.context("the server ended")
+impl Port {
+    /// Serves until the program is asked to stop.
+    async fn serve(self, asked: &mut Stop, contents: Contents, add: impl FnOnce(Site) -> Site) -> Result<()> {
+        let Port { port } = self;
+        let listener =
+            server::listen(port).await.with_context(|| format!("port {port}: choose another with --port"))?;
+        let site = add(Site::new(&listener, contents)?);
+        println!("Open {} in a browser. Ctrl-C ends it.", site.address());
+        asked.before(server::serve(listener, site)).await.unwrap_or(Ok(())).context("the server ended")
+    }
 }

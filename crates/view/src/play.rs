@@ -5,47 +5,37 @@ mod acts;
 mod cast;
 mod goal;
 mod guest;
+mod judged;
 mod lanes;
 mod lesson;
+mod letter;
+mod mistake;
 mod moment;
 mod moves;
+mod next;
 mod picture;
+mod question;
 mod race;
+#[cfg(all(unix, feature = "live"))]
 mod recording;
 mod stage;
 mod telling;
+mod telling_waits;
+#[cfg(test)]
+mod tests;
 mod two_phase;
 mod two_phase_words;
+mod verdict;
 mod words;
 
-use serde::Serialize;
-
-pub use lesson::{Answered, Question, answer};
+pub use lesson::Lesson;
+pub use question::{Answered, Question, answer};
+#[cfg(all(unix, feature = "live"))]
 pub(crate) use recording::{Recording, open};
-
-/// What the page's menu shows of a lesson.
-#[derive(Debug, Serialize)]
-pub struct Contents {
-    name: &'static str,
-    title: &'static str,
-    parts: Vec<Task>,
-}
-
-/// What the page shows beside a stage.
-#[derive(Debug, Serialize)]
-struct Task {
-    story: &'static str,
-    task: &'static str,
-    done: &'static str,
-}
-
-/// All lessons in order.
-pub fn contents() -> Vec<Contents> {
-    let part = |part: &'static lesson::Part| Task { story: &part.story, task: &part.task, done: &part.done };
-    let lesson = |(name, lesson): &'static (&'static str, lesson::Lesson)| Contents {
-        name,
-        title: &lesson.title,
-        parts: lesson.parts.iter().map(part).collect(),
-    };
-    lesson::LESSONS.iter().map(lesson).collect()
-}
+#[cfg(not(target_family = "wasm"))]
+pub(crate) use {
+    actor::Disk,
+    cast::Formed,
+    guest::{drinks, order},
+    moment::{count, in_a_row},
+};

@@ -1,18 +1,19 @@
 //! The web server: a few fixed files, and JSON about a stage or a cluster. For this machine alone.
 //!
 //! Any website that is open in a browser can send requests to 127.0.0.1. So requests must name this
-//! very address (Host), and come from this very page (Origin). Whatever changes something must also
-//! bring the token that was printed with the address: other users of this machine don't know it.
+//! very address (Host), and come from this very page (Origin).
+
+#[cfg(all(unix, feature = "live"))]
+mod cluster;
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream;
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, Limited, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue, ORIGIN};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -21,17 +22,12 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
-use tokio::time::{Duration, sleep};
 
-use crate::live::Live;
+use crate::page::{Contents, FILES};
 use crate::play;
 
 /// Most bytes of a question.
 const MOST_BYTES: usize = 2 << 20;
-
-const NO_CLUSTER: &str = "no cluster is watched here";
-/// Between two pictures of a live cluster.
-const PICTURE: Duration = Duration::from_millis(250);
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 type Answer = Response<Body>;
@@ -40,30 +36,12 @@ type Answer = Response<Body>;
 pub struct Site {
     /// The address, as the browser names it.
     host: String,
-    live: Option<Arc<Live>>,
-    /// Whoever knows it may change something.
+    contents: Contents,
+    #[cfg(all(unix, feature = "live"))]
+    live: Option<Arc<crate::live::Live>>,
+    /// Whoever knows it may see the live cluster.
     token: String,
 }
-
-/// What the page asks for first.
-#[derive(Serialize)]
-struct Contents {
-    version: &'static str,
-    live: bool,
-    lessons: Vec<play::Contents>,
-}
-
-/// The page's files: path, type and text. They are served as they are written.
-const FILES: &[(&str, &str, &str)] = &[
-    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
-    ("/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
-    ("/app.js", "text/javascript; charset=utf-8", include_str!("page/app.js")),
-    ("/board.js", "text/javascript; charset=utf-8", include_str!("page/board.js")),
-    ("/draw.js", "text/javascript; charset=utf-8", include_str!("page/draw.js")),
-    ("/live.js", "text/javascript; charset=utf-8", include_str!("page/live.js")),
-    ("/recording.js", "text/javascript; charset=utf-8", include_str!("page/recording.js")),
-    ("/dom.js", "text/javascript; charset=utf-8", include_str!("page/dom.js")),
-];
 
 /// Opens a port on this machine, for nobody else. Port 0 takes any that is free.
 pub async fn listen(port: u16) -> std::io::Result<TcpListener> {
@@ -88,86 +66,44 @@ pub async fn serve(listener: TcpListener, site: Site) -> std::io::Result<()> {
 }
 
 impl Site {
-    /// The site at a port, with a live cluster or without.
-    pub fn new(listener: &TcpListener, live: Option<Live>) -> std::io::Result<Site> {
-        let host = listener.local_addr()?.to_string();
-        Ok(Site { host, live: live.map(Arc::new), token: format!("{:032x}", rand::random::<u128>()) })
+    /// The site at a port.
+    pub fn new(listener: &TcpListener, contents: Contents) -> std::io::Result<Site> {
+        Ok(Site {
+            host: listener.local_addr()?.to_string(),
+            contents,
+            #[cfg(all(unix, feature = "live"))]
+            live: None,
+            token: String::new(),
+        })
     }
 
     /// The address to open.
     pub fn address(&self) -> String {
-        match self.live {
-            Some(_) => format!("http://{}/?token={}#live", self.host, self.token),
+        match self.contents.run {
+            Some(_) => format!("http://{}/#run", self.host),
+            None if self.contents.live => format!("http://{}/?token={}#live", self.host, self.token),
             None => format!("http://{}/", self.host),
         }
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Answer {
         if let Err(why) = self.check(&request) {
-            return text(StatusCode::FORBIDDEN, "text/plain", why);
+            return refuse(StatusCode::FORBIDDEN, why);
         }
         let (method, path) = (request.method().clone(), request.uri().path().to_string());
         match (&method, path.as_str()) {
-            (&Method::GET, "/contents") => {
-                let (version, live) = (env!("CARGO_PKG_VERSION"), self.live.is_some());
-                json(&Contents { version, live, lessons: play::contents() })
+            (&Method::GET, "/contents") => json(StatusCode::OK, Ok(&self.contents)),
+            (&Method::POST, "/play") => json(
+                StatusCode::BAD_REQUEST,
+                body(request).await.and_then(|bytes| parse(&bytes)).and_then(play::answer),
+            ),
+            #[cfg(all(unix, feature = "live"))]
+            (&Method::GET | &Method::POST, "/live" | "/journey" | "/minute") => {
+                self.about_cluster(request, &path).await
             }
-            (&Method::POST, "/play") => read(request, play::answer).await,
-            (&Method::GET, "/live") => self.pictures(),
-            (&Method::GET, "/journey") => match &self.live {
-                Some(live) => found(live.journey().await),
-                None => text(StatusCode::NOT_FOUND, "text/plain", NO_CLUSTER),
-            },
-            (&Method::GET, "/minute") => match &self.live {
-                Some(live) => found(live.minute().await),
-                None => text(StatusCode::NOT_FOUND, "text/plain", NO_CLUSTER),
-            },
-            // A saved minute: a cluster isn't needed.
-            (&Method::POST, "/minute") => match body(request).await.and_then(|file| play::open(&file)) {
-                Ok(recording) => json(&recording),
-                Err(why) => text(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", why),
-            },
-            (&Method::POST, "/live") => self.obey(request).await,
-            (&Method::GET, path) => match FILES.iter().find(|(known, ..)| *known == path) {
-                Some((_, kind, content)) => text(StatusCode::OK, kind, *content),
-                None => text(StatusCode::NOT_FOUND, "text/plain", "there is no such page"),
-            },
-            _ => text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "this can't be done here"),
-        }
-    }
-
-    /// A stream of pictures of the live cluster, as server-sent events.
-    fn pictures(&self) -> Answer {
-        let Some(live) = self.live.clone() else {
-            return text(StatusCode::NOT_FOUND, "text/plain", NO_CLUSTER);
-        };
-        let pictures = stream::unfold((live, true), async |(live, is_first)| {
-            if !is_first {
-                sleep(PICTURE).await;
-            }
-            let picture = serde_json::to_string(&live.sight()).expect("a picture is plain data");
-            Some((Ok(Frame::data(format!("data: {picture}\n\n").into())), (live, false)))
-        });
-        respond(StatusCode::OK, "text/event-stream", StreamBody::new(pictures).boxed_unsync())
-    }
-
-    /// Kills or starts a process of the live cluster, for whoever knows the token.
-    async fn obey(&self, request: Request<Incoming>) -> Answer {
-        let token = request.headers().get("x-token").map(HeaderValue::as_bytes);
-        let Some(live) = self.live.clone().filter(|_| token == Some(self.token.as_bytes())) else {
-            return text(
-                StatusCode::FORBIDDEN,
-                "text/plain",
-                "open the address that synod-view printed, with its token",
-            );
-        };
-        let order = match body(request).await.and_then(|bytes| parse(&bytes)) {
-            Ok(order) => order,
-            Err(why) => return text(StatusCode::BAD_REQUEST, "text/plain", why),
-        };
-        match live.obey(order).await {
-            Ok(()) => json(&()),
-            Err(why) => text(StatusCode::CONFLICT, "text/plain", why),
+            (&Method::GET, "/") => file("index.html"),
+            (&Method::GET, path) => file(path.trim_start_matches('/')),
+            _ => refuse(StatusCode::METHOD_NOT_ALLOWED, "this can't be done here"),
         }
     }
 
@@ -176,7 +112,9 @@ impl Site {
         let port = self.host.rsplit(':').next().unwrap_or_default();
         let ours = [self.host.clone(), format!("localhost:{port}")];
         let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
-        if !header(HOST).is_some_and(|host| ours.iter().any(|ours| ours.as_bytes() == host)) {
+        let is_here = |host: &[u8]| ours.iter().any(|ours| ours.as_bytes().eq_ignore_ascii_case(host));
+        let is_elsewhere = request.uri().authority().is_some_and(|host| !is_here(host.as_str().as_bytes()));
+        if is_elsewhere || !header(HOST).is_some_and(is_here) {
             return Err("this server answers only at the address that it printed");
         }
         let is_ours = |origin: &[u8]| ours.iter().any(|ours| format!("http://{ours}").as_bytes() == origin);
@@ -196,27 +134,28 @@ fn parse<Q: DeserializeOwned>(bytes: &[u8]) -> Result<Q, String> {
     serde_json::from_slice(bytes).map_err(|error| error.to_string())
 }
 
-/// Answers a question in JSON, or says what is wrong with it.
-async fn read<Q: DeserializeOwned, A: Serialize>(
-    request: Request<Incoming>,
-    answer: impl FnOnce(Q) -> Result<A, String>,
-) -> Answer {
-    match body(request).await.and_then(|bytes| parse(&bytes)).and_then(answer) {
-        Ok(answered) => json(&answered),
-        Err(why) => text(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", why),
+fn file(name: &str) -> Answer {
+    let kind = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        _ => "text/javascript; charset=utf-8",
+    };
+    match FILES.iter().find(|(known, _)| *known == name) {
+        Some((_, content)) => text(StatusCode::OK, kind, *content),
+        None => refuse(StatusCode::NOT_FOUND, "there is no such page"),
     }
 }
 
-/// What a live cluster told, or why it told nothing.
-fn found(told: Result<impl Serialize, String>) -> Answer {
-    told.map_or_else(|why| text(StatusCode::NOT_FOUND, "text/plain", why), |told| json(&told))
-}
-
-fn json(value: &impl Serialize) -> Answer {
-    match serde_json::to_string(value) {
+/// An answer in JSON; or why there is none, with the status `otherwise`.
+fn json(otherwise: StatusCode, answer: Result<impl Serialize, String>) -> Answer {
+    match answer.and_then(|answer| serde_json::to_string(&answer).map_err(|error| error.to_string())) {
         Ok(content) => text(StatusCode::OK, "application/json", content),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
+        Err(why) => refuse(otherwise, why),
     }
+}
+
+fn refuse(status: StatusCode, why: impl Into<Bytes>) -> Answer {
+    text(status, "text/plain; charset=utf-8", why)
 }
 
 fn text(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Answer {

@@ -75,6 +75,22 @@ impl Browser {
         self.ask("/url", Some(json!({ "url": url }))).unwrap();
     }
 
+    /// Makes the page so many pixels wide.
+    pub(crate) fn narrow(&self, width: u32) {
+        let size = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+        let order = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
+        self.ask("/goog/cdp/execute", Some(order)).unwrap();
+    }
+
+    /// Drops a file on the page.
+    pub(crate) fn drop_file(&self, name: &str, text: &str) {
+        self.look(&format!(
+            "(() => {{ const data = new DataTransfer(); data.items.add(new File([{}], '{name}')); \
+             dispatchEvent(new DragEvent('drop', {{ dataTransfer: data }})) }})()",
+            json!(text)
+        ));
+    }
+
     /// The value of a JavaScript expression in the page.
     pub(crate) fn look(&self, expression: &str) -> Value {
         let script = format!("return {expression}");

@@ -1,9 +1,10 @@
 //! The page that shows Paxos, in a real browser: by mouse, by keyboard, shared, and live.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
 
-use synod_tests::command;
+use synod_tests::{command, new_folder};
 
 use crate::browser::Browser;
 
@@ -23,10 +24,14 @@ struct View {
 
 impl View {
     fn start(arguments: &[&str]) -> View {
-        let mut command = command("synod-view");
-        let mut process = command.args(arguments).stdout(Stdio::piped()).spawn().unwrap();
+        View::serve(command("synod-view").args(arguments))
+    }
+
+    fn serve(command: &mut Command) -> View {
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let address = lines.find_map(|line| Some(line.split_once("Open ")?.1.split(' ').next()?.to_string()));
+        let address =
+            lines.find_map(|line| Some(line[line.find("http://")?..].split([' ', ')']).next()?.to_string()));
         // It ends if it has more to print and nobody takes that.
         std::thread::spawn(move || lines.for_each(drop));
         View { process, address: address.expect("synod-view prints its address") }
@@ -37,7 +42,7 @@ impl Drop for View {
     fn drop(&mut self) {
         let pid = rustix::process::Pid::from_child(&self.process);
         // It may have ended by itself.
-        let _asked = rustix::process::kill_process(pid, rustix::process::Signal::INT);
+        let _asked = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         let _waited = self.process.wait();
     }
 }
@@ -54,6 +59,52 @@ fn browser() -> Option<Browser> {
 fn a_lesson_is_solved_by_mouse_and_by_keyboard_and_shared() {
     let Some(browser) = browser() else { return };
     let view = View::start(&["play", "--port", "0"]);
+    learn(&browser, &view);
+
+    // A mistake that the judge has found opens on the board.
+    let silent = r#"while read -r line; do echo '{"type":"done"}'; done"#;
+    let judge =
+        View::start(&["judge", "acceptor", "--schedules=3", "--show", "--port=0", "--", "sh", "-c", silent]);
+    browser.go(&judge.address);
+    browser.click("#next");
+    browser.wait_until(&format!("{SENTENCE}.startsWith('You get prepare')"));
+}
+
+#[test]
+fn a_site_works_on_a_plain_web_server_and_then_without_it() {
+    let Ok(wasm) = std::env::var("SYNOD_WASM") else {
+        return eprintln!("SKIPPED: the site needs the roles as WebAssembly: scripts/check.sh page");
+    };
+    let Some(browser) = browser() else { return };
+    let folder = new_folder("site");
+    std::fs::write(folder.join("short.toml"), teachers_lesson()).unwrap();
+    let site = ["site", "paxos", "--lessons", ".", "--wasm", &wasm];
+    assert!(command("synod-view").args(site).current_dir(&folder).status().unwrap().success());
+    let mut view = View::serve(
+        Command::new("python3")
+            .args(["-um", "http.server", "-b", "127.0.0.1", "0"])
+            .current_dir(&folder)
+            .stderr(Stdio::null()),
+    );
+    view.address += "paxos/";
+    learn(&browser, &view);
+    browser.wait_until("navigator.serviceWorker.controller");
+    let address = format!("{}?embed#learn/short", view.address);
+    drop(view);
+    browser.go(&address);
+    browser.click("[data-move='p1-a2']");
+    browser.wait_until(DONE);
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+/// The example in the manual.
+fn teachers_lesson() -> &'static str {
+    let mut blocks = include_str!("../../../deploy/docs/learn.md").split("```");
+    blocks.find_map(|block| block.strip_prefix("toml")).unwrap()
+}
+
+/// What a student does with the page.
+fn learn(browser: &Browser, view: &View) {
     let duel = format!("{}#learn/duel", view.address);
 
     // By mouse: back to the moment before p2 asked a2, and then p1's question arrives first.
@@ -88,6 +139,28 @@ fn a_lesson_is_solved_by_mouse_and_by_keyboard_and_shared() {
     browser.wait_until(DONE);
     assert_eq!(browser.look(SENTENCE), sentence);
 
+    // At every width the page fits, and no choice covers another.
+    browser.go(&format!("{}#learn/highest", view.address));
+    for width in [1400, 900, 640, 360] {
+        browser.narrow(width);
+        browser.wait_until(&format!(
+            "(all => all.length === 3 && all.every((a, i) => a.width > 99 && a.right <= {width} && \
+             all.slice(0, i).every(b => b.bottom <= a.top || b.right <= a.left)))\
+             ([...document.querySelectorAll('[data-move]')].map(it => it.getBoundingClientRect())) \
+             && document.documentElement.scrollWidth <= {width}"
+        ));
+    }
+    browser.narrow(1400);
+
+    // A dropped lesson travels in the address.
+    browser.drop_file("short.toml", teachers_lesson());
+    browser.wait_until("location.hash.startsWith('#learn/@')");
+    let dropped = browser.look("location.href");
+    browser.go("about:blank");
+    browser.go(dropped.as_str().unwrap());
+    browser.click("[data-move='p1-a2']");
+    browser.wait_until(DONE);
+
     let elsewhere = "performance.getEntriesByType('resource').map(entry => entry.name).filter(name => !name.startsWith(location.origin))";
     assert_eq!(browser.look(elsewhere), serde_json::json!([]), "the page asks other hosts");
 }
@@ -104,9 +177,24 @@ fn a_live_cluster_shows_how_an_acceptor_is_killed_and_comes_back() {
     browser.click("[aria-label='Start a2']");
     browser.wait_until("document.querySelector(\"[aria-label='Kill a2']\")");
     browser.wait_until("document.querySelector('.race').textContent.includes('a2 stopped answering')");
-    // Without the token nobody can kill.
-    let refused = "(() => { const ask = new XMLHttpRequest(); ask.open('POST', 'live', false); ask.send('{\"kill\":\"a1\"}'); return ask.status })()";
-    assert_eq!(browser.look(refused), 403);
+    let host = view.address.split('/').nth(2).unwrap();
+    let token = view.address.split(['?', '#']).nth(1).unwrap();
+    let status = |request: &str, name: &str| {
+        let mut stream = TcpStream::connect(host).unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: {name}\r\n\r\n").unwrap();
+        BufReader::new(stream).lines().next().unwrap().unwrap()[9..12].to_string()
+    };
+    let wrong = format!("GET /live?token={:032}", 0);
+    for request in ["POST /live", "GET /live", "GET /live?token=", &wrong, "GET /journey", "GET /minute"] {
+        assert_eq!(status(request, host), "403", "{request}");
+    }
+    for request in ["GET /", "GET /contents", &format!("GET /live?{token}")] {
+        assert_eq!(
+            [status(request, host), status(request, &host.replace("127.0.0.1", "other.example"))],
+            ["200", "403"],
+            "{request}"
+        );
+    }
 }
 
 #[test]
@@ -158,13 +246,7 @@ fn the_minute_in_which_the_leader_was_killed_is_stepped_through_and_saved() {
     browser.wait_until("window.saved");
     let saved = browser.look("window.saved");
     let other = View::start(&["play", "--port", "0"]);
-    let drop = |text: &str| {
-        let text = serde_json::json!(text);
-        browser.look(&format!(
-            "(() => {{ const data = new DataTransfer(); data.items.add(new File([{text}], 'minute.json')); \
-             dispatchEvent(new DragEvent('drop', {{ dataTransfer: data }})) }})()"
-        ));
-    };
+    let drop = |text: &str| browser.drop_file("minute.json", text);
     browser.go(&other.address);
     browser.wait_until("document.querySelector('#next')");
     drop("{}");

@@ -1,10 +1,14 @@
-// The page: keeps a list of moments, and asks the server what comes of them. The address holds the
+// The page: keeps a list of moments, and asks the engine what comes of them. The address holds the
 // same list, so Back, sharing and reloading need nothing else.
 // @ts-check
 import { html, render, useEffect, useRef, useState } from "./dom.js";
-import { Board, Legend, rich, Track } from "./board.js";
+import { Board, Legend, Track } from "./board.js";
+import { ask, contents, pack, unpack } from "./engine.js";
+import { Lesson, More, Now, Sheets, STATES, Twins, word } from "./lesson.js";
 import { Live, NoCluster } from "./live.js";
 import { minute, Opener, Recorded } from "./recording.js";
+
+const { lessons, live, alone, version } = contents, root = document.documentElement;
 
 /** The stage that Play begins with. */
 const CAST = { clients: 2, proposers: 2, acceptors: 3, learners: 1 };
@@ -14,48 +18,60 @@ const LOGO = html`<svg width="20" height="20" viewBox="0 0 20 20"><g fill="none"
 
 /**
  * What an address asks for: `#learn/duel/0/14/p1-a1+p1-a2/a1-p1`. Without moments it is the
- * lesson's own story. A shared address ends with `~` and the release that made it.
+ * lesson's own story. A name with `@` holds a whole lesson, or a run of the judge.
+ * A shared address ends with `~` and the release that made it.
  */
-function parse(hash) {
-  const [tab = "learn", name, part, step, ...moments] = hash.replace(/^#|~.*$/g, "").split("/").map(decodeURIComponent);
-  const asked = { step: step ? +step : undefined, moments: moments.length ? moments.map(moment => moment.replaceAll("+", " ")) : undefined };
+async function parse(hash) {
+  let [tab, name, part, step, ...moments] = hash.replace(/^#|~.*$/g, "").split("/").map(decodeURIComponent);
+  const asked = { part: +part || 0, step: step ? +step : undefined, moments: moments.length ? moments.map(moment => moment.replaceAll("+", " ")) : undefined };
   if (tab === "live" || tab === "recording") return { tab };
-  if (tab !== "play") return { tab: "learn", lesson: name || "agreement", part: +part || 0, ...asked };
-  const [clients, proposers, acceptors, learners] = (name || "").split("-").map(Number);
-  return { tab, cast: acceptors ? { clients, proposers, acceptors, learners } : CAST, part: 0, ...asked };
+  if (tab === "run") {
+    name ||= contents.run && (await pack(JSON.stringify(contents.run)));
+    return { tab, name, about: { run: await unpack(name) }, ...asked };
+  }
+  if (tab === "play") {
+    const [clients, proposers, acceptors, learners] = (name || "").split("-").map(Number), cast = acceptors ? { clients, proposers, acceptors, learners } : CAST;
+    return { tab, name: Object.values(cast).join("-"), about: { cast }, ...asked };
+  }
+  const find = () => lessons.find(lesson => !name || lesson.name === name), about = ({ name, source }) => ({ lesson: name, source });
+  if (!find() && name[0] === "@") lessons.push((await ask({ lesson: name, source: await unpack(name), load: true })).lesson);
+  const lesson = find();
+  if (!lesson) throw new Error(`There is no lesson “${name}” here.`);
+  if (tab !== "print") return { tab: "learn", name: lesson.name, lesson, about: about(lesson), ...asked };
+  const sheet = lesson => async (part, i) => {
+    const question = { ...about(lesson), part: i }, answer = await ask(question);
+    // Paper has no Next: two runs are shown at their end.
+    return { title: lesson.title + (lesson.parts[1] ? `, part ${i + 1}` : ""), part, answer: answer.twin ? await ask({ ...question, step: answer.moments.length }) : answer };
+  };
+  return { tab, sheets: await Promise.all((name ? [lesson] : lessons).flatMap(lesson => lesson.parts.map(sheet(lesson)))) };
 }
 
-function address({ tab, lesson, cast, part }, answer) {
-  const name = tab === "learn" ? lesson : Object.values(cast).slice(0, 4).join("-");
-  const moments = answer.isStory ? [] : answer.moments.map(moment => moment.replaceAll(" ", "+"));
-  return "#" + [tab, name, part, answer.step, ...moments].join("/");
-}
-
-async function ask(question) {
-  const response = await fetch("play", { method: "POST", body: JSON.stringify(question) });
-  if (!response.ok) throw new Error(await response.text());
-  return response.json();
+function address({ tab, name, part }, answer) {
+  // Mail and chat programs take a `*` for markup.
+  const moments = answer.isStory ? [] : answer.moments.map(moment => moment.replaceAll(" ", "+").replaceAll("*", "%2A"));
+  return "#" + [tab, word(name), part, answer.step, ...moments].join("/");
 }
 
 /** What is odd about a shared address. */
-const doubt = (hash, version) => {
+const doubt = hash => {
   const made = hash.split("~")[1];
   return made && made !== version ? `This address was made with Synod ${made}, and this is ${version}: something else may happen now.` : "";
 };
 
-function App({ contents: { lessons, live, version } }) {
-  const [scene, setScene] = useState(() => parse(location.hash));
+function App() {
+  const [scene, setScene] = useState({});
   const [recorded, setRecorded] = useState({});
   const [answer, setAnswer] = useState(null), [trouble, setTrouble] = useState(""), [height, setHeight] = useState(innerHeight);
   // What was asked for last: keys may come faster than answers.
-  const latest = useRef({ number: 0, moments: undefined, step: 0 });
+  const latest = useRef({ number: 0, moments: undefined, step: 0 }), shown = useRef(null);
+  shown.current = answer;
 
   /** Shows the scenario after `step` of `moments`; without them, the lesson's own story. */
   async function show(next, moments, step) {
-    const number = latest.current.number + 1, { lesson, part, cast } = next;
+    const number = latest.current.number + 1;
     latest.current = { number, moments, step };
     try {
-      const got = await ask(next.tab === "learn" ? { lesson, part, moments, step } : { cast, moments: moments ?? [], step });
+      const got = await ask({ ...next.about, part: next.part, moments, step });
       if (number !== latest.current.number) return;
       Object.assign(got, { isStory: !moments, number });
       latest.current.step = got.step;
@@ -65,6 +81,9 @@ function App({ contents: { lessons, live, version } }) {
       history.replaceState(null, "", address(next, got));
     } catch (error) {
       if (number !== latest.current.number) return;
+      // What is shown stays, and Next goes on from there.
+      const answer = shown.current;
+      if (answer) answer.number = number;
       latest.current = { number, moments: answer?.isStory ? undefined : answer?.moments, step: answer?.step ?? 0 };
       setTrouble(String(error.message ?? error));
     }
@@ -75,11 +94,25 @@ function App({ contents: { lessons, live, version } }) {
     setRecorded(({ number = 0 }) => ({ ...found, number: number + 1 }));
     location.hash = "recording";
   };
+  /** Opens a file: a saved minute, or a lesson. */
+  const take = async file => {
+    try {
+      if (file.size > 2 << 20) throw new Error("it is too large for a lesson or a saved minute.");
+      const source = await file.text();
+      if (/\.json$/i.test(file.name) || source[0] === "{") return record(source);
+      await ask({ source, load: true });
+      location.hash = `learn/${await pack(source)}`;
+    } catch (error) {
+      setTrouble(`${file.name}: ${error.message}`);
+      setScene(scene => (scene.about ? scene : {}));
+    }
+  };
   const open = async hash => {
-    const next = parse(hash);
-    if (next.tab === "live" || next.tab === "recording") return setScene(next);
+    const next = await parse(hash).catch(error => ({ trouble: error.message }));
+    if (hash !== location.hash) return;
+    if (!next.about) return latest.current.number++, setTrouble(next.trouble), setScene(next);
     await show(next, next.moments, next.step);
-    setTrouble(trouble => trouble || doubt(hash, version));
+    setTrouble(trouble => trouble || doubt(hash));
   };
   useEffect(() => {
     open(location.hash);
@@ -92,10 +125,10 @@ function App({ contents: { lessons, live, version } }) {
   const asked = () => latest.current.moments ?? moments;
   const go = to => to >= 0 && to <= asked().length && show(scene, latest.current.moments, to);
   const act = move => show(scene, [...asked().slice(0, latest.current.step), move], latest.current.step + 1);
-  const next = () => (latest.current.step < asked().length ? go(latest.current.step + 1) : answer?.number === latest.current.number && answer.picture.next && act(answer.picture.next));
+  const next = () => (latest.current.step < asked().length ? go(latest.current.step + 1) : answer?.number === latest.current.number && !answer.twin && answer.picture.next && act(answer.picture.next));
   const back = () => go(latest.current.step - 1);
   const keys = useRef(null);
-  keys.current = scene.tab === "live" || scene.tab === "recording" ? {} : { ArrowRight: next, ArrowLeft: back };
+  keys.current = !scene.about ? {} : { ArrowRight: next, ArrowLeft: back };
   useEffect(() => {
     const press = event => {
       const does = keys.current[event.key];
@@ -105,7 +138,7 @@ function App({ contents: { lessons, live, version } }) {
     const drop = async event => {
       event.preventDefault();
       const file = event.dataTransfer.files[0];
-      if (file) record(await file.text());
+      if (file) take(file);
     };
     addEventListener("dragover", hold);
     addEventListener("drop", drop);
@@ -117,80 +150,78 @@ function App({ contents: { lessons, live, version } }) {
   if (scene.tab === "recording") return html`<${Top} tab="recording" />${recorded.recording
     ? html`<${Recorded} key=${recorded.number} recording=${recorded.recording} height=${height} />`
     : html`<main class="words"><h1>A recorded minute</h1>${recorded.trouble && html`<p class="trouble">${recorded.trouble}</p>`}
-      <p>Live cluster has a button to step through its last minute, and to save it.</p><${Opener} record=${record} /></main>`}`;
+      <p>Live cluster has a button to step through its last minute, and to save it.</p><${Opener} take=${take} /></main>`}`;
   if (scene.tab === "live") return html`<${Top} tab="live" />${live ? html`<${Live} height=${height} record=${record} />` : html`<${NoCluster} />`}`;
-  if (!answer) return html`<${Top} tab=${scene.tab} version=${version} /><main><p class="trouble">${trouble}</p></main>`;
-  const now = answer.told[step - 1];
-  const { picture } = answer;
-  return html`<${Top} tab=${scene.tab} version=${version} />
+  if (scene.sheets) return html`<${Top} /><${Sheets} sheets=${scene.sheets} />`;
+  if (!scene.about) return html`<${Top} /><main>${trouble ? html`<p class="trouble">${trouble}</p><a href="#learn">To the first lesson</a>` : "Loading …"}</main>`;
+  const now = answer.told[step - 1], { picture, twin } = answer, isJudged = scene.tab === "run", state = answer.verdict?.state ?? "open";
+  const embed = () => `<iframe src="${link("?embed")}" title="Paxos" width="100%" height="760" style="border:0"></iframe>`;
+  return html`<${Top} tab=${scene.tab} shares=${true} />
     <main>
-      ${scene.tab === "learn" ? html`<${Lesson} lessons=${lessons} scene=${scene} solved=${answer.solved} />` : html`<${Free} cast=${scene.cast} record=${record} />`}
-      <${Board} picture=${picture} hot=${now?.who} pulses=${scene.lesson === "agreement" && answer.isStory && picture.next} act=${act} height=${height - 322} />
-      <section class="below">
-        <div class="now" aria-live="polite">
-          ${trouble && html`<p class="trouble">${trouble}</p>`}
-          <h3>${now ? now.what : "Nothing has happened yet."}</h3>
-          <p>${now ? html`<b>Why?</b> ${now.why}` : "Press Next, or the right arrow key."}</p>
-        </div>
-        <${Legend} />
-        <ol class="list">${answer.told.slice(0, step).map(moment => html`<li>${moment.what}</li>`)}</ol>
-      </section>
+      ${trouble && html`<p class="trouble" role="alert">${trouble}</p>`}
+      ${scene.lesson ? html`<${Lesson} lessons=${lessons} scene=${scene} verdict=${answer.verdict} />` : isJudged ? html`<${Judged} mistake=${answer.title} />` : html`<${Free} cast=${scene.about.cast} />`}
+      ${twin ? html`<${Twins} answer=${answer} />` : html`<div class="stage">
+        <${Board} picture=${picture} hot=${now?.who} pulses=${scene.name === "agreement" && answer.isStory && picture.next} act=${!isJudged && act} height=${height - (isJudged ? 440 : 340)} />
+        <${Now} moment=${now} lines=${isJudged} trouble=${!scene.lesson && answer.stuck} /><${Legend} />
+      </div>`}
+      <${More} part=${scene.lesson?.parts[scene.part]} />
+      <p class="extras"><${Opener} take=${take} />${scene.lesson && html`<a class="small" href=${`#print/${word(scene.name)}`}>Print</a>`}${alone && html`<${Copy} name="Copy HTML for your page" text=${embed} />`}</p>
     </main>
     <footer>
       <button class="small" id="back" disabled=${step === 0} onClick=${back}>← Back</button>
-      <button class="big" id="next" disabled=${step === moments.length && !picture.next} onClick=${next}>Next →</button>
-      <${Track} told=${answer.told} step=${step} ballots=${picture.ballots} go=${go} />
-      <span class="where">moment ${step} of ${moments.length}</span>
-      <button class="small" id="again" disabled=${answer.isStory && scene.tab === "learn"} onClick=${() => show(scene, undefined, undefined)}>Start over</button>
+      <button class="big" id="next" disabled=${step === moments.length && (!picture.next || !!twin)} onClick=${next}>Next →</button>
+      <${Track} told=${(twin ?? answer).told} step=${step} ballots=${picture.ballots} go=${go} />
+      <span class="where">${isJudged ? "step" : "moment"} ${step} of ${moments.length}</span>
+      <button class="small" id="again" onClick=${() => show(scene, undefined, undefined)}>Start over</button>
+      ${state !== "open" && html`<button class=${`big news ${state}`} onClick=${() => document.querySelector(".task").scrollIntoView()}>${STATES[state]} ↑</button>`}
     </footer>`;
 }
 
-function Top({ tab, version }) {
-  const [shared, setShared] = useState(false);
-  const theme = () => {
-    const root = document.documentElement;
-    localStorage.theme = root.dataset.theme = root.dataset.theme === "dark" ? "light" : "dark";
+/** This moment's address, without the token of a live cluster. */
+const link = (query = "") => `${location.origin}${location.pathname}${query}${location.hash}~${version}`;
+
+function Copy({ name, text }) {
+  const [copied, setCopied] = useState(false);
+  const copy = async () => {
+    await navigator.clipboard.writeText(text());
+    setCopied(true);
+    setTimeout(() => setCopied(false), 2000);
   };
-  const share = async () => {
-    await navigator.clipboard.writeText(`${location.href}~${version}`);
-    setShared(true);
-    setTimeout(() => setShared(false), 2000);
-  };
+  // Pages on plain http get no clipboard.
+  return html`<button class="small" onClick=${() => copy().catch(() => prompt("Copy this:", text()))}>${copied ? "Copied" : name}</button>`;
+}
+
+/** What the browser keeps for this page. Inside another page it may refuse. */
+function settings() {
+  try { return localStorage; } catch { return {}; }
+}
+
+function Top({ tab, shares }) {
+  const theme = () => (settings().theme = root.dataset.theme = root.dataset.theme === "dark" ? "light" : "dark");
   const item = (name, text) => html`<a href=${`#${name}`} aria-current=${tab === name ? "page" : undefined}>${text}</a>`;
   return html`<header>
-    <div class="logo">${LOGO}Synod</div>
-    <nav>${item("learn", "Learn")}${item("play", "Play")}${item("live", "Live cluster")}</nav>
-    <div class="right">${tab !== "live" && tab !== "recording" && html`<span>the code that ships, in slow motion</span>
-      <button class="small" onClick=${share}>${shared ? "Address copied" : "Share this moment"}</button>`}
+    <div class="logo">${LOGO}<span>Synod</span></div>
+    <nav>${item("learn", "Learn")}${item("play", "Play")}${!alone && item("live", "Live cluster")}</nav>
+    <div class="right">${shares && html`<span>the code that ships, in slow motion</span><${Copy} name="Share" text=${link} />`}
       <button class="small" id="theme" aria-label="Dark or light" onClick=${theme}>◐</button></div>
   </header>`;
 }
 
-function Lesson({ lessons, scene, solved }) {
-  const at = lessons.findIndex(lesson => lesson.name === scene.lesson), lesson = lessons[at], part = lesson.parts[scene.part];
-  const more = scene.part + 1 < lesson.parts.length, next = lessons[at + 1];
-  const on = more ? `#learn/${lesson.name}/${scene.part + 1}` : next && `#learn/${next.name}`;
-  return html`<section class="lesson">
-    <div><h1>
-      <select aria-label="Lesson" onChange=${event => (location.hash = `learn/${event.target.value}`)}>
-        ${lessons.map((each, i) => html`<option value=${each.name} selected=${i === at}>${i + 1} of ${lessons.length}: ${each.title}</option>`)}
-      </select>
-      ${lesson.title}${lesson.parts.length > 1 && html` <small>part ${scene.part + 1}</small>`}</h1>
-      <p>${rich(part.story)}</p></div>
-    <div class=${solved ? "task won" : "task"} aria-live="polite"><small>${solved ? "Done" : "Your turn"}</small>
-      <span>${rich(solved ? part.done : part.task)}${solved && on && html` <a href=${on}>${more ? "Go on" : `Next: ${next.title}`} →</a>`}</span></div>
-  </section>`;
-}
+const Judged = ({ mistake }) => html`<section class="lesson">
+  <div><h1>Your program, judged</h1><p>Step through the run. The board shows what each process has said. Messages that never arrive at an acceptor are left out.</p></div>
+  <div class="task missed"><small>A rule is broken</small>${mistake}</div>
+</section>`;
 
-function Free({ cast, record }) {
+function Free({ cast }) {
   const sizes = [1, 3, 5, 7], change = event => (location.hash = `play/2-2-${event.target.value}-${cast.learners}`);
   return html`<section class="lesson">
-    <div><h1>Play <${Opener} record=${record} /></h1><p>Do whatever you like to this cluster: lose messages, kill processes, let two of them lead. Can you get two drinks into one slot?</p></div>
+    <div><h1>Play</h1><p>Do whatever you like to this cluster: lose messages, kill processes, let two of them lead. Can you get two drinks into one slot?</p></div>
     <div class="task"><small>Acceptors</small>
       <select aria-label="Acceptors" onChange=${change}>${sizes.map(size => html`<option value=${size} selected=${size === cast.acceptors}>${size}</option>`)}</select>
       <span> ${Math.floor((cast.acceptors - 1) / 2)} of them may fail.</span></div>
   </section>`;
 }
 
-document.documentElement.dataset.theme = localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
-render(html`<${App} contents=${await (await fetch("contents")).json()} />`, document.body);
+root.classList.toggle("embedded", new URLSearchParams(location.search).has("embed"));
+root.dataset.theme = settings().theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
+render(html`<${App} />`, document.body);

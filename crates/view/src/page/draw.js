@@ -4,7 +4,9 @@
 import { html } from "./dom.js";
 
 /** Width of the column in which messages wait. */
-const DOOR = 192;
+const DOOR = 240;
+/** Height of a message that waits. */
+const CHIP = 25;
 /** Free space before the black line. */
 const ROOM = 58;
 const CAPTION = 23;
@@ -16,8 +18,8 @@ const GROUPS = {
   learners: ["Learners", "answer"],
 };
 
-/** Where each lane lies, at `least` pixels high: its middle, and the captions of the groups. */
-export function layout(lanes, height, least = 33) {
+/** Where each lane lies, at `least` pixels high: its middle, and the captions of the groups. A lane grows with the messages `waiting` in it. */
+export function layout(lanes, height, least = 33, waiting = []) {
   const groups = [...new Set(lanes.map(lane => lane.group))];
   const row = Math.max(least, Math.min(56, (height - groups.length * CAPTION - 14) / lanes.length));
   const y = {}, captions = [];
@@ -26,15 +28,16 @@ export function layout(lanes, height, least = 33) {
     captions.push({ group, at: at + 3 });
     at += CAPTION;
     for (const lane of lanes.filter(lane => lane.group === group)) {
-      y[lane.id] = at + row / 2 - 4;
-      at += row;
+      const high = Math.max(row, CHIP * waiting.filter(letter => letter.to === lane.id).length);
+      y[lane.id] = at + high / 2 - 4;
+      at += high;
     }
   }
   return { row, y, captions, height: at + 6 };
 }
 
 export const caption = ({ group, at }) => html`
-  <div class="group" style=${`top:${at}px`}><b>${GROUPS[group][0]}</b> ${GROUPS[group][1]}</div>`;
+  <div class="group" style=${`top:${at}px`}><b>${GROUPS[group][0]}</b> <span>${GROUPS[group][1]}</span></div>`;
 
 /** The colour of a ballot, and its tint. Colours return after three ballots; names never do. */
 export const colours = ballots => ({
@@ -46,13 +49,10 @@ export const cross = (colour, width) =>
   html`<path d="M-3.2 -3.2 3.2 3.2M3.2 -3.2-3.2 3.2" stroke=${colour} stroke-width=${width} />`;
 
 /** A name on a lane. */
-const pill = (x, y, text, colour, full) => {
-  const width = text.length * 6.3 + 15;
-  return html`<g transform=${`translate(${Math.max(3, x - width + 12)} ${y})`}>
+const pill = (x, y, width, text, colour, full) => html`<g transform=${`translate(${x} ${y})`}>
     <rect y="-10" width=${width} height="20" rx="10" fill=${full ? colour : "var(--card)"} stroke=${colour} stroke-width="1.4" />
     <text x=${width / 2} y="4" text-anchor="middle" font-size="11.5" font-weight="600" fill=${full ? "var(--on)" : colour}>${text}</text>
   </g>`;
-};
 
 /** Where a message ended that wasn't taken. */
 const badge = (x, y, text, dark) => html`<g transform=${`translate(${x} ${y})`}>
@@ -63,8 +63,8 @@ const badge = (x, y, text, dark) => html`<g transform=${`translate(${x} ${y})`}>
 </g>`;
 
 /** All lanes with what happened on them. `act` is called with a move. */
-export function Lanes({ picture, place, width, hot, pulses, act }) {
-  const { y, height, row } = place, now = picture.at, edge = width - DOOR;
+export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
+  const { y, height, row } = place, now = picture.at, edge = width - (hasDoors ? DOOR : 12);
   const unit = Math.max(30, Math.min(62, (edge - ROOM - 92) / Math.max(now - 1, 1)));
   const x = time => edge - ROOM - (now - time) * unit;
   const { of, tint } = colours(picture.ballots);
@@ -92,16 +92,16 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
     }
   }
 
-  const doors = {}, named = new Set();
+  const doors = {}, named = new Set(), names = [], losses = [];
   picture.letters.forEach((letter, i) => {
     const x1 = x(letter.sent), y1 = y[letter.from], colour = of(letter.ballot);
     const line = { fill: "none", stroke: colour, "stroke-width": letter.kind === "vote" ? 2.2 : 1.5, opacity: letter.kind === "vote" ? 0.95 : 0.6,
       "stroke-dasharray": letter.kind === "promise" ? "5 4" : undefined };
     const name = letter.from + letter.text + letter.sent;
-    if (letter.asks && !named.has(name)) {
+    if (letter.asks && x1 > 20 && !named.has(name)) {
       named.add(name);
       const client = letter.from[0] === "c";
-      above.push(pill(x1, y1 - (client ? 0 : Math.min(15, row * 0.36)), client ? letter.text.replace("order: ", "") : letter.text, colour, letter.kind === "vote"));
+      names.unshift([x1, y1 - (client ? 0 : Math.min(15, row * 0.36)), client ? letter.text.replace("order: ", "") : letter.text, colour, letter.kind === "vote"]);
     }
     if (letter.end === null) {
       (doors[letter.to] ??= []).push({ letter, i, x1, y1, line, colour });
@@ -115,7 +115,7 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
       const part = ((last + y[letter.to]) / 2 - y1) / (y[letter.to] - y1);
       [x2, y2] = [x1 + (x2 - x1) * part, y1 + (y[letter.to] - y1) * part];
       below.push(html`<path d=${`M${x1} ${y1}L${x2} ${y2}`} ...${line} />`);
-      above.push(badge(x2, y2, "lost"));
+      if (x2 > 9) losses.push([x2, y2]);
       return;
     }
     const angle = Math.atan2(y2 - y1, x2 - x1), wing = turn => `${x2 - 8 * Math.cos(angle + turn)} ${y2 - 8 * Math.sin(angle + turn)}`;
@@ -123,6 +123,14 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
       <path d=${`M${wing(0.42)}L${x2} ${y2}L${wing(-0.42)}`} fill="none" stroke=${colour} stroke-width="1.9" />`);
     if (letter.fate === "refused") above.push(badge(x2, y2, "refused", true));
   });
+
+  // Words never cover each other: an older one gives way.
+  const free = {};
+  for (const [sent, at, text, colour, full] of names) {
+    const long = text.length * 6.6 + 15, end = Math.min(Math.max(sent + 12, long + 3), (free[at] ?? edge) - 2);
+    if (end > long && end > sent - 24) above.push(pill((free[at] = end - long), at, long, text, colour, full));
+  }
+  for (const [left, at] of losses) above.push(badge(left, at, losses.some(([x, y]) => Math.abs(y - at) < 12 && x > left && x < left + 50) ? "" : "lost"));
 
   for (const vote of picture.votes) {
     const length = vote.value.length * 7.2 + 18, colour = of(vote.ballot), fresh = vote.acceptor === hot && vote.at > now - 0.9;
@@ -133,8 +141,8 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
     </g>`);
   }
 
-  const chips = Object.entries(doors).flatMap(([to, waiting]) => {
-    const gap = Math.min(25, (row + 12) / waiting.length);
+  const chips = Object.entries(doors).sort(([one], [other]) => y[one] - y[other]).flatMap(([to, waiting]) => {
+    const gap = hasDoors ? CHIP : 0;
     return waiting.map(({ letter, i, x1, y1, line, colour }, k) => {
       const at = y[to] + (k - (waiting.length - 1) / 2) * gap;
       below.push(html`<path d=${`M${x1} ${y1}L${edge} ${at}`} ...${line} />`);
@@ -143,12 +151,11 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
   });
   return html`<svg width=${width} height=${height} style="display:block" role="group" aria-label="Messages between processes">
     ${below}
-    <rect x=${edge} width=${DOOR} height=${height} fill="var(--bg)" opacity=".8" />
+    ${hasDoors && html`<rect x=${edge} width=${DOOR} height=${height} fill="var(--bg)" opacity=".8" />`}
     <line x1=${edge} x2=${edge} y1="0" y2=${height} stroke="var(--ink)" stroke-width="1.8" />
     ${above}
-    <text x=${edge + 15} y="19" font-size="12" font-weight="650" fill="var(--ink)">On the way</text>
-    <text x=${edge + 15} y="34" font-size="11.2" fill="var(--soft)">${!chips.length ? "Nothing is on its way." : act ? "Click: it arrives. ×: it is lost." : "These arrive later."}</text>
-    ${chips}
+    <text x=${edge + 15} y="18" font-size="11.2" fill="var(--soft)"><tspan font-weight="650" fill="var(--ink)">On the way</tspan>${!chips.length ? ": nothing" : act ? ". Click: arrives. ×: lost." : ""}</text>
+    ${hasDoors && chips}
   </svg>`;
 }
 
@@ -156,7 +163,7 @@ export function Lanes({ picture, place, width, hot, pulses, act }) {
 function Chip({ letter, x, y, colour, pulses, act }) {
   const length = DOOR - 32, move = letter.move;
   const does = (what, event) => {
-    event.stopPropagation();
+    if (event.type === "click") event.stopPropagation();
     if (move) act?.(move + what);
   };
   const key = event => {
@@ -169,7 +176,7 @@ function Chip({ letter, x, y, colour, pulses, act }) {
     data-move=${move} aria-disabled=${!move} aria-label=${`To ${letter.to} from ${letter.from}: ${letter.text}.${act ? " Enter: it arrives. X: it is lost. 2: it arrives twice." : ""}`}>
     <path d="M-15 0H0" stroke=${colour} stroke-width="1.5" />
     <rect class="box" y="-11" width=${length} height="22" rx="7" fill="var(--card)" stroke=${colour} stroke-width="1.5" />
-    <text x="9" y="4.2" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
+    <text x="9" y="4.2" textLength=${letter.text.length > 20 ? length - 32 : undefined} lengthAdjust="spacingAndGlyphs" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
     ${act && html`<g class="tool twice" onClick=${event => does("*", event)}><title>It arrives twice</title>
       <rect x=${length - 44} y="-9" width="22" height="18" fill="var(--card)" /><text x=${length - 33} y="4.4" font-size="11.5" text-anchor="middle" fill="var(--ink)">2×</text></g>
     <g class="tool lose" onClick=${event => does("x", event)}><title>It is lost</title>

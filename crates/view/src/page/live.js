@@ -3,13 +3,13 @@
 // @ts-check
 import { html, useEffect, useRef, useState } from "./dom.js";
 import { caption, cross, layout } from "./draw.js";
-import { POWER } from "./board.js";
+import { POWER, useWidth } from "./board.js";
+import { token } from "./engine.js";
 
 const GROUPS = { proposer: "proposers", acceptor: "acceptors", learner: "learners" };
-const token = new URLSearchParams(location.search).get("token");
 
 async function order(what) {
-  const response = await fetch("live", { method: "POST", headers: { "x-token": token ?? "" }, body: JSON.stringify(what) });
+  const response = await fetch(`live${token}`, { method: "POST", body: JSON.stringify(what) });
   return response.ok ? "" : response.text();
 }
 
@@ -20,13 +20,13 @@ export function Live({ height, record }) {
   const [asks, setAsks] = useState(false);
   const [scene, setScene] = useState(null), [gone, setGone] = useState(false), [trouble, setTrouble] = useState("");
   useEffect(() => {
-    const stream = new EventSource("live");
+    const stream = new EventSource(`live${token}`);
     stream.onmessage = event => (setScene(JSON.parse(event.data)), setGone(false));
     stream.onerror = () => setGone(true);
     return () => stream.close();
   }, []);
   const act = async what => setTrouble(await order(what));
-  if (!scene) return html`<main><p class="soft">${gone ? "synod-view has ended. Start it again to go on." : "Asking the cluster …"}</p></main>`;
+  if (!scene) return html`<main><p class="soft">${gone ? "Open the address that synod-view printed, with its token. If it has ended, start it again." : "Asking the cluster …"}</p></main>`;
   const { verdict, leader, work } = scene;
   return html`<main>
     <section class="lesson wide">
@@ -63,7 +63,7 @@ function Journey() {
   useEffect(() => {
     const ask = async () => {
       if (looks.current) return;
-      const response = await fetch("journey").catch(() => null);
+      const response = await fetch(`journey${token}`).catch(() => null);
       if (response?.ok) setJourney(await response.json());
     };
     ask();
@@ -92,12 +92,7 @@ function Journey() {
 
 function Board({ scene, height, act }) {
   const lanes = [{ id: "all", group: "clients" }, ...scene.lanes.map(lane => ({ ...lane, group: GROUPS[lane.role] }))];
-  const place = layout(lanes, height, 28), middle = useRef(null), [width, setWidth] = useState(0);
-  useEffect(() => {
-    const watch = new ResizeObserver(() => setWidth(middle.current.clientWidth));
-    watch.observe(middle.current);
-    return () => watch.disconnect();
-  }, []);
+  const place = layout(lanes, height, 28), [middle, width] = useWidth();
   const numbers = Object.fromEntries(scene.ballots.map(ballot => [ballot.name, ballot.number]));
   const of = ballot => (ballot in numbers ? `var(--b${(numbers[ballot] % 3) + 1})` : "var(--faint)");
   const tint = ballot => (ballot in numbers ? `var(--b${(numbers[ballot] % 3) + 1}t)` : "var(--lane)");
@@ -105,7 +100,7 @@ function Board({ scene, height, act }) {
     <div class="heads">${place.captions.map(caption)}
       <div class="head" style=${`top:${place.y.all - 21}px`}><span class="id">all</span><span class="says">${scene.work.unit}</span></div>
       ${scene.lanes.map(lane => html`<${Head} key=${lane.id} lane=${lane} at=${place.y[lane.id]} act=${act} />`)}</div>
-    <div ref=${middle}>${width > 0 && html`<${Minutes} scene=${scene} place=${place} width=${width} of=${of} tint=${tint} />`}</div>
+    <div class="lanes" ref=${middle}>${width > 0 && html`<${Minutes} scene=${scene} place=${place} width=${width} of=${of} tint=${tint} />`}</div>
     <${Side} scene=${scene} place=${place} of=${of} />
   </section>`;
 }
@@ -123,13 +118,18 @@ function Head({ lane, at, act }) {
 function Minutes({ scene, place, width, of, tint }) {
   const { y, height, row } = place, x = ago => width - 14 - (ago / scene.window_ms) * (width - 20), now = x(0);
   const below = [], above = [];
-  const note = (at, line, text, end) => html`<text class="halo" stroke="var(--card)" x=${end ? Math.min(at, now - 4) : at} y=${line + 4} text-anchor=${end ? "end" : "start"}
+  const note = (at, line, text) => html`<text class="halo" stroke="var(--card)" x=${at} y=${line + 4}
     font-size="11.5" font-weight="600" fill="var(--ink)">${text}</text>`;
   const seconds = scene.work.seconds, most = Math.max(1, ...seconds.map(Number)), high = Math.min(30, row - 4);
   const point = (value, i) => [x((seconds.length - i - 0.5) * 1000), y.all + high / 2 - (Number(value) / most) * high];
   const line = seconds.map((value, i) => [value, point(value, i)]).filter(([value]) => value !== null).map(([, at]) => at.join(" ")).join("L");
   if (line) below.push(html`<path d=${`M${line}L${now} ${y.all + high / 2}L${line.split("L")[0].split(" ")[0]} ${y.all + high / 2}Z`} fill="var(--lane)" /><path d=${`M${line}`} fill="none" stroke="var(--soft)" stroke-width="1.4" />`);
-  for (const gap of scene.gaps) above.push(note(x(gap.from_ms) + 6, y.all, gap.words, x(gap.from_ms) > width * 0.66));
+  // Newest first. An older label that would cover a newer one is left out.
+  let free = Infinity;
+  for (const gap of scene.gaps) {
+    const long = gap.words.length * 7, at = Math.max(0, Math.min(x(gap.from_ms) + 6, now - 4 - long));
+    if (at + long < free) above.push(note((free = at), y.all, gap.words));
+  }
   for (const lane of scene.lanes) {
     const at = y[lane.id], thick = lane.role === "acceptor" ? Math.min(13, row * 0.4) : 5;
     let last = null;

@@ -3,6 +3,7 @@
 // @ts-check
 import { html, useEffect, useRef, useState } from "./dom.js";
 import { Board, Legend, Track } from "./board.js";
+import { contents, token } from "./engine.js";
 
 /** Slots that the table has room for. */
 const COLUMNS = 3;
@@ -35,17 +36,18 @@ export function cut({ picture, says }, now) {
 
 /** Asks for the last minute of the live cluster, or for the one in a file. */
 export async function minute(file) {
+  if (contents.alone) return { trouble: "A saved minute opens in synod-view itself: start `synod-view play`." };
   try {
-    const response = await fetch("minute", file === undefined ? {} : { method: "POST", body: file });
+    const response = await fetch(`minute${token}`, file === undefined ? {} : { method: "POST", body: file });
     return response.ok ? { recording: await response.json() } : { trouble: await response.text() };
   } catch {
     return { trouble: "synod-view doesn't answer. Start it again." };
   }
 }
 
-/** Opens a saved minute. */
-export const Opener = ({ record }) => html`<label class="small file">Open a saved minute
-  <input type="file" accept=".json,application/json" onChange=${async event => event.target.files[0] && record(await event.target.files[0].text())} /></label>`;
+/** Opens a file. */
+export const Opener = ({ take }) => html`<label class="small file">${contents.alone ? "Open a lesson" : "Open a lesson or a saved minute"}
+  <input type="file" accept=".json,.toml,.txt" onChange=${async ({ target }) => target.files[0] && (await take(target.files[0]), (target.value = ""))} /></label>`;
 
 function save(recording) {
   const link = document.createElement("a");
@@ -58,7 +60,7 @@ function save(recording) {
 const seconds = ms => `${(ms / 1000).toFixed(1)} s`;
 
 export function Recorded({ recording, height }) {
-  const { told, at_ms, picture } = recording, [step, setStep] = useState(Math.min(1, told.length));
+  const { told, at_ms, picture } = recording, [step, setStep] = useState(told.findIndex(({ what }) => what.endsWith("stops answering.")) + 1 || Math.min(1, told.length));
   const go = to => setStep(Math.max(0, Math.min(told.length, to))), keys = useRef(null);
   keys.current = { ArrowRight: () => go(step + 1), ArrowLeft: () => go(step - 1) };
   useEffect(() => {
@@ -77,9 +79,8 @@ export function Recorded({ recording, height }) {
         <button class="small" id="save" onClick=${() => save(recording)}>Save this minute</button></section>
       <${Board} picture=${cut(recording, step)} hot=${now?.who} aside=${aside} height=${height - 322} />
       <section class="below">
-        <p>All elections and failures of a minute, and a few of its slots. Between them, more was chosen.</p>
+        <p>The elections and failures that running processes remember, and a few slots. Between them, more was chosen. What only a killed process knew is missing.</p>
         <${Legend} />
-        <ol class="list">${told.slice(0, step).map(moment => html`<li>${moment.what}</li>`)}</ol>
       </section>
     </main>
     <footer>

@@ -10,6 +10,7 @@ use synod_protocol::sentences::Said;
 use synod_protocol::{AcceptorId, Ballot, ClientId, DiskId, NodeId, Roster};
 
 use super::actor::{Actor, Disk, Sent};
+use super::mistake::Mistake;
 use super::moment::{Mark, Moment};
 use super::stage::Stage;
 
@@ -32,6 +33,10 @@ impl Stage {
         self.gone(node, true);
         self.attach();
         let why = match node {
+            _ if self.mistake == Some(Mistake::Forgets(node)) => {
+                "It has saved nothing: its promise and its votes are gone."
+            }
+            NodeId::Acceptor(_) if !self.is_member(node) => "It had no vote that counts.",
             NodeId::Acceptor(_) => "Its disk remains, with its promise and its votes.",
             NodeId::Proposer(_) if self.cast.two_phase => "Its disk remains. Does anybody wait for it?",
             NodeId::Proposer(_) => "It owned nothing that anybody needs.",
@@ -51,6 +56,9 @@ impl Stage {
         self.attach();
         let empty = self.seats[&node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_none());
         let why = match node {
+            _ if self.mistake == Some(Mistake::Forgets(node)) => {
+                "It believes that it has never promised anything."
+            }
             NodeId::Acceptor(_) if empty => "Its disk is empty, so it may not vote.",
             NodeId::Acceptor(_) => {
                 "It reads its promise and its votes from its disk, and goes on as if nothing had been."
@@ -231,12 +239,18 @@ impl Stage {
     pub(super) fn on_put(&mut self, client: ClientId, value: &str) -> Moment {
         let node = NodeId::from(client);
         self.attach();
-        let sent = self.guests.get_mut(&node).map(|guest| guest.put(value.to_string())).unwrap_or_default();
+        let dead = self.acceptors().filter(|acceptor| !self.runs(*acceptor)).collect();
+        let guest = self.guests.get_mut(&node).expect("moves name only the cast");
+        guest.dead = dead;
+        let sent = guest.put(value.to_string());
         let to = sent.first().map_or(node, |(to, _)| *to);
         self.post(node, sent);
         let said = Said::new(
             format!("{node} orders {value} from {to}."),
-            "It may ask any proposer. Only one that leads can help; others say who does.",
+            match self.cast.two_phase {
+                true => "Only the coordinator takes orders.",
+                false => "It may ask any proposer. Only one that leads can help; others say who does.",
+            },
         );
         Moment::new(node, Mark::Plain, said)
     }
@@ -271,7 +285,10 @@ impl Stage {
             let Some((to, _)) = sent.first() else { return Err(format!("{node} waits for nothing")) };
             let said = Said::new(
                 format!("{node} has waited long enough, and asks {to}."),
-                "The order has a number, so it counts once, however often it is sent.",
+                match self.cast.two_phase {
+                    true => "It can’t know what became of its order.",
+                    false => "The order has a number, so it counts once, however often it is sent.",
+                },
             );
             self.attach();
             self.post(node, sent);

@@ -1,6 +1,38 @@
 //! Who is on a stage.
 
-use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId, NodeId, ProposerId};
+use synod_acceptor::Record;
+use synod_protocol::{
+    AcceptorId, ClientId, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
+};
+
+use super::actor::Disk;
+
+/// Bits of the one formation that all stages have.
+const FORMATION: u128 = 1;
+
+/// A cluster as it is after its formation.
+pub(crate) struct Formed {
+    pub(crate) cluster: Cluster,
+    pub(crate) rosters: Rosters,
+    pub(crate) id: ClusterId,
+}
+
+impl Formed {
+    pub(crate) fn new(acceptors: u16, proposers: u16, learners: u16) -> Formed {
+        let cluster = Cluster::example((acceptors, proposers, learners.max(1)), "[tuning]\nthrifty_ms = 0");
+        let disks = cluster.acceptors.keys().map(|id| (*id, DiskId(id.0.into()))).collect();
+        let rosters = Rosters::formed(Roster::first(&cluster, disks));
+        Formed { id: rosters.now.cluster(FORMATION, &cluster.limits), cluster, rosters }
+    }
+
+    /// The disk of an acceptor that has promised nothing yet.
+    pub(crate) fn disk(&self, acceptor: AcceptorId) -> Disk {
+        let mut disk = Disk::empty(acceptor);
+        let (limits, rosters) = (self.cluster.limits_hash(), self.rosters.clone());
+        disk.0.apply(&Record::Joined { disk: DiskId(acceptor.0.into()), cluster: self.id, limits, rosters });
+        disk
+    }
+}
 
 /// Who is on the stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
@@ -17,8 +49,16 @@ pub(crate) struct Cast {
 }
 
 impl Cast {
-    pub(super) fn cluster(&self) -> Cluster {
-        Cluster::example((self.acceptors, self.proposers, self.learners.max(1)), "[tuning]\nthrifty_ms = 0")
+    pub(super) fn check(self) -> Result<(), &'static str> {
+        let Cast { clients, proposers, acceptors, learners, two_phase } = self;
+        let fits = (1..=3).contains(&clients) && (1..=3).contains(&proposers) && (1..=7).contains(&acceptors);
+        if !fits || learners > 3 || (learners == 0 && !two_phase) {
+            return Err("a stage has 1 to 3 clients, 1 to 3 proposers, 1 to 7 acceptors and 1 to 3 learners");
+        }
+        if two_phase && (proposers, learners) != (1, 0) {
+            return Err("two-phase commit has 1 proposer and no learners");
+        }
+        Ok(())
     }
 
     /// Everybody, from the clients to the learners.

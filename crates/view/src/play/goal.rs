@@ -1,106 +1,118 @@
-//! What a lesson asks of its reader, as conditions on the stage.
+//! What a lesson asks of its reader, as its file words it. [`super::verdict`] judges it.
 
 use std::str::FromStr;
 
-use synod_protocol::brief::Brief;
 use synod_protocol::{NodeId, Slot};
 
-use super::stage::{Fate, Stage};
+use super::moves::node;
 
 /// One condition. A lesson's file names it as in the comments.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(try_from = "String")]
 pub(crate) enum Goal {
-    /// `slot 2 is tea`
-    Slot(u64, String),
+    /// `slot 2 is tea`, or `slot 2 is tea at 1.p1`
+    Slot(Slot, String, Option<String>),
+    /// `3.p1 goes on with coffee in slot 2`, because of a vote; `p1` stands for any of its ballots
+    Inherits(String, String, Slot),
     /// `c1 has tea`
-    Has(String, String),
-    /// `c1 has read tea`, at some time
-    Read(String, String),
+    Has(NodeId, String),
+    /// `c1 has read tea at l2`; `has peeked` if an old answer was allowed
+    Read { client: NodeId, drink: String, learner: NodeId, is_peek: bool },
     /// `c1 was refused`
-    Refused(String),
-    /// `at most 7 messages`: so few have arrived
+    Refused(NodeId),
+    /// `at most 7 messages` have arrived until the last order was served
     Messages(usize),
-    /// `1 message is lost`, or more
+    /// `1 message is lost`, or more, until the last order was served
     Lost(usize),
-    /// `served with 2 dead acceptors`: a client got its drink while so many were dead
+    /// `served with 2 dead acceptors`: they were dead from the order to its answer
     Served(usize),
     /// `l1 knows slot 3`
-    Knows(String, u64),
-    /// `p1 proposes coffee`
-    Proposes(String, String),
-    /// `3 participants wait`, and can't go on alone
+    Knows(NodeId, Slot),
+    /// `3 participants wait`, and no decision is on its way to them
     Wait(usize),
     /// `a3 is replaced`: a new disk of it is a member
-    Replaced(String),
+    Replaced(NodeId),
     /// `p1 is dead`
-    Dead(String),
+    Dead(NodeId),
+    /// `agreement is broken`, in the run with a mistake
+    Broken,
 }
 
-impl FromStr for Goal {
-    type Err = String;
+impl Goal {
+    /// The slot that it is about.
+    pub(super) fn slot(&self) -> Option<Slot> {
+        match self {
+            Goal::Slot(slot, ..) | Goal::Inherits(_, _, slot) => Some(*slot),
+            _ => None,
+        }
+    }
 
-    fn from_str(text: &str) -> Result<Goal, String> {
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let number =
-            |word: &str| word.parse::<usize>().map_err(|_| format!("`{word}` in goal `{text}` is no number"));
-        let name = |word: &str| word.to_string();
-        Ok(match words.as_slice() {
-            ["slot", slot, "is", drink] => Goal::Slot(number(slot)? as u64, name(drink)),
-            [client, "has", "read", drink] => Goal::Read(name(client), name(drink)),
-            [client, "has", drink] => Goal::Has(name(client), name(drink)),
-            [client, "was", "refused"] => Goal::Refused(name(client)),
-            ["at", "most", most, "messages"] => Goal::Messages(number(most)?),
-            [least, "message" | "messages", "is" | "are", "lost"] => Goal::Lost(number(least)?),
-            ["served", "with", dead, "dead", "acceptors"] => Goal::Served(number(dead)?),
-            [learner, "knows", "slot", slot] => Goal::Knows(name(learner), number(slot)? as u64),
-            [proposer, "proposes", drink] => Goal::Proposes(name(proposer), name(drink)),
-            [count, "participants", "wait"] => Goal::Wait(number(count)?),
-            [acceptor, "is", "replaced"] => Goal::Replaced(name(acceptor)),
-            [node, "is", "dead"] => Goal::Dead(name(node)),
-            _ => return Err(format!("`{text}` is no goal")),
-        })
+    /// The processes that it names.
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        match self {
+            Goal::Has(who, _)
+            | Goal::Refused(who)
+            | Goal::Knows(who, _)
+            | Goal::Replaced(who)
+            | Goal::Dead(who) => vec![*who],
+            Goal::Read { client, learner, .. } => vec![*client, *learner],
+            Goal::Inherits(ballot, ..) | Goal::Slot(_, _, Some(ballot)) => {
+                owner(ballot).into_iter().collect()
+            }
+            _ => Vec::new(),
+        }
     }
 }
 
-impl Stage {
-    /// Whether a condition holds now.
-    pub(crate) fn meets(&self, goal: &Goal) -> bool {
-        let guest = |name: &String| {
-            self.guests.iter().find(|(node, _)| node.to_string() == *name).map(|(_, guest)| guest)
-        };
-        let seat = |name: &String| {
-            self.seats.iter().find(|(node, _)| node.to_string() == *name).map(|(_, seat)| seat)
-        };
-        let ended = |wanted: Fate| {
-            self.letters.iter().filter(move |letter| letter.end.is_some_and(|(_, fate)| fate == wanted))
-        };
-        match goal {
-            Goal::Slot(slot, drink) => self.drinks_at(Slot(*slot)) == *drink,
-            Goal::Has(client, drink) => guest(client).is_some_and(|guest| guest.got.as_ref() == Some(drink)),
-            Goal::Read(client, drink) => guest(client).is_some_and(|guest| guest.reads.contains(drink)),
-            Goal::Refused(client) => guest(client).is_some_and(|guest| guest.was_refused),
-            Goal::Messages(most) => ended(Fate::Arrived).count() + ended(Fate::Refused).count() <= *most,
-            Goal::Lost(least) => ended(Fate::Lost).count() >= *least,
-            Goal::Served(dead) => self.served_with_dead >= Some(*dead),
-            Goal::Knows(learner, slot) => {
-                let actor = seat(learner).and_then(|seat| seat.actor.as_ref());
-                actor.is_some_and(|actor| actor.applied() >= Slot(*slot))
-            }
-            Goal::Proposes(proposer, drink) => self.letters.iter().any(|letter| {
-                letter.from.to_string() == *proposer
-                    && letter.drinks == *drink
-                    && matches!(letter.brief, Brief::Accept { .. })
-            }),
-            Goal::Wait(count) => {
-                let waits = |node: &&NodeId| self.waits_for(**node).is_some();
-                let acceptors = self.seats.keys().filter(|node| matches!(node, NodeId::Acceptor(_)));
-                acceptors.filter(waits).count() >= *count
-            }
-            Goal::Replaced(acceptor) => {
-                let node = self.seats.keys().find(|node| node.to_string() == *acceptor);
-                node.is_some_and(|node| self.rosters().now.number > 1 && self.is_member(*node))
-            }
-            Goal::Dead(node) => seat(node).is_some_and(|seat| seat.actor.is_none()),
+/// The proposer of `3.p1`, or of `p1`.
+fn owner(ballot: &str) -> Option<NodeId> {
+    of_kind('p', ballot.rsplit('.').next()?)
+}
+
+fn of_kind(letter: char, name: &str) -> Option<NodeId> {
+    node(name).filter(|_| name.starts_with(letter))
+}
+
+fn number<N: FromStr>(word: &str) -> Option<N> {
+    word.parse().ok()
+}
+
+fn parse(words: &[&str]) -> Option<Goal> {
+    let ballot = |name: &str| owner(name).map(|_| name.to_string());
+    Some(match *words {
+        ["slot", slot, "is", drink] => Goal::Slot(Slot(number(slot)?), drink.into(), None),
+        ["slot", slot, "is", drink, "at", at] => {
+            Goal::Slot(Slot(number(slot)?), drink.into(), Some(ballot(at)?))
         }
+        [who, "goes", "on", "with", drink, "in", "slot", slot] => {
+            Goal::Inherits(ballot(who)?, drink.into(), Slot(number(slot)?))
+        }
+        [client, "has", how @ ("read" | "peeked"), drink, "at", learner] => Goal::Read {
+            client: of_kind('c', client)?,
+            drink: drink.into(),
+            learner: of_kind('l', learner)?,
+            is_peek: how == "peeked",
+        },
+        [client, "has", drink] => Goal::Has(of_kind('c', client)?, drink.into()),
+        [client, "was", "refused"] => Goal::Refused(of_kind('c', client)?),
+        ["at", "most", most, "messages"] => Goal::Messages(number(most)?),
+        [least, "message" | "messages", "is" | "are", "lost"] => Goal::Lost(number(least)?),
+        ["served", "with", dead, "dead", "acceptor" | "acceptors"] => Goal::Served(number(dead)?),
+        [learner, "knows", "slot", slot] => Goal::Knows(of_kind('l', learner)?, Slot(number(slot)?)),
+        [count, "participants", "wait"] => Goal::Wait(number(count)?),
+        [acceptor, "is", "replaced"] => Goal::Replaced(of_kind('a', acceptor)?),
+        [who, "is", "dead"] if !who.starts_with('c') => Goal::Dead(node(who)?),
+        ["agreement", "is", "broken"] => Goal::Broken,
+        _ => return None,
+    })
+}
+
+impl TryFrom<String> for Goal {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Goal, String> {
+        parse(&text.split_whitespace().collect::<Vec<_>>()).ok_or_else(|| {
+            format!("`{text}` is no goal; goals look like `c1 has tea`, `slot 2 is tea` or `p1 is dead`")
+        })
     }
 }

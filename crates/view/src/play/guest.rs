@@ -28,10 +28,31 @@ pub(crate) struct Guest {
     pub(crate) got: Option<String>,
     /// What it read last: the drink, if there was one.
     pub(crate) read: Option<Option<String>>,
-    /// All that it has read: a drink, or `nothing`.
-    pub(crate) reads: Vec<String>,
-    /// Whether it was told no.
+    /// All that it has asked learners. A read's id is its place here.
+    pub(super) reads: Vec<Asked>,
+    /// Whether a coordinator has aborted its order.
     pub(crate) was_refused: bool,
+    /// The acceptors that are dead since its latest order.
+    pub(super) dead: Vec<NodeId>,
+    /// The most acceptors that were dead from an order to its answer.
+    pub(super) served_without: Option<usize>,
+}
+
+/// A question to a learner.
+pub(super) struct Asked {
+    pub(super) learner: NodeId,
+    /// Whether an old answer is allowed.
+    pub(super) is_peek: bool,
+    /// A drink, or `nothing`.
+    pub(super) answer: Option<String>,
+}
+
+/// The command that orders a drink.
+pub(crate) fn order(session: SessionId, sequence: u64, drink: &str) -> Value {
+    let operation = Operation::Put { key: KEY, value: drink.as_bytes() };
+    let mut batch = BatchBuilder::default();
+    batch.push(&Command::Call(Call { session, sequence, lowest: sequence, operation }));
+    batch.finish().0
 }
 
 impl Guest {
@@ -51,13 +72,15 @@ impl Guest {
             read: None,
             reads: Vec::new(),
             was_refused: false,
+            dead: Vec::new(),
+            served_without: None,
         }
     }
 
     /// Orders a drink.
     pub(crate) fn put(&mut self, value: String) -> Sent {
         self.sequence += 1;
-        (self.order, self.got) = (Some(value), None);
+        (self.order, self.got, self.read) = (Some(value), None, None);
         self.ask()
     }
 
@@ -69,20 +92,28 @@ impl Guest {
         self.ask()
     }
 
+    /// A coordinator has aborted the order with this number.
+    pub(super) fn give_up(&mut self, sequence: u64) {
+        if sequence == self.sequence && self.order.take().is_some() {
+            self.was_refused = true;
+        }
+    }
+
     fn ask(&self) -> Sent {
         let Some(value) = &self.order else { return Sent::new() };
-        let operation = Operation::Put { key: KEY, value: value.as_bytes() };
-        let (session, sequence) = (self.session, self.sequence);
-        let mut batch = BatchBuilder::default();
-        batch.push(&Command::Call(Call { session, sequence, lowest: sequence, operation }));
-        let propose = Propose { tag: sequence, commands: batch.finish().0 };
+        let propose = Propose { tag: self.sequence, commands: order(self.session, self.sequence, value) };
         vec![(self.proposers[self.at].into(), Message::Proposer(ToProposer::Propose(propose)))]
     }
 
     /// Asks a learner for the drink that was ordered last.
     pub(crate) fn read(&mut self, learner: LearnerId, consistency: Consistency) -> Sent {
         self.read = None;
-        let reads = [Read { id: 1, key: KEY, consistency }].into_iter().collect();
+        let reads = [Read { id: self.reads.len() as u64, key: KEY, consistency }].into_iter().collect();
+        self.reads.push(Asked {
+            learner: learner.into(),
+            is_peek: consistency == Consistency::Stale,
+            answer: None,
+        });
         vec![(learner.into(), Message::Learner(ToLearner::Read(reads)))]
     }
 
@@ -98,12 +129,14 @@ impl Guest {
         match message {
             ToClient::Replies(replies) if replies.iter().any(|reply| reply.sequence == self.sequence) => {
                 self.got = self.order.take().or(self.got.take());
+                self.served_without = self.served_without.max(Some(self.dead.len()));
             }
             ToClient::ReadReplies(replies) => {
                 for reply in replies.iter() {
                     if let ReadOutcome::Value(record) = &reply.outcome {
                         let drink = record.as_ref().map(|record| text(&record.value));
-                        self.reads.push(drink.clone().unwrap_or("nothing".to_string()));
+                        self.reads[reply.id as usize].answer =
+                            Some(drink.clone().unwrap_or("nothing".to_string()));
                         self.read = Some(drink);
                     }
                 }
@@ -114,7 +147,6 @@ impl Guest {
                     return self.ask();
                 }
             }
-            ToClient::Refused { .. } => self.was_refused = true,
             _ => {}
         }
         Sent::new()

@@ -12,6 +12,8 @@ use super::stage::Stage;
 pub(crate) struct Lanes {
     pub(crate) promises: BTreeMap<NodeId, Vec<(f64, Ballot)>>,
     pub(crate) votes: Vec<Vote>,
+    /// The ballots at which a quorum has voted on a slot.
+    won: BTreeSet<(Slot, Ballot)>,
     /// From when to when a proposer believed that it leads.
     pub(crate) leads: BTreeMap<NodeId, Vec<(f64, Option<f64>, Ballot)>>,
     /// From when to when a process was dead or paused.
@@ -74,11 +76,22 @@ impl Stage {
 
     fn note_chosen(&mut self, vote: &Vote) {
         let needed = if self.cast.two_phase { 1 } else { self.cluster.quorums.phase2() };
-        if self.voters(vote.slot, vote.ballot).len() < needed {
+        if self.is_won(vote.slot, vote.ballot) || self.voters(vote.slot, vote.ballot).len() < needed {
             return;
         }
         let chosen = self.chosen.entry(vote.slot).or_insert_with(|| (vote.ballot, vote.value.clone()));
-        assert!(chosen.1 == vote.value, "S1-S6: two values are chosen for slot {}", vote.slot);
+        let (first, is_same) = (chosen.0, chosen.1 == vote.value);
+        self.lanes.won.insert((vote.slot, vote.ballot));
+        assert!(is_same || self.mistake.is_some(), "S1-S6: two values are chosen for slot {}", vote.slot);
+        if !is_same {
+            let [first, second] = [first, vote.ballot].map(|ballot| self.votes_in_words(vote.slot, ballot));
+            self.broken = Some(format!("Slot {} has two values: {first}, and {second}.", vote.slot));
+        }
+    }
+
+    /// Whether a quorum has voted on a slot at a ballot.
+    pub(super) fn is_won(&self, slot: Slot, ballot: Ballot) -> bool {
+        self.lanes.won.contains(&(slot, ballot))
     }
 
     /// The members that have voted on a slot at a ballot.

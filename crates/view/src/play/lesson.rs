@@ -1,232 +1,207 @@
 //! Lessons: text files with prose, a story told in moves, and something for the reader to do.
 //!
 //! A lesson has one or several parts, each with a stage of its own. The reader comes when some
-//! moments of the story are over, and may go back before any of them. Each file also names answers
-//! that are right and wrong: a test plays them all with the roles that ship.
-
-use std::sync::LazyLock;
+//! moments of the story are over. A file may name answers that are right and wrong: they are played
+//! when it is loaded, and must be what they claim.
 
 use serde::{Deserialize, Serialize};
 
 use super::cast::Cast;
 use super::goal::Goal;
-use super::moment::Moment;
-use super::picture::Picture;
+use super::mistake::Mistake;
+use super::question::{MOST_MOMENTS, fits};
 use super::stage::Stage;
+use super::verdict::{State, Verdict};
 
-/// Most moments of a scenario. Each is played again for every request.
-const MOST_MOMENTS: usize = 400;
-/// Most characters of a moment.
-const MOST_TEXT: usize = 400;
-
-/// A lesson as its file tells it.
-#[derive(Debug, Deserialize)]
+/// A lesson as its file tells it. The page gets its words.
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Lesson {
-    pub(crate) title: String,
-    #[serde(rename = "part")]
-    pub(crate) parts: Vec<Part>,
+pub struct Lesson {
+    /// What its address calls it.
+    #[serde(skip_deserializing)]
+    pub name: String,
+    /// The text of a teacher's file. The page sends it with each question.
+    #[serde(skip_deserializing)]
+    source: Option<String>,
+    title: String,
+    #[serde(rename(deserialize = "part"))]
+    pub(super) parts: Vec<Part>,
 }
 
 /// One stage of a lesson.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Part {
+pub(super) struct Part {
     /// What the reader sees, in one or two sentences.
-    pub(crate) story: String,
+    pub(super) story: String,
     /// What the reader is to do.
-    pub(crate) task: String,
+    pub(super) task: String,
     /// What to say when it is done.
-    pub(crate) done: String,
-    pub(crate) cast: Cast,
+    pub(super) done: String,
+    /// More to read below the board.
+    #[serde(default)]
+    more: String,
+    #[serde(skip_serializing)]
+    pub(super) cast: Cast,
     /// The story's moments.
-    #[serde(default)]
-    pub(crate) script: Vec<String>,
-    /// How many of them are over when the reader comes.
-    #[serde(default)]
-    pub(crate) begin: usize,
+    #[serde(default, skip_serializing)]
+    pub(super) script: Vec<String>,
+    /// How many of them are over when the reader comes; by default all.
+    #[serde(skip_serializing)]
+    begin: Option<usize>,
+    /// How many of them an answer must keep; by default those that are over.
+    #[serde(skip_serializing)]
+    fixed: Option<usize>,
+    /// A second run stands beside the story, and differs in this alone. The goals are about it.
+    #[serde(skip_serializing)]
+    pub(super) mistake: Option<Mistake>,
     /// All must hold.
-    pub(crate) goal: Vec<String>,
-    #[cfg_attr(not(test), expect(dead_code, reason = "tests play them"))]
-    pub(crate) right: Vec<Answer>,
-    #[cfg_attr(not(test), expect(dead_code, reason = "tests play them"))]
-    pub(crate) wrong: Vec<Answer>,
+    #[serde(skip_serializing)]
+    pub(super) goal: Vec<Goal>,
+    #[serde(default, skip_serializing)]
+    pub(super) right: Vec<Answer>,
+    #[serde(default, skip_serializing)]
+    pub(super) wrong: Vec<Answer>,
 }
 
 /// What a reader may try: goes back, and then plays other moments.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[cfg_attr(not(test), expect(dead_code, reason = "tests play them"))]
-pub(crate) struct Answer {
-    /// How many moments of the story stay.
-    pub(crate) keep: usize,
-    pub(crate) moments: Vec<String>,
-    /// Then presses Next until this is so, or nothing happens any more.
+pub(super) struct Answer {
+    /// How many moments of the story stay; by default those that are over.
+    keep: Option<usize>,
     #[serde(default)]
-    pub(crate) next: usize,
+    moments: Vec<String>,
+    /// Then presses Next so often, or until nothing happens any more.
+    #[serde(default)]
+    next: usize,
+    /// Words that the page must give as the reason.
+    #[serde(default)]
+    pub(super) says: String,
 }
 
 macro_rules! lessons {
-    ($($file:literal)+) => { [$(($file, include_str!(concat!("../../lessons/", $file, ".toml")))),+] };
+    ($($file:literal)+) => { &[$(($file, include_str!(concat!("../../lessons/", $file, ".toml")))),+] };
 }
 
-/// All lessons in order, each with the name that its address has.
-pub(crate) static LESSONS: LazyLock<Vec<(&'static str, Lesson)>> = LazyLock::new(|| {
-    let files = lessons!(
-        "agreement" "lost" "duel" "highest" "minority" "majority" "two-phase" "log" "read" "disk"
-    );
-    let parse =
-        |(name, text)| (name, toml::from_str(text).unwrap_or_else(|error| panic!("lesson {name}: {error}")));
-    files.into_iter().map(parse).collect()
-});
+/// Synod's own lessons in order: the name that the address has, and the text.
+pub(super) const OWN: &[(&str, &str)] = lessons!("agreement" "lost" "duel" "highest" "minority" "majority" "two-phase" "log" "read" "disk" "yours");
 
-/// What the page asks for: the picture of a scenario at one moment.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Question {
-    /// A lesson's name, or nothing for a stage without one.
-    lesson: Option<String>,
-    /// Which part, from 0.
-    #[serde(default)]
-    part: usize,
-    /// Who is on a stage without a lesson.
-    cast: Option<Cast>,
-    /// The moments; without them, the lesson's story.
-    moments: Option<Vec<String>>,
-    /// How many of them have happened; without it, as many as when the reader comes.
-    step: Option<usize>,
-}
-
-/// The answer.
-#[derive(Debug, PartialEq, Serialize)]
-pub struct Answered {
-    moments: Vec<String>,
-    step: usize,
-    /// A sentence for every moment, those to come included.
-    told: Vec<Moment>,
-    picture: Picture,
-    solved: bool,
-}
-
-/// Plays a scenario from its start.
-pub fn answer(question: Question) -> Result<Answered, String> {
-    let part = match &question.lesson {
-        Some(name) => {
-            let lesson = LESSONS.iter().find(|(known, _)| known == name).map(|(_, lesson)| lesson);
-            let lesson = lesson.ok_or_else(|| format!("there is no lesson `{name}`"))?;
-            Some(lesson.parts.get(question.part).ok_or_else(|| format!("lesson `{name}` has no such part"))?)
-        }
-        None => None,
-    };
-    let cast = part.map(|part| part.cast).or(question.cast).ok_or("a stage needs a lesson or a cast")?;
-    check(cast)?;
-    let moments = question.moments.or(part.map(|part| part.script.clone())).unwrap_or_default();
-    if moments.len() > MOST_MOMENTS || moments.iter().any(|moment| moment.len() > MOST_TEXT) {
-        return Err(format!("a scenario has at most {MOST_MOMENTS} moments of {MOST_TEXT} characters"));
-    }
-    let step = question.step.unwrap_or(part.map_or(moments.len(), |part| part.begin)).min(moments.len());
-    let mut stage = Stage::new(cast);
-    let mut told = Vec::new();
-    for moment in &moments[..step] {
-        told.push(stage.play(moment)?);
-    }
-    let picture = stage.picture();
-    let solved = part.is_some_and(|part| is_solved(&stage, part));
-    for moment in &moments[step..] {
-        told.push(stage.play(moment)?);
-    }
-    Ok(Answered { moments, step, told, picture, solved })
-}
-
-/// Whether the reader has done what the lesson asks.
-pub(crate) fn is_solved(stage: &Stage, part: &Part) -> bool {
-    part.goal.iter().all(|goal| match goal.parse::<Goal>() {
-        Ok(goal) => stage.meets(&goal),
-        Err(why) => panic!("{why}"),
-    })
-}
-
-fn check(cast: Cast) -> Result<(), String> {
-    let Cast { clients, proposers, acceptors, learners, two_phase } = cast;
-    let fits = (1..=3).contains(&clients) && (1..=3).contains(&proposers) && (1..=7).contains(&acceptors);
-    match fits && learners <= 3 && (learners > 0 || two_phase) {
-        true => Ok(()),
-        false => {
-            Err("a stage has 1 to 3 clients, 1 to 3 proposers, 1 to 7 acceptors and 1 to 3 learners"
-                .to_string())
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn play(part: &Part, answer: &Answer) -> Stage {
-        let mut stage = Stage::new(part.cast);
-        let kept = part.script[..answer.keep].iter();
-        for moment in kept.chain(&answer.moments) {
-            stage.play(moment).unwrap_or_else(|why| panic!("{moment}: {why}"));
-        }
-        for _ in 0..answer.next {
-            let Some(next) = stage.next() else { break };
-            stage.play(&next).unwrap_or_else(|why| panic!("{next}: {why}"));
-        }
-        stage
-    }
-
-    #[test]
-    fn right_answers_solve_their_lesson_and_wrong_ones_do_not() {
-        let mut complaints = Vec::new();
-        for (name, lesson) in LESSONS.iter() {
-            for (number, part) in lesson.parts.iter().enumerate() {
-                assert!(!part.right.is_empty() && !part.wrong.is_empty(), "{name} {number} lacks answers");
-                for (answers, is_right) in [(&part.right, true), (&part.wrong, false)] {
-                    for answer in answers {
-                        if is_solved(&play(part, answer), part) != is_right {
-                            complaints.push(format!(
-                                "{name}, part {}: {answer:?} should be {is_right}",
-                                number + 1
-                            ));
-                        }
-                    }
-                }
-            }
-        }
-        assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    }
-
-    #[test]
-    fn the_story_alone_solves_no_lesson_and_can_be_told_to_its_end() {
-        for (name, lesson) in LESSONS.iter() {
-            for part in &lesson.parts {
-                let mut stage = Stage::new(part.cast);
-                for (at, moment) in part.script.iter().enumerate() {
-                    stage.play(moment).unwrap_or_else(|why| panic!("{name}, moment {}: {why}", at + 1));
-                    assert!(!is_solved(&stage, part), "{name} is solved by its own moment {}", at + 1);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn the_same_moves_give_the_same_picture() {
-        let ask = || Question { lesson: Some("duel".into()), part: 0, cast: None, moments: None, step: None };
-        let (one, other) = (answer(ask()).unwrap(), answer(ask()).unwrap());
-        assert!(one.picture == other.picture && one.told == other.told);
-    }
-
-    #[test]
-    fn bad_questions_get_an_answer_that_helps() {
-        let cast = Cast { clients: 1, proposers: 1, acceptors: 3, learners: 1, two_phase: false };
-        let ask = |cast, moment: &str| {
-            let moments = Some(vec![moment.to_string()]);
-            answer(Question { lesson: None, part: 0, cast, moments, step: None }).unwrap_err()
+impl Lesson {
+    /// Synod's own lessons, in order.
+    pub fn own() -> Vec<Lesson> {
+        let read = |(name, text): &(&str, &str)| Lesson {
+            name: name.to_string(),
+            ..Lesson::read(text).expect("a test loads each")
         };
-        assert!(ask(Some(cast), "dance").contains("moves look like"));
-        assert!(ask(Some(cast), "p1-a2").contains("no such message"));
-        assert!(ask(Some(cast), "kill-a9").contains("there is no a9"));
-        assert!(ask(Some(Cast { acceptors: 90, ..cast }), "kill-a1").contains("1 to 7 acceptors"));
-        assert!(ask(None, "kill-a1").contains("needs a lesson or a cast"));
+        OWN.iter().map(read).collect()
+    }
+
+    /// Reads a teacher's lesson, and plays its stories and answers. The error says what to mend.
+    pub fn load(name: &str, text: &str) -> Result<Lesson, String> {
+        let lesson = Lesson::read(text)?;
+        lesson.each_part(Part::rehearse)?;
+        Ok(Lesson { name: name.into(), source: Some(text.into()), ..lesson })
+    }
+
+    pub(super) fn read(text: &str) -> Result<Lesson, String> {
+        let lesson: Lesson = toml::from_str(text).map_err(|error| error.to_string())?;
+        if lesson.parts.is_empty() {
+            return Err("a lesson needs a [[part]]".into());
+        }
+        lesson.each_part(Part::check)?;
+        Ok(lesson)
+    }
+
+    fn each_part(&self, check: fn(&Part) -> Result<(), String>) -> Result<(), String> {
+        self.parts
+            .iter()
+            .zip(1..)
+            .try_for_each(|(part, number)| check(part).map_err(|why| format!("part {number}: {why}")))
+    }
+}
+
+impl Part {
+    pub(super) fn begin(&self) -> usize {
+        self.begin.unwrap_or(self.script.len())
+    }
+
+    pub(super) fn fixed(&self) -> usize {
+        self.fixed.unwrap_or(self.begin())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.cast.check()?;
+        let kept = self.right.iter().chain(&self.wrong).filter_map(|answer| answer.keep);
+        if kept.chain([self.begin(), self.fixed()]).any(|moments| moments > self.script.len()) {
+            return Err(format!(
+                "`begin`, `fixed` and `keep` count moments of the script, which has {}",
+                self.script.len()
+            ));
+        }
+        let mut named = self.goal.iter().flat_map(Goal::nodes).chain(self.mistake.map(Mistake::who));
+        match named.find(|node| !self.cast.nodes().contains(node)) {
+            Some(stranger) => Err(format!("{stranger} is named, but the cast has no {stranger}")),
+            None if self.goal.is_empty() => Err("it needs a goal, such as `c1 has tea`".into()),
+            None => Ok(()),
+        }
+    }
+
+    /// The stage after these moments.
+    pub(super) fn after(&self, moments: &[String]) -> Result<Stage, String> {
+        fits(moments)?;
+        let mut stage = Stage::new(self.cast, self.mistake);
+        stage.play_all(moments)?;
+        Ok(stage)
+    }
+
+    /// The moments of an answer, before Next is pressed.
+    pub(super) fn moments_of(&self, answer: &Answer) -> Vec<String> {
+        [&self.script[..answer.keep.unwrap_or(self.begin())], &answer.moments].concat()
+    }
+
+    fn rehearse(&self) -> Result<(), String> {
+        self.after(&self.script)?;
+        Stage::new(self.cast, None).play_all(&self.script)?;
+        for (kind, answers) in [("right", &self.right), ("wrong", &self.wrong)] {
+            for (answer, number) in answers.iter().zip(1..) {
+                let mut moments = self.moments_of(answer);
+                let mut stage =
+                    self.after(&moments).map_err(|why| format!("{kind} answer {number}: {why}"))?;
+                for _ in 0..answer.next.min(MOST_MOMENTS) {
+                    let Some(next) = stage.next() else { break };
+                    stage.play(&next)?;
+                    moments.push(next);
+                }
+                let Verdict { state, reason } = self.verdict(&mut stage, &moments);
+                if (state == State::Met) != (kind == "right") || !reason.contains(&answer.says) {
+                    let does = if state == State::Met { "meets" } else { "doesn't meet" };
+                    return Err(format!(
+                        "{kind} answer {number} {does} the goal, and the page says: {reason}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// How far the reader is after these moments, which led to `stage`.
+    pub(super) fn verdict(&self, stage: &mut Stage, moments: &[String]) -> Verdict {
+        let fixed = self.fixed();
+        if moments.iter().zip(&self.script[..fixed]).any(|(played, story)| played != story) {
+            return State::Missed.because(format!(
+                "This is another story: the task begins after moment {fixed} of ours. Play on, or start over."
+            ));
+        }
+        if moments.len() <= self.begin() && self.script.starts_with(moments) {
+            return State::Open.because("");
+        }
+        match stage.verdict(&self.goal) {
+            Verdict { state: State::Open, reason } if self.mistake.is_none() && stage.next().is_none() => {
+                State::Wrong
+                    .because(stage.able().err().map_or(reason.clone(), |why| format!("{reason} {why}")))
+            }
+            verdict => verdict,
+        }
     }
 }

@@ -1,12 +1,12 @@
 //! A moment: one move or several, and the sentence that tells it.
 
 use synod_protocol::brief::Brief;
-use synod_protocol::message::{Consistency, Message, ToClient};
+use synod_protocol::message::{Consistency, Message, NotTaken, ToClient};
 use synod_protocol::sentences::Said;
 use synod_protocol::{Ballot, NodeId};
 
 use super::moves::{Delivery, Move};
-use super::stage::{Fate, Letter, Seat, Stage};
+use super::stage::{Fate, Letter, Stage};
 use super::telling::Delivered;
 
 /// Between two moves of one moment.
@@ -23,6 +23,8 @@ pub(crate) enum Mark {
     Ballot,
     /// Something is chosen, or known to be.
     Chosen,
+    /// A rule of Paxos is broken.
+    Broken,
 }
 
 /// One moment in words.
@@ -51,7 +53,7 @@ pub(crate) fn names(nodes: impl IntoIterator<Item = NodeId>) -> String {
     in_a_row(nodes.into_iter().map(|node| node.to_string()).collect())
 }
 
-fn in_a_row(mut names: Vec<String>) -> String {
+pub(crate) fn in_a_row(mut names: Vec<String>) -> String {
     match names.pop() {
         Some(last) if names.is_empty() => last,
         Some(last) => format!("{} and {last}", names.join(", ")),
@@ -67,6 +69,17 @@ pub(crate) fn count(number: usize, what: &str) -> String {
 /// Several moves at once are told by what weighs most. If the same happens to several, it is told
 /// once.
 fn together(mut told: Vec<Moment>) -> Option<Moment> {
+    let is_loss = |moment: &Moment| moment.what.ends_with(" is lost.");
+    let lost = told.iter().filter(|moment| is_loss(moment)).count();
+    if lost > 0 && told.len() > 1 {
+        let loss = format!("{} {} lost.", count(lost, "message"), if lost == 1 { "is" } else { "are" });
+        let first = told[0].clone();
+        told.retain(|moment| !is_loss(moment));
+        return Some(match together(told) {
+            Some(rest) => Moment { what: format!("{} {loss}", rest.what), ..rest },
+            None => Moment { what: loss, ..first },
+        });
+    }
     for (one, several) in [("promises ", "promise "), ("is killed.", "are killed."), ("starts ", "start ")] {
         let does = |moment: &Moment| {
             let rest = moment.what.strip_prefix(&moment.who)?.strip_prefix(' ')?;
@@ -74,6 +87,7 @@ fn together(mut told: Vec<Moment>) -> Option<Moment> {
         };
         if let [first, _, ..] = told.as_slice()
             && let Some(rest) = does(first)
+            && !rest.contains(" tells ")
             && told.iter().all(|moment| does(moment).as_ref() == Some(&rest))
         {
             let who = in_a_row(told.iter().map(|moment| moment.who.clone()).collect());
@@ -90,7 +104,8 @@ impl Stage {
     /// of no use any more.
     pub(crate) fn play(&mut self, moment: &str) -> Result<Moment, String> {
         self.at += 1.0;
-        let start = self.at;
+        self.played.push(moment.to_string());
+        let (start, was_broken) = (self.at, self.broken.is_some());
         let mut told: Vec<Moment> = Vec::new();
         for text in moment.split_whitespace() {
             let next: Move = text.parse().map_err(|error: super::moves::NoMove| error.to_string())?;
@@ -98,7 +113,23 @@ impl Stage {
             self.at += STEP;
         }
         self.at = self.at.max(start + STEP) - STEP;
-        together(told).ok_or_else(|| "a moment needs a move".to_string())
+        let told = together(told).ok_or("a moment needs a move")?;
+        Ok(match self.broken.clone().filter(|_| !was_broken) {
+            Some(why) => Moment {
+                what: format!("{} votes, and agreement is broken.", told.who),
+                why,
+                mark: Mark::Broken,
+                ..told
+            },
+            None => told,
+        })
+    }
+
+    /// Plays moments, one after the other.
+    pub(super) fn play_all(&mut self, moments: &[String]) -> Result<Vec<Moment>, String> {
+        let play =
+            |moment: &String| self.play(moment).map_err(|why| format!("moment {}: {why}", self.played.len()));
+        moments.iter().map(play).collect()
     }
 
     pub(super) fn happen(&mut self, next: &Move) -> Result<Moment, String> {
@@ -110,6 +141,9 @@ impl Stage {
             Move::Kill(node) => self.on_kill(*node),
             Move::Start(node) => self.on_start(*node),
             Move::Pause(node) | Move::Resume(node) => self.on_pause(*node, matches!(next, Move::Pause(_))),
+            Move::Wipe(_) | Move::Replace(_) if self.cast.two_phase => {
+                Err("participants keep their disks".into())
+            }
             Move::Wipe(acceptor) => Ok(self.on_wipe(*acceptor)),
             Move::Replace(acceptor) => self.on_replace(*acceptor),
             Move::Wait(node) => self.on_wait(*node),
@@ -164,7 +198,7 @@ impl Stage {
             self.letters[index].end = Some((self.at, Fate::Lost));
             self.settle();
             let what = format!("A message from {from} to {to} is lost.");
-            let why = "Messages may always be lost, late or doubled. Paxos never relies on one.";
+            let why = "Messages may always be lost, late or doubled. The sender isn’t told.";
             return Ok(Moment::new(to, Mark::Trouble, Said::new(what, why)));
         }
         if !self.runs(to) {
@@ -175,24 +209,35 @@ impl Stage {
             );
             return Ok(Moment::new(to, Mark::Trouble, said));
         }
-        let before = (self.status(to), self.applied(to), self.chosen.len());
+        let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
         let replies = match &message {
             Message::Client(message) => {
-                if matches!(message, ToClient::Replies(_)) {
-                    let is_dead = |(node, seat): &(&NodeId, &Seat)| {
-                        matches!(node, NodeId::Acceptor(_)) && seat.actor.is_none()
-                    };
-                    self.served_with_dead = Some(self.seats.iter().filter(is_dead).count());
-                }
                 let first = self.letters.len();
-                let sent = self.guests.get_mut(&to).map(|guest| guest.hear(message)).unwrap_or_default();
+                let guest = self.guests.get_mut(&to).expect("moves name only the cast");
+                let waited = guest.order.is_some();
+                let sent = guest.hear(message);
+                if waited && guest.order.is_none() {
+                    self.served_at = Some(self.at);
+                }
+                if let ToClient::Refused { tag, reason: NotTaken::NotLeader { .. } } = message
+                    && self.cast.two_phase
+                {
+                    guest.give_up(*tag);
+                }
                 self.post(to, sent);
                 first..self.letters.len()
             }
-            _ => self.turn(to, |actor| actor.hear(from, message.clone())),
+            _ => {
+                let mut message = message.clone();
+                if let Some(mistake) = self.mistake {
+                    mistake.deceive(to, &mut message);
+                }
+                self.turn(to, |actor| actor.hear(from, message))
+            }
         };
         let refuses = |letter: &Letter| matches!(letter.brief, Brief::Nack { .. } | Brief::Refused { .. });
-        let is_refused = self.letters[replies.clone()].iter().any(refuses);
+        let is_refused =
+            !matches!(brief, Brief::Nack { .. }) && self.letters[replies.clone()].iter().any(refuses);
         let fate = if is_refused { Fate::Refused } else { Fate::Arrived };
         self.letters[index].end = Some((self.at, fate));
         self.settle();
@@ -200,7 +245,7 @@ impl Stage {
             let copy = Letter { from, to, message, brief, drinks: drinks.clone(), sent, end: None };
             self.letters.push(copy);
         }
-        let heard = Delivered { from, to, brief, drinks, replies, before };
+        let heard = Delivered { letter: index, from, to, brief, drinks, replies, before };
         Ok(if self.cast.two_phase { self.tell_two_phase(&heard) } else { self.tell(&heard) })
     }
 }

@@ -158,7 +158,7 @@ fn deliver(from: NodeId, text: &str) -> Option<Move> {
 }
 
 /// `a1`, `p2`, `l3`, `c4`.
-fn node(text: &str) -> Option<NodeId> {
+pub(super) fn node(text: &str) -> Option<NodeId> {
     let id: u16 = text.get(1..)?.parse().ok().filter(|id| (1..=9).contains(id))?;
     match text.as_bytes().first()? {
         b'a' => Some(AcceptorId(id).into()),

@@ -59,7 +59,7 @@ pub(super) struct Lane {
 pub(super) struct Action {
     pub(super) text: String,
     #[serde(rename = "move")]
-    happens: String,
+    pub(super) happens: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -133,13 +133,9 @@ pub(super) fn group_of(node: NodeId) -> &'static str {
 }
 
 impl Stage {
-    /// The picture now.
-    pub(crate) fn picture(&mut self) -> Picture {
-        let proposed = self.letters.iter().filter_map(|letter| match letter.brief {
-            Brief::Accept { slots, .. } => Some(slots.last),
-            _ => None,
-        });
-        let highest = proposed.chain(self.chosen.keys().copied()).max().unwrap_or(FIRST);
+    /// The picture now. The race is about the slot `watched`, or else the highest.
+    pub(crate) fn picture(&mut self, watched: Option<Slot>) -> Picture {
+        let highest = self.highest_slot();
         let last = highest.max(Slot(FIRST.0 + COLUMNS - 1));
         let slots: Vec<Slot> = (last.0 + 1 - COLUMNS..=last.0).map(Slot).collect();
         let lanes = self.cast.nodes().into_iter().map(|node| self.lane(node, &slots)).collect();
@@ -163,7 +159,7 @@ impl Stage {
             letters,
             votes: self.lanes.votes.iter().map(vote).collect(),
             slots: slots.iter().map(|slot| slot.0).collect(),
-            race: Some(self.race(highest)),
+            race: Some(self.race(watched.unwrap_or(highest))),
             next: self.next(),
         }
     }
@@ -265,6 +261,7 @@ impl Stage {
         }
         if matches!(node, NodeId::Acceptor(_)) && !self.cast.two_phase {
             match self.is_member(node) {
+                false if state != "up" => {}
                 false => add("Replace its old disk".to_string(), format!("replace-{node}")),
                 true => add("Lose its disk".to_string(), format!("wipe-{node}")),
             }

@@ -148,13 +148,16 @@ impl Script<'_> {
                 Moment::new(*who, Mark::Trouble, Said::new(format!("{who} stops answering."), why))
             }
             Event::Starts(who) => {
-                let why =
-                    "An acceptor has its promises and votes on disk. The others ask for what they missed.";
+                let why = match who {
+                    NodeId::Acceptor(_) => "It reads its promise and its votes from its disk.",
+                    NodeId::Proposer(_) => "It has no disk: acceptors tell it all that it needs.",
+                    NodeId::Learner(_) | NodeId::Client(_) => "It asks the others for what it missed.",
+                };
                 Moment::new(*who, Mark::Plain, Said::new(format!("{who} starts again."), why))
             }
             Event::Says { from, to, brief } => {
                 let mut said = said(*from, to[0], *brief, "");
-                let all = format!(" {} ", names(to.iter().copied()));
+                let all = format!(" {} ", names(BTreeSet::from_iter(to.iter().copied())));
                 said.what = said.what.replacen(&format!(" {} ", to[0]), &all, 1);
                 match brief {
                     Brief::Prepare { ballot } => Moment::new(*from, Mark::Ballot, said).at(*ballot),

@@ -15,19 +15,17 @@ use synod_learner::Learner;
 use synod_proposer::Proposer;
 use synod_protocol::brief::{Brief, Briefed};
 use synod_protocol::message::{Accept, Message, ProposerStatus, ToAcceptor};
-use synod_protocol::{
-    AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, NodeId, Roster, Rosters, Slot, Value,
-};
+use synod_protocol::{AcceptorId, Ballot, Cluster, ClusterId, LearnerId, NodeId, Rosters, Slot, Value};
 use synod_store::{MemoryStorage, StateMachine};
 
 use super::actor::{Actor, Disk, Sent, values};
-use super::cast::Cast;
+use super::cast::{Cast, Formed};
 use super::guest::{Guest, drinks, openings};
 use super::lanes::Lanes;
+use super::letter::is_shown;
+pub(super) use super::letter::{Fate, Letter};
+use super::mistake::Mistake;
 use super::two_phase::{Coordinator, Participant};
-
-/// Bits of the one formation that all stages have.
-const FORMATION: u128 = 1;
 
 /// Chatter that may follow from one move: more would be a loop.
 const MOST_CHATTER: usize = 10_000;
@@ -39,31 +37,11 @@ pub(crate) struct Seat {
     pub(crate) actor: Option<Actor>,
     /// Its disk, which outlives it.
     pub(crate) disk: Option<Disk>,
+    /// What a crash leaves to an acceptor that saves nothing.
+    unsaved: Option<Disk>,
     /// How often it was started.
     pub(super) lives: u64,
     pub(crate) is_paused: bool,
-}
-
-/// What became of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Fate {
-    Arrived,
-    Refused,
-    Lost,
-}
-
-/// A message that people see.
-pub(crate) struct Letter {
-    pub(crate) from: NodeId,
-    pub(crate) to: NodeId,
-    pub(crate) message: Message,
-    pub(crate) brief: Brief,
-    /// The drinks that it is about.
-    pub(crate) drinks: String,
-    pub(crate) sent: f64,
-    /// When it left the way, and how.
-    pub(crate) end: Option<(f64, Fate)>,
 }
 
 /// A message that nobody needs to see, and how many letters were sent before it.
@@ -88,72 +66,24 @@ pub(crate) struct Stage {
     pub(crate) lanes: Lanes,
     /// What is chosen, and at which ballot.
     pub(crate) chosen: BTreeMap<Slot, (Ballot, Value)>,
-    /// How many acceptors were dead when a client last got its drink.
-    pub(crate) served_with_dead: Option<usize>,
+    /// When a client last got its drink.
+    pub(super) served_at: Option<f64>,
+    pub(super) mistake: Option<Mistake>,
+    /// How that mistake got two values chosen for one slot.
+    pub(super) broken: Option<String>,
+    /// All moments so far.
+    pub(super) played: Vec<String>,
     /// The present time: one for each moment.
     pub(crate) at: f64,
 }
 
-/// Whether people see a message, and decide when it arrives.
-pub(super) fn is_shown(brief: Brief) -> bool {
-    match brief {
-        Brief::Prepare { .. }
-        | Brief::Promise { .. }
-        | Brief::Nack { .. }
-        | Brief::Accept { .. }
-        | Brief::Accepted { .. }
-        | Brief::Chosen { .. }
-        | Brief::Fetch { .. }
-        | Brief::Fetched { slots: Some(_) }
-        | Brief::QuorumRead
-        | Brief::QuorumReadReply { .. }
-        | Brief::Settle { .. }
-        | Brief::Rosters { ballot: Some(_), .. }
-        | Brief::Propose
-        | Brief::Forward
-        | Brief::Refused { .. }
-        | Brief::Replies { .. }
-        | Brief::Read { .. }
-        | Brief::ReadReplies { .. } => true,
-        Brief::Heartbeat { .. }
-        | Brief::Follows { .. }
-        | Brief::Probe
-        | Brief::ProbeReply { .. }
-        | Brief::Fetched { slots: None }
-        | Brief::Subscribe { .. }
-        | Brief::Attach { .. }
-        | Brief::Attached
-        | Brief::Opened
-        | Brief::Look
-        | Brief::Watch
-        | Brief::Seen
-        | Brief::SnapshotFetch
-        | Brief::SnapshotChunk { .. }
-        | Brief::NoSnapshot
-        | Brief::Chains
-        | Brief::Rosters { ballot: None, .. }
-        | Brief::Change { .. }
-        | Brief::Changes
-        | Brief::Reached { .. }
-        | Brief::Form
-        | Brief::Formed
-        | Brief::AskStatus
-        | Brief::Status
-        | Brief::Full { .. } => false,
-    }
-}
-
 impl Stage {
     /// A formed cluster in which nothing has happened but the opening of the clients' sessions.
-    pub(crate) fn new(cast: Cast) -> Stage {
-        let cluster = cast.cluster();
-        let disks = cluster.acceptors.keys().map(|id| (*id, DiskId(id.0.into()))).collect();
-        let rosters = Rosters::formed(Roster::first(&cluster, disks));
-        let id = rosters.now.cluster(FORMATION, &cluster.limits);
-        let limits = cluster.limits_hash();
+    pub(crate) fn new(cast: Cast, mistake: Option<Mistake>) -> Stage {
+        let formed = Formed::new(cast.acceptors, cast.proposers, cast.learners);
         let mut stage = Stage {
             cast,
-            id,
+            id: formed.id,
             seats: BTreeMap::new(),
             guests: BTreeMap::new(),
             letters: Vec::new(),
@@ -161,9 +91,12 @@ impl Stage {
             cuts: BTreeSet::new(),
             lanes: Lanes::default(),
             chosen: BTreeMap::new(),
-            served_with_dead: None,
+            served_at: None,
+            mistake,
+            broken: None,
+            played: Vec::new(),
             at: 0.0,
-            cluster,
+            cluster: formed.cluster.clone(),
         };
         for node in stage.cast.nodes() {
             match node {
@@ -172,19 +105,11 @@ impl Stage {
                     stage.guests.insert(node, Guest::new(client, proposers));
                 }
                 NodeId::Acceptor(acceptor) => {
-                    let mut disk = Disk::empty(acceptor);
-                    let open = [
-                        Record::Joined {
-                            disk: DiskId(acceptor.0.into()),
-                            cluster: id,
-                            limits,
-                            rosters: rosters.clone(),
-                        },
-                        // Learners have synced slot 1, so acceptors have dropped it.
-                        Record::Truncated { floor: Slot(2) },
-                    ];
-                    open.iter().for_each(|record| disk.0.apply(record));
-                    stage.seats.insert(node, Seat { disk: Some(disk), ..Seat::default() });
+                    let mut disk = formed.disk(acceptor);
+                    // Learners have synced slot 1, so acceptors have dropped it.
+                    disk.0.apply(&Record::Truncated { floor: Slot(2) });
+                    let unsaved = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
+                    stage.seats.insert(node, Seat { disk: Some(disk), unsaved, ..Seat::default() });
                 }
                 NodeId::Proposer(_) | NodeId::Learner(_) => {
                     stage.seats.insert(node, Seat::default());
@@ -238,6 +163,7 @@ impl Stage {
             NodeId::Client(_) => unreachable!("clients have no seat"),
         };
         seat.actor = Some(actor);
+        self.guests.values_mut().for_each(|guest| guest.dead.retain(|dead| *dead != node));
         self.post(node, sent);
         self.turn(node, |actor| actor.learn(&rosters));
         for peer in self.peers(node) {
@@ -280,6 +206,10 @@ impl Stage {
         let peers = self.peers(node);
         if let Some(seat) = self.seats.get_mut(&node) {
             (seat.actor, seat.is_paused) = (None, false);
+            if seat.unsaved.is_some() {
+                seat.disk = seat.unsaved.clone();
+                self.lanes.promises.entry(node).or_default().push((self.at, Ballot::NONE));
+            }
         }
         self.chatter.retain(|chatter| chatter.from != node && chatter.to != node);
         for peer in peers {
@@ -297,7 +227,7 @@ impl Stage {
     }
 
     /// The learner that tells clients what came of their orders: the first that runs.
-    fn home(&self) -> Option<LearnerId> {
+    pub(super) fn home(&self) -> Option<LearnerId> {
         self.seats.iter().find_map(|(node, seat)| match node {
             NodeId::Learner(learner) if seat.actor.is_some() => Some(*learner),
             _ => None,

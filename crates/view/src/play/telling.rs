@@ -12,19 +12,22 @@ use synod_protocol::sentences::{Said, said};
 use synod_protocol::{Ballot, NodeId, Slot, SlotRange};
 
 use super::actor::Actor;
+use super::mistake::Mistake;
 use super::moment::{Mark, Moment, count, names};
 use super::stage::{Fate, Letter, Stage};
 
 /// A message that has arrived, and what followed.
 pub(crate) struct Delivered {
+    /// Its place among the letters.
+    pub(crate) letter: usize,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) brief: Brief,
     pub(crate) drinks: String,
     /// The letters that the receiver sent.
     pub(crate) replies: Range<usize>,
-    /// Before it arrived: the receiver's status, its applied slot, and the number of chosen slots.
-    pub(crate) before: (Option<ProposerStatus>, Slot, usize),
+    /// Before it arrived: the receiver's status, its applied slot, and the chosen slots.
+    pub(crate) before: (Option<ProposerStatus>, Slot, Vec<Slot>),
 }
 
 pub(crate) fn accept_of(brief: &Brief) -> Option<(Ballot, SlotRange)> {
@@ -60,10 +63,15 @@ impl Stage {
     }
 
     pub(super) fn tell(&mut self, heard: &Delivered) -> Moment {
-        let Delivered { from, to, brief, drinks, replies, before } = heard;
+        let Delivered { from, to, brief, drinks, replies, before, .. } = heard;
         let (from, to) = (*from, *to);
         match *brief {
             Brief::Prepare { .. } => self.tell_answer(heard),
+            Brief::Rosters { .. }
+                if self.letters[heard.letter].end.is_some_and(|(_, fate)| fate == Fate::Refused) =>
+            {
+                self.tell_answer(heard)
+            }
             Brief::Rosters { ballot: Some(ballot), .. } => Moment::new(
                 to,
                 Mark::Plain,
@@ -90,9 +98,10 @@ impl Stage {
                 Moment::new(to, if steps_down { Mark::Trouble } else { Mark::Plain }, said)
             }
             Brief::Propose | Brief::Forward => match self.among(replies, accept_of) {
-                Some(((ballot, slots), _)) => {
+                Some(((ballot, slots), drinks)) => {
                     let what = format!("{to} asks for votes for {drinks}, in slot {slots}.");
-                    let why = format!("It leads at {ballot}, and has heard of no vote for this slot.");
+                    let promisers = "No promise that made it leader told of a vote in this slot";
+                    let why = format!("It believes that it leads, at {ballot}. {promisers}.");
                     Moment::new(to, Mark::Plain, Said::new(what, why))
                 }
                 None => self.tell_answer(heard),
@@ -122,20 +131,23 @@ impl Stage {
                 Mark::Plain,
                 Said::new(format!("{to} knew that already."), "Nothing changes."),
             ),
-            Brief::Replies { .. } => Moment::new(
-                to,
-                Mark::Chosen,
-                Said::new(
-                    format!("{to} gets its {}.", self.guests[&to].got.as_deref().unwrap_or("answer")),
-                    "Whoever asks from now on hears of it, whatever dies.",
-                ),
-            ),
+            Brief::Replies { slots, .. } => {
+                let what = match self.guests[&to].got.as_ref().filter(|_| self.served_at == Some(self.at)) {
+                    Some(drink) => format!("{to} gets its {drink}."),
+                    None => format!("{to} gets an answer that it no longer waits for."),
+                };
+                Moment::new(
+                    to,
+                    Mark::Chosen,
+                    Said::new(what, format!("{} No crash can change that.", self.standing(slots.last))),
+                )
+            }
             Brief::ReadReplies { .. } => {
                 let read = match &self.guests[&to].read {
                     Some(Some(drink)) => format!("{to} reads: the drink is {drink}."),
-                    Some(None) | None => format!("{to} reads: nothing was ordered yet."),
+                    Some(None) | None => format!("{to} reads: {from} knows of no drink."),
                 };
-                Moment::new(to, Mark::Plain, Said::new(read, "That is what this learner has applied."))
+                Moment::new(to, Mark::Plain, Said::new(read, self.why_read(&self.letters[heard.letter])))
             }
             _ if replies.is_empty() => Moment::new(to, Mark::Plain, said(from, to, *brief, drinks)),
             _ => self.tell_answer(heard),
@@ -149,9 +161,15 @@ impl Stage {
             Some(answer) => {
                 let refuses = matches!(answer.brief, Brief::Nack { .. } | Brief::Refused { .. });
                 let mark = if refuses { Mark::Trouble } else { Mark::Plain };
-                Moment::new(*to, mark, said(*to, answer.to, answer.brief, &answer.drinks))
+                let mut said = said(*to, answer.to, answer.brief, &answer.drinks);
+                if let Brief::ReadReplies { .. } = answer.brief {
+                    said.why = self.why_read(answer);
+                } else if self.mistake == Some(Mistake::Forgets(*to)) && !refuses {
+                    said.why = "It keeps that in memory alone.".into();
+                }
+                Moment::new(*to, mark, said)
             }
-            None if matches!(to, NodeId::Acceptor(_)) => Moment::new(
+            None if matches!(to, NodeId::Acceptor(_)) && !self.is_member(*to) => Moment::new(
                 *to,
                 Mark::Trouble,
                 Said::new(
@@ -171,7 +189,10 @@ impl Stage {
             status.as_ref().is_some_and(|status| status.phase == phase && status.ballot == ballot)
         };
         if !is(&before.0, PhaseName::Preparing) {
-            let said = Said::new(format!("{to} gets one more promise."), "It needs no more.");
+            let said = Said::new(
+                format!("{to} gets one more promise."),
+                format!("It no longer collects promises for {ballot}."),
+            );
             return Moment::new(to, Mark::Plain, said);
         }
         let promisers = self.promisers(to, ballot);
@@ -184,26 +205,30 @@ impl Stage {
         let leaders = self.leaders();
         let (who, haves) =
             (names(promisers.iter().copied()), if promisers.len() == 1 { "has" } else { "have" });
-        let said = if let Some((_, drinks)) = self.among(replies, accept_of) {
-            let found = drinks.trim_start_matches("nothing and ");
-            let gap = if found == drinks {
-                ""
+        let said = if let Some(((_, slots), drinks)) = self.among(replies, accept_of) {
+            let (heard, _) = self.heard_in_phase1(ballot, slots.last);
+            let has_gap = slots.slots().any(|slot| !self.heard_in_phase1(ballot, slot).1);
+            let gap = if has_gap {
+                " A slot without a vote gets “nothing”, so that there is no gap."
             } else {
-                " The slot before it gets “nothing”, so that there is no gap."
+                ""
             };
+            let (must, rule) = match self.mistake == Some(Mistake::Lowest(to)) {
+                true => ("goes", "It takes the lowest vote."),
+                false => ("must go", "The value of the highest vote may have been chosen."),
+            };
+            let found = drinks.trim_start_matches("nothing and ");
             Said::new(
-                format!("{who} {haves} promised: {to} leads, and must go on with {found}."),
-                format!(
-                    "Somebody voted for {found}, so it may have been chosen. A new leader continues what it finds.{gap}"
-                ),
+                format!("{who} {haves} promised: {to} leads, and {must} on with {found}."),
+                format!("{heard} {rule}{gap}"),
             )
         } else if leaders.len() > 1 {
             Said::new(
                 format!(
                     "{who} {haves} promised {ballot}. Now {} all believe that they lead.",
-                    names(leaders)
+                    names(leaders.iter().copied())
                 )
-                .replace(" all ", if self.cast.proposers == 2 { " both " } else { " all " }),
+                .replace(" all ", if leaders.len() == 2 { " both " } else { " all " }),
                 "That is allowed. Safety never rests on there being one leader.",
             )
         } else {
@@ -230,21 +255,37 @@ impl Stage {
         }
         let (votes, needed) = (self.voters(slots.last, ballot).len(), self.cluster.quorums.phase2());
         let all = self.cluster.quorums.count();
-        if self.chosen.len() > before.2 {
-            let what = format!("{to} votes too: {drinks} is chosen, and nobody knows it yet.");
+        let decided: Vec<Slot> =
+            self.chosen.keys().copied().filter(|slot| !before.2.contains(slot)).collect();
+        if let Some(slot) = decided.last() {
+            let what = format!(
+                "{to} votes: {} is chosen for slot {slot}, and nobody knows it yet.",
+                self.drinks_at(*slot)
+            );
+            let votes = self.votes_in_words(*slot, self.chosen[slot].0);
             let why = format!(
-                "{needed} of {all} have voted for it at the same ballot. No message, crash or proposer can change that any more."
+                "{votes}: {needed} of {all}, at one ballot. While all keep the rules, nothing can change that."
             );
             return Moment::new(*to, Mark::Chosen, Said::new(what, why));
         }
-        let why = match needed.checked_sub(votes) {
-            Some(0) | None => "It only joins: the decision has been made.".to_string(),
-            Some(more) => format!(
-                "It may: {ballot} is the highest ballot that it has promised. {} there, and {drinks} is chosen.",
-                if more == 1 { "One more vote".to_string() } else { format!("{more} more votes") }
+        let may = format!("It may: it has promised nothing higher than {ballot}.");
+        let why = match self.hopeless(slots.last, ballot) {
+            _ if !self.is_member(*to) => {
+                "Its new disk is no member yet, so this vote decides nothing.".to_string()
+            }
+            _ if self.chosen.contains_key(&slots.last) => format!("{may} {}", self.standing(slots.last)),
+            Some(why) => format!("{may} But this ballot can’t win any more: {why}."),
+            None => format!(
+                "{may} Slot {} needs {} at {ballot}.",
+                slots.last,
+                count(needed.saturating_sub(votes), "more vote")
             ),
         };
-        let what = format!("{to} votes for {drinks}, and has that on disk before it says so.");
+        let saves = self.mistake != Some(Mistake::Forgets(*to));
+        let what = format!(
+            "{to} votes for {drinks}{}.",
+            if saves { ", and has that on disk before it says so" } else { "" }
+        );
         Moment::new(*to, Mark::Plain, Said::new(what, why))
     }
 
@@ -269,7 +310,10 @@ impl Stage {
                 Said::new(format!("{to} hears that {from} voted for {drinks}."), "It knew enough already."),
             )
         } else {
-            let why = format!("It needs {} for the same slot.", count(needed, "vote"));
+            let why = format!(
+                "It needs {} for each slot, and tells the slots in their order.",
+                count(needed, "vote")
+            );
             (Mark::Plain, Said::new(format!("{to} hears that {from} voted for {drinks}."), why))
         };
         Moment::new(*to, mark, said)
@@ -295,54 +339,5 @@ impl Stage {
     /// What is chosen for a slot.
     pub(crate) fn drinks_at(&self, slot: Slot) -> String {
         self.chosen.get(&slot).map_or("unknown".to_string(), |(_, value)| super::guest::drinks([value]))
-    }
-
-    pub(super) fn tell_wait(
-        &mut self,
-        node: NodeId,
-        before: Option<&ProposerStatus>,
-        sent: &Range<usize>,
-    ) -> Moment {
-        let after = self.status(node);
-        let is = |status: Option<&ProposerStatus>, phase| status.is_some_and(|status| status.phase == phase);
-        let prepares = self.among(sent, |brief| match brief {
-            Brief::Prepare { ballot } => Some(*ballot),
-            _ => None,
-        });
-        if let Some((ballot, _)) = prepares {
-            let is_first = self.letters[..sent.start]
-                .iter()
-                .all(|letter| !matches!(letter.brief, Brief::Prepare { ballot: other } if other == ballot));
-            let said = match (is_first, self.lanes.leads.values().all(Vec::is_empty)) {
-                (false, _) => Said::new(
-                    format!("{node} asks again for {ballot}."),
-                    "Some haven't answered. It can't know why.",
-                ),
-                (true, true) => Said::new(
-                    format!("{node} wants to lead. It asks the acceptors to promise {ballot}."),
-                    "A ballot is a number with a name: nobody else can ever use this one.",
-                ),
-                (true, false) => Said::new(
-                    format!("{node} wants to lead. It asks the acceptors to promise {ballot}."),
-                    "It has heard of no leader for a while. It can't know whether the other one is dead or slow. Nobody can.",
-                ),
-            };
-            return Moment::new(node, Mark::Ballot, said).at(ballot);
-        }
-        if is(before, PhaseName::Leading) && !is(after.as_ref(), PhaseName::Leading) {
-            let said = Said::new(format!("{node} steps down."), "For a while no majority has answered it.");
-            return Moment::new(node, Mark::Trouble, said);
-        }
-        match self.letters.get(sent.clone()).and_then(|letters| letters.first()) {
-            Some(letter) => {
-                let Said { what, .. } = said(letter.from, letter.to, letter.brief, &letter.drinks);
-                Moment::new(node, Mark::Plain, Said::new(what, "It has waited long enough, and tries again."))
-            }
-            None => Moment::new(
-                node,
-                Mark::Plain,
-                Said::new(format!("Time passes. {node} has nothing to do."), "It waits for others."),
-            ),
-        }
     }
 }

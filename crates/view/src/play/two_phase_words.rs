@@ -3,10 +3,11 @@
 use std::ops::Range;
 
 use synod_protocol::brief::Brief;
+use synod_protocol::message::{NotTaken, PhaseName};
 use synod_protocol::sentences::Said;
 use synod_protocol::{Ballot, NodeId};
 
-use super::moment::{Mark, Moment, count};
+use super::moment::{Mark, Moment};
 use super::stage::Stage;
 use super::telling::{Delivered, accept_of};
 use super::two_phase::Participant;
@@ -17,6 +18,13 @@ impl Stage {
         let Delivered { from, to, brief, drinks, replies, .. } = heard;
         let all = self.cluster.quorums.count();
         let decides = self.among(replies, accept_of);
+        let is_open = |ballot| {
+            heard
+                .before
+                .0
+                .as_ref()
+                .is_some_and(|was| (was.phase, was.ballot) == (PhaseName::Preparing, ballot))
+        };
         let (mark, said) = match brief {
             Brief::Prepare { .. } => match self.among(replies, yes) {
                 Some(_) => (
@@ -34,6 +42,20 @@ impl Stage {
                     ),
                 ),
             },
+            Brief::Promise { ballot, .. } | Brief::Nack { ballot, .. } if !is_open(*ballot) => (
+                Mark::Plain,
+                Said::new(format!("{to} gets a late answer from {from}."), "It has decided already."),
+            ),
+            Brief::Propose
+                if !self.letters[replies.clone()]
+                    .iter()
+                    .any(|letter| matches!(letter.brief, Brief::Prepare { .. })) =>
+            {
+                (Mark::Trouble, Said::new(format!("{to} is busy."), "It works on one order at a time."))
+            }
+            Brief::Refused { reason: NotTaken::Busy { .. } } => {
+                (Mark::Plain, Said::new(format!("{to} is told to wait."), format!("{from} was busy.")))
+            }
             Brief::Promise { ballot, .. } => match decides {
                 Some((_, drinks)) => (
                     Mark::Chosen,
@@ -68,13 +90,16 @@ impl Stage {
             }
             Brief::Replies { .. } => (
                 Mark::Chosen,
-                Said::new(format!("{to} gets its {drinks}.").replace("  ", " "), "Everybody has agreed."),
+                Said::new(
+                    format!("{to} gets its {}.", self.guests[to].got.as_deref().unwrap_or("answer")),
+                    "Everybody has agreed.",
+                ),
             ),
             Brief::Refused { .. } => (
                 Mark::Trouble,
                 Said::new(
                     format!("{to} is told: no."),
-                    "One that doesn't answer is enough to stop everything.",
+                    "One that doesn't say yes is enough to stop everything.",
                 ),
             ),
             _ => (Mark::Plain, Said::new(format!("{to} hears that {from} is done."), "It need not know.")),
@@ -113,7 +138,7 @@ impl Stage {
     /// `2 of 3 said yes`.
     pub(crate) fn yes_so_far(&self, coordinator: NodeId, ballot: Ballot) -> String {
         let yes = self.promisers(coordinator, ballot).len();
-        format!("{} of {}", count(yes, "yes"), self.cluster.quorums.count())
+        format!("{yes} of {} said yes", self.cluster.quorums.count())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Processes and messages in a few words, for lanes and doors.
 
 use synod_protocol::brief::Brief;
-use synod_protocol::message::{Message, NotTaken, PhaseName, ToClient};
+use synod_protocol::message::{Message, NotTaken, PhaseName, ToClient, ToProposer};
 use synod_protocol::{Ballot, NodeId, Slot};
 
 use super::guest::Guest;
@@ -14,6 +14,7 @@ pub(super) fn client_says(guest: &Guest) -> String {
         (_, _, Some(Some(drink))) => format!("read **{drink}**"),
         (_, _, Some(None)) => "read that there is none".to_string(),
         (_, Some(drink), _) => format!("has its **{drink}**"),
+        (None, None, None) if guest.was_refused => "was told **no**".to_string(),
         (None, None, None) => "is still thinking".to_string(),
     }
 }
@@ -23,7 +24,7 @@ pub(super) fn read(replies: &synod_protocol::message::ReadReplies) -> String {
         synod_protocol::message::ReadOutcome::Value(Some(record)) => {
             String::from_utf8_lossy(&record.value).into_owned()
         }
-        _ => "nothing yet".to_string(),
+        _ => "I know of none".to_string(),
     };
     replies.iter().map(drink).collect::<Vec<_>>().join(", ")
 }
@@ -68,12 +69,13 @@ pub(super) fn label(brief: Brief, values: &str) -> String {
 impl Stage {
     /// What a message says, in three words.
     pub(super) fn label(&self, letter: &Letter) -> String {
+        if let Message::Proposer(ToProposer::Promise(promise)) = &letter.message
+            && let [vote] = &promise.votes[..]
+        {
+            return format!("promised; {} at {}", letter.drinks, vote.ballot);
+        }
         match letter.brief {
-            Brief::Replies { .. } => {
-                let order =
-                    self.guests.get(&letter.to).and_then(|guest| guest.order.as_ref().or(guest.got.as_ref()));
-                format!("your {}", order.map_or("answer", String::as_str))
-            }
+            Brief::Replies { slots, .. } => format!("your {}", self.drinks_at(slots.last)),
             Brief::Read { .. } => "which drink?".to_string(),
             Brief::ReadReplies { .. } => match &letter.message {
                 Message::Client(ToClient::ReadReplies(replies)) => read(replies),

@@ -12,7 +12,14 @@ use super::{Event, recent};
 pub(super) fn elections(minute: &Minute) -> Vec<(i64, Event)> {
     let mut promised: BTreeMap<Ballot, Vec<(i64, NodeId)>> = BTreeMap::new();
     for message in recent(minute) {
-        if let (Brief::Promise { ballot, .. }, Some(us)) = (message.brief, message.arrived_us) {
+        let Brief::Promise { ballot, .. } = message.brief else { continue };
+        // A leader that has died can't tell when promises came. Its requests for votes show that
+        // they did.
+        let has_died =
+            minute.gone.iter().any(|gone| gone.who == message.to && gone.from_us > message.sent_us);
+        let asks = |it: &Passed| matches!(it.brief, Brief::Accept { ballot: it, .. } if it == ballot);
+        let inferred = || (has_died && recent(minute).any(asks)).then(|| message.sent_us + 1);
+        if let Some(us) = message.arrived_us.or_else(inferred) {
             promised.entry(ballot).or_default().push((us, message.from));
         }
     }

@@ -112,3 +112,13 @@ fn a_saved_minute_is_the_same_when_it_is_opened_and_other_files_are_refused() {
         assert!(refused.contains(why), "{refused}");
     }
 }
+
+#[test]
+fn a_leader_that_died_later_was_elected_all_the_same() {
+    let mut minute = minute();
+    minute.gone.push(Gone { who: P2, from_us: -100, to_us: Some(-50) });
+    minute.messages.iter_mut().filter(|it| it.to == P2).for_each(|it| it.arrived_us = None);
+    let told = Recording::new(&minute).told;
+    assert_eq!(told[4].what, "a1 and a2 have promised: p2 leads.");
+    assert!(told.last().unwrap().why.starts_with("It has no disk"));
+}

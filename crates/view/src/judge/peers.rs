@@ -1,0 +1,223 @@
+//! Synod's own acceptor and proposer, speaking the students' lines. Ballots are rounds: odd ones
+//! are p1's, even ones p2's. Acceptors never hear what is chosen, so they tell every vote.
+
+use std::sync::LazyLock;
+
+use synod_proposer::Timer;
+use synod_protocol::command::{Rules, SessionId};
+use synod_protocol::message::{
+    self, Accept, Accepted, Message, Promise, Propose, Subscribe, ToAcceptor, ToProposer, Wants,
+};
+use synod_protocol::role::{NothingToPersist, Role, turn};
+use synod_protocol::value::Entry;
+use synod_protocol::{
+    AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, Positions, ProposerId, Slot, SlotRange, Value,
+};
+
+use crate::play::{Disk, Formed, drinks, order};
+use crate::trace::{Line, Vote};
+
+/// The value that fills a gap in a log.
+pub(super) const NOTHING: &str = "nothing";
+
+fn formed(acceptors: u16) -> &'static Formed {
+    static ALL: LazyLock<[Formed; 3]> =
+        LazyLock::new(|| [3, 4, 5].map(|acceptors| Formed::new(acceptors, 2, 1)));
+    &ALL[usize::from(acceptors) - 3]
+}
+
+/// The proposer whose ballot this is.
+pub(super) fn owner(ballot: u64) -> u16 {
+    2 - (ballot % 2) as u16
+}
+
+fn ballot(round: u64) -> Ballot {
+    if round == 0 { Ballot::NONE } else { Ballot { round, proposer: ProposerId(owner(round)), life: 1 } }
+}
+
+fn value(word: &str) -> Value {
+    if word == NOTHING { Value::NOOP } else { order(SessionId { slot: Slot::FIRST, position: 0 }, 1, word) }
+}
+
+fn vote(slot: Slot, ballot: Ballot, value: &Value) -> Vote {
+    // Of a batch, the first order stands for all.
+    Vote { slot: slot.0, ballot: ballot.round, value: drinks([value]).split(' ').take(1).collect() }
+}
+
+pub(super) struct Acceptor {
+    role: synod_acceptor::Acceptor,
+    disk: Disk,
+}
+
+impl Acceptor {
+    pub(super) fn new(id: u16, acceptors: u16) -> Acceptor {
+        let (id, formed) = (AcceptorId(id), formed(acceptors));
+        let (config, disk) = (synod_acceptor::Config::new(id, &formed.cluster), formed.disk(id));
+        Acceptor { role: synod_acceptor::Acceptor::new(config, disk.0.clone()), disk }
+    }
+
+    /// Its answer to a prepare or an accept.
+    pub(super) fn hear(&mut self, line: &Line) -> Option<Line> {
+        let asked = ballot(line.ballot());
+        let message = match line {
+            Line::Accept(vote) => {
+                let entries = vec![Entry { slot: Slot(vote.slot), value: value(&vote.value) }];
+                ToAcceptor::Accept(Accept { ballot: asked, chosen: Slot::ZERO, floor: Slot::FIRST, entries })
+            }
+            _ => ToAcceptor::Prepare { ballot: asked, after: Slot::ZERO },
+        };
+        let Ok(released) = turn(&mut self.role, &mut self.disk, |role, effects| {
+            role.on_message(asked.proposer.into(), message, effects).expect("the ballot is its sender's");
+        });
+        let (ballot, (_, answer)) = (asked.round, released.messages.into_iter().next()?);
+        Some(match answer {
+            Message::Proposer(ToProposer::Promise(promise)) => Line::Promise(
+                ballot,
+                promise.votes.iter().map(|it| vote(it.slot, it.ballot, &it.value)).collect(),
+            ),
+            Message::Proposer(ToProposer::Accepted(accepted)) => {
+                Line::Accepted { ballot, slot: accepted.slots.first()?.first.0 }
+            }
+            Message::Proposer(ToProposer::Nack { promised, .. }) => {
+                Line::Refuse { ballot, promised: promised.round }
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// A proposer, for one ballot.
+pub(super) struct Proposer {
+    role: synod_proposer::Proposer,
+    formed: &'static Formed,
+    /// What it orders as soon as it leads.
+    wish: Option<String>,
+    /// What it has asked and [`Proposer::asks`] hasn't told yet.
+    asked: Vec<Line>,
+    /// The number of its latest probe.
+    probe: u64,
+}
+
+impl Proposer {
+    /// Starts one, and has it stand for election at this ballot.
+    pub(super) fn stand(round: u64, acceptors: u16, wish: String) -> Proposer {
+        let formed = formed(acceptors);
+        let role = synod_proposer::Proposer::new(synod_proposer::Config::new(
+            ProposerId(owner(round)),
+            1,
+            &formed.cluster,
+        ));
+        let mut proposer = Proposer { role, formed, wish: Some(wish), asked: Vec::new(), probe: 0 };
+        proposer.turn(|role, effects| role.on_rosters(&formed.rosters, effects));
+        let known = formed.rosters.known();
+        let subscribe = Subscribe {
+            next: Slot::FIRST,
+            synced: Slot::ZERO,
+            pinned: None,
+            wants: Wants::AtOnce,
+            known,
+            rules: Rules::FIRST,
+        };
+        proposer.deliver(LearnerId(1).into(), ToProposer::Subscribe(subscribe));
+        // It stands one round above a leader that acceptors have twice called silent.
+        for timer in [Timer::Probe, Timer::Stand] {
+            proposer.turn(|role, effects| role.on_timer(timer, effects));
+            for id in 1..=acceptors {
+                let (probe, promised, disk) = (proposer.probe, ballot(round - 1), DiskId(id.into()));
+                proposer.deliver(
+                    AcceptorId(id).into(),
+                    ToProposer::ProbeReply { probe, promised, silent: true, disk, news: None },
+                );
+            }
+        }
+        assert_eq!(proposer.asked, [Line::Prepare(round)], "a proposer stands after two probes");
+        proposer
+    }
+
+    /// Returns whether it refuses a client.
+    fn turn(
+        &mut self,
+        happens: impl FnOnce(&mut synod_proposer::Proposer, &mut synod_process::Batch<synod_proposer::Proposer>),
+    ) -> bool {
+        let Ok(released) = turn(&mut self.role, &mut NothingToPersist, happens);
+        // It asks all acceptors the same.
+        for (_, message) in released.messages.iter().filter(|(to, _)| *to == AcceptorId(1).into()) {
+            match message {
+                Message::Acceptor(ToAcceptor::Probe { probe, .. }) => self.probe = *probe,
+                Message::Acceptor(ToAcceptor::Prepare { ballot, .. }) => {
+                    self.asked.push(Line::Prepare(ballot.round))
+                }
+                Message::Acceptor(ToAcceptor::Accept(Accept { ballot, entries, .. })) => {
+                    self.asked.extend(
+                        entries.iter().map(|entry| Line::Accept(vote(entry.slot, *ballot, &entry.value))),
+                    );
+                }
+                _ => {}
+            }
+        }
+        released.messages.iter().any(|(to, _)| matches!(to, NodeId::Client(_)))
+    }
+
+    fn deliver(&mut self, from: NodeId, message: ToProposer) -> bool {
+        self.turn(|role, effects| {
+            role.on_message(from, message, effects).expect("each role sends its own messages")
+        })
+    }
+
+    /// Returns whether it takes the order.
+    fn order(&mut self, word: &str) -> bool {
+        !self.deliver(ClientId(1).into(), ToProposer::Propose(Propose { tag: 0, commands: value(word) }))
+    }
+
+    /// An acceptor's answer arrives, or one more order.
+    pub(super) fn hear(&mut self, from: u16, line: &Line) {
+        let (disk, rosters) = (DiskId(from.into()).into(), &self.formed.rosters);
+        let (asked, held, floor) = (ballot(line.ballot()), Slot::ZERO, Slot::FIRST);
+        let message = match line {
+            Line::Promise(_, votes) => ToProposer::Promise(Promise {
+                ballot: asked,
+                disk,
+                positions: Positions::default(),
+                rosters: Box::new(rosters.clone()),
+                floor,
+                held,
+                after: Slot::ZERO,
+                upto: Slot(votes.last().map_or(0, |vote| vote.slot)),
+                complete: true,
+                votes: votes
+                    .iter()
+                    .map(|it| message::Vote {
+                        slot: Slot(it.slot),
+                        ballot: ballot(it.ballot),
+                        value: value(&it.value),
+                    })
+                    .collect(),
+            }),
+            Line::Accepted { slot, .. } => {
+                let slots = vec![SlotRange { first: Slot(*slot), last: Slot(*slot) }];
+                ToProposer::Accepted(Accepted {
+                    ballot: asked,
+                    disk,
+                    slots,
+                    held,
+                    floor,
+                    room_bytes: u64::MAX,
+                    known: rosters.known(),
+                })
+            }
+            Line::Refuse { promised, .. } => ToProposer::Nack { ballot: asked, promised: ballot(*promised) },
+            Line::Append(word) => {
+                self.order(word);
+                return;
+            }
+            _ => return,
+        };
+        self.deliver(AcceptorId(from).into(), message);
+        self.wish = self.wish.take().filter(|wish| !self.order(wish));
+    }
+
+    /// What it has asked of acceptors since the last call.
+    pub(super) fn asks(&mut self) -> Vec<Line> {
+        std::mem::take(&mut self.asked)
+    }
+}

@@ -1,0 +1,133 @@
+//! Shrinks a schedule that breaks a rule, until no step or pair of steps can be taken away.
+
+use super::program::Program;
+use super::rule::Rule;
+use super::world::{Act, Outcome, Schedule, Step, replay};
+use super::{Exam, json};
+use crate::trace::Trace;
+
+/// Replays for one rule, after which the best so far is taken.
+const REPLAYS: usize = 4_000;
+/// What a new process counts for, in replays.
+const RESTART: usize = 40;
+
+impl Outcome {
+    /// What shrinking lessens: steps first, then all that makes them harder to read.
+    pub(super) fn size(&self) -> (usize, u16, u64) {
+        let odd = |step: &Step| {
+            let act = match step.act {
+                Act::Propose { skip, .. } => skip,
+                Act::Ask { returns, .. } => returns.into(),
+                Act::Append(_) | Act::Answer { .. } | Act::Crash => 0,
+            };
+            act + u64::from(step.cut.is_some()) + u64::from(step.is_real)
+        };
+        let Schedule { acceptors, steps, .. } = &self.schedule;
+        (steps.len(), *acceptors, steps.iter().map(odd).sum())
+    }
+}
+
+/// Schedules that are a little simpler, the boldest first.
+fn simpler(schedule: &Schedule) -> Vec<Schedule> {
+    let mut all = Vec::new();
+    let mut add = |change: &dyn Fn(&mut Schedule)| {
+        let mut other = schedule.clone();
+        change(&mut other);
+        all.extend((other != *schedule).then_some(other));
+    };
+    add(&|it| it.steps.iter_mut().for_each(|step| step.is_real = false));
+    add(&|it| it.acceptors = 3.max(it.acceptors - 1));
+    for at in 0..schedule.steps.len() {
+        add(&|it| _ = it.steps.remove(at));
+    }
+    for (at, step) in schedule.steps.iter().enumerate() {
+        add(&|it| it.steps[at].cut = None);
+        match step.act {
+            Act::Propose { who, attempt, is_above, .. } => {
+                add(&|it| it.steps[at].act = Act::Propose { who, attempt, is_above, skip: 0 })
+            }
+            Act::Ask { name, acceptor, .. } => {
+                add(&|it| it.steps[at].act = Act::Ask { name, acceptor, returns: false })
+            }
+            // A question and its late answer become one step, at the place of either.
+            Act::Answer { name, acceptor, .. } => {
+                let ask = |returns| Act::Ask { name, acceptor, returns };
+                let Some(asked) = schedule.steps.iter().position(|step| step.act == ask(false)) else {
+                    continue;
+                };
+                for (stays, goes) in [(asked, at), (at, asked)] {
+                    add(&|it| {
+                        it.steps[stays].act = ask(true);
+                        it.steps.remove(goes);
+                    });
+                }
+            }
+            Act::Append(_) | Act::Crash => {}
+        }
+    }
+    for second in 0..schedule.steps.len() - 1.min(schedule.steps.len()) {
+        for first in 0..second {
+            add(&|it| _ = [second, first].map(|at| it.steps.remove(at)));
+        }
+    }
+    all
+}
+
+fn shrink(exam: &Exam, program: &mut Program, mut best: Outcome, budget: &mut usize) -> Outcome {
+    'smaller: loop {
+        for schedule in simpler(&best.schedule) {
+            let cost = 1 + RESTART * schedule.steps.iter().filter(|step| step.is_real).count();
+            let Some(left) = budget.checked_sub(cost) else { break };
+            *budget = left;
+            let outcome = replay(exam, program, &schedule);
+            if outcome.broken == Some(Rule::Lines) {
+                return outcome;
+            }
+            if outcome.broken == best.broken && outcome.size() < best.size() {
+                best = outcome;
+                continue 'smaller;
+            }
+        }
+        return best;
+    }
+}
+
+/// The shortest run that some schedules shrink to, and the rule that a new process breaks in it.
+pub(super) fn shortest(exam: &Exam, program: &mut Program, candidates: Vec<Outcome>) -> (Rule, Trace) {
+    let (mut shrunk, mut budget) = (Vec::new(), REPLAYS);
+    for candidate in candidates {
+        let outcome = shrink(exam, program, candidate, &mut budget);
+        if outcome.broken == Some(Rule::Lines) {
+            return (Rule::Lines, outcome.trace);
+        }
+        // Three that end at the same length have most likely found the least.
+        let steps = outcome.size().0;
+        shrunk.push(outcome);
+        if shrunk.iter().filter(|other| other.size().0 == steps).count() == 3 {
+            break;
+        }
+    }
+    let best = shrunk.into_iter().min_by_key(Outcome::size).expect("a schedule has broken the rule");
+    if let Err(mistake) = program.restart() {
+        return (Rule::Lines, Trace { mistake, ..best.trace });
+    }
+    let again = replay(exam, program, &best.schedule);
+    match (again.broken, program.stray()) {
+        (Some(rule @ Rule::Lines), _) | (Some(rule), None) => (rule, again.trace),
+        (_, Some(line)) => {
+            let mistake = format!(
+                "You printed `{}` when you were done. Each answer has one done, as its last line.",
+                json::visible(&line)
+            );
+            (Rule::Lines, Trace { mistake, ..again.trace })
+        }
+        (None, None) => {
+            let why = "A new process of your program gets these steps right. So it remembers an earlier schedule, or uses chance or a clock. \
+                       At start, set every variable anew, also if the state is empty.";
+            (
+                Rule::Start,
+                Trace { mistake: format!("{why} What went wrong: {}", best.trace.mistake), ..best.trace },
+            )
+        }
+    }
+}

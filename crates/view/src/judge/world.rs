@@ -1,0 +1,378 @@
+//! The program among Synod's roles: two proposers, and three to five acceptors.
+//!
+//! The network keeps every message for ever. A message that no step names is lost; one that two
+//! steps name is doubled. Steps name messages so that other steps can be taken away.
+
+use super::program::Program;
+use super::rule::{Broken, Crash, Referee, Rule, Turn};
+use super::{Exam, Role, acceptor, json, peers, proposer, words};
+use crate::play::count;
+use crate::trace::{Line, Trace, Visit};
+
+/// Lines that one answer may have.
+const MOST_LINES: usize = 1_000;
+const DRINKS: [&str; 8] = ["tea", "coffee", "water", "juice", "milk", "cocoa", "soda", "broth"];
+
+/// A prepare or accept: the proposer's attempt, and how many others it had sent in that attempt.
+pub(super) type Name = (usize, usize);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Act {
+    /// A proposer begins an attempt. Synod's takes its next ballot, or one above all others, and
+    /// then leaves out `skip` of its own.
+    Propose {
+        who: u16,
+        attempt: usize,
+        is_above: bool,
+        skip: u64,
+    },
+    Append(u16),
+    /// A question reaches an acceptor. If it `returns`, the answer reaches the proposer too.
+    Ask {
+        name: Name,
+        acceptor: u16,
+        returns: bool,
+    },
+    /// An acceptor's first or last answer to a question arrives late, or again.
+    Answer {
+        name: Name,
+        acceptor: u16,
+        is_last: bool,
+    },
+    Crash,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) act: Act,
+    /// The program crashes after so many of the lines that it prints in this step.
+    pub(super) cut: Option<usize>,
+    /// Whether a crash really ends its process.
+    pub(super) is_real: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Schedule {
+    /// The program's id.
+    pub(super) id: u16,
+    pub(super) acceptors: u16,
+    pub(super) steps: Vec<Step>,
+}
+
+/// What came of a schedule.
+pub(super) struct Outcome {
+    /// The steps that could happen, up to the one that broke a rule.
+    pub(super) schedule: Schedule,
+    pub(super) trace: Trace,
+    pub(super) broken: Option<Rule>,
+}
+
+pub(super) struct Question {
+    pub(super) name: Name,
+    from: u16,
+    pub(super) line: Line,
+    sent: usize,
+    /// The acceptors that it has reached, each with the place among the trace's visits.
+    pub(super) visits: Vec<(u16, usize)>,
+}
+
+pub(super) struct World<'a> {
+    exam: &'a Exam,
+    program: &'a mut Program,
+    referee: Box<dyn Referee>,
+    /// What the program has saved last.
+    state: String,
+    crashes: Vec<Crash>,
+    acceptors: Vec<peers::Acceptor>,
+    /// Each proposer's attempt, and the role if it is Synod's.
+    proposers: [(usize, Option<peers::Proposer>); 2],
+    orders: usize,
+    pub(super) questions: Vec<Question>,
+    pub(super) outcome: Outcome,
+}
+
+/// Plays a schedule again.
+pub(super) fn replay(exam: &Exam, program: &mut Program, schedule: &Schedule) -> Outcome {
+    let mut world = World::new(exam, program, schedule.id, schedule.acceptors);
+    schedule.steps.iter().for_each(|step| world.play(*step));
+    world.outcome
+}
+
+impl<'a> World<'a> {
+    pub(super) fn new(exam: &'a Exam, program: &'a mut Program, id: u16, acceptors: u16) -> World<'a> {
+        let (referee, you): (Box<dyn Referee>, _) = match exam.role {
+            Role::Acceptor => (Box::<acceptor::Acceptor>::default(), format!("a{id}")),
+            Role::Proposer => (Box::<proposer::Proposer>::default(), format!("p{id}")),
+        };
+        let (schedule, trace) =
+            (Schedule { id, acceptors, steps: Vec::new() }, Trace { you, acceptors, ..Trace::default() });
+        let mut world = World {
+            exam,
+            program,
+            referee,
+            state: String::new(),
+            crashes: Vec::new(),
+            acceptors: (1..=acceptors).map(|id| peers::Acceptor::new(id, acceptors)).collect(),
+            proposers: [(usize::MAX, None), (usize::MAX - 1, None)],
+            orders: 0,
+            questions: Vec::new(),
+            outcome: Outcome { schedule, trace, broken: None },
+        };
+        let started = world.start();
+        world.note(started);
+        world
+    }
+
+    fn note(&mut self, result: Result<(), Broken>) {
+        if let Err((rule, mistake)) = result {
+            (self.outcome.broken, self.outcome.trace.mistake) = (Some(rule), mistake);
+            // The board shows what was sent last as on its way.
+            let (sent, trace) = (self.step(), &mut self.outcome.trace);
+            for Question { from, line, .. } in self.questions.iter().filter(|it| it.sent == sent) {
+                let visit = |acceptor| Visit::new(*from, acceptor, line, sent, sent + 1);
+                trace.visits.extend((1..=trace.acceptors).map(visit));
+            }
+        }
+    }
+
+    fn step(&self) -> usize {
+        self.outcome.trace.steps.len()
+    }
+
+    fn is_you(&self, role: Role, id: u16) -> bool {
+        (role, id) == (self.exam.role, self.outcome.schedule.id)
+    }
+
+    /// Adds a sentence to this step's words.
+    fn tell(&mut self, sentence: &str) {
+        if let Some(words) = self.outcome.trace.steps.last_mut() {
+            words.extend([if words.is_empty() { "" } else { " " }, sentence]);
+        }
+    }
+
+    fn tell_turn(&mut self, (role, id): (Role, u16), from: u16, read: &Line, said: &[Line]) {
+        let (own, other) = if role == Role::Acceptor { ('a', 'p') } else { ('p', 'a') };
+        let (who, s) =
+            if self.is_you(role, id) { ("You".to_string(), "") } else { (format!("{own}{id}"), "s") };
+        let read = words::line(read, self.exam.log);
+        let gets = match from {
+            0 => format!("want{s} to {read}"),
+            _ if self
+                .outcome
+                .trace
+                .steps
+                .last()
+                .is_some_and(|words| words.ends_with(&format!("{read}."))) =>
+            {
+                format!("get{s} that")
+            }
+            _ => format!("get{s} {read} from {other}{from}"),
+        };
+        let sends = if said.is_empty() {
+            String::new()
+        } else {
+            format!(", and send{s} {}", words::lines(said, self.exam.log))
+        };
+        self.tell(&format!("{who} {gets}{sends}."));
+    }
+
+    fn question(&self, name: Name) -> Option<usize> {
+        self.questions.iter().position(|question| question.name == name)
+    }
+
+    /// The visit at which an acceptor gave its first or last answer to a question.
+    fn answered(&self, name: Name, acceptor: u16, is_last: bool) -> Option<usize> {
+        let visits = self.questions[self.question(name)?].visits.iter();
+        let mut own =
+            visits.filter(|(to, at)| *to == acceptor && self.outcome.trace.visits[*at].answer.is_some());
+        Some(if is_last { own.next_back()?.1 } else { own.next()?.1 })
+    }
+
+    /// Plays a step, unless it names what isn't there, or a rule is broken already.
+    pub(super) fn play(&mut self, step: Step) {
+        let place = match step.act {
+            Act::Ask { name, acceptor, .. } => {
+                self.question(name).filter(|_| acceptor <= self.outcome.schedule.acceptors)
+            }
+            Act::Answer { name, acceptor, is_last } => self.answered(name, acceptor, is_last),
+            Act::Propose { .. } | Act::Append(_) | Act::Crash => Some(0),
+        };
+        let (Some(place), None) = (place, self.outcome.broken) else { return };
+        self.outcome.schedule.steps.push(step);
+        self.outcome.trace.steps.push(String::new());
+        let played = match step.act {
+            Act::Propose { who, attempt, is_above, skip } => self.propose(who, attempt, is_above, skip),
+            Act::Append(who) => {
+                let line = Line::Append(self.order());
+                self.give_proposer(who, 0, &line)
+            }
+            Act::Ask { acceptor, returns, .. } => self.ask(place, acceptor, returns),
+            Act::Answer { .. } => self.answer(place),
+            Act::Crash => {
+                self.tell("You crash, and start again.");
+                self.crash(false)
+            }
+        };
+        self.note(played);
+    }
+
+    /// A value that nobody has ordered before.
+    fn order(&mut self) -> String {
+        let (round, drink) = (self.orders / DRINKS.len(), DRINKS[self.orders % DRINKS.len()]);
+        self.orders += 1;
+        if round == 0 { drink.into() } else { format!("{drink}{}", round + 1) }
+    }
+
+    fn propose(&mut self, who: u16, attempt: usize, is_above: bool, skip: u64) -> Result<(), Broken> {
+        let value = self.order();
+        let known = self.questions.iter().filter(|question| is_above || question.from == who);
+        let next = known.map(|question| question.line.ballot()).max().unwrap_or(0) + 1;
+        let ballot = next + u64::from(peers::owner(next) != who) + 2 * skip;
+        let stand = || peers::Proposer::stand(ballot, self.outcome.schedule.acceptors, value.clone());
+        self.proposers[usize::from(who) - 1] = (attempt, (!self.is_you(Role::Proposer, who)).then(stand));
+        self.give_proposer(who, 0, &Line::Propose(value))
+    }
+
+    fn ask(&mut self, question: usize, acceptor: u16, returns: bool) -> Result<(), Broken> {
+        let (place, arrived) = (self.outcome.trace.visits.len(), self.step());
+        let Question { from, line, sent, visits, .. } = &mut self.questions[question];
+        visits.push((acceptor, place));
+        let (proposer, line) = (*from, line.clone());
+        self.outcome.trace.visits.push(Visit::new(proposer, acceptor, &line, *sent, arrived));
+        if self.is_you(Role::Acceptor, acceptor) {
+            self.give_program(proposer, &line)?;
+        } else {
+            let answer = self.acceptors[usize::from(acceptor) - 1].hear(&line);
+            self.tell_turn((Role::Acceptor, acceptor), proposer, &line, answer.as_slice());
+            self.outcome.trace.visits[place].answer = answer;
+        }
+        if returns { self.answer(place) } else { Ok(()) }
+    }
+
+    fn answer(&mut self, visit: usize) -> Result<(), Broken> {
+        let step = self.step();
+        let visit = &mut self.outcome.trace.visits[visit];
+        let (Some(answer), to, from) = (visit.answer.clone(), visit.proposer, visit.acceptor) else {
+            return Ok(());
+        };
+        visit.heard.push(step);
+        self.give_proposer(to, from, &answer)
+    }
+
+    fn give_proposer(&mut self, who: u16, from: u16, line: &Line) -> Result<(), Broken> {
+        if self.is_you(Role::Proposer, who) {
+            return self.give_program(from, line);
+        }
+        let mut said = Vec::new();
+        if let (_, Some(proposer)) = &mut self.proposers[usize::from(who) - 1] {
+            proposer.hear(from, line);
+            said = proposer.asks();
+        }
+        said.retain(|line| self.exam.log || !matches!(line, Line::Accept(vote) if vote.slot > 1));
+        self.tell_turn((Role::Proposer, who), from, line, &said);
+        self.post(who, &said);
+        Ok(())
+    }
+
+    /// Gives a proposer's questions to the network.
+    fn post(&mut self, from: u16, said: &[Line]) {
+        let attempt = self.proposers[usize::from(from) - 1].0;
+        for line in said.iter().filter(|line| matches!(line, Line::Prepare(_) | Line::Accept(_))) {
+            if self.questions.iter().all(|question| question.line != *line) {
+                let name =
+                    (attempt, self.questions.iter().filter(|question| question.name.0 == attempt).count());
+                self.questions.push(Question {
+                    name,
+                    from,
+                    line: line.clone(),
+                    sent: self.step(),
+                    visits: Vec::new(),
+                });
+            }
+        }
+    }
+
+    /// Writes a line, and reads the whole answer. A crash comes after `cut` lines of it.
+    fn exchange(&mut self, line: &str, cut: Option<usize>) -> Result<Vec<Line>, String> {
+        let (step, mut printed) = (self.step(), Vec::new());
+        let lines = &mut self.outcome.trace.lines;
+        lines.push((step, format!("> {line}")));
+        self.program.write(line)?;
+        for _ in 0..MOST_LINES {
+            let text = self.program.read()?;
+            if text.is_empty() {
+                continue;
+            }
+            let read = json::read(&text, self.exam.role, self.exam.log);
+            let Some(read) = read.map_err(|why| format!("you printed `{}`. {why}", json::visible(&text)))?
+            else {
+                return Ok(printed);
+            };
+            let lost =
+                if cut.is_some_and(|cut| printed.len() >= cut) { "   (the crash came first)" } else { "" };
+            lines.push((step, format!("< {}{lost}", json::visible(&text))));
+            printed.push(read);
+        }
+        lines.truncate(lines.len() - printed.len().saturating_sub(3));
+        Err(format!("you printed {MOST_LINES} lines, and none of them was done"))
+    }
+
+    fn give_program(&mut self, from: u16, read: &Line) -> Result<(), Broken> {
+        let (is_start, you) =
+            (matches!(read, Line::Start { .. }), (self.exam.role, self.outcome.schedule.id));
+        let cut = self.outcome.schedule.steps.last().and_then(|step| step.cut).filter(|_| !is_start);
+        let text = json::write(read, from, self.exam.log);
+        let printed = self.exchange(&text, cut);
+        let all = printed.as_deref().unwrap_or_default();
+        let (out, lost) = all.split_at(cut.unwrap_or(usize::MAX).min(all.len()));
+        let mut said = Vec::new();
+        for line in out {
+            match line {
+                Line::Save(state) => self.state.clone_from(state),
+                line => said.push(line.clone()),
+            }
+        }
+        if !is_start {
+            self.tell_turn(you, from, read, &said);
+        }
+        if let Err(why) = &printed {
+            return Err((Rule::Lines, format!("After the line {} {why}.", json::visible(&text))));
+        }
+        match (self.exam.role, self.outcome.trace.visits.last_mut()) {
+            (Role::Acceptor, Some(visit)) if !is_start => visit.answer = said.first().cloned(),
+            (Role::Acceptor, _) => {}
+            (Role::Proposer, _) => self.post(you.1, &said),
+        }
+        let (step, is_log, is_cut) = (self.step(), self.exam.log, cut.is_some());
+        self.referee.check(&Turn {
+            step,
+            is_log,
+            from,
+            read,
+            said: &said,
+            is_cut,
+            crashes: &self.crashes,
+        })?;
+        if !is_cut {
+            return Ok(());
+        }
+        self.tell(&format!("You crash after {}, and start again.", count(out.len(), "line")));
+        self.crash(!said.is_empty() && lost.iter().any(|line| matches!(line, Line::Save(_))))
+    }
+
+    fn crash(&mut self, is_before_save: bool) -> Result<(), Broken> {
+        let step = self.step();
+        self.crashes.push(Crash { step, is_before_save, state: self.state.clone() });
+        self.outcome.trace.crashes.push(step);
+        if self.outcome.schedule.steps.last().is_some_and(|step| step.is_real) {
+            self.tell("This time your process really ends.");
+            self.program.restart().map_err(|why| (Rule::Lines, why))?;
+        }
+        self.start()
+    }
+
+    fn start(&mut self) -> Result<(), Broken> {
+        let Schedule { id, acceptors, .. } = self.outcome.schedule;
+        self.give_program(0, &Line::Start { id, acceptors, state: self.state.clone() })
+    }
+}

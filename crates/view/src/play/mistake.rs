@@ -1,0 +1,58 @@
+//! A mistake for the second of two runs side by side. The roles stay as they ship: the stage
+//! deceives one of them.
+
+use synod_protocol::NodeId;
+use synod_protocol::message::{Message, ToProposer};
+
+use super::moves::node;
+
+/// What one process does wrong. A lesson's file names it as in the comments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) enum Mistake {
+    /// `p1 takes the lowest vote`
+    Lowest(NodeId),
+    /// `a2 saves nothing`
+    Forgets(NodeId),
+}
+
+impl TryFrom<String> for Mistake {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Mistake, String> {
+        match text.split_once(' ').and_then(|(who, what)| Some((node(who)?, what))) {
+            Some((who @ NodeId::Proposer(_), "takes the lowest vote")) => Ok(Mistake::Lowest(who)),
+            Some((who @ NodeId::Acceptor(_), "saves nothing")) => Ok(Mistake::Forgets(who)),
+            _ => Err(format!(
+                "`{text}` is no mistake; there are `p1 takes the lowest vote` and `a2 saves nothing`"
+            )),
+        }
+    }
+}
+
+impl Mistake {
+    pub(super) fn who(self) -> NodeId {
+        let (Mistake::Lowest(who) | Mistake::Forgets(who)) = self;
+        who
+    }
+
+    /// Headings of the run without the mistake, and of the one with it.
+    pub(super) fn titles(self) -> [String; 2] {
+        let does = match self {
+            Mistake::Lowest(_) => ["takes the highest vote", "takes the lowest vote"],
+            Mistake::Forgets(_) => ["saves its promise and its vote", "saves nothing"],
+        };
+        does.map(|does| format!("{} {does}", self.who()))
+    }
+
+    /// Turns the order of ballots around in a promise to the proposer that takes the lowest vote.
+    pub(super) fn deceive(self, to: NodeId, message: &mut Message) {
+        if let Message::Proposer(ToProposer::Promise(promise)) = message
+            && self == Mistake::Lowest(to)
+        {
+            for vote in &mut promise.votes {
+                vote.ballot.round = promise.ballot.round - vote.ballot.round;
+            }
+        }
+    }
+}

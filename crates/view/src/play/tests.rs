@@ -1,0 +1,177 @@
+//! Lessons and Play, through every choice that the page offers. [`model`] says what is true.
+//!
+//! `SYNOD_VIEW_ALL=1` tries the choices at every moment of every answer, and more random games.
+
+mod model;
+
+use serde_json::{Value, json};
+use synod_protocol::random::Random;
+
+use super::cast::Cast;
+use super::lesson::{Lesson, OWN, Part};
+use super::stage::Stage;
+use super::verdict::State;
+use model::Model;
+
+fn is_long() -> bool {
+    std::env::var_os("SYNOD_VIEW_ALL").is_some()
+}
+
+fn ask(question: Value) -> Result<Value, String> {
+    super::answer(serde_json::from_value(question).unwrap()).map(|answer| json!(answer))
+}
+
+/// Every move that the page offers.
+fn choices(stage: &mut Stage) -> Vec<String> {
+    let picture = stage.picture(None);
+    let letters = picture.letters.into_iter().filter_map(|letter| letter.arrives);
+    let menus = picture.lanes.into_iter().flat_map(|lane| lane.can).map(|action| action.happens);
+    // Both ends offer the same cut.
+    let menus = menus.filter(|it| !it.starts_with("cut-") || it[4..6] < it[7..]);
+    letters.flat_map(|name| ["", "x", "*"].map(|fate| format!("{name}{fate}"))).chain(menus).collect()
+}
+
+/// A stage whose every word is checked.
+struct Game<'a> {
+    stage: Stage,
+    model: Model,
+    part: Option<&'a Part>,
+    is_missed: bool,
+}
+
+impl<'a> Game<'a> {
+    fn new(cast: Cast, part: Option<&'a Part>) -> Game<'a> {
+        Game { stage: Stage::new(cast, None), model: Model::default(), part, is_missed: false }
+    }
+
+    fn play(&mut self, moment: &str) {
+        let told = self.stage.play(moment).unwrap_or_else(|why| panic!("{why}: {:?}", self.stage.played));
+        let played = self.stage.played.clone();
+        self.model.look(&self.stage);
+        let mut page = format!("{} {}", told.what, told.why);
+        if let Some(part) = self.part {
+            let verdict = part.verdict(&mut self.stage, &played);
+            if verdict.state == State::Met {
+                assert!(!self.is_missed, "a dead end was none: {played:?}");
+                assert!(self.model.deserves(&part.done, &self.stage), "`{}` is false: {played:?}", part.done);
+            }
+            assert!(verdict.state <= State::Open || !verdict.reason.is_empty(), "no reason: {played:?}");
+            self.is_missed |= verdict.state == State::Missed;
+            page += &format!(" {}", verdict.reason);
+        }
+        if let Err(claim) = self.model.check(&page, &json!(self.stage.race(self.stage.highest_slot()))) {
+            panic!("`{claim}` is false in `{page}`: {played:?}");
+        }
+    }
+
+    /// Presses Next to the end. There every order is served, or the page says why not.
+    fn finish(&mut self) {
+        for _ in 0..250 {
+            let Some(next) = self.stage.next() else {
+                let is_served = self.stage.guests.values().all(|guest| guest.order.is_none());
+                return assert!(is_served || self.stage.able().is_err(), "stuck: {:?}", self.stage.played);
+            };
+            self.play(&next);
+        }
+        panic!("Next leads nowhere: {}", self.stage.played.join("/"));
+    }
+}
+
+#[test]
+fn right_answers_solve_their_lesson_and_wrong_ones_get_their_reason() {
+    let loaded =
+        OWN.iter().map(|(name, text)| Lesson::load(name, text).map_err(|why| format!("{name}: {why}")));
+    assert_eq!(loaded.filter_map(Result::err).collect::<Vec<_>>(), [""; 0]);
+    for part in Lesson::own().iter().flat_map(|lesson| &lesson.parts) {
+        assert!(!part.right.is_empty() && !part.wrong.is_empty(), "{}", part.task);
+        assert!(part.wrong.iter().all(|answer| !answer.says.is_empty()), "{}", part.task);
+        assert!(
+            [&part.story, &part.task, &part.done].iter().all(|text| !text.replace("**", "").contains('*'))
+        );
+        let mut game = Game::new(part.cast, None);
+        for moment in &part.script {
+            game.play(moment);
+            assert_ne!(game.stage.verdict(&part.goal).state, State::Met, "the story solves: {}", part.task);
+        }
+    }
+}
+
+#[test]
+fn after_every_choice_the_page_tells_the_truth_to_the_end() {
+    let mut games = 0;
+    for part in Lesson::own().iter().flat_map(|lesson| &lesson.parts).filter(|part| part.mistake.is_none()) {
+        let mut starts = std::collections::BTreeSet::from([part.script[..part.begin()].to_vec()]);
+        for moments in part.right.iter().chain(&part.wrong).map(|answer| part.moments_of(answer)) {
+            let mut game = Game::new(part.cast, Some(part));
+            moments.iter().for_each(|moment| game.play(moment));
+            game.finish();
+            starts.extend(
+                (part.fixed()..=moments.len()).filter(|_| is_long()).map(|over| moments[..over].to_vec()),
+            );
+        }
+        for start in starts {
+            for choice in choices(&mut part.after(&start).unwrap()) {
+                let mut game = Game::new(part.cast, Some(part));
+                start.iter().chain([&choice]).for_each(|moment| game.play(moment));
+                game.finish();
+                games += 1;
+            }
+        }
+    }
+    println!("{games} games");
+}
+
+#[test]
+fn next_ends_every_duel() {
+    for seed in 0..if is_long() { 600 } else { 25 } {
+        println!("seed {seed}");
+        let mut random = Random::new(seed);
+        let mut game =
+            Game::new(Cast { clients: 2, proposers: 2, acceptors: 3, learners: 1, two_phase: false }, None);
+        for _ in 0..5 + random.below(40) {
+            let mut choices = choices(&mut game.stage);
+            match random.below(8) {
+                0 => {}
+                1 => choices.retain(|it| it.starts_with("wait-p") || it.ends_with("-tea")),
+                2 | 3 => choices.retain(|it| it.as_bytes()[1].is_ascii_digit()),
+                _ => choices = game.stage.next().into_iter().collect(),
+            }
+            if let Some(choice) = choices.get(random.below(choices.len() as u64) as usize) {
+                game.play(choice);
+            }
+        }
+        game.finish();
+    }
+}
+
+#[test]
+fn two_runs_are_the_same_until_the_leader_chooses() {
+    let at = |step: usize| ask(json!({ "lesson": "highest", "part": 1, "step": step })).unwrap();
+    let (before, end) = (at(18), at(21));
+    assert_eq!(before["picture"], before["twin"]["picture"]);
+    assert_eq!(end["picture"]["race"]["title"], "Slot 2 is decided: coffee");
+    assert_eq!(end["twin"]["told"][20]["mark"], "broken");
+    assert_eq!(end, at(21), "the same moves give the same picture");
+}
+
+#[test]
+fn bad_questions_and_lessons_get_an_answer_that_helps() {
+    let cast = |acceptors| json!({ "clients": 1, "proposers": 1, "acceptors": acceptors, "learners": 1 });
+    let lesson = |old, new| json!({ "source": OWN[0].1.replace(old, new), "load": true });
+    for (question, help) in [
+        (json!({ "cast": cast(3), "moments": ["dance"] }), "moves look like"),
+        (json!({ "cast": cast(3), "moments": ["p1-a2"] }), "no such message"),
+        (json!({ "cast": cast(3), "moments": ["kill-a9"] }), "there is no a9"),
+        (json!({ "cast": cast(90) }), "1 to 7 acceptors"),
+        (json!({}), "needs a lesson or a cast"),
+        (json!({ "run": "{}" }), "no run of the judge"),
+        (lesson("c1 has tea", "a1 has tea"), "is no goal"),
+        (lesson("c1 has tea", "c2 has tea"), "the cast has no c2"),
+        (lesson("begin = 2", "begin = 3"), "which has 2"),
+        (lesson("put-c1-tea", "a1-p1"), "part 1: moment 2: `a1-p1` can't happen"),
+        (lesson("most 11", "most 10"), "right answer 1 doesn't meet the goal"),
+    ] {
+        let said = ask(question).unwrap_err();
+        assert!(said.contains(help), "{said}");
+    }
+}
