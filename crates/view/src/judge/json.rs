@@ -15,6 +15,9 @@ const MOST_SHOWN: usize = 300;
 
 /// A program's text, short and without control characters.
 pub(super) fn visible(text: &str) -> String {
+    if text.len() <= MOST_SHOWN && text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return text.into();
+    }
     let shown = |letter: char| {
         if "\"'\\".contains(letter) { letter.to_string() } else { letter.escape_debug().to_string() }
     };

@@ -20,6 +20,7 @@ struct Luck {
     /// Of a new ballot once the newest one has a vote.
     rivalry: u64,
     /// Of keeping a ballot away from the votes until they differ, and then leading it to them.
+    /// A student's acceptor is asked to vote in ballots of which it has heard nothing.
     split: u64,
 }
 
@@ -75,13 +76,17 @@ impl Luck {
         let Question { name, visits, .. } = self.pick(open);
         let unasked: Vec<u16> =
             everybody.iter().copied().filter(|id| visits.iter().all(|(to, _)| to != id)).collect();
-        let votes =
-            || world.outcome.trace.visits.iter().filter_map(|visit| Some((visit.acceptor, visit.vote()?)));
-        let differ = votes()
-            .any(|(_, one)| votes().any(|(_, other)| one.slot == other.slot && one.value != other.value));
-        let is_sought = |id: &u16| votes().any(|(voter, _)| voter == *id) == (differ && accepts.is_empty());
-        let splits = self.percent(self.split);
-        let sought: Vec<u16> = unasked.iter().copied().filter(|id| splits && is_sought(id)).collect();
+        let mut sought = if self.percent(self.split) { unasked.clone() } else { Vec::new() };
+        let visits = world.outcome.trace.visits.iter();
+        let votes: Vec<_> = visits.filter_map(|visit| Some((visit.acceptor, visit.vote()?))).collect();
+        let differ =
+            votes.iter().any(|(_, vote)| vote.slot == votes[0].1.slot && vote.value != votes[0].1.value);
+        sought.retain(|acceptor| match exam.role {
+            Role::Acceptor => (*acceptor == id) != accepts.is_empty(),
+            Role::Proposer => {
+                votes.iter().any(|(voter, _)| voter == acceptor) == (differ && accepts.is_empty())
+            }
+        });
         let acceptor =
             self.pick([&sought, &unasked].into_iter().find(|ids| !ids.is_empty()).unwrap_or(&everybody));
         Act::Ask { name: *name, acceptor, returns: self.percent(90) }
@@ -94,6 +99,13 @@ pub(super) fn draw(exam: &Exam, program: &mut Program, random: Random) -> Outcom
     luck.split = luck.pick(&[0, 90]);
     (luck.crash, luck.late, luck.rivalry) =
         (luck.pick(&[0, 0, 3, 9]), luck.pick(&[5, 20, 40]), luck.pick(&[15, 50, 90]));
+    if exam.role == Role::Acceptor {
+        // Its crashes end no ballot, so there may be more.
+        luck.crash = 2 * luck.crash + 2;
+    } else if luck.split > 0 {
+        // Three ballots in a row must get their promises.
+        (luck.crash, luck.late, luck.rivalry) = (luck.crash / 3, luck.late / 2, luck.rivalry.max(70));
+    }
     let acceptors = if exam.role == Role::Proposer { luck.pick(&[3, 3, 3, 4, 5, 5]) } else { 3 };
     let mut world = World::new(exam, program, luck.pick(&[1, 2]), acceptors);
     for attempt in 0..STEPS {

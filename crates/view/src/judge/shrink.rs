@@ -74,8 +74,13 @@ fn simpler(schedule: &Schedule) -> Vec<Schedule> {
 }
 
 fn shrink(exam: &Exam, program: &mut Program, mut best: Outcome, budget: &mut usize) -> Outcome {
+    let mut first = 0;
     'smaller: loop {
-        for schedule in simpler(&best.schedule) {
+        // Go on where the last try has helped: those before it have just failed.
+        let mut tries: Vec<_> = simpler(&best.schedule).into_iter().enumerate().collect();
+        let singles = best.schedule.steps.len().min(tries.len());
+        tries[..singles].rotate_left(first.min(singles));
+        for (at, schedule) in tries {
             let cost = 1 + RESTART * schedule.steps.iter().filter(|step| step.is_real).count();
             let Some(left) = budget.checked_sub(cost) else { break };
             *budget = left;
@@ -84,7 +89,7 @@ fn shrink(exam: &Exam, program: &mut Program, mut best: Outcome, budget: &mut us
                 return outcome;
             }
             if outcome.broken == best.broken && outcome.size() < best.size() {
-                best = outcome;
+                (best, first) = (outcome, at);
                 continue 'smaller;
             }
         }

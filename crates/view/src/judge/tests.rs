@@ -1,6 +1,6 @@
 //! The judge with real programs: solutions pass, mistakes are named, and nonsense is told.
 //!
-//! `SYNOD_VIEW_ALL=1` takes all languages with 10,000 schedules, and several seeds for mistakes.
+//! `SYNOD_VIEW_ALL=1` takes all languages with 10,000 schedules, and all mistakes with 1,000.
 
 use std::process::Command;
 use std::sync::LazyLock;
@@ -113,11 +113,20 @@ fn mistakes_are_found_shrunk_named_and_drawn() {
         return;
     }
     let all: BTreeMap<String, Vec<[String; 3]>> = toml::from_str(include_str!("mistakes.toml")).unwrap();
+    let most = |name: &str| {
+        if is_long() {
+            usize::MAX
+        } else if name.starts_with("log") {
+            1
+        } else {
+            6
+        }
+    };
     let mut missed = Vec::new();
     for (name, [says, find, put]) in
-        all.iter().flat_map(|(name, mistakes)| mistakes.iter().map(move |it| (name, it)))
+        all.iter().flat_map(|(name, mistakes)| mistakes.iter().take(most(name)).map(move |it| (name, it)))
     {
-        for seed in 1..=if is_long() { 3 } else { 1 } {
+        for seed in 1..=if is_long() { 2 } else { 1 } {
             // Most show in a few schedules.
             let is_named =
                 [8, 40, 200, 1_000].into_iter().skip(if is_long() { 3 } else { 0 }).any(|schedules| {

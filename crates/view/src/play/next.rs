@@ -117,7 +117,14 @@ impl Stage {
                 return false;
             };
             let mut since = self.letters.iter().filter(|letter| letter.from == *learner && letter.sent >= at);
-            let tries = self.played.iter().filter(|played| **played == format!("wait-{learner}")).count();
+            // A learner may have dropped the question, for example in a crash.
+            let tries = self
+                .played
+                .iter()
+                .rev()
+                .take_while(|played| !played.contains("read-"))
+                .filter(|played| **played == format!("wait-{learner}"))
+                .count();
             tries < 3 && !since.any(|letter| matches!(letter.brief, Brief::ReadReplies { .. }))
         };
         let readers = self.all_up(|node| matches!(node, NodeId::Learner(_))).filter(owes);
