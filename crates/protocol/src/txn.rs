@@ -9,14 +9,17 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::command::Rules;
 use crate::ids::{LeaseId, Revision};
-use crate::keys::{Found, Keys};
+use crate::keys::{Found, Keys, Stamp};
 use crate::wire;
 
-/// Conditions, or steps, in one list at most.
+/// Conditions, or steps, in one list at most, under the first rules.
 pub const MOST_IN_LIST: usize = 256;
-/// Conditions, and steps, of a whole transaction at most.
+/// Conditions, and steps, of a whole transaction at most, under the first rules.
 pub const MOST: usize = 4_096;
+/// Both limits under later rules.
+pub const MOST_LATER: usize = 32_768;
 /// How deeply transactions may be nested.
 pub const DEEPEST: u8 = 16;
 
@@ -124,6 +127,25 @@ impl<B> Test<B> {
     pub const ABSENT: Test<B> = Test::Version(Is::Equal, 0);
 }
 
+impl<B: AsRef<[u8]>> Test<B> {
+    /// Whether it holds for a key with this stamp, value and lease, or for one that doesn't exist.
+    pub fn holds(
+        &self,
+        record: Option<(Stamp, &[u8])>,
+        lease_of_key: impl FnOnce() -> Option<LeaseId>,
+    ) -> bool {
+        let nowhere = Stamp { created: Revision::ZERO, modified: Revision::ZERO, version: 0 };
+        let stamp = record.map_or(nowhere, |(stamp, _)| stamp);
+        match self {
+            Test::Value(is, value) => record.is_some_and(|(_, its)| is.so(its, value.as_ref())),
+            Test::Version(is, version) => is.so(&stamp.version, version),
+            Test::Created(is, revision) => is.so(&stamp.created, revision),
+            Test::Modified(is, revision) => is.so(&stamp.modified, revision),
+            Test::Lease(is, lease) => is.so(&lease_of_key(), lease),
+        }
+    }
+}
+
 /// How two things must compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Is {
@@ -215,14 +237,21 @@ impl<B> Program<B> {
     /// Every block with its lists; nothing if they don't fit together, or there is too much of
     /// anything.
     pub fn lists(&self) -> Option<Vec<Lists<'_, B>>> {
+        self.lists_under(Rules::FIRST)
+    }
+
+    /// The same with the limits of these rules.
+    pub fn lists_under(&self, rules: Rules) -> Option<Vec<Lists<'_, B>>> {
+        let (most, in_list) =
+            if rules >= Rules::SECOND { (MOST_LATER, MOST_LATER) } else { (MOST, MOST_IN_LIST) };
         let (mut conditions, mut steps) = (&self.conditions[..], &self.steps[..]);
-        if conditions.len() > MOST || steps.len() > MOST || self.blocks.len() > MOST {
+        if conditions.len() > most || steps.len() > most || self.blocks.len() > most {
             return None;
         }
         let mut depths = vec![0; self.blocks.len()];
         let (mut lists, mut next) = (Vec::with_capacity(self.blocks.len()), 1);
         for (number, block) in self.blocks.iter().enumerate() {
-            let take = |count: u32| Some(count as usize).filter(|count| *count <= MOST_IN_LIST);
+            let take = |count: u32| Some(count as usize).filter(|count| *count <= in_list);
             let (own, rest) = conditions.split_at_checked(take(block.conditions)?)?;
             let (then, after) = steps.split_at_checked(take(block.then)?)?;
             let (otherwise, after) = after.split_at_checked(take(block.otherwise)?)?;
@@ -300,5 +329,13 @@ mod tests {
         assert!(broken(|program| program.blocks.push(program.blocks[0])));
         let wide = (0..=MOST_IN_LIST).fold(Txn::new(), |txn, _| txn.then(put("k")));
         assert!(wide.flat().lists().is_none());
+        let later = |steps| {
+            (0..steps)
+                .fold(Txn::new(), |txn, _| txn.then(put("k")))
+                .flat()
+                .lists_under(Rules::SECOND)
+                .is_some()
+        };
+        assert!(later(MOST_LATER) && !later(MOST_LATER + 1));
     }
 }

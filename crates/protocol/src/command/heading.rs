@@ -26,6 +26,7 @@ impl Rules {
     /// Those of the first release, and of every batch without a heading.
     pub const FIRST: Rules = Rules(0);
     /// * Leases can be restored.
+    /// * A transaction may have more conditions and steps, and remove any number of keys.
     pub const SECOND: Rules = Rules(1);
     /// The newest that this release knows.
     pub const NEWEST: Rules = Rules::SECOND;

@@ -332,7 +332,8 @@ pub enum Refusal {
     },
     /// An impossible transaction: its lists don't fit together, or it has too much of something.
     #[error(
-        "this can't be one transaction: it has more than {} conditions or steps in a list, or {} in all, or is nested too deeply",
+        "this can't be one transaction: it has more than {} conditions or steps, or is nested too deeply; until all learners are updated, it may have {} in a list, and {} in all",
+        crate::txn::MOST_LATER,
         crate::txn::MOST_IN_LIST,
         crate::txn::MOST
     )]
@@ -341,7 +342,9 @@ pub enum Refusal {
     #[error("a transaction may change a key only once")]
     DuplicateKey,
     /// A transaction that looks at, or removes, more keys than one may.
-    #[error("a transaction may look at {limit} keys at most, and remove as many: do it in parts")]
+    #[error(
+        "a transaction may look at {limit} keys at most, and until all learners are updated remove as many: do it in parts"
+    )]
     TooManyKeys {
         /// How many.
         limit: u64,

@@ -7,24 +7,24 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use synod_protocol::command::{Outcome, Record, Refusal, Stamp, check_lengths};
+use synod_protocol::command::{Outcome, Record, Refusal, Rules, check_lengths};
 use synod_protocol::message::{Found, Keys};
-use synod_protocol::txn::{Action, Condition, Done, Lists, Program, Test};
+use synod_protocol::txn::{Action, Condition, Done, Lists, Program};
 use synod_protocol::{LeaseId, Revision, wire};
 
 use super::State;
 use crate::storage::{RecordRef, Snapshot, Storage};
 
-/// Keys that the conditions of a transaction may look at, and keys that it may remove.
+/// Keys that the conditions of a transaction may look at. Under the first rules, those that it
+/// removes count too.
 const MOST_KEYS: u64 = 100_000;
-/// What a key is compared with that doesn't exist.
-const NOWHERE: Stamp = Stamp { created: Revision::ZERO, modified: Revision::ZERO, version: 0 };
+/// Keys that are looked up together before they are removed.
+const SLICE: usize = 8_192;
 
 /// Something that is going to be done.
 enum Planned<'a> {
     Put(&'a [u8], &'a [u8], Option<LeaseId>),
-    /// The keys of a range that are there, in order.
-    Delete(Keys<&'a [u8]>, Vec<Bytes>),
+    Delete(Keys<&'a [u8]>),
     Read(Keys<&'a [u8]>),
     Txn(bool),
 }
@@ -34,7 +34,7 @@ impl<'a, S: Storage> State<'a, S> {
     pub(super) fn txn(&mut self, body: &[u8], is_awaited: bool) -> Result<(Outcome, Vec<Done>), Refusal> {
         self.check_no_restore()?;
         let program: Program<&[u8]> = wire::decode_command(body).map_err(|_| Refusal::Unsound)?;
-        let lists = program.lists().ok_or(Refusal::Unsound)?;
+        let lists = program.lists_under(self.rules).ok_or(Refusal::Unsound)?;
         let mut plan = Plan::new(self, &lists);
         let held = plan.block(0)?;
         let steps = plan.steps;
@@ -49,9 +49,8 @@ impl<'a, S: Storage> State<'a, S> {
                     has_changed = true;
                     Done::Put
                 }
-                Planned::Delete(_, keys) => {
-                    // An earlier step may have removed some.
-                    let count = keys.iter().filter(|key| self.remove(key, revision)).count() as u64;
+                Planned::Delete(keys) => {
+                    let count = self.remove_all(keys, revision);
                     has_changed |= count > 0;
                     Done::Deleted(count)
                 }
@@ -67,6 +66,24 @@ impl<'a, S: Storage> State<'a, S> {
             self.progress.revision = revision;
         }
         Ok((Outcome::Txn { held, revision: has_changed.then_some(revision) }, done))
+    }
+
+    /// Removes the keys of a range in their order. Returns how many there were.
+    fn remove_all(&mut self, keys: Keys<&[u8]>, revision: Revision) -> u64 {
+        let (mut count, mut last) = (0, None::<Bytes>);
+        loop {
+            let mut there = Vec::new();
+            let rest = Keys { first: last.as_deref().unwrap_or(keys.first), end: keys.end };
+            let flow = self.each(&rest, &mut |key, _| {
+                there.push(Bytes::copy_from_slice(key));
+                if there.len() < SLICE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            count += there.iter().filter(|key| self.remove(key, revision)).count() as u64;
+            if flow.is_continue() {
+                return count;
+            }
+            last = there.pop();
+        }
     }
 
     fn read(&self, keys: &Keys<&[u8]>) -> Vec<Found> {
@@ -136,9 +153,10 @@ impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
                     self.steps.push(Planned::Put(key, value, *lease));
                 }
                 Action::Delete(keys) => {
-                    let mut there = Vec::new();
-                    self.visit(keys, |key, _| there.push(Bytes::copy_from_slice(key)))?;
-                    self.steps.push(Planned::Delete(*keys, there));
+                    if self.state.rules < Rules::SECOND {
+                        self.visit(keys, |_, _| {})?;
+                    }
+                    self.steps.push(Planned::Delete(*keys));
                 }
                 Action::Read(keys) => self.steps.push(Planned::Read(*keys)),
                 Action::Txn => {
@@ -158,9 +176,9 @@ impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
         let leases = &self.state.leases;
         self.visit(keys, |key, record| {
             any = true;
-            held &= is_so(test, Some(record), || leases.of(key));
+            held &= test.holds(Some((record.stamp, record.value)), || leases.of(key));
         })?;
-        Ok(if any { held } else { is_so(test, None, || None) })
+        Ok(if any { held } else { test.holds(None, || None) })
     }
 
     fn visit(
@@ -179,22 +197,6 @@ impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
     }
 }
 
-/// Whether a test holds for a key with this record and lease, or without one.
-fn is_so(
-    test: &Test<&[u8]>,
-    record: Option<RecordRef<'_>>,
-    lease_of_key: impl FnOnce() -> Option<LeaseId>,
-) -> bool {
-    let stamp = record.map_or(NOWHERE, |record| record.stamp);
-    match test {
-        Test::Value(is, value) => record.is_some_and(|record| is.so(record.value, *value)),
-        Test::Version(is, version) => is.so(&stamp.version, version),
-        Test::Created(is, revision) => is.so(&stamp.created, revision),
-        Test::Modified(is, revision) => is.so(&stamp.modified, revision),
-        Test::Lease(is, lease) => is.so(&lease_of_key(), lease),
-    }
-}
-
 /// A key has one record at a revision: a transaction may set it once, and not remove it too.
 fn check_changed_once(steps: &[Planned<'_>]) -> Result<(), Refusal> {
     let mut put: Vec<&[u8]> = Vec::new();
@@ -210,6 +212,6 @@ fn check_changed_once(steps: &[Planned<'_>]) -> Result<(), Refusal> {
         let first = put.partition_point(|key| *key < keys.first);
         put.get(first).is_some_and(|key| keys.contains(key))
     };
-    let both = steps.iter().any(|step| matches!(step, Planned::Delete(keys, _) if removes(keys)));
+    let both = steps.iter().any(|step| matches!(step, Planned::Delete(keys) if removes(keys)));
     if twice || both { Err(Refusal::DuplicateKey) } else { Ok(()) }
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{BatchBuilder, Call, Command, Operation, Outcome, SessionId};
+use synod_protocol::command::{
+    BatchBuilder, Call, Command, Heading, Operation, Outcome, Refusal, Rules, SessionId,
+};
 use synod_protocol::message::Keys;
 use synod_protocol::txn::{Action, Condition, Done, Is, Step, Test, Txn};
 use synod_protocol::{Revision, Slot, wire};
@@ -110,4 +112,38 @@ fn d3_d4_a_transaction_does_what_it_says_or_nothing() {
         }
     }
     assert!(refused > 500 && held > 500 && nested > 500, "{refused} refused, {held} held, {nested} nested");
+}
+
+#[test]
+fn d6_conditions_have_a_limit_and_under_the_first_rules_deletes_too() {
+    let mut machine = StateMachine::new(Limits::default(), MemoryStorage::default());
+    let mut open = BatchBuilder::default();
+    open.push(&Command::Open { nonce: 1 });
+    machine.apply(Slot(1), &open.finish().0);
+    let mut apply = |rules, txn: Txn| {
+        let (session, Slot(sequence), body) =
+            (SessionId { slot: Slot(1), position: 0 }, machine.applied(), txn.body());
+        let (mut batch, mut client) = (BatchBuilder::default(), Client::default());
+        batch.push(&Command::Call(Call {
+            session,
+            sequence,
+            lowest: sequence,
+            operation: Operation::Txn { body: &body[..] },
+        }));
+        let batch = Heading { time_us: 1, rules }.before(&[batch.finish().0], &mut Default::default());
+        (machine.apply_before(Slot(sequence + 1), &batch, &mut client).replies[0].outcome, client.0)
+    };
+    for part in 0..10 {
+        apply(
+            Rules::SECOND,
+            (0..10_001).fold(Txn::new(), |txn, key| txn.then(Action::put(format!("{part}/{key}"), ""))),
+        );
+    }
+    let (all, refused) = (
+        Txn::new().then(Action::Delete(Keys::all())),
+        Outcome::Refused(Refusal::TooManyKeys { limit: 100_000 }),
+    );
+    assert_eq!(apply(Rules::FIRST, all.clone()).0, refused);
+    assert_eq!(apply(Rules::SECOND, Txn::new().when(Keys::all(), Test::ABSENT)).0, refused);
+    assert_eq!(apply(Rules::SECOND, all).1, [Done::Deleted(100_010)]);
 }
