@@ -5,7 +5,7 @@
 //! then reads. The queue between these tasks and the driver is bounded; when it is full, the tasks
 //! stop reading and TCP slows the peer down. The session decides everything about calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use synod_link::{Frame, FrameReader, Outbox};
 use synod_protocol::command::Operation;
 use synod_protocol::hello::Members;
-use synod_protocol::message::{Consistency, ToClient};
+use synod_protocol::message::{Consistency, Keys, ToClient};
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::sync::{mpsc, oneshot};
@@ -43,6 +43,8 @@ pub(crate) enum Request {
     Ask(Ticket, Question, Duration),
     /// Some answers aren't waited for any more.
     Forget,
+    /// Watches of these keys want an answer soon.
+    Hurry(Keys),
     Close(Ticket, Duration),
 }
 
@@ -101,6 +103,8 @@ pub(crate) struct Driver {
     writes: u64,
     /// Whether some answers aren't waited for any more.
     forget: bool,
+    /// Keys whose watches want an answer soon.
+    hurried: BTreeSet<Keys>,
 }
 
 impl Driver {
@@ -130,6 +134,7 @@ impl Driver {
             admission: Arc::clone(&admission),
             writes: 0,
             forget: false,
+            hurried: BTreeSet::new(),
         };
         (driver, admission)
     }
@@ -200,6 +205,7 @@ impl Driver {
             }
             Request::Ask(ticket, question, deadline) => self.session.ask(ticket, question, now + deadline),
             Request::Forget => self.forget = true,
+            Request::Hurry(keys) => _ = self.hurried.insert(keys),
             Request::Close(ticket, deadline) => self.session.close(ticket, now + deadline),
         }
     }
@@ -266,6 +272,9 @@ impl Driver {
     fn work(&mut self, now: Duration) {
         if std::mem::take(&mut self.forget) {
             self.session.forget(Ticket::is_closed);
+        }
+        if !self.hurried.is_empty() {
+            self.session.hurry(&std::mem::take(&mut self.hurried));
         }
         loop {
             self.session.step(now);

@@ -25,13 +25,14 @@ mod retry;
 mod sending;
 #[cfg(test)]
 mod tests;
+mod watches;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Outcome, Refusal, SessionId, check_lengths};
-use synod_protocol::message::{Consistency, Message, ToLearner};
+use synod_protocol::message::{Consistency, Message};
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::{Cluster, NodeId, Slot};
@@ -206,15 +207,6 @@ impl<T> Session<T> {
         match self.refuse_early(Ok(())) {
             Some(failure) => self.end(ticket, Err(failure.into())),
             None => self.questions.begin(Some(ticket), question, deadline),
-        }
-    }
-
-    /// Drops the watches whose answers nobody waits for.
-    pub fn forget(&mut self, is_gone: impl Fn(&T) -> bool) {
-        for id in self.questions.forget(is_gone) {
-            if let Some(learner) = self.home.learner().filter(|learner| self.links.is_up(*learner)) {
-                self.send(learner.into(), Message::Learner(ToLearner::Unwatch { id }));
-            }
         }
     }
 

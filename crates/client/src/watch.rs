@@ -122,8 +122,19 @@ impl Watch {
         if !self.events.is_empty() {
             return Ok(std::mem::take(&mut self.events).into());
         }
-        if at_once != self.at_once && self.answer.take().is_some() {
-            self.client.forget();
+        loop {
+            let events = self.answer(at_once).await?;
+            if at_once || !events.is_empty() {
+                return Ok(events);
+            }
+        }
+    }
+
+    async fn answer(&mut self, at_once: bool) -> Result<Vec<Event>, CallError> {
+        // Don't ask anew: after a quiet time `after` may be forgotten, and only the session knows
+        // up to where nothing was missed.
+        if at_once && !self.at_once && self.answer.is_some() {
+            self.client.hurry(self.keys.clone());
         }
         self.at_once = at_once;
         let answer = match &mut self.answer {

@@ -188,6 +188,23 @@ impl<T> Questions<T> {
         over
     }
 
+    /// Lets the watches of these keys be answered even if nothing has changed. Those that were sent
+    /// are sent again, from their level on; returns their old numbers.
+    pub(crate) fn hurry(&mut self, keys: &BTreeSet<Keys>) -> Vec<u64> {
+        let mut sent = Vec::new();
+        for (id, pending) in &mut self.pending {
+            if let Question::Watch(watch) = &mut pending.question
+                && keys.contains(&watch.keys)
+                && !std::mem::replace(&mut watch.at_once, true)
+                && pending.due == NEVER
+            {
+                sent.push(*id);
+            }
+        }
+        sent.iter().for_each(|id| self.set_due(*id, Duration::ZERO));
+        sent
+    }
+
     /// Ends and returns a watch.
     pub(crate) fn end_watch(&mut self) -> Option<Pending<T>> {
         let (id, _) = self.pending.iter().find(|(_, pending)| pending.is_watch())?;
