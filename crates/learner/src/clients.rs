@@ -16,6 +16,7 @@ use crate::attach::Attachments;
 use crate::audience::Audience;
 use crate::expiry::{Idle, LEASE_SWEEP_MS, Outage, SWEEPS, lease_sweeps};
 use crate::forward::Forwarded;
+use crate::gateways::Gateways;
 use crate::outgoing::Outgoing;
 use crate::reads::{Asked, Rounds, Waiting};
 use crate::state::State;
@@ -26,6 +27,7 @@ pub(crate) struct Clients {
     pub(crate) acting: Acting,
     pub(crate) attachments: Attachments,
     pub(crate) audience: Audience,
+    pub(crate) gateways: Gateways,
     pub(crate) reads: Rounds,
     forwarded: Forwarded,
     idle: Idle<SessionId>,
@@ -49,6 +51,7 @@ impl Clients {
             acting: Acting::default(),
             attachments: Attachments::new(config.limits.sessions.saturating_mul(2)),
             audience: Audience::new(tuning),
+            gateways: Gateways::default(),
             reads: Rounds::new(config.life, tuning.waiting_reads),
             forwarded: Forwarded::new(config.life),
             idle: Idle::new(),
@@ -332,6 +335,7 @@ impl Clients {
     pub(crate) fn on_client_gone(&mut self, client: ClientId) {
         self.acting.forget(client);
         self.attachments.forget(client);
+        self.gateways.forget(client);
         self.reads.forget(client);
     }
 

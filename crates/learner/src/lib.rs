@@ -22,6 +22,7 @@ mod config;
 mod expiry;
 mod following;
 mod forward;
+mod gateways;
 mod giving;
 mod learning;
 mod log;
@@ -362,7 +363,7 @@ impl<S: Storage> Role for Learner<S> {
         self.checkpoints.watch_room(effects);
         for (client, look) in self.clients.answer_ready_reads(&self.state) {
             let past = &self.watching.past;
-            self.looking.answer(client, &look, &self.clients, past, &self.state, effects);
+            self.looking.answer(client, &look, &mut self.clients, past, &self.state, effects);
         }
         self.clients.reads.go_on(&self.state, effects);
         self.clients.count_leases(&self.state, effects);

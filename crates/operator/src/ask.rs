@@ -6,11 +6,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_client::Bytes;
 use synod_link::{Frame, Link, LinkError, Outbox};
 use synod_protocol::events::{Aside, AskEvents, Events};
 use synod_protocol::hello::{Hello, Refused};
 use synod_protocol::message::{
-    Change, FormStep, Formation, Message, Status, ToAcceptor, ToClient, ToProposer, Wish,
+    Change, Consistency, FormStep, Formation, Keys, Message, Query, Shown, Sight, Status, ToAcceptor,
+    ToClient, ToLearner, ToProposer, Want, Wish,
 };
 use synod_protocol::{AcceptorId, ClientId, Cluster, NodeId, ProposerId};
 use tokio::time::{Instant, sleep};
@@ -150,6 +152,27 @@ impl Conversation {
             other => ignore_unasked(&other),
         });
         answer.await
+    }
+
+    /// Asks for the status. To a learner it shows a gateway's card first, and returns all cards.
+    pub async fn status_and_cards(&mut self, card: &Bytes) -> Result<(Status, Vec<Bytes>), AskError> {
+        let (node, mut cards) = (self.link.hello.from, Vec::new());
+        if let NodeId::Learner(_) = node {
+            let (consistency, keys) = (Consistency::Stale, Keys { first: card.clone(), end: None });
+            let look = Query { id: 0, consistency, revision: None, keys, limit: 0, want: Want::Gateways };
+            self.link.outbox.push(&Message::Learner(ToLearner::Look(look)));
+        }
+        // A learner that knows no cards tells only its status.
+        let message = Message::ask_status(node, 0);
+        let status = self.ask(&message, |answer| match answer {
+            ToClient::Status { status, .. } => Some(status),
+            ToClient::Seen(Shown { sight: Sight::Part(part), .. }) => {
+                cards.extend(part.found.into_iter().map(|found| found.key));
+                None
+            }
+            other => ignore_unasked(&other),
+        });
+        Ok((status.await?, cards))
     }
 
     /// Completes when the connection breaks, and says why. Cancel-safe.

@@ -84,6 +84,7 @@ pub fn needs_to_look<'a>(want: Want, keys: &'a Keys) -> Option<Need<'a>> {
         Want::Rights => Some(Need::User),
         // Everybody is told which leases there are, but users aren't told how many keys they have.
         Want::Leases => None,
+        Want::Gateways => Some(Need::Root),
     }
 }
 

@@ -27,6 +27,9 @@ pub enum Want {
     Attached(LeaseId),
     /// Not keys, but users and roles.
     Rights,
+    /// Not keys, but the cards of the gateways that are connected: what each tells of itself. They
+    /// come as the keys of a part. The first key of the range is the card of the one that asks.
+    Gateways,
 }
 
 /// A question about many keys.
