@@ -186,6 +186,9 @@ impl SoakFlags {
 
 #[derive(Debug, Args)]
 struct Place {
+    /// Stop when standard input ends, so that the cluster doesn't outlive whoever started it
+    #[arg(long)]
+    lifeline: bool,
     /// The cluster file [default: deploy/local.toml if it is there; otherwise one is made]
     #[arg(long, env = "SYNOD_CLUSTER", value_name = "FILE")]
     cluster: Option<PathBuf>,
@@ -299,6 +302,9 @@ async fn up(
     let forming = layout.needs_formation().context("cannot note that the cluster is new")?;
     println!("cluster \"{}\" of {}", cluster.name, file.display());
     let mut asked = Stop::listen()?;
+    if place.lifeline {
+        asked.hold_lifeline();
+    }
     let session =
         Session::start(&layout, layout.programs(), Printed::Everything).context("nothing was started")?;
     let is_found = own.is_some() && place.data_dir.is_none() && place.cluster.is_none();
