@@ -8,7 +8,7 @@ use prost::Message;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(
-        ["rpc.proto", "lock.proto", "election.proto", "lease.proto", "auth.proto"],
+        ["rpc.proto", "lock.proto", "election.proto", "lease.proto", "auth.proto", "health.proto"],
         ["proto"],
     )?;
     let folder = PathBuf::from(std::env::var("OUT_DIR")?);

@@ -86,7 +86,7 @@ spec:
           volumeMounts: *mounts
           securityContext: *locked
         - name: gateway
-          command: [synod-gateway, --listen, "0.0.0.0:2379"]
+          command: [synod-gateway, --listen, "0.0.0.0:2379", --advertise-client-urls, "https://etcd.synod.svc:2379"]
           readinessProbe: {tcpSocket: {port: 2379}}
           image: synod:0.1.0
           env: *env

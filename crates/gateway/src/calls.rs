@@ -3,131 +3,104 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
-use hyper::body::Body as HttpBody;
-use hyper::{Request, Response};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use hyper::{HeaderMap, Request, Response};
 use prost::Message;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
-use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use crate::failed::Failed;
+use crate::grpc::{self, Asked};
 use crate::snapshot::snapshot;
-use crate::{Gateway, election, lease, watch};
+use crate::{Gateway, election, health, lease, watch};
 
-/// Bytes of a request, at most. How large values may be, the cluster file says.
-const MOST_BYTES: usize = 64 << 20;
+/// Bytes of a request that etcd takes by default.
+const REQUEST_BYTES: usize = 3 << 19;
+/// A request that is too long by more bytes than these isn't even read.
+const SPARE_BYTES: usize = 1 << 19;
 
-type Answer<A> = Result<tonic::Response<A>, Status>;
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// A function that answers calls.
-struct By<F>(F);
-
-impl<Q, A, F, W> UnaryService<Q> for By<F>
-where
-    F: Fn(Q) -> W,
-    W: Future<Output = Result<A, Failed>> + Send + 'static,
-    A: 'static,
-{
-    type Response = A;
-    type Future = BoxFuture<'static, Answer<A>>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        let answer = (self.0)(request.into_inner());
-        async { answer.await.map(tonic::Response::new).map_err(|Failed(status)| status) }.boxed()
-    }
-}
-
-impl<Q, A, F, S> ServerStreamingService<Q> for By<F>
-where
-    F: Fn(Q) -> S,
-    S: Stream<Item = Result<A, Status>>,
-{
-    type Response = A;
-    type ResponseStream = S;
-    type Future = std::future::Ready<Answer<S>>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        std::future::ready(Ok(tonic::Response::new((self.0)(request.into_inner()))))
-    }
-}
-
-impl<Q, A, F, S> StreamingService<Q> for By<F>
-where
-    F: Fn(Streaming<Q>) -> S,
-    S: Stream<Item = Result<A, Status>>,
-{
-    type Response = A;
-    type ResponseStream = S;
-    type Future = std::future::Ready<Answer<S>>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        std::future::ready(Ok(tonic::Response::new((self.0)(request.into_inner()))))
-    }
-}
-
-fn grpc<Q, A>() -> Grpc<ProstCodec<A, Q>>
-where
-    Q: Message + Default + 'static,
-    A: Message + Default + 'static,
-{
-    Grpc::new(ProstCodec::default())
-        .max_decoding_message_size(MOST_BYTES)
-        .max_encoding_message_size(usize::MAX)
-}
-
-/// Calls with one answer, by their paths.
-macro_rules! calls {
-    ($gateway:ident, $request:ident, $($path:literal => $call:ident,)*) => {
-        match $request.uri().path() {
-            $($path => {
-                let answer = move |asked| {
-                    let gateway = Arc::clone(&$gateway);
-                    async move { gateway.$call(asked).await }
-                };
-                grpc().unary(By(answer), $request).await
-            })*
-            "/etcdserverpb.Cluster/MemberAdd"
-            | "/etcdserverpb.Cluster/MemberRemove"
-            | "/etcdserverpb.Cluster/MemberUpdate"
-            | "/etcdserverpb.Cluster/MemberPromote" => Status::unimplemented(
-                "members are gateways here, as the cluster file lists them; `synod admin change` changes the processes behind them",
-            )
-            .into_http(),
-            _ => Status::unimplemented("this call isn't served here").into_http(),
-        }
-    };
-}
+type Answer = BoxFuture<'static, Result<Response<Body>, Status>>;
 
 /// Answers a call.
-pub(crate) async fn answer<B>(gateway: Arc<Gateway>, request: Request<B>) -> Response<Body>
-where
-    B: HttpBody + Send + 'static,
-    B::Error: Into<BoxError> + Send,
-{
-    match request.uri().path() {
+pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Body>) -> Response<Body> {
+    let needs_leader = match gateway.needs_leader(request.headers()) {
+        Ok(needs_leader) => needs_leader,
+        Err(Failed(status)) => return status.into_http(),
+    };
+    let most_bytes = REQUEST_BYTES.max(gateway.members.cluster.limits.value_bytes as usize) + SPARE_BYTES;
+    route(gateway, Asked::new(request, most_bytes), needs_leader).await.unwrap_or_else(Status::into_http)
+}
+
+impl Gateway {
+    /// Whether a client would rather go elsewhere than wait for a leader. Fails if it should now.
+    pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, Failed> {
+        let needs = headers.get("hasleader").is_some_and(|needs| needs == "true");
+        if needs && !self.members.survey.has_leader() { Err(Failed::no_leader()) } else { Ok(needs) }
+    }
+}
+
+/// Answers with a stream. With `led`, it ends when that gateway's cluster has no leader.
+fn lasting<A: Message + 'static>(
+    led: Option<Arc<Gateway>>,
+    answers: impl Stream<Item = Result<A, Status>> + Send + 'static,
+) -> Response<Body> {
+    let Some(gateway) = led else { return grpc::many(answers) };
+    grpc::many(stream::try_unfold(
+        (gateway, answers.map_err(Failed).boxed()),
+        |(gateway, mut answers)| async {
+            let next = gateway.members.survey.while_led(answers.try_next()).await?;
+            Ok(next.map(|next| (next, (gateway, answers))))
+        },
+    ))
+}
+
+fn route(gateway: Arc<Gateway>, asked: Asked, needs_leader: bool) -> Answer {
+    let led = needs_leader.then(|| Arc::clone(&gateway));
+    match asked.path() {
+        "/etcdserverpb.KV/Range" => async move { gateway.range_in_one(asked.one().await?).await }.boxed(),
+        "/etcdserverpb.KV/RangeStream" => {
+            async move { gateway.range_stream(asked.one().await?).await }.boxed()
+        }
         "/etcdserverpb.Watch/Watch" => {
-            let answer = move |asked| watch::watch(Arc::clone(&gateway), asked);
-            return grpc().streaming(By(answer), request).await;
+            async { Ok(lasting(led, watch::watch(gateway, asked.many()))) }.boxed()
         }
         "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            let answer = move |asked| lease::keep_alive(Arc::clone(&gateway), asked);
-            return grpc().streaming(By(answer), request).await;
+            async { Ok(lasting(led, lease::keep_alive(gateway, asked.many()))) }.boxed()
         }
         "/v3electionpb.Election/Observe" => {
-            let answer = move |asked| election::observe(Arc::clone(&gateway), &asked);
-            return grpc().server_streaming(By(answer), request).await;
+            async { Ok(lasting(led, election::observe(gateway, &asked.one().await?))) }.boxed()
         }
         "/etcdserverpb.Maintenance/Snapshot" => {
-            let answer = move |asked| snapshot(Arc::clone(&gateway), asked);
-            return grpc().server_streaming(By(answer), request).await;
+            async { Ok(grpc::many(snapshot(gateway, asked.one().await?))) }.boxed()
         }
-        _ => {}
+        "/grpc.health.v1.Health/Watch" => {
+            async { Ok(grpc::many(health::watch(&asked.one().await?))) }.boxed()
+        }
+        "/etcdserverpb.Cluster/MemberAdd"
+        | "/etcdserverpb.Cluster/MemberRemove"
+        | "/etcdserverpb.Cluster/MemberUpdate"
+        | "/etcdserverpb.Cluster/MemberPromote" => absent(
+            "members are gateways here: start or stop one; `synod admin change` changes the processes behind them",
+        ),
+        _ => route_plain(gateway, asked),
     }
-    calls! { gateway, request,
-        "/etcdserverpb.KV/Range" => range,
+}
+
+fn absent(text: &'static str) -> Answer {
+    async move { Err(Status::unimplemented(text)) }.boxed()
+}
+
+/// Calls with one request and one answer.
+fn route_plain(gateway: Arc<Gateway>, asked: Asked) -> Answer {
+    macro_rules! calls {
+        ($($path:literal => $call:ident,)*) => {
+            match asked.path() {
+                $($path => async move { grpc::one(&gateway.$call(asked.one().await?).await?) }.boxed(),)*
+                _ => absent("this call isn't served here"),
+            }
+        };
+    }
+    calls! {
         "/etcdserverpb.KV/Put" => put,
         "/etcdserverpb.KV/DeleteRange" => delete_range,
         "/etcdserverpb.KV/Txn" => txn,
@@ -166,5 +139,6 @@ where
         "/v3electionpb.Election/Proclaim" => proclaim,
         "/v3electionpb.Election/Leader" => leader,
         "/v3electionpb.Election/Resign" => resign,
+        "/grpc.health.v1.Health/Check" => check_health,
     }
 }

@@ -11,12 +11,9 @@ use crate::convert::keys;
 use crate::failed::Failed;
 use crate::range;
 
-/// Conditions or operations in one list, at most.
-const MOST: usize = 128;
-
-/// Refuses what can't be done, as etcd does.
-pub(crate) fn check(request: &TxnRequest) -> Result<(), Failed> {
-    check_lists(request, MOST)?;
+/// Refuses what can't be done, as etcd does. A list may have `most` conditions or operations.
+pub(crate) fn check(request: &TxnRequest, most: usize) -> Result<(), Failed> {
+    check_lists(request, most)?;
     changed(&request.success)?;
     changed(&request.failure)?;
     Ok(())

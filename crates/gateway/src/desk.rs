@@ -7,7 +7,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use hyper::HeaderMap;
+use hyper::Request;
+use hyper::body::Incoming;
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
 use synod_protocol::Cluster;
@@ -27,7 +28,7 @@ pub(crate) struct Desk {
     cluster: Cluster,
     options: Options,
     /// For those without a name.
-    anybody: Arc<Gateway>,
+    pub(crate) anybody: Arc<Gateway>,
     users: Mutex<HashMap<Actor, Arc<Gateway>>>,
 }
 
@@ -44,15 +45,23 @@ impl Desk {
         Desk { cluster, options, anybody, users: Mutex::default() }
     }
 
-    /// The gateway for a call with these headers. `caller` is whom the certificate names.
+    /// The gateway for a call. `caller` is whom the certificate names.
     pub(crate) async fn gateway(
         &self,
-        headers: &HeaderMap,
+        request: &Request<Incoming>,
         caller: Option<&Actor>,
     ) -> Result<Arc<Gateway>, Failed> {
-        let token = TOKEN.iter().find_map(|name| headers.get(*name)?.to_str().ok());
+        let token = TOKEN.iter().find_map(|name| request.headers().get(*name)?.to_str().ok());
+        let token = token.map(|token| match token.split_once(' ') {
+            Some((kind, token)) if kind.eq_ignore_ascii_case("bearer") => token.trim(),
+            Some(_) | None => token,
+        });
+        // A client that logs in anew may still show the login that is over.
+        let token = token.filter(|_| {
+            !["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end))
+        });
         let login = match token {
-            Some(token) => self.anybody.logins.actor(token, &self.anybody.own).await?,
+            Some(token) => Box::pin(self.anybody.logins.actor(token, &self.anybody.own)).await?,
             None => None,
         };
         let actor = login.or_else(|| caller.cloned());

@@ -27,6 +27,10 @@ impl Failed {
         Failed::new(Code::OutOfRange, "mvcc: required revision is a future revision")
     }
 
+    pub(crate) fn no_leader() -> Failed {
+        Failed::new(Code::Unavailable, "no leader")
+    }
+
     pub(crate) fn no_lease() -> Failed {
         Failed::new(Code::NotFound, "requested lease not found")
     }
@@ -47,10 +51,15 @@ impl Failed {
         Failed::new(Code::FailedPrecondition, "role name not found")
     }
 
-    /// The call was done, but what it has read is lost with the learner that saw it. Clients that
-    /// are told this read again.
+    /// The call may have been done. Clients that are told this read again.
     pub(crate) fn lost() -> Failed {
         Failed::new(Code::Unavailable, "request timed out")
+    }
+}
+
+impl From<Failed> for Status {
+    fn from(Failed(status): Failed) -> Status {
+        status
     }
 }
 
@@ -66,7 +75,7 @@ impl From<CallError> for Failed {
 impl From<Failure> for Failed {
     fn from(failure: Failure) -> Failed {
         match failure {
-            Failure::NoQuorum { .. } => Failed::new(Code::Unavailable, "no leader"),
+            Failure::NoQuorum { .. } => Failed::no_leader(),
             Failure::Closed => Failed::new(Code::Unavailable, "server stopped"),
             Failure::Mismatch { .. } => Failed(Status::failed_precondition(failure.to_string())),
             Failure::Busy | Failure::TooManySessions => {

@@ -1,90 +1,168 @@
-//! Lets in callers that name a whole address where HTTP/2 wants a host.
+//! Lets in callers that name something else where HTTP/2 wants a host.
 //!
-//! etcdctl 3.4 and others of its age call `http://10.0.0.1:2379` a host when they ask one member
-//! alone, as for `endpoint status`. hyper refuses that. So the first request of each connection is
-//! looked at before hyper sees it, and such an address becomes `httpj--10.0.0.1:2379`, which is as
-//! long. Nobody reads it.
+//! etcdctl 3.4 calls `http://10.0.0.1:2379` a host, and etcd's Go client 3.5.0 sends
+//! `#initially=[...]`. hyper refuses both. So requests are looked at before hyper sees them, and
+//! such a host is blanked out. Every length stays as it is (RFC 9113, 6.2; RFC 7541, 5 and 6).
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, ReadBuf};
+use bytes::{Buf, BytesMut};
+use hyper::http::uri::Authority;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
+/// The letter of a host that was blanked out.
+pub(crate) const BLANK: u8 = b'~';
 /// What an HTTP/2 connection begins with, before its first frame.
-const PREFACE: usize = 24;
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD: usize = 9;
+/// Most bytes of a frame. hyper refuses longer ones.
+const FRAME_BYTES: usize = 16 << 10;
+/// Kinds of frames.
 const HEADERS: u8 = 1;
-/// "The host is as follows", in HTTP/2's form for headers.
-const HOST: u8 = 0x41;
-/// `http://`, `https://` and `unix://` in HTTP/2's code for text, and how many bits they are.
-#[allow(clippy::unusual_byte_groupings, reason = "each group is a letter")]
-const WHOLE: [(u32, u64); 3] = [
-    (41, 0b100111_01001_01001_101011_1011100_011000_011000),
-    (46, 0b100111_01001_01001_101011_01000_1011100_011000_011000),
-    (43, 0b101101_101010_00110_1111001_1011100_011000_011000),
-];
-/// The bits in which `://` and `j--` differ.
-#[allow(clippy::unusual_byte_groupings, reason = "each group is a letter")]
-const MENDED: u64 = 0b0101000_001110_001110;
+const SETTINGS: u8 = 4;
+/// Flags of frames.
+const ACK: u8 = 0x01;
+const PADDED: u8 = 0x08;
+const PRIORITY: u8 = 0x20;
+/// The number of the header `:authority`.
+const HOST: usize = 1;
+/// The letters that take 5, 6, 7 and 8 bits in HTTP/2's code for text, in the order of their codes.
+const LETTERS: [&[u8]; 4] =
+    [b"012aceiost", b" %-./3456789=A_bdfghlmnpru", b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz", b"&*,;XZ"];
 
 /// What a caller says.
 #[derive(Debug)]
 pub(crate) struct Hosts<R> {
     reader: R,
-    /// So many bytes come before the next frame. Absent after the first request.
+    /// Bytes that have come and weren't passed on.
+    bytes: BytesMut,
+    /// So many of the next bytes need no further look. Absent until the protocol is known.
     ahead: Option<usize>,
+    /// Set once the caller has agreed on HTTP/2.
+    has_agreed: Arc<AtomicBool>,
 }
 
 impl<R> Hosts<R> {
-    pub(crate) fn new(reader: R) -> Hosts<R> {
-        Hosts { reader, ahead: Some(PREFACE) }
+    pub(crate) fn new(reader: R, has_agreed: Arc<AtomicBool>) -> Hosts<R> {
+        Hosts { reader, bytes: BytesMut::new(), ahead: None, has_agreed }
+    }
+
+    /// Mends the requests that have come.
+    fn look(&mut self) {
+        let ahead = match &mut self.ahead {
+            Some(ahead) => ahead,
+            none if self.bytes.starts_with(PREFACE) => none.insert(PREFACE.len()),
+            None if PREFACE.starts_with(&self.bytes) => return,
+            none => none.insert(usize::MAX),
+        };
+        while let Some((head, rest)) =
+            self.bytes.get_mut(*ahead..).and_then(|frame| frame.split_at_mut_checked(FRAME_HEAD))
+        {
+            let (length, kind, flags) = ((&head[..]).get_uint(3) as usize, head[3], head[4]);
+            if kind == HEADERS && length <= FRAME_BYTES {
+                let Some(frame) = rest.get_mut(..length) else { return };
+                mend(frame, usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0));
+            } else if (kind, flags) == (SETTINGS, ACK) {
+                self.has_agreed.store(true, Ordering::Relaxed);
+            }
+            *ahead += FRAME_HEAD + length;
+        }
     }
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Hosts<R> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.reader).poll_read(context, buffer))?;
-        if let Some(ahead) = self.ahead {
-            self.ahead = mend(&mut buffer.filled_mut()[before..], ahead);
+        let hosts = self.get_mut();
+        loop {
+            if let Some(ahead @ 1..) = &mut hosts.ahead
+                && !hosts.bytes.is_empty()
+            {
+                let count = hosts.bytes.len().min(*ahead).min(buffer.remaining());
+                buffer.put_slice(&hosts.bytes[..count]);
+                hosts.bytes.advance(count);
+                *ahead -= count;
+                return Poll::Ready(Ok(()));
+            }
+            hosts.bytes.reserve(buffer.remaining());
+            if ready!(pin!(hosts.reader.read_buf(&mut hosts.bytes)).poll(context))? == 0 {
+                return Poll::Ready(Ok(()));
+            }
+            hosts.look();
         }
-        Poll::Ready(Ok(()))
     }
 }
 
-/// Mends the first request, if it is here. Returns how many bytes come before the next frame;
-/// nothing if there is no need to look on.
-fn mend(mut bytes: &mut [u8], mut ahead: usize) -> Option<usize> {
+/// Blanks out the host in the headers from `at` on, unless it is one.
+fn mend(headers: &mut [u8], mut at: usize) -> Option<()> {
     loop {
-        if ahead >= bytes.len() {
-            return Some(ahead - bytes.len());
+        let (bits, has_text) = match headers.get(at)? {
+            0x80.. => (7, false),
+            0x40.. => (6, true),
+            0x20.. => (5, false),
+            _ => (4, true),
+        };
+        let name = number(headers, &mut at, bits)?;
+        if !has_text {
+            continue;
         }
-        let (head, rest) = bytes[ahead..].split_at_mut_checked(FRAME_HEAD)?;
-        if head[3] == HEADERS {
-            mend_host(rest);
-            return None;
+        if name == 0 {
+            let length = number(headers, &mut at, 7)?;
+            at += length;
         }
-        (bytes, ahead) = (rest, u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize);
+        let (first, length) = (at, number(headers, &mut at, 7)?);
+        if name == HOST {
+            let text = headers.get(at..at + length)?;
+            let text = if headers[first] < 0x80 { Some(text.to_vec()) } else { decode(text) };
+            if text.is_none_or(|text| Authority::try_from(text).is_err()) {
+                headers[first] &= 0x7f;
+                headers[at..at + length].fill(BLANK);
+            }
+            return Some(());
+        }
+        at += length;
     }
 }
 
-fn mend_host(headers: &mut [u8]) {
-    for at in 0..headers.len() {
-        // Behind it comes the length.
-        let Some([HOST, _, text @ ..]) = headers.get_mut(at..) else { continue };
-        let Some(text) = text.first_chunk_mut::<8>() else { return };
-        let number = u64::from_be_bytes(*text);
-        let is_whole = |(bits, whole): &&(u32, u64)| number >> (u64::BITS - bits) == *whole;
-        if let Some((bits, _)) = WHOLE.iter().find(is_whole) {
-            *text = (number ^ MENDED << (u64::BITS - bits)).to_be_bytes();
-            return;
+/// Reads a number that begins in the lowest `bits` of a byte.
+fn number(bytes: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
+    let mut next = || bytes.get(*at).map(|byte| usize::from(*byte)).inspect(|_| *at += 1);
+    let full = (1 << bits) - 1;
+    let mut number = next()? & full;
+    if number < full {
+        return Some(number);
+    }
+    for shift in [0, 7, 14, 21] {
+        let byte = next()?;
+        number += (byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
         }
     }
+    None
+}
+
+/// Decodes a text. Nothing if it has rare letters, which no name has.
+fn decode(coded: &[u8]) -> Option<Vec<u8>> {
+    let (mut text, mut code, mut bits) = (Vec::new(), 0, 0_usize);
+    for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |place| byte >> place & 1)) {
+        (code, bits) = (2 * code + usize::from(bit), bits + 1);
+        let Some(row) = bits.checked_sub(5) else { continue };
+        if let Some(letter) = LETTERS.get(row)?.get(code) {
+            text.push(*letter);
+            (code, bits) = (0, 0);
+        } else {
+            code -= LETTERS[row].len();
+        }
+    }
+    Some(text)
 }
 
 #[cfg(test)]
@@ -96,7 +174,7 @@ mod tests {
     use hyper::service::service_fn;
     use hyper::{Request, Response};
     use hyper_util::rt::{TokioExecutor, TokioIo};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncWriteExt;
 
     use super::*;
 
@@ -118,7 +196,7 @@ mod tests {
     async fn is_served(said: [Vec<u8>; 3], is_mended: bool) -> bool {
         let (mut caller, server) = tokio::io::duplex(4_096);
         let (reader, writer) = tokio::io::split(server);
-        let hosts = Hosts { reader, ahead: is_mended.then_some(PREFACE) };
+        let hosts = Hosts { ahead: (!is_mended).then_some(usize::MAX), ..Hosts::new(reader, Arc::default()) };
         let (told, mut asked) = tokio::sync::mpsc::channel(1);
         let answer = service_fn(move |request: Request<Incoming>| {
             let told = told.clone();
@@ -158,19 +236,24 @@ mod tests {
         assert!(is_served([said.concat(), Vec::new(), Vec::new()], true).await);
     }
 
-    #[test]
-    fn nothing_else_is_changed_however_it_is_cut() {
-        let mut all = bytes(&SAID.concat());
-        // Another host, of the same length.
-        let host = all.iter().position(|byte| *byte == HOST).unwrap() + 2;
-        all[host] ^= 1;
+    #[tokio::test]
+    async fn nothing_else_is_changed_however_it_is_cut() {
+        // Requests with `www.example.com` in code, with `#[x]`, and with `#` in code; then data.
+        let said = |second: &str, third: &str| {
+            let first = "00000f01040000000183418cf1e3c2e5f23a6ba0ab90f4ff";
+            let data = "0000030001000000054101ff";
+            bytes(&format!(
+                "{}{first}0000070104000000038301{second}00000401040000000541{third}{data}",
+                SAID[0]
+            ))
+        };
+        assert_eq!(decode(&bytes("f1e3c2e5f23a6ba0ab90f4ff")).unwrap(), b"www.example.com");
+        let all = said("04235b785d", "82ffaf");
         for cut in 0..all.len() {
-            let mut parts = all.clone();
-            let (one, other) = parts.split_at_mut(cut);
-            if let Some(ahead) = mend(one, PREFACE) {
-                mend(other, ahead);
-            }
-            assert_eq!(parts, all, "cut at {cut}");
+            let mut heard = Vec::new();
+            let parts = AsyncReadExt::chain(&all[..cut], &all[cut..]);
+            Hosts::new(parts, Arc::default()).read_to_end(&mut heard).await.unwrap();
+            assert_eq!(heard, said("047e7e7e7e", "027e7e"), "cut at {cut}");
         }
     }
 }

@@ -1,24 +1,27 @@
 //! Copies from a running etcd, and follows its changes until clients have moved.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::join_all;
 use synod_client::txn::{Action, Txn};
-use synod_client::{CallError, Client, Failure, Keys, LeaseId, Options};
+use synod_client::{CallError, Client, Failure, Found, Keys, LeaseId, Options};
 use synod_console::println;
 use synod_protocol::Cluster;
 use synod_protocol::command::Refusal;
 use tokio::task::JoinSet;
-use tokio::time::{interval, sleep};
+use tokio::time::{Instant, interval, sleep, sleep_until};
+use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{Event, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest, WatchCreateRequest};
 use crate::etcd::{Etcd, named};
+use crate::range::number;
 
 /// How long a call may take.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -29,8 +32,22 @@ const TOGETHER: usize = 256;
 /// How often leases are renewed, and etcd is asked whether all is told. Its shortest lease has 2
 /// seconds.
 const OFTEN: Duration = Duration::from_millis(500);
-/// The number of no watch: the answer is about all.
-const ALL: i64 = -1;
+
+/// How far an import has come.
+#[derive(Debug)]
+struct Progress {
+    /// The keys that weren't copied yet.
+    rest: Option<Keys>,
+    copied: usize,
+    /// All other keys are here as they were there at this revision. 0 at the beginning.
+    revision: i64,
+}
+
+impl Progress {
+    fn new(keys: &Keys) -> Progress {
+        Progress { rest: Some(keys.clone()), copied: 0, revision: 0 }
+    }
+}
 
 /// An import under way.
 #[derive(Debug)]
@@ -38,6 +55,7 @@ pub struct Import {
     client: Client,
     from: Etcd,
     keys: Keys,
+    progress: Progress,
     /// What became of each lease there. It is renewed here for as long as this runs: if it ends
     /// there, its keys are deleted there, and so here.
     leases: BTreeMap<i64, Option<LeaseId>>,
@@ -51,79 +69,166 @@ impl Import {
     /// # Errors
     /// If that isn't so. Nothing was copied then.
     pub async fn prepare(cluster: Cluster, endpoint: &str, prefix: Bytes) -> Result<Import> {
+        Import::prepare_with(cluster, Etcd::connect(endpoint).await?, prefix, false).await
+    }
+
+    /// The same from an etcd that is connected. With `resumes`, keys that are here will be made as
+    /// they are there.
+    ///
+    /// # Errors
+    /// As [`Import::prepare`].
+    pub async fn prepare_with(cluster: Cluster, from: Etcd, prefix: Bytes, resumes: bool) -> Result<Import> {
         let client = Client::connect(cluster, Options { deadline: DEADLINE });
         let keys = if prefix.is_empty() { Keys::all() } else { Keys::prefix(prefix) };
-        let from = Etcd::connect(endpoint).await?;
+        let counted = from.range(&keys, RangeRequest { count_only: true, ..Default::default() }).await;
+        counted.context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")?;
         let there = client.list(keys.clone()).count().await.context("Synod doesn't answer")?;
-        if there > 0 {
+        if there > 0 && !resumes {
             bail!(
-                "Synod has {there} such keys already: nothing was copied; delete them first, or copy others"
+                "Synod has {there} such keys already: nothing was copied; delete them first, or copy others; --resume goes on with an earlier import"
             );
         }
         let renewed = Arc::new(Mutex::new(Vec::new()));
         let mut renewal = JoinSet::new();
         renewal.spawn(renew(client.clone(), Arc::clone(&renewed)));
-        Ok(Import { client, from, keys, leases: BTreeMap::new(), renewed, _renewal: renewal })
+        Ok(Import {
+            client,
+            from,
+            progress: Progress::new(&keys),
+            keys,
+            leases: BTreeMap::new(),
+            renewed,
+            _renewal: renewal,
+        })
     }
 
-    /// Copies, then follows. Ends only with an error.
+    /// Copies, then follows, also after either side was away. Ends only with an error.
     ///
     /// # Errors
-    /// If a cluster refuses, or changes were missed.
+    /// If a cluster refuses.
     pub async fn run(&mut self) -> Result<()> {
-        let mut revision = self.copy().await?;
-        let mut is_level = false;
         loop {
-            let (key, range_end) = named(&self.keys);
-            let create =
-                WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
-            let mut changes = self.from.watch(create).await?;
-            let mut often = interval(OFTEN);
-            loop {
-                tokio::select! {
-                    answer = changes.next() => {
-                        let Some(answer) = answer? else { break };
-                        let told = answer.header.map_or(0, |header| header.revision);
-                        revision = revision.max(told_upto(&answer));
-                        self.change(answer.events).await?;
-                        if answer.watch_id == ALL && !is_level {
-                            is_level = true;
-                            println!("level: everything up to revision {told} is here, and changes follow; move the clients, then press Ctrl-C");
-                        }
-                    }
-                    _ = often.tick(), if !is_level => changes.ask_progress(),
+            let Err(error) = self.go_on().await;
+            let there = error.downcast_ref::<Status>().map(|status| (status.code(), status.message()));
+            match (there, error.downcast_ref()) {
+                (Some((Code::OutOfRange, _)), _) => {
+                    println!(
+                        "etcd has forgotten revision {}: comparing all keys again",
+                        self.progress.revision
+                    );
+                    self.progress = Progress::new(&self.keys);
                 }
+                (Some((_, text)), _)
+                    if text.contains("permission denied") || text.contains("authentication failed") =>
+                {
+                    return Err(error);
+                }
+                (Some((_, text)), _) => println!("the connection to etcd is lost; trying again ({text})"),
+                // Making a change twice does no harm. But one whose fate is unknown mustn't come
+                // after later ones: it can't once a later command is answered.
+                (
+                    None,
+                    Some(CallError::Unknown | CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy)),
+                ) => {
+                    println!("Synod doesn't answer; trying again");
+                    while self.client.txn(Txn::new()).await.is_err() {
+                        sleep(OFTEN).await;
+                    }
+                    // Leases may have ended meanwhile, with their keys.
+                    self.leases.clear();
+                    self.progress = Progress::new(&self.keys);
+                }
+                (None, _) => return Err(error),
             }
-            println!("the connection to etcd is lost; trying again");
-            is_level = false;
-            sleep(OFTEN).await;
+            sleep(2 * OFTEN).await;
         }
     }
 
-    /// Copies all keys as they are at one revision. Returns that.
-    async fn copy(&mut self) -> Result<i64> {
-        let (mut rest, mut revision, mut count) = (self.keys.clone(), 0, 0);
+    async fn go_on(&mut self) -> Result<Infallible> {
+        self.from.log_in().await?;
+        while let Some(rest) = self.progress.rest.clone() {
+            self.copy(rest).await?;
+        }
+        let ((key, range_end), start_revision) = (named(&self.keys), self.progress.revision + 1);
+        // From the last revision on, not the next: a compaction at the next one drops its deletes.
+        let create =
+            WatchCreateRequest { key, range_end, start_revision: start_revision - 1, ..Default::default() };
+        let mut changes = self.from.watch(create).await?;
+        let (mut goal, mut is_level) = (None, false);
+        let mut look = Instant::now();
         loop {
-            let page = self.from.range(&rest, revision, PAGE).await?;
-            revision = if revision == 0 { page.header.map_or(0, |header| header.revision) } else { revision };
-            count += page.kvs.len();
-            let last = page.kvs.last().map(|last| last.key.clone());
-            let mut puts = Vec::new();
-            for kv in page.kvs {
-                puts.push(self.put(kv).await?);
-            }
-            try_join_all(puts.into_iter().map(|put| self.client.txn(Txn::new().then(put)))).await?;
-            println!("{count} keys copied, as they were at revision {revision}");
-            match last {
-                Some(last) if page.more => rest.first = Bytes::from([&last[..], &[0]].concat()),
-                _ => return Ok(revision),
+            tokio::select! {
+                answer = changes.next() => {
+                    let mut events = answer?.ok_or_else(|| Status::unavailable("the watch has broken"))?.events;
+                    events.retain(|event| revision(event) >= start_revision);
+                    // The header may be ahead of the changes.
+                    let last = events.last().map_or(self.progress.revision, revision);
+                    self.change(events).await?;
+                    self.progress.revision = last;
+                }
+                () = sleep_until(look), if !is_level => {
+                    is_level = self.is_level(&mut goal).await?;
+                    look = Instant::now() + OFTEN;
+                }
             }
         }
+    }
+
+    /// Whether the `goal` of the last look is reached, or nothing has changed that isn't here.
+    /// Etcd's own answers about progress won't do: before 3.5.13 they overtake changes.
+    async fn is_level(&self, goal: &mut Option<i64>) -> Result<bool> {
+        let here = self.progress.revision;
+        if goal.is_none_or(|goal| here < goal) {
+            let newer =
+                RangeRequest { min_mod_revision: here + 1, limit: 1, keys_only: true, ..Default::default() };
+            let there = self.from.range(&self.keys, newer).await?;
+            let newest = *goal.insert(there.header.map_or(0, |header| header.revision));
+            if !there.kvs.is_empty()
+                || there.count != number(self.client.list(self.keys.clone()).count().await?)
+            {
+                println!("following: at revision {here} of {newest}");
+                return Ok(false);
+            }
+        }
+        println!(
+            "level: everything up to revision {here} is here, and changes follow; move the clients, then press Ctrl-C"
+        );
+        Ok(true)
+    }
+
+    /// Makes the first keys of `rest` as they are there. Those that are so already stay untouched.
+    async fn copy(&mut self, rest: Keys) -> Result<()> {
+        let revision = self.progress.revision;
+        let page =
+            self.from.range(&rest, RangeRequest { revision, limit: PAGE, ..Default::default() }).await?;
+        let revision = if revision == 0 { page.header.map_or(0, |header| header.revision) } else { revision };
+        let (copied, all) = (self.progress.copied + page.kvs.len(), self.progress.copied as i64 + page.count);
+        let next =
+            page.kvs.last().filter(|_| page.more).map(|last| Bytes::from([&last.key[..], &[0]].concat()));
+        let mut actions = BTreeMap::new();
+        for kv in page.kvs {
+            actions.insert(kv.key.clone(), self.put(kv).await?);
+        }
+        let mut here = self.client.list(Keys { first: rest.first, end: next.clone().or(rest.end.clone()) });
+        while let Some(Found { key, record }) = here.next().await? {
+            let same = Action::Put { key: key.clone(), value: record.value, lease: record.lease };
+            if *actions.entry(key.clone()).or_insert(Action::Delete(Keys::one(key.clone()))) == same {
+                actions.remove(&key);
+            }
+        }
+        for some in Vec::from_iter(actions.into_values()).chunks(PAGE as usize) {
+            // Each call has ended before an error is passed on.
+            let ended =
+                join_all(some.iter().map(|action| self.client.txn(Txn::new().then(action.clone())))).await;
+            ended.into_iter().try_for_each(|ended| ended.map(drop))?;
+        }
+        println!("{copied} keys copied, as they were at revision {revision}; {all} in all");
+        self.progress = Progress { rest: next.map(|first| Keys { first, end: rest.end }), copied, revision };
+        Ok(())
     }
 
     /// Makes changes in their order, those of one revision together.
     async fn change(&mut self, events: Vec<Event>) -> Result<()> {
-        let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         for same in events.chunk_by(|one, other| revision(one) == revision(other)) {
             for part in same.chunks(TOGETHER) {
                 let mut txn = Txn::new();
@@ -169,13 +274,8 @@ impl Import {
     }
 }
 
-/// Every change up to this revision has come. The header of an answer with changes may be ahead of
-/// them.
-fn told_upto(answer: &WatchResponse) -> i64 {
-    if answer.watch_id == ALL {
-        return answer.header.map_or(0, |header| header.revision);
-    }
-    answer.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision)
+fn revision(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Renews leases for as long as it runs.
@@ -186,22 +286,5 @@ async fn renew(client: Client, renewed: Arc<Mutex<Vec<LeaseId>>>) {
         let all = renewed.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // If it fails, the next one may do in time.
         let _renewed = client.renew(&all).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::etcdserverpb::ResponseHeader;
-
-    #[test]
-    fn a_broken_watch_goes_on_behind_the_last_change_that_came() {
-        let header = Some(ResponseHeader { revision: 9, ..Default::default() });
-        let kv = Some(KeyValue { mod_revision: 5, ..Default::default() });
-        let events = vec![Event { kv, ..Default::default() }];
-        let changes = WatchResponse { header, events, ..Default::default() };
-        assert_eq!(told_upto(&changes), 5);
-        let progress = WatchResponse { header, watch_id: ALL, ..Default::default() };
-        assert_eq!(told_upto(&progress), 9);
     }
 }

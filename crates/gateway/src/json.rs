@@ -5,11 +5,11 @@
 
 use std::sync::{Arc, LazyLock};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::stream;
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use prost::Message as _;
 use prost_reflect::{
@@ -19,16 +19,17 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::{Gateway, api, calls, status};
+use crate::api::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::grpc::{self, Asked, HEAD};
+use crate::{Gateway, api, calls};
 
 /// Bytes of a request, at most.
-const MOST_BYTES: usize = 96 << 20;
-/// What stands before a message in gRPC: whether it is compressed, and its length.
-const HEAD: usize = 5;
+const MOST_BYTES: usize = 16 << 20;
 
 /// Paths in JSON, and the calls that they mean.
 const PATHS: &[(&str, &str)] = &[
     ("kv/range", "etcdserverpb.KV/Range"),
+    ("kv/rangestream", "etcdserverpb.KV/RangeStream"),
     ("kv/put", "etcdserverpb.KV/Put"),
     ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
     ("kv/txn", "etcdserverpb.KV/Txn"),
@@ -51,6 +52,7 @@ const PATHS: &[(&str, &str)] = &[
     ("maintenance/status", "etcdserverpb.Maintenance/Status"),
     ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
     ("maintenance/hash", "etcdserverpb.Maintenance/HashKV"),
+    ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
     ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
     ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
     ("auth/enable", "etcdserverpb.Auth/AuthEnable"),
@@ -94,35 +96,14 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Incoming>) ->
         }
         return call_in_json(gateway, call, request).await.unwrap_or_else(|status| failed(&status));
     }
-    match path.as_str() {
-        "/version" => told(&json!({"etcdserver": status::VERSION, "etcdcluster": "3.6.0"})),
-        "/health" | "/livez" | "/readyz" => health(&gateway, &path).await,
-        "/metrics" => plain(StatusCode::OK, "text/plain; version=0.0.4", metrics(&gateway).await),
-        _ => plain(StatusCode::NOT_FOUND, "text/plain", "404 page not found\n".into()),
+    if path == "/v3/maintenance/downgrade" {
+        return failed(&Status::unimplemented("there is no etcd to downgrade"));
     }
+    not_found()
 }
 
-async fn health(gateway: &Gateway, path: &str) -> Response<Body> {
-    // A process that can answer lives.
-    let trouble = if path == "/livez" { None } else { gateway.now().await.err() };
-    let code = if trouble.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let reason = trouble.map_or_else(String::new, |failed| failed.0.message().to_string());
-    if path == "/health" {
-        let health = if code == StatusCode::OK { "true" } else { "false" };
-        let text = json!({"health": health, "reason": reason}).to_string();
-        return plain(code, "application/json", text);
-    }
-    plain(code, "text/plain", if code == StatusCode::OK { "ok\n".into() } else { format!("{reason}\n") })
-}
-
-async fn metrics(gateway: &Gateway) -> String {
-    let has_leader = u8::from(gateway.now().await.is_ok());
-    format!(
-        "# HELP etcd_server_has_leader Whether the cluster answers. 1 is yes, 0 is no.\n# TYPE etcd_server_has_leader \
-         gauge\netcd_server_has_leader {has_leader}\n# HELP etcd_server_version The version of etcd that is spoken here.\n\
-         # TYPE etcd_server_version gauge\netcd_server_version{{server_version=\"{}\"}} 1\n",
-        status::VERSION
-    )
+pub(crate) fn not_found() -> Response<Body> {
+    plain(StatusCode::NOT_FOUND, "text/plain", "404 page not found\n".into())
 }
 
 /// Makes a call in gRPC of one in JSON.
@@ -134,13 +115,22 @@ async fn call_in_json(
     let (service, name) = call.split_once('/').expect("calls are written so");
     let service = MESSAGES.get_service_by_name(service).expect("it is described");
     let method = service.methods().find(|method| method.name() == name).expect("it is described");
-    let body = Limited::new(request.into_body(), MOST_BYTES).collect().await;
-    let body = body.map_err(|_| Status::invalid_argument("the request can't be read, or is too large"))?;
-    let asked = written(&method.input(), &body.to_bytes())?;
-    let request = Request::post(format!("/{call}"))
-        .header(CONTENT_TYPE, "application/grpc")
-        .body(Full::new(asked))
-        .map_err(|error| Status::internal(error.to_string()))?;
+    let (mut head, body) = request.into_parts();
+    let body = Limited::new(body, MOST_BYTES).collect().await;
+    let mut body =
+        body.map_err(|_| Status::invalid_argument("the request can't be read, or is too large"))?.to_bytes();
+    if let Some(encoding) = head.headers.get(CONTENT_ENCODING).filter(|encoding| *encoding == "gzip") {
+        body = grpc::unpack(Some(encoding), &body, MOST_BYTES)?;
+    }
+    if let Some(needs) = head.headers.remove("grpc-metadata-hasleader") {
+        head.headers.insert("hasleader", needs);
+    }
+    head.uri = format!("/{call}").parse().expect("calls are paths");
+    let request = Request::from_parts(head, Body::new(Full::new(written(&method.input(), &body)?)));
+    if name == "Range" {
+        gateway.needs_leader(request.headers())?;
+        return range_in_json(&gateway, Asked::new(request, MOST_BYTES).one().await?, method.output()).await;
+    }
     let answer = calls::answer(gateway, request).await;
     if method.is_server_streaming() {
         return Ok(stream_in_json(answer, method.output()));
@@ -153,8 +143,34 @@ async fn call_in_json(
         return Err(status);
     }
     let mut bytes = BytesMut::from(&body.to_bytes()[..]);
-    let message = next(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
+    let message = grpc::take(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
     Ok(told(&read(&method.output(), message)?))
+}
+
+/// Writes a long range while it is read. If that fails, the connection ends within the answer.
+async fn range_in_json(
+    gateway: &Gateway,
+    request: RangeRequest,
+    kind: MessageDescriptor,
+) -> Result<Response<Body>, Status> {
+    let (first, rest) = gateway.begin_range(request).await?;
+    let Some(rest) = rest else { return Ok(told(&read(&kind, first.encode_to_vec().into())?)) };
+    let key = MESSAGES.get_message_by_name("etcdserverpb.KeyValue").expect("it is described");
+    let mut before = "{\"kvs\":[";
+    let texts = stream::iter([Ok(first)]).chain(rest.stream()).map(move |piece| {
+        let (mut piece, mut text): (RangeResponse, _) = (piece?, String::new());
+        for kv in piece.kvs.drain(..) {
+            text.extend([
+                std::mem::replace(&mut before, ","),
+                &read(&key, kv.encode_to_vec().into())?.to_string(),
+            ]);
+        }
+        if piece.header.is_some() {
+            text += &read(&kind, piece.encode_to_vec().into())?.to_string().replacen('{', "],", 1);
+        }
+        Ok::<_, Status>(Frame::data(Bytes::from(text)))
+    });
+    Ok(respond(StatusCode::OK, "application/json", Body::new(StreamBody::new(texts))))
 }
 
 /// Messages of gRPC out of JSON: one, or several after another.
@@ -165,26 +181,13 @@ fn written(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     for value in serde_json::Deserializer::from_slice(json).into_iter::<Value>() {
         let message =
             DynamicMessage::deserialize_with_options(kind.clone(), value.map_err(mistake)?, &options);
-        let message = message.map_err(mistake)?.encode_to_vec();
-        frames.put_u8(0);
-        frames.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-        frames.extend_from_slice(&message);
+        frames.extend_from_slice(&grpc::framed(&message.map_err(mistake)?, 0)?);
     }
     if frames.is_empty() {
         // Nothing asks for what an empty message does.
         frames.put_bytes(0, HEAD);
     }
     Ok(frames.freeze())
-}
-
-/// Takes the next whole message.
-fn next(bytes: &mut BytesMut) -> Option<Bytes> {
-    let length = (&bytes.get(1..HEAD)?[..]).get_u32() as usize;
-    if bytes.len() < HEAD + length {
-        return None;
-    }
-    bytes.advance(HEAD);
-    Some(bytes.split_to(length).freeze())
 }
 
 fn read(kind: &MessageDescriptor, message: Bytes) -> Result<Value, Status> {
@@ -205,7 +208,7 @@ fn stream_in_json(answer: Response<Body>, kind: MessageDescriptor) -> Response<B
             if let Some(status) = ended.take().filter(|status| status.code() != Code::Ok) {
                 return Some((line(&json!({"error": in_stream(&status)})), None));
             }
-            if let Some(message) = next(&mut bytes) {
+            if let Some(message) = grpc::take(&mut bytes) {
                 let json = match read(&kind, message) {
                     Ok(result) => json!({"result": result}),
                     Err(status) => json!({"error": in_stream(&status)}),
@@ -231,6 +234,7 @@ fn line(json: &Value) -> Result<Frame<Bytes>, Status> {
 fn in_stream(status: &Status) -> Value {
     let http = http_code(status.code());
     json!({
+        "code": i32::from(status.code()),
         "grpc_code": i32::from(status.code()),
         "http_code": http.as_u16(),
         "message": status.message(),
@@ -266,7 +270,7 @@ fn told(json: &Value) -> Response<Body> {
     plain(StatusCode::OK, "application/json", json.to_string())
 }
 
-fn plain(code: StatusCode, kind: &'static str, text: String) -> Response<Body> {
+pub(crate) fn plain(code: StatusCode, kind: &'static str, text: String) -> Response<Body> {
     respond(code, kind, Body::new(Full::new(Bytes::from(text))))
 }
 

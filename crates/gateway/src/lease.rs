@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use synod_client::{Granted, Keys, LeaseId};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use crate::Gateway;
 use crate::api::etcdserverpb::{
@@ -18,6 +18,7 @@ use crate::api::etcdserverpb::{
 };
 use crate::convert::{lease, lease_number};
 use crate::failed::Failed;
+use crate::grpc::Requests;
 
 /// Seconds to live, at least and at most.
 const TTL: std::ops::RangeInclusive<i64> = 2..=9_000_000_000;
@@ -105,7 +106,7 @@ impl Gateway {
 /// Renews leases for as long as a client asks.
 pub(crate) fn keep_alive(
     gateway: Arc<Gateway>,
-    requests: Streaming<LeaseKeepAliveRequest>,
+    requests: Requests<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
     let begun = (gateway, requests.ready_chunks(TOGETHER), HashMap::new());
     let answers = futures::stream::unfold(begun, |(gateway, mut requests, mut known)| async {

@@ -11,11 +11,14 @@ mod bolt;
 mod calls;
 mod check;
 mod compare;
+mod connection;
 mod convert;
 mod desk;
 mod election;
 pub mod etcd;
 mod failed;
+mod grpc;
+mod health;
 mod host;
 pub mod import;
 mod json;
@@ -23,17 +26,22 @@ mod lease;
 mod line;
 mod login;
 mod members;
+mod pieces;
 mod range;
+mod replay;
 mod serve;
+pub mod settings;
+mod site;
 mod snapshot;
 mod status;
+mod survey;
 mod txn;
 mod watch;
 mod write;
 
 use std::sync::Arc;
 
-use synod_client::{Client, Keys};
+use synod_client::{CallError, Client, Consistency, Keys};
 use synod_protocol::Revision;
 
 use api::etcdserverpb::ResponseHeader;
@@ -41,7 +49,8 @@ use convert::told;
 use failed::Failed;
 use login::Logins;
 use members::Members;
-pub use serve::Door;
+pub use serve::{Door, Port};
+pub use status::VERSION;
 
 /// The line that tells etcd's clients where to connect. Its beginning is what programs that start
 /// an etcd wait for.
@@ -76,8 +85,13 @@ impl Gateway {
 
     /// The newest revision.
     pub(crate) async fn now(&self) -> Result<Revision, Failed> {
-        let mut list = self.own.list(Keys::none()).limit(0);
-        list.next().await?;
-        Ok(list.revision().unwrap_or(Revision::ZERO))
+        Ok(now(&self.own, Consistency::Linearizable).await?)
     }
+}
+
+/// The newest revision. Everybody may ask for it.
+async fn now(client: &Client, consistency: Consistency) -> Result<Revision, CallError> {
+    let mut list = client.list(Keys::none()).with(consistency).limit(0);
+    list.next().await?;
+    Ok(list.revision().unwrap_or(Revision::ZERO))
 }

@@ -1,126 +1,211 @@
 //! `--like-etcd`: takes etcd's flags, and starts a cluster as etcd would, for programs and tests
 //! that start an etcd by themselves.
 //!
-//! Each member of `--initial-cluster` runs an acceptor, a proposer and a learner. They listen at
-//! the port of the member's peer URL, on 127.0.0.1, 127.0.0.2 and 127.0.0.3. So every member knows
-//! the whole cluster without asking anybody. From then on this process is a `synod-supervisor`.
-//!
-//! Clients may connect with TLS, as to an etcd. Members are on one host, so they never encrypt.
+//! This process is the member's gateway. A `synod-supervisor` runs its other processes, and ends
+//! when this one does.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
+mod flags;
+mod plan;
+
+use std::convert::Infallible;
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::Stdio;
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
-use synod_console::eprintln;
-use synod_link::{AUTHORITY, GATEWAY};
-use synod_protocol::cluster::is_own_host;
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use synod_console::{Stop, eprintln, log, println};
+use synod_gateway::settings::Settings;
+use synod_gateway::{Door, Port, VERSION, ready};
+use synod_link::{AUTHORITY, GATEWAY, check_gateway_keys};
+use synod_operator::{ask, certificates};
+use synod_protocol::Cluster;
+use synod_protocol::cluster::Protection;
+use synod_protocol::message::{PhaseName, Status};
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
 
-/// The flags that have a meaning here. Etcd has more; they are passed over, and named.
-const KNOWN: [&str; 13] = [
-    "name",
-    "data-dir",
-    "listen-client-urls",
-    "advertise-client-urls",
-    "listen-peer-urls",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "cert-file",
-    "key-file",
-    "trusted-ca-file",
-    "client-cert-auth",
-    "auto-tls",
-];
-/// Flags that keep clients out. To pass over them would let these clients in.
-const KEEPS_OUT: [&str; 3] = ["client-crl-file", "client-cert-allowed-cn", "client-cert-allowed-hostname"];
-/// The directory of the certificates for clients, beside the cluster file.
+use flags::{Flags, OBEYED};
+
+/// The cluster file, and the directory of the certificates for clients, in the data directory.
+const FILE: &str = "cluster.toml";
 const CERTIFICATES: &str = "client-tls";
+/// How long the ports stay closed while there is no leader: many take an open port for "ready".
+const CLOSED: Duration = Duration::from_secs(5);
+/// Time between two looks for a leader.
+const SOON: Duration = Duration::from_millis(20);
+/// Time between two looks at the certificates that the flags name.
+const REREAD: Duration = Duration::from_secs(2);
+/// The age at which the certificates of the member's own processes are made anew.
+const RENEW: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Etcd's flags, without their dashes.
-pub(crate) type Flags = BTreeMap<String, String>;
+/// The arguments for etcd, if the first one says so, or this program is called `etcd`.
+pub(crate) fn asked(mut arguments: impl Iterator<Item = String>) -> Option<Vec<String>> {
+    let is_named = Path::new(&arguments.next()?).ends_with("etcd");
+    let mut arguments = arguments.peekable();
+    (arguments.next_if_eq("--like-etcd").is_some() || is_named).then(|| arguments.collect())
+}
 
-/// Etcd's flags, if the first argument asks for them. Variables like `ETCD_NAME` count too.
-pub(crate) fn asked(arguments: impl Iterator<Item = String>) -> Option<Flags> {
-    let mut arguments = arguments.skip(1).peekable();
-    arguments.next_if(|first| first == "--like-etcd")?;
-    let variables = std::env::vars().filter_map(|(name, value)| {
-        Some((name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"), value))
-    });
-    let mut flags: Flags = variables.collect();
-    while let Some(argument) = arguments.next() {
-        let flag = argument.trim_start_matches('-');
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, value.to_string()),
-            None => (flag, arguments.next_if(|next| !next.starts_with('-')).unwrap_or_else(|| "true".into())),
+/// Is a member until it is asked to stop.
+pub(crate) async fn run(arguments: Vec<String>) -> Result<()> {
+    let has = |flag| arguments.iter().any(|one| one.starts_with('-') && one.trim_start_matches('-') == flag);
+    if has("version") {
+        println!("etcd Version: {VERSION}\nSynod Version: {}", env!("CARGO_PKG_VERSION"));
+        return Ok(());
+    }
+    if has("help") || has("h") {
+        println!(
+            "Starts Synod in the place of an etcd. It obeys these flags:\n  --{}",
+            OBEYED.replace(' ', "\n  --")
+        );
+        return Ok(());
+    }
+    let (member, ports) = Member::prepare(&arguments).context("nothing was started")?;
+    log::detach();
+    let mut asked = Stop::listen()?;
+    let program =
+        std::env::current_exe().context("cannot find this executable")?.with_file_name("synod-supervisor");
+    let mut command = Command::new(&program);
+    command.args(["up", "--lifeline", "--only", &member.id.to_string()]).env_remove("SYNOD_INSECURE");
+    command.arg("--cluster").arg(member.data_dir.join(FILE)).arg("--data-dir").arg(&member.data_dir);
+    let supervisor = command.stdin(Stdio::piped()).stdout(io::stderr()).process_group(0).spawn();
+    let mut supervisor =
+        supervisor.with_context(|| format!("cannot run {}, which must be there too", program.display()))?;
+    let lifeline = supervisor.stdin.take();
+    let ended = tokio::select! {
+        biased;
+        () = asked.asked() => Ok(()),
+        Err(error) = member.serve(ports) => Err(error),
+        _ = supervisor.wait() => Err(anyhow!("the supervisor of its processes has ended")),
+    };
+    drop(lifeline);
+    supervisor.wait().await?;
+    ended
+}
+
+/// A member whose files are written.
+struct Member {
+    id: usize,
+    flags: Flags,
+    data_dir: PathBuf,
+    cluster: Cluster,
+    settings: Settings,
+}
+
+impl Member {
+    fn prepare(arguments: &[String]) -> Result<(Member, Vec<Port>)> {
+        let variables = std::env::vars_os()
+            .map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()));
+        let (flags, unused) = Flags::read(arguments, variables)?;
+        if !unused.is_empty() {
+            eprintln!("synod-gateway: passes over flags that mean nothing here: {unused:?}");
+        }
+        let data_dir = flags
+            .get("data-dir")
+            .map_or_else(|| format!("{}.etcd", plan::name(&flags)).into(), PathBuf::from);
+        let (file, keys) = (data_dir.join(FILE), data_dir.join(CERTIFICATES));
+        ensure!(
+            file.exists() || !data_dir.join("member/snap").exists(),
+            "{} has an etcd's data, which Synod can't read: choose another --data-dir, then copy with `synod-gateway import`",
+            data_dir.display()
+        );
+        let (id, text) = plan::cluster_file(&flags, Cluster::read(&file).ok().as_ref())?;
+        let mut cluster = Cluster::parse(&text, &[])?;
+        let (ports, settings) = (plan::ports(&flags, &cluster, &keys)?, plan::settings(&flags)?);
+        let limit = cluster.limits.value_bytes;
+        if flags.number("max-request-bytes")?.is_some_and(|wanted| wanted as u64 != limit) {
+            eprintln!(
+                "synod-gateway: --max-request-bytes is {limit} here: 1.5 to 4 MiB, fixed at the first start"
+            );
+        }
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&keys);
+        made.and_then(|()| write(&file, &text))
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        if let Some(port) = ports.iter().find(|port| port.cluster.gateway_tls.is_some()) {
+            certify(&flags, &keys)?;
+            check_gateway_keys(&port.cluster)
+                .context("--cert-file, --key-file or --trusted-ca-file can't be used")?;
+        }
+        if let Protection::Tls(directory) = &mut cluster.protection {
+            *directory = data_dir.join(&*directory);
+        }
+        let member = Member { id, flags, data_dir, cluster, settings };
+        member.certify_processes()?;
+        Ok((member, ports))
+    }
+
+    fn certify_processes(&self) -> Result<()> {
+        if let Protection::Tls(directory) = &self.cluster.protection {
+            certificates::make(&self.cluster, directory, SystemTime::now())?;
+        }
+        Ok(())
+    }
+
+    async fn serve(&self, ports: Vec<Port>) -> Result<Infallible> {
+        let _or_later = timeout(CLOSED, self.until_led()).await;
+        let all = ports.iter().map(|port| &port.address[..]).collect::<Vec<_>>().join(", ");
+        let door = Door::open_with(&self.cluster, ports, self.settings.clone()).await;
+        let door = door.with_context(|| format!("cannot listen at {all}"))?;
+        let tend = async {
+            self.until_led().await;
+            while !door.has_leader() {
+                sleep(SOON).await;
+            }
+            log::announce(ready(&door.addresses()));
+            synod_console::ready();
+            self.keep_certified().await
         };
-        flags.insert(name.to_string(), value);
+        tokio::select! {
+            never = door.take() => Ok(never),
+            never = tend => Ok(never),
+        }
     }
-    Some(flags)
-}
 
-/// Becomes the supervisor of the member's processes. Returns only if that fails.
-pub(crate) fn start(flags: Flags) -> Result<()> {
-    if let Some(flag) = KEEPS_OUT.into_iter().find(|flag| flags.contains_key(*flag)) {
-        bail!("--{flag} isn't there: whom it keeps out would be let in, so nothing was started");
+    async fn until_led(&self) {
+        for id in self.cluster.proposers.keys().cycle() {
+            match ask::status(&self.cluster, (*id).into(), CLOSED).await {
+                Ok(Status::Proposer(proposer)) if proposer.phase == PhaseName::Leading => return,
+                Ok(_) | Err(_) => sleep(SOON).await,
+            }
+        }
     }
-    let unknown: Vec<_> = flags.keys().filter(|flag| !KNOWN.contains(&flag.as_str())).collect();
-    if !unknown.is_empty() {
-        eprintln!("synod-gateway: passes over flags that mean nothing here: {unknown:?}");
-    }
-    let (id, text) = cluster_file(&flags)?;
-    let name = flags.get("name").map_or("default", String::as_str);
-    let data_dir = flags.get("data-dir").map_or_else(|| format!("{name}.etcd").into(), PathBuf::from);
-    let file = data_dir.join("cluster.toml");
-    fs::create_dir_all(data_dir.join(CERTIFICATES))
-        .and_then(|()| fs::write(&file, text))
-        .with_context(|| format!("cannot write {}", file.display()))?;
-    if is_encrypted(&flags) {
-        certify(&flags, &data_dir.join(CERTIFICATES))?;
-    }
-    let own = std::env::current_exe().context("cannot find this executable")?;
-    let supervisor = own.with_file_name("synod-supervisor");
-    let failed = Command::new(&supervisor)
-        .arg("up")
-        .arg("--cluster")
-        .arg(&file)
-        .arg("--data-dir")
-        .arg(&data_dir)
-        .args(["--only", &id.to_string()])
-        .exec();
-    Err(failed).with_context(|| format!("cannot run {}, which must be there too", supervisor.display()))
-}
 
-/// Whether clients connect with TLS. As with etcd, their URL decides that.
-fn is_encrypted(flags: &Flags) -> bool {
-    flags.get("listen-client-urls").is_some_and(|urls| urls.contains("https://"))
+    /// As with etcd, new certificates count without a restart. What fails is tried again.
+    async fn keep_certified(&self) -> Infallible {
+        let mut made = Instant::now();
+        loop {
+            sleep(REREAD).await;
+            if self.flags.get("cert-file").and(self.flags.get("key-file")).is_some() {
+                let _being_replaced = certify(&self.flags, &self.data_dir.join(CERTIFICATES));
+            }
+            if made.elapsed() > RENEW && self.certify_processes().is_ok() {
+                made = Instant::now();
+            }
+        }
+    }
 }
 
 /// Puts the certificates in etcd's flags where a gateway looks for them.
 fn certify(flags: &Flags, directory: &Path) -> Result<()> {
     let read = |flag: &str| {
-        let read =
-            |path| fs::read_to_string(path).with_context(|| format!("--{flag} {path}: nothing was started"));
+        let read = |path| fs::read_to_string(path).with_context(|| format!("--{flag} {path}"));
         flags.get(flag).map(read).transpose()
     };
     let own = match (read("cert-file")?, read("key-file")?) {
         (Some(certificate), Some(key)) => format!("{certificate}\n{key}"),
-        _ if flags.get("auto-tls").is_some_and(|wanted| wanted == "true") => {
+        _ if flags.is_on("auto-tls") => {
             let made = rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()])?;
             made.cert.pem() + &made.signing_key.serialize_pem()
         }
-        _ => bail!("https:// needs --cert-file and --key-file, or --auto-tls: nothing was started"),
+        _ => bail!("https:// needs --cert-file and --key-file, or --auto-tls"),
     };
     let authority = directory.join(AUTHORITY);
     let written = match read("trusted-ca-file")? {
         Some(text) => write(&authority, &text),
-        None if flags.contains_key("client-cert-auth") => {
-            bail!("--client-cert-auth needs --trusted-ca-file: nothing was started")
+        None if flags.is_on("client-cert-auth") => {
+            bail!("--client-cert-auth needs --trusted-ca-file")
         }
         // From an earlier start.
         None => match fs::remove_file(&authority) {
@@ -133,100 +218,32 @@ fn certify(flags: &Flags, directory: &Path) -> Result<()> {
         .with_context(|| format!("cannot write to {}", directory.display()))
 }
 
-/// Writes a file that only this user may read.
+/// Replaces a file by one that only this user may read, unless it has this text already.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())
-}
-
-/// This member's number, and the cluster file.
-fn cluster_file(flags: &Flags) -> Result<(u16, String)> {
-    let flag = |name: &str, default: &str| flags.get(name).map_or_else(|| default.into(), String::clone);
-    let name = flag("name", "default");
-    let peer = flag("initial-advertise-peer-urls", &flag("listen-peer-urls", "http://localhost:2380"));
-    let members = flag("initial-cluster", &format!("{name}={peer}"));
-    let mut listed: Vec<(&str, String)> = Vec::new();
-    for member in members.split(',') {
-        let (name, url) = member.split_once('=').with_context(|| {
-            format!("--initial-cluster: {member:?} isn't like name=http://127.0.0.1:2380")
-        })?;
-        let address = address(url)?;
-        if !is_own_host(&address) {
-            bail!(
-                "--initial-cluster: {address} is on another host: nothing was started; such a cluster is only for one host; for several, start \
-                 Synod's daemons (deploy/docs/install.md)"
-            );
-        }
-        // A member may have several URLs.
-        if listed.iter().all(|(known, _)| *known != name) {
-            listed.push((name, address));
-        }
+    if fs::read_to_string(path).is_ok_and(|there| there == text) {
+        return Ok(());
     }
-    let own = listed.iter().position(|(listed, _)| *listed == name);
-    let own = own.with_context(|| format!("--initial-cluster has no member called {name:?}"))?;
-    let clients = flag("listen-client-urls", "http://localhost:2379");
-    let clients: Vec<String> = clients.split(',').map(address).collect::<Result<_>>()?;
-    let is_encrypted = is_encrypted(flags);
-    if let Some(open) = clients.iter().find(|address| !is_encrypted && !is_own_host(address)) {
-        bail!(
-            "--listen-client-urls: others could reach {open}, and nothing is encrypted: nothing was started; listen at 127.0.0.1"
-        );
-    }
-    let mut text = format!("name = \"like-etcd\"\ngateways = {clients:?}\n");
-    if is_encrypted {
-        writeln!(text, "gateway_tls = {CERTIFICATES:?}")?;
-    }
-    text += "[limits]\nvalue_bytes = 1572864\n";
-    for (id, (_, address)) in (1..).zip(&listed) {
-        let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-        for (host, table) in (1..).zip(["acceptors", "proposers", "learners"]) {
-            writeln!(text, "[[{table}]]\nid = {id}\naddress = \"127.0.0.{host}:{port}\"")?;
-        }
-    }
-    Ok((u16::try_from(own)? + 1, text))
-}
-
-/// The address in a URL.
-fn address(url: &str) -> Result<String> {
-    let address = url.strip_prefix("http://").or(url.strip_prefix("https://"));
-    let address = address.with_context(|| format!("{url:?} isn't like http://127.0.0.1:2379"))?;
-    Ok(address.trim_end_matches('/').replace("localhost", "127.0.0.1"))
+    let new = path.with_extension("new");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all())?;
+    fs::rename(new, path)
 }
 
 #[cfg(test)]
 mod tests {
-    use synod_protocol::Cluster;
-
     use super::*;
 
-    fn flags(line: &str) -> Flags {
-        asked(format!("synod-gateway --like-etcd {line}").split(' ').map(String::from)).unwrap()
+    #[test]
+    fn it_is_asked_for_by_a_flag_or_by_its_name() {
+        let asked = |line: &str| asked(line.split(' ').map(String::from));
+        assert_eq!(asked("synod-gateway --listen x"), None);
+        assert_eq!(asked("synod-gateway --like-etcd -h").unwrap(), ["-h"]);
+        assert_eq!(asked("/bin/etcd -h").unwrap(), ["-h"]);
     }
 
     #[test]
-    fn etcds_flags_make_a_cluster() {
-        assert_eq!(asked(["synod-gateway", "--listen", "x"].map(String::from).into_iter()), None);
-        let line = "--name m2 --initial-cluster m1=http://localhost:2380,m2=http://127.0.0.1:22380 \
-                    --listen-client-urls=http://127.0.0.1:22379 -force-new-cluster";
-        let (id, text) = cluster_file(&flags(line)).unwrap();
-        let cluster = Cluster::parse(&text, &[]).unwrap();
-        assert_eq!(
-            (id, cluster.acceptors.len(), &cluster.gateways[..]),
-            (2, 2, &["127.0.0.1:22379".into()][..])
-        );
-        assert_eq!(cluster.learners[&synod_protocol::LearnerId(2)], "127.0.0.3:22380");
-        let (id, text) = cluster_file(&flags("--data-dir x")).unwrap();
-        assert_eq!((id, Cluster::parse(&text, &[]).unwrap().proposers.len()), (1, 1));
-    }
-
-    #[test]
-    fn what_is_impossible_is_refused() {
-        let refused = |line| cluster_file(&flags(line)).unwrap_err().to_string();
-        assert!(refused("--name a --initial-cluster a=http://10.0.0.1:2380").contains("another host"));
-        assert!(refused("--name a --initial-cluster b=http://127.0.0.1:2380").contains("no member called"));
-        assert!(refused("--listen-client-urls http://0.0.0.0:2379").contains("others could reach"));
-        assert!(refused("--listen-client-urls unix://127.0.0.1:2379").contains("isn't like http://"));
-        assert!(start(flags("--client-crl-file x")).unwrap_err().to_string().contains("let in"));
+    fn missing_certificates_are_named() {
+        let flags = |line| flags::tests::read(line).unwrap().0;
         let uncertified = |line| certify(&flags(line), Path::new("nowhere")).unwrap_err().to_string();
         assert!(uncertified("--listen-client-urls https://localhost:1").contains("--auto-tls"));
         assert!(uncertified("--cert-file /none --key-file /none").contains("--cert-file /none"));

@@ -8,8 +8,10 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
 use synod_console::{Stop, fail, log};
+use synod_gateway::etcd::{Access, Etcd};
 use synod_gateway::import::Import;
-use synod_gateway::{Door, ready};
+use synod_gateway::settings::Settings;
+use synod_gateway::{Door, Port, ready};
 use synod_journal::trouble::may_pass;
 use synod_link::{KeysError, check_gateway_keys};
 
@@ -27,6 +29,8 @@ struct Flags {
     /// Where clients connect [default: the first of the cluster file's `gateways`]
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
+    #[command(flatten)]
+    settings: Settings,
     /// Stop when standard input ends, so that this process doesn't outlive its supervisor
     #[arg(long)]
     lifeline: bool,
@@ -43,27 +47,27 @@ enum Command {
     /// Copy keys and their leases from a running etcd, and follow its changes until Ctrl-C, so that
     /// clients can move without a stop
     Import {
-        /// Where that etcd listens, for instance 10.0.0.7:2379. It must ask for neither TLS nor a
-        /// login
+        /// Where that etcd listens, for instance 10.0.0.7:2379 or https://10.0.0.7:2379
         endpoint: String,
         /// Only keys that begin like this
         #[arg(default_value = "")]
         prefix: String,
+        #[command(flatten)]
+        access: Access,
+        /// Go on with an import that was ended: make Synod's keys with this prefix the same as
+        /// etcd's. Keys that etcd doesn't have are deleted
+        #[arg(long)]
+        resume: bool,
     },
 }
 
 fn main() -> ExitCode {
-    let ended = match like_etcd::asked(std::env::args()) {
-        Some(flags) => like_etcd::start(flags),
-        None => {
-            let flags = Flags::parse();
-            if flags.command.is_none() {
-                log::detach();
-            }
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(flags)))
-        }
-    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let ended =
+        runtime.map_err(anyhow::Error::from).and_then(|runtime| match like_etcd::asked(std::env::args()) {
+            Some(arguments) => runtime.block_on(like_etcd::run(arguments)),
+            None => runtime.block_on(run(Flags::parse())),
+        });
     let code = match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -81,13 +85,19 @@ fn main() -> ExitCode {
 }
 
 async fn run(flags: Flags) -> Result<()> {
+    if flags.command.is_none() {
+        log::detach();
+    }
     let cluster = flags.cluster.load(&[])?;
     let mut asked = Stop::listen()?;
     if flags.lifeline {
         asked.hold_lifeline();
     }
-    if let Some(Command::Import { endpoint, prefix }) = flags.command {
-        let import = async { Import::prepare(cluster, &endpoint, prefix.into()).await?.run().await };
+    if let Some(Command::Import { endpoint, prefix, access, resume }) = flags.command {
+        let import = async {
+            let from = Etcd::connect_with(&endpoint, &access).await?;
+            Import::prepare_with(cluster, from, prefix.into(), resume).await?.run().await
+        };
         return asked.before(import).await.unwrap_or(Ok(()));
     }
     let listen = flags.listen.or_else(|| cluster.gateways.first().cloned()).unwrap_or_else(|| USUAL.into());
@@ -95,7 +105,7 @@ async fn run(flags: Flags) -> Result<()> {
         check_listen(&cluster, &listen)?;
     }
     check_gateway_keys(&cluster)?;
-    let door = Door::open(&cluster, &listen).await;
+    let door = Door::open_with(&cluster, vec![Port::new(&cluster, &listen)], flags.settings).await;
     let door =
         door.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
     log::announce(ready(std::slice::from_ref(&door.address)));

@@ -3,87 +3,97 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use synod_client::{Found, Keys, Known};
+use synod_client::{Found, Known};
 use synod_protocol::message::Consistency;
 use tonic::Code;
 
 use crate::Gateway;
 use crate::api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
-use crate::convert::{key_value, keys, named};
+use crate::convert::{key_value, named};
 use crate::failed::Failed;
 
-/// Bytes of keys and values in one answer, at most.
+/// Bytes of keys and values in an answer that is gathered in memory, at most.
 const MOST_BYTES: usize = 512 << 20;
 
 impl Gateway {
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failed> {
         check(&request)?;
-        let consistency = if request.serializable { Consistency::Stale } else { Consistency::Linearizable };
         if request.range_end.is_empty() && named(request.revision).is_none() {
             let key = request.key.clone();
-            let Known { record, revision } = self.client.record(key.clone(), consistency).await?.value;
+            let Known { record, revision } =
+                self.client.record(key.clone(), consistency(&request)).await?.value;
             let found = record.map(|record| Found { key, record });
             let mut answer = shape(&request, found.into_iter().map(key_value).collect());
             answer.header = self.header(revision);
             return Ok(answer);
         }
-        self.list(&request, consistency).await
+        Box::pin(self.list(&request)).await
     }
 
-    async fn list(&self, request: &RangeRequest, consistency: Consistency) -> Result<RangeResponse, Failed> {
-        let keys = keys(&request.key, &request.range_end);
-        let mut list = self.client.list(keys.clone()).with(consistency);
-        let mut now = None;
-        if let Some(revision) = named(request.revision) {
-            now = Some(self.now().await?);
-            list = list.at(revision);
-        }
-        if request.count_only {
-            let count = list.count().await?;
-            let header = self.header(now.or(list.revision()).unwrap_or_default());
-            return Ok(RangeResponse { header, count: number(count), ..RangeResponse::default() });
-        }
-        // One more than asked for shows whether there are more.
-        let most = if is_cut_first(request) { request.limit.cast_unsigned() + 1 } else { u64::MAX };
-        if request.keys_only && request.sort_target() != SortTarget::Value {
-            list = list.keys_only();
-        }
-        let mut list = list.limit(most);
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        while let Some(next) = list.next().await? {
-            bytes += next.key.len() + next.record.value.len();
+    /// Gathers a whole answer in memory. With a limit, only the best keys so far are kept.
+    async fn list(&self, request: &RangeRequest) -> Result<RangeResponse, Failed> {
+        let limit = if is_cut_first(request) { request.limit.saturating_add(1) } else { 0 };
+        let keys_only = request.keys_only && request.sort_target() != SortTarget::Value;
+        let mut pieces = self.pieces(RangeRequest { limit, keys_only, ..request.clone() }).await?;
+        let size = |kvs: &[KeyValue]| kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        loop {
+            let RangeResponse { header, kvs: more, count, .. } = pieces.next().await?;
+            bytes += size(&more);
+            kvs.extend(more);
+            if header.is_some() {
+                return Ok(RangeResponse { header, count, ..shape(request, kvs) });
+            }
+            if kvs.len() / 2 > most(request) {
+                sort(request, &mut kvs);
+                kvs.truncate(most(request) + 1);
+                bytes = size(&kvs);
+            }
             if bytes > MOST_BYTES {
-                let text = "the answer is too large: ask for a part of the keys with limit";
+                let text =
+                    "the answer is too large: ask for the keys in their own order, or for a part with limit";
                 return Err(Failed::new(Code::ResourceExhausted, text));
             }
-            found.push(next);
         }
-        let revision = list.revision().unwrap_or_default();
-        let behind = found.last().filter(|_| found.len() as u64 == most).map(|last| {
-            let first = Bytes::from([&last.key[..], &[0]].concat());
-            Keys { first, end: keys.end }
-        });
-        let mut answer = shape(request, found.into_iter().map(key_value).collect());
-        if let Some(behind) = behind {
-            answer.count += number(self.client.list(behind).at(revision).count().await?);
-        }
-        answer.header = self.header(now.unwrap_or(revision));
-        Ok(answer)
     }
 }
 
-fn number(count: u64) -> i64 {
+pub(crate) fn consistency(request: &RangeRequest) -> Consistency {
+    if request.serializable { Consistency::Stale } else { Consistency::Linearizable }
+}
+
+/// Most keys in the answer.
+fn most(request: &RangeRequest) -> usize {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+}
+
+/// Whether keys are wanted in their own order.
+pub(crate) fn is_in_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
+/// Whether only keys of some revisions are wanted.
+pub(crate) fn is_filtered(request: &RangeRequest) -> bool {
+    let RangeRequest { min_mod_revision, max_mod_revision, .. } = *request;
+    let RangeRequest { min_create_revision, max_create_revision, .. } = *request;
+    [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] != [0; 4]
+}
+
+pub(crate) fn is_wanted(request: &RangeRequest, kv: &KeyValue) -> bool {
+    let within = |revision, least, most| (least == 0 || revision >= least) && (most == 0 || revision <= most);
+    within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
+}
+
+pub(crate) fn number(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
 /// Whether the limit holds before keys are sorted by something else: that is so if no order and no
 /// revisions are asked for.
 fn is_cut_first(request: &RangeRequest) -> bool {
-    let RangeRequest { min_mod_revision, max_mod_revision, .. } = *request;
-    let RangeRequest { min_create_revision, max_create_revision, .. } = *request;
-    let revisions = [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision];
-    request.limit > 0 && request.sort_order() == SortOrder::None && revisions == [0; 4]
+    request.limit > 0 && request.sort_order() == SortOrder::None && !is_filtered(request)
 }
 
 pub(crate) fn check(request: &RangeRequest) -> Result<(), Failed> {
@@ -100,16 +110,22 @@ pub(crate) fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResp
     if request.count_only {
         return RangeResponse { count, ..RangeResponse::default() };
     }
-    let within = |revision: i64, least: i64, most: i64| {
-        (least == 0 || revision >= least) && (most == 0 || revision <= most)
-    };
     if is_cut_first(request) {
         kvs.truncate(usize::try_from(request.limit).unwrap_or(usize::MAX).saturating_add(1));
     }
-    kvs.retain(|kv| {
-        within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
-            && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
-    });
+    kvs.retain(|kv| is_wanted(request, kv));
+    if !is_in_order(request) {
+        sort(request, &mut kvs);
+    }
+    let more = kvs.len() > most(request);
+    kvs.truncate(most(request));
+    if request.keys_only {
+        kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+    }
+    RangeResponse { header: None, kvs, more, count }
+}
+
+fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
     let target = request.sort_target();
     let compare = |one: &KeyValue, other: &KeyValue| match target {
         SortTarget::Key => one.key.cmp(&other.key),
@@ -122,15 +138,5 @@ pub(crate) fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResp
         SortOrder::Descend => order.reverse(),
         SortOrder::None | SortOrder::Ascend => order,
     };
-    // They come in the order of their keys.
-    if target != SortTarget::Key || request.sort_order() == SortOrder::Descend {
-        kvs.sort_by(|one, other| direct(compare(one, other)));
-    }
-    let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let more = kvs.len() > limit;
-    kvs.truncate(limit);
-    if request.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-    }
-    RangeResponse { header: None, kvs, more, count }
+    kvs.sort_by(|one, other| direct(compare(one, other)));
 }

@@ -7,48 +7,59 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hyper::Request;
-use hyper::body::Incoming;
-use hyper::header::CONTENT_TYPE;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::server::conn::auto;
+use futures::future::select_all;
 use synod_client::Options;
-use synod_client::rights::Actor;
 use synod_console::{eprintln, files};
-use synod_link::within;
 use synod_protocol::Cluster;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tracing::debug;
 
 use crate::desk::Desk;
-use crate::failed::Failed;
-use crate::host::Hosts;
 use crate::login::Logins;
-use crate::{Members, calls, json};
+use crate::members::scheme;
+use crate::settings::Settings;
+use crate::{Members, connection};
 
 /// How long a call may take. Etcd gives up after 7 seconds.
 const DEADLINE: Duration = Duration::from_secs(7);
-/// How long a caller may take to agree on encryption.
-const HELLO: Duration = Duration::from_secs(5);
-/// Calls that one connection may wait for.
-const MOST_STREAMS: u32 = 1 << 20;
-/// Calls that a client may give up before it is taken for an attacker.
-const MOST_RESETS: usize = 1 << 16;
 
 /// Pause after the system couldn't hand over a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Time until the log tells again of connections that weren't taken.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// A port where etcd's clients connect, and the threads that serve them.
+/// Where a gateway listens, and for what.
+#[derive(Debug)]
+pub struct Port {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// Its `protection` and `gateway_tls` say how callers connect here.
+    pub cluster: Cluster,
+    /// Whether it answers only probes and monitors.
+    pub only_health: bool,
+}
+
+impl Port {
+    /// A port for all calls, as the cluster file protects it.
+    pub fn new(cluster: &Cluster, address: &str) -> Port {
+        Port { address: address.into(), cluster: cluster.clone(), only_health: false }
+    }
+}
+
+/// A connection on its way to a thread.
+type Taken = (std::net::TcpStream, Arc<Port>);
+
+/// The ports where etcd's clients connect, and the threads that serve them.
 #[derive(Debug)]
 pub struct Door {
-    /// The address of the port.
+    /// The address of the first port.
     pub address: String,
-    listener: TcpListener,
-    to: Vec<mpsc::UnboundedSender<std::net::TcpStream>>,
+    listeners: Vec<(TcpListener, Arc<Port>)>,
+    members: Arc<Members>,
+    survey: JoinSet<()>,
+    to: Vec<mpsc::UnboundedSender<Taken>>,
     threads: Vec<thread::JoinHandle<()>>,
 }
 
@@ -58,14 +69,29 @@ impl Door {
     /// # Errors
     /// If the address is in use, or the system has no threads to give.
     pub async fn open(cluster: &Cluster, address: &str) -> io::Result<Door> {
+        Door::open_with(cluster, vec![Port::new(cluster, address)], Settings::default()).await
+    }
+
+    /// Listens at one port or more.
+    ///
+    /// # Errors
+    /// As [`Door::open`].
+    pub async fn open_with(cluster: &Cluster, ports: Vec<Port>, mut settings: Settings) -> io::Result<Door> {
         files::raise_limit();
-        let listener = TcpListener::bind(address).await?;
-        let address = listener.local_addr()?.to_string();
-        let (members, logins) = (Arc::new(Members::new(cluster, &address)), Arc::default());
-        let mut door = Door { address, listener, to: Vec::new(), threads: Vec::new() };
+        let mut listeners = Vec::new();
+        for port in ports {
+            settings.host_whitelist.push(port.address.clone());
+            listeners.push((TcpListener::bind(&port.address).await?, Arc::new(port)));
+        }
+        let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
+        let (bound, logins) = (first.local_addr()?, Arc::default());
+        let members = Arc::new(Members::new(cluster, scheme(&port.cluster), bound, settings).await);
+        let (address, (survey, to, threads)) = (bound.to_string(), Default::default());
+        let mut door = Door { address, listeners, members: Arc::clone(&members), survey, to, threads };
         for number in 0..thread::available_parallelism()?.get() {
             door.start(number, cluster.clone(), Arc::clone(&members), Arc::clone(&logins))?;
         }
+        door.survey.spawn(async move { members.keep_in_touch().await });
         Ok(door)
     }
 
@@ -89,10 +115,11 @@ impl Door {
     pub async fn take(&self) -> Infallible {
         let mut quiet_until = Instant::now();
         for to in self.to.iter().cycle() {
-            let why = match self.listener.accept().await.and_then(|(stream, _)| stream.into_std()) {
+            let (taken, port) = self.accept().await;
+            let why = match taken.and_then(TcpStream::into_std) {
                 Ok(stream) if files::admits(&stream) => {
                     // A thread ends only after this one.
-                    let _served = to.send(stream);
+                    let _served = to.send((stream, port));
                     continue;
                 }
                 Ok(_refused) => files::TOO_MANY.into(),
@@ -109,10 +136,27 @@ impl Door {
         unreachable!("there is a thread")
     }
 
+    /// The addresses of all ports for clients.
+    pub fn addresses(&self) -> Vec<String> {
+        let open = self.listeners.iter().filter(|(_, port)| !port.only_health);
+        open.filter_map(|(listener, _)| Some(listener.local_addr().ok()?.to_string())).collect()
+    }
+
+    /// False once the cluster has been without a leader for some seconds.
+    pub fn has_leader(&self) -> bool {
+        self.members.survey.has_leader()
+    }
+
+    async fn accept(&self) -> (io::Result<TcpStream>, Arc<Port>) {
+        let (taken, at, _) =
+            select_all(self.listeners.iter().map(|(listener, _)| Box::pin(listener.accept()))).await;
+        (taken.map(|(stream, _)| stream), Arc::clone(&self.listeners[at].1))
+    }
+
     /// Ends all sessions in the cluster, and then the threads.
     pub fn close(self) {
         // Free the port first: without a cluster, ending the sessions takes until their deadline.
-        drop((self.listener, self.to));
+        drop((self.listeners, self.survey, self.to));
         self.threads.into_iter().for_each(|thread| drop(thread.join()));
     }
 }
@@ -121,47 +165,16 @@ async fn serve(
     cluster: Cluster,
     members: Arc<Members>,
     logins: Arc<Logins>,
-    mut connections: mpsc::UnboundedReceiver<std::net::TcpStream>,
+    mut connections: mpsc::UnboundedReceiver<Taken>,
 ) {
-    let desk = Desk::new(cluster.clone(), Options { deadline: DEADLINE }, members, logins);
-    let (desk, cluster) = (Arc::new(desk), Arc::new(cluster));
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http2().max_concurrent_streams(MOST_STREAMS).max_pending_accept_reset_streams(MOST_RESETS);
-    while let Some(stream) = connections.recv().await {
-        let (builder, desk, cluster) = (builder.clone(), Arc::clone(&desk), Arc::clone(&cluster));
+    let desk = Arc::new(Desk::new(cluster, Options { deadline: DEADLINE }, members, logins));
+    while let Some((stream, port)) = connections.recv().await {
+        let desk = Arc::clone(&desk);
         tokio::spawn(async move {
-            let stream = async { synod_link::serve(&cluster, TcpStream::from_std(stream)?).await };
-            let served = match within(HELLO, stream).await {
-                Ok((stream, caller)) => {
-                    let caller = Arc::new(caller);
-                    let (reader, writer) = stream.into_inner();
-                    let stream = tokio::io::join(Hosts::new(reader), writer);
-                    let answer =
-                        service_fn(|request| answer(Arc::clone(&desk), Arc::clone(&caller), request));
-                    builder.serve_connection(TokioIo::new(stream), answer).await
-                }
-                Err(error) => Err(error.into()),
-            };
-            if let Err(error) = served {
+            if let Err(error) = connection::serve(desk, &port, stream).await {
                 debug!(%error, "a connection has ended");
             }
         });
     }
     desk.close().await;
-}
-
-async fn answer(
-    desk: Arc<Desk>,
-    caller: Arc<Option<Actor>>,
-    request: Request<Incoming>,
-) -> Result<hyper::Response<tonic::body::Body>, Infallible> {
-    let kind = request.headers().get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
-    let is_grpc = kind.starts_with(b"application/grpc");
-    let gateway = desk.gateway(request.headers(), caller.as_ref().as_ref()).await;
-    Ok(match gateway {
-        Ok(gateway) if is_grpc => calls::answer(gateway, request).await,
-        Ok(gateway) => json::answer(gateway, request).await,
-        Err(Failed(status)) if is_grpc => status.into_http(),
-        Err(Failed(status)) => json::failed(&status),
-    })
 }

@@ -1,13 +1,7 @@
 //! Etcd's maintenance service. Most of it has nothing to do here: there are no alarms, since a full
 //! disk ends by itself once there is room, and nothing is ever defragmented.
 
-use std::time::Duration;
-
-use futures::future::select_ok;
-use synod_client::Keys;
-use synod_operator::ask;
-use synod_protocol::LearnerId;
-use synod_protocol::message::{self, Consistency};
+use synod_client::{At, Keys, Slot};
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -20,12 +14,12 @@ use crate::api::etcdserverpb::{
 use crate::convert::{named, told};
 use crate::failed::Failed;
 use crate::members::TERM;
+use crate::range::number;
 
 /// The version of etcd whose clients find here all that they look for.
-pub(crate) const VERSION: &str = "3.6.5";
-
-/// How long learners may take to tell their size.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub const VERSION: &str = "3.6.5";
+/// The same for a whole cluster.
+pub(crate) const MINOR_VERSION: &str = "3.6.0";
 
 impl Gateway {
     pub(crate) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Failed> {
@@ -38,33 +32,21 @@ impl Gateway {
     }
 
     pub(crate) async fn status(&self, StatusRequest {}: StatusRequest) -> Result<StatusResponse, Failed> {
-        let answer = self.own.record("", Consistency::Linearizable).await?;
-        let slot = answer.slot.0;
-        let size = self.size().await?;
+        let (At { value: revision, slot: Slot(slot) }, survey) = (self.glance().await?, &self.members.survey);
+        let (size, has_leader) = (number(survey.bytes()), survey.has_leader());
         Ok(StatusResponse {
-            header: self.header(answer.value.revision),
+            header: self.header(revision),
+            errors: Vec::from_iter((!has_leader).then(|| Failed::no_leader().0.message().into())),
+            storage_version: MINOR_VERSION.into(),
             version: VERSION.into(),
             db_size: size,
             db_size_in_use: size,
-            leader: self.members.leader(),
+            leader: if has_leader { self.members.leader() } else { 0 },
             raft_index: slot,
             raft_applied_index: slot,
             raft_term: TERM,
             ..StatusResponse::default()
         })
-    }
-
-    /// How many bytes the keys and values take, as the first learner says that answers.
-    async fn size(&self) -> Result<i64, Failed> {
-        let cluster = &self.members.cluster;
-        let ask = |learner: &LearnerId| Box::pin(ask::status(cluster, (*learner).into(), PATIENCE));
-        let (status, _) = select_ok(cluster.learners.keys().map(ask)).await.map_err(|error| {
-            Failed(Status::unavailable(format!("no learner tells how much room the keys take: {error}")))
-        })?;
-        let message::Status::Learner(learner) = status else {
-            unreachable!("learners tell the status of a learner")
-        };
-        Ok(learner.bytes.try_into().unwrap_or(i64::MAX))
     }
 
     pub(crate) async fn defragment(

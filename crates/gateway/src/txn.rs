@@ -5,7 +5,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 use synod_client::txn::{Action, Is, Step, Test, Txn};
-use synod_client::{CallError, Committed, Failure, Found, Keys, LeaseId, Results};
+use synod_client::{CallError, Failure, Found, Keys, LeaseId, Results};
 use synod_protocol::Revision;
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
@@ -24,6 +24,7 @@ use crate::compare::condition;
 use crate::convert::{key_value, keys, lease, named, told};
 use crate::failed::Failed;
 use crate::range;
+use crate::replay::Came;
 
 /// How often a transaction is tried whose keys others change meanwhile.
 const TRIES: usize = 1_000;
@@ -59,12 +60,13 @@ enum Needed {
     Past(RangeResponse),
     /// The key of a put that keeps its value or lease.
     Kept(Record),
-    Refused(Failed),
+    /// With a key that the transaction may change, if there is any.
+    Refused(Failed, Option<Bytes>),
 }
 
 impl Gateway {
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failed> {
-        check(&request)?;
+        check(&request, self.members.settings.max_txn_ops)?;
         for tries in 0..TRIES {
             let (known, unchanged) = self.learn(&request).await?;
             let (txn, branches) = write(&request, &mut known.into_iter())?;
@@ -78,7 +80,7 @@ impl Gateway {
             } else {
                 txn
             };
-            let Committed { mut held, revision, seen } = match self.client.txn(txn).await {
+            let Came { mut held, before, results } = match self.commit(&txn).await {
                 Err(CallError::Failed(Failure::Refused(
                     why @ (Refusal::DuplicateKey | Refusal::NoLease),
                 ))) => {
@@ -90,21 +92,20 @@ impl Gateway {
                         None => continue,
                     }
                 }
-                committed => committed?.value,
+                came => came?,
             };
             // A key has changed since it was read.
             if is_guarded && !held {
                 continue;
             }
-            let known = seen.or_else(|| puts_alone(&branches, held && !is_guarded, revision));
-            let Results { revision: now, steps } = known.ok_or_else(Failed::lost)?;
+            let Results { revision: now, steps } = results;
             let mut steps = steps.into_iter();
             if is_guarded {
                 held = matches!(steps.next(), Some(Done::Txn(true)));
             }
-            let before = Revision(now.0 - u64::from(revision.is_some()));
-            let mut reader = Reader { steps, before, has_changed: false };
-            let responses = reader.branch(branches, held).ok_or_else(Failed::lost)?;
+            let mut reader = Reader { steps, before, has_changed: false, failed: None };
+            let responses =
+                reader.branch(branches, held).ok_or_else(|| reader.failed.unwrap_or_else(Failed::lost))?;
             return Ok(TxnResponse { header: self.header(now), succeeded: held, responses });
         }
         // Nothing was done.
@@ -113,8 +114,8 @@ impl Gateway {
 
     /// Why the branches that would be done can't be. Etcd looks at all puts first.
     async fn refusal(&self, request: &TxnRequest, branches: Branches) -> Result<Option<Failed>, Failed> {
-        let steps = self.client.txn(path(request)).await?.value;
-        let mut path = steps.seen.ok_or_else(Failed::lost)?.steps.into_iter();
+        let steps = self.commit(&path(request)).await?;
+        let mut path = steps.results.steps.into_iter();
         let mut done = Vec::new();
         if !come_to(branches, steps.held, &mut path, &mut done) {
             return Ok(None);
@@ -140,14 +141,19 @@ impl Gateway {
         for operation in all(request) {
             match operation {
                 Request::RequestRange(range) if named(range.revision).is_some() => {
-                    let past = self.range(range.clone()).await;
-                    known.push(past.map_or_else(Needed::Refused, Needed::Past));
+                    known.push(match self.range(range.clone()).await {
+                        Ok(past) => Needed::Past(past),
+                        Err(failed) if failed.0.code() == Code::OutOfRange => {
+                            Needed::Refused(failed, changed_key(request))
+                        }
+                        Err(failed) => return Err(failed),
+                    });
                 }
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     unchanged.push((put.key.clone(), modified.unwrap_or_default()));
-                    let missing = || Needed::Refused(Failed::invalid("key not found"));
+                    let missing = || Needed::Refused(Failed::invalid("key not found"), Some(put.key.clone()));
                     known.push(found.value.record.map_or_else(missing, Needed::Kept));
                 }
                 _ => {}
@@ -169,12 +175,15 @@ fn all(request: &TxnRequest) -> Vec<&Request> {
     found
 }
 
-/// What a transaction saw that has only put keys: it is known even if nobody tells.
-fn puts_alone(branches: &Branches, held: bool, revision: Option<Revision>) -> Option<Results> {
-    let expected = if held { &branches.then } else { return None };
-    let are_puts = expected.iter().all(|one| matches!(one, Expected::Put { with_previous: false, .. }));
-    let steps = expected.iter().map(|_| Done::Put).collect();
-    Some(Results { revision: revision.filter(|_| are_puts)?, steps })
+/// Any key that the transaction may change.
+fn changed_key(request: &TxnRequest) -> Option<Bytes> {
+    all(request).into_iter().find_map(|operation| match operation {
+        Request::RequestPut(put) => Some(put.key.clone()),
+        Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, .. }) => {
+            (!keys(key, range_end).is_empty()).then(|| key.clone())
+        }
+        Request::RequestRange(_) | Request::RequestTxn(_) => None,
+    })
 }
 
 /// A transaction that does nothing: it tells which branches would be done.
@@ -228,7 +237,7 @@ fn step(
     Ok(match &operation.request {
         Some(Request::RequestRange(range)) if named(range.revision).is_some() => match known.next() {
             Some(Needed::Past(past)) => Expected::Past(past),
-            Some(Needed::Refused(failed)) => refuse(false, failed, steps),
+            Some(Needed::Refused(failed, key)) => refuse(false, failed, key, steps),
             Some(Needed::Kept(_)) | None => return Err(Failed::lost()),
         },
         Some(Request::RequestRange(range)) => {
@@ -240,7 +249,7 @@ fn step(
             if put.ignore_value || put.ignore_lease {
                 let kept = match known.next() {
                     Some(Needed::Kept(kept)) => kept,
-                    Some(Needed::Refused(failed)) => return Ok(refuse(true, failed, steps)),
+                    Some(Needed::Refused(failed, key)) => return Ok(refuse(true, failed, key, steps)),
                     Some(Needed::Past(_)) | None => return Err(Failed::lost()),
                 };
                 value = if put.ignore_value { kept.value } else { value };
@@ -269,9 +278,10 @@ fn step(
     })
 }
 
-/// Two puts of one key: a transaction that comes to them is refused as a whole.
-fn refuse(is_put: bool, failed: Failed, steps: &mut Vec<Step>) -> Expected {
-    steps.extend([(); 2].map(|()| Step::Do(Action::put("", ""))));
+/// Two puts of one key: a transaction that comes to them is refused as a whole. One that changes no
+/// key needs no such steps, and its user may have no right to them.
+fn refuse(is_put: bool, failed: Failed, key: Option<Bytes>, steps: &mut Vec<Step>) -> Expected {
+    steps.extend(key.iter().chain(&key).map(|key| Step::Do(Action::put(key.clone(), ""))));
     Expected::Refused { is_put, failed }
 }
 
@@ -282,6 +292,8 @@ struct Reader {
     before: Revision,
     /// Whether a step so far has changed anything.
     has_changed: bool,
+    /// Why a step that it came to can't be done.
+    failed: Option<Failed>,
 }
 
 impl Reader {
@@ -294,7 +306,10 @@ impl Reader {
 
     fn response(&mut self, expected: Expected) -> Option<Response> {
         Some(match expected {
-            Expected::Refused { .. } => return None,
+            Expected::Refused { failed, .. } => {
+                self.failed = Some(failed);
+                return None;
+            }
             Expected::Past(past) => Response::ResponseRange(RangeResponse { header: self.header(), ..past }),
             Expected::Range(request) => {
                 let kvs = self.read()?;

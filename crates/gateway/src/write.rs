@@ -22,7 +22,7 @@ impl Gateway {
             return Ok(PutResponse { header: self.header(revision), prev_kv: None });
         }
         let its = lease(request.lease);
-        let answer = self.alone(Request::RequestPut(request)).await;
+        let answer = Box::pin(self.alone(Request::RequestPut(request))).await;
         // A put alone is refused for its lease first, one in a transaction for its key.
         if let (Err(Failed(status)), Some(id)) = (&answer, its)
             && status.message().ends_with("key not found")

@@ -162,8 +162,11 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Key
         return Err(refuse(file, format!("it isn't the certificate of {name}")));
     }
     let end = name.map(|_| end(&*verifier, &chain)).transpose().map_err(own)?;
-    let mut answers = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&tls13)
+    // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
+    let is_gateway = file.file_stem() == Some(GATEWAY.as_ref());
+    let ways = if is_gateway { Arc::new(aws_lc_rs::default_provider()) } else { Arc::clone(&provider) };
+    let mut answers = ServerConfig::builder_with_provider(ways)
+        .with_protocol_versions(if is_gateway { rustls::ALL_VERSIONS } else { &tls13 })
         .map_err(own)?
         .with_client_cert_verifier(Arc::clone(&verifier))
         .with_single_cert(chain.clone(), key.clone_key())
@@ -172,7 +175,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Key
     answers.session_storage = Arc::new(NoServerSessionStorage {});
     // Our own processes name no protocol.
     answers.alpn_protocols = vec![HTTP.into()];
-    if file.file_stem() == Some(GATEWAY.as_ref()) {
+    if is_gateway {
         answers.alpn_protocols.insert(0, b"h2".into());
     }
     let mut calls = ClientConfig::builder_with_provider(provider)

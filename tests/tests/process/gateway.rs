@@ -5,8 +5,10 @@
 
 mod kube;
 mod moving;
+mod outages;
 mod random;
 mod servers;
+mod streams;
 mod together;
 mod users;
 
@@ -83,14 +85,5 @@ async fn random_calls_are_answered_as_by_etcd() {
     let Some(etcd) = Etcd::start("etcd-random") else { return };
     let daemons = Daemons::formed("gateway-random", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    let seed = synod_tests::seed();
-    let watch = || random::watch_all();
-    let mut heard = [etcd.open("watch", watch()), gateway.open("watch", watch())];
-    for (call, ask) in random::calls(seed) {
-        let [right, answer] = [etcd.ask(call, ask.clone()), gateway.ask(call, ask.clone())];
-        assert_eq!(answer, right, "seed {seed}: {call} {ask}");
-    }
-    // Both have heard the same changes, though perhaps not cut into the same answers.
-    let [right, answer] = heard.each_mut().map(random::events);
-    assert_eq!(answer, right, "seed {seed}: the watches differ");
+    random::compare([&etcd, &gateway], daemons.seed);
 }

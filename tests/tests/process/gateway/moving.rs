@@ -67,6 +67,90 @@ async fn an_import_copies_keys_and_leases_and_follows() {
     assert!(text.contains("nothing was copied"), "{text}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
+    let Some(mut etcd) = Etcd::start("resume-etcd") else { return };
+    let daemons = Daemons::formed("resume", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    // What an earlier import has left.
+    ["changed", "gone", "same"].iter().for_each(|key| put(&gateway, key, "old", 0));
+    [("changed", "new"), ("new", "new"), ("same", "old")]
+        .iter()
+        .for_each(|(key, value)| put(&etcd, key, value, 0));
+    let wanted = contents(&etcd);
+    etcd.ask("auth/user/add", json!({"name": "root", "password": "p"}));
+    etcd.ask("auth/user/grant", json!({"user": "root", "role": "root"}));
+    etcd.ask("auth/enable", json!({}));
+    let keys = daemons.folder.join("keys");
+    synod::certificates::make(&daemons.cluster, &keys, std::time::SystemTime::now()).unwrap();
+    let [own, authority, client] =
+        ["gateway.pem", "ca.pem", "client.pem"].map(|name| keys.join(name).display().to_string());
+    let url = format!("https://{}", etcd.address());
+    etcd.restart(&[
+        "--listen-client-urls",
+        &url,
+        "--cert-file",
+        &own,
+        "--key-file",
+        &own,
+        "--trusted-ca-file",
+        &authority,
+    ]);
+    let access = ["--cacert", &authority, "--cert", &client, "--key", &client, "--user", "root:p"];
+    let patient =
+        [&access[..], &["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &url]].concat();
+    if !etcdctl(&[&patient[..], &["get"]].concat(), Path::new("same")) {
+        return;
+    }
+    let mut import = command("synod-gateway");
+    import.args(["--lifeline", "import", &url, "--resume"]).args(access).arg("--cluster").arg(&daemons.file);
+    let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
+    assert_eq!((contents(&gateway), &all(&gateway)[2]["version"]), (wanted.clone(), &json!("1")));
+    // While it is away, etcd forgets its login, and a delete.
+    kill_process(Pid::from_child(&import), Signal::STOP).unwrap();
+    etcd.restart(&[]);
+    for (call, last) in [("del", "changed"), ("compaction", "5")] {
+        etcdctl(&[&patient[..], &[call]].concat(), Path::new(last));
+    }
+    kill_process(Pid::from_child(&import), Signal::CONT).unwrap();
+    assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level again");
+    assert_eq!(contents(&gateway), wanted[1..]);
+    assert!(import.wait().unwrap().success());
+}
+
+#[test]
+fn a_member_starts_from_etcds_file_on_any_port_and_keeps_its_keys() {
+    let folder = new_folder("etcds-file");
+    let (file, any) = (folder.join("etcd.yml"), "http://127.0.0.1:0");
+    let data = folder.join("data");
+    let text = format!(
+        "name: m\ndata-dir: {data:?}\nlisten-client-urls: {any}\nlisten-peer-urls: {any}\nmax-txn-ops: 300"
+    );
+    std::fs::write(&file, text).unwrap();
+    for revision in ["2", "3"] {
+        let member = Gateway::like_etcd(&["--config-file", file.to_str().unwrap()]);
+        let listed = &member.ask("cluster/member/list", json!({}))["members"][0];
+        assert_eq!(
+            json!([listed["name"], listed["clientURLs"]]),
+            json!(["m", [format!("http://{}", member.address())]])
+        );
+        let puts = |count: u32| {
+            let puts =
+                Value::from_iter((0..count).map(|key| json!({"request_put": {"key": key.to_string()}})));
+            member.ask("kv/txn", json!({"success": puts}))
+        };
+        assert_eq!(puts(301)["code"], 3);
+        // So many are refused until a new leader has heard that all learners can do them.
+        let began = std::time::Instant::now();
+        let done = std::iter::repeat_with(|| puts(300))
+            .find(|done| done["code"] != 3 || began.elapsed() > synod_tests::DEADLINE);
+        assert_eq!(done.unwrap()["header"]["revision"], revision);
+    }
+    let _removed = std::fs::remove_dir_all(folder);
+}
+
 /// Runs `etcdctl`.
 fn etcdctl(arguments: &[&str], file: &Path) -> bool {
     let mut command = Command::new("etcdctl");

@@ -22,7 +22,8 @@ pub(super) trait Server {
     /// The same for a user who has logged in, with the token for that.
     fn ask_as(&self, token: &str, call: &str, ask: Value) -> Value {
         let mut answer = post(self.address(), token, call, ask);
-        let mut answer = answer.body_mut().read_json().unwrap_or_else(|error| panic!("{call}: {error}"));
+        let mut answer =
+            answer.body_mut().with_config().read_json().unwrap_or_else(|error| panic!("{call}: {error}"));
         strip(&mut answer);
         answer
     }
@@ -64,7 +65,10 @@ fn post(address: &str, token: &str, call: &str, mut ask: Value) -> ureq::http::R
     }
     let agent = ureq::Agent::new_with_config(config.build());
     let call = agent.post(format!("http://{address}/v3/{call}"));
-    let answer = if token.is_empty() { call } else { call.header("authorization", token) }.send_json(ask);
+    // A list stands for several requests in one stream.
+    let text: String =
+        ask.as_array().map_or_else(|| ask.to_string(), |all| all.iter().map(Value::to_string).collect());
+    let answer = if token.is_empty() { call } else { call.header("authorization", token) }.send(text);
     answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
 }
 
@@ -82,6 +86,8 @@ fn bytes(json: &mut Value, rewrite: &dyn Fn(&str) -> String) {
                     Value::Array(all) if name == "keys" => all.iter_mut().for_each(|key| {
                         *key = rewrite(key.as_str().unwrap()).into();
                     }),
+                    // Their names are in letters.
+                    _ if name == "members" => {}
                     field => bytes(field, rewrite),
                 }
             }
@@ -123,10 +129,15 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub(super) fn start(cluster: &Path) -> Gateway {
+        Gateway::start_with(cluster, &[])
+    }
+
+    pub(super) fn start_with(cluster: &Path, flags: &[&str]) -> Gateway {
         let mut process = command("synod-gateway")
             .arg("--cluster")
             .arg(cluster)
             .args(["--listen", "127.0.0.1:0"])
+            .args(flags)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -168,6 +179,7 @@ impl Drop for Gateway {
 
 /// A real etcd of one member.
 pub(super) struct Etcd {
+    command: Command,
     process: Child,
     address: String,
     folder: PathBuf,
@@ -186,7 +198,8 @@ impl Etcd {
         let mut addresses = ports.addresses();
         let (address, peer) = (addresses.next().unwrap(), format!("http://{}", addresses.next().unwrap()));
         let url = format!("http://{address}");
-        let process = Command::new("etcd")
+        let mut command = Command::new("etcd");
+        let process = command
             .args(["--name", "m", "--data-dir"])
             .arg(folder.join("data"))
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
@@ -199,13 +212,19 @@ impl Etcd {
             eprintln!("SKIPPED: there is no etcd to compare with; Debian's package is called etcd-server");
             return None;
         };
-        let etcd = Etcd { process, address, folder, _ports: ports };
+        let etcd = Etcd { command, process, address, folder, _ports: ports };
         let began = Instant::now();
         while ureq::get(format!("{url}/health")).call().is_err() {
             assert!(began.elapsed() < DEADLINE, "etcd doesn't answer");
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         Some(etcd)
+    }
+
+    /// Kills it, and starts it again with more flags.
+    pub(super) fn restart(&mut self, flags: &[&str]) {
+        end(&mut self.process);
+        self.process = self.command.args(flags).spawn().unwrap();
     }
 }
 

@@ -131,6 +131,11 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
         assert_eq!(get(token, "config/a")["count"], "1");
         assert_eq!(get(token, "other")["code"], 7);
         assert_ne!(get("", "config/a")["code"], Value::Null);
+        assert_eq!(get(&format!("Bearer {token}"), "config/a")["count"], "1");
+        for call in ["cluster/member/list", "maintenance/status"] {
+            assert_eq!(gateway.ask(call, json!({}))["code"], 3);
+            assert_eq!(gateway.ask_as(token, call, json!({}))["code"], Value::Null);
+        }
         let forged = token.replacen(&hex("app"), &hex("root"), 1);
         assert_ne!(forged, token);
         assert_eq!(get(&forged, "other")["code"], 16, "somebody else's name with the same seal");

@@ -1,0 +1,192 @@
+//! The cluster and the gateway that etcd's flags ask for.
+//!
+//! Each member of `--initial-cluster` runs an acceptor, a proposer and a learner. They listen at
+//! the port of the member's peer URL, on 127.0.0.1, 127.0.0.2 and 127.0.0.3. So every member knows
+//! the whole cluster without asking anybody.
+
+use std::fmt::Write as _;
+use std::net::TcpListener;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use synod_gateway::Port;
+use synod_gateway::settings::{Settings, address, url};
+use synod_protocol::Cluster;
+use synod_protocol::cluster::{Protection, is_own_host};
+
+use super::flags::Flags;
+
+/// The directory of the certificates that the member's own processes have, beside the cluster file.
+const OWN_KEYS: &str = "peer-tls";
+/// Bytes of a request that etcd takes by default, and the most that a cluster can take.
+const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
+
+pub(super) fn is_https(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+fn port(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+pub(super) fn name(flags: &Flags) -> &str {
+    flags.get("name").unwrap_or("default")
+}
+
+fn peer_urls(flags: &Flags) -> Result<Vec<String>> {
+    let listened = flags.urls("listen-peer-urls", "http://localhost:2380")?;
+    flags.urls("initial-advertise-peer-urls", &listened.join(","))
+}
+
+/// Each member's name and first URL.
+fn members(flags: &Flags) -> Result<Vec<(&str, String)>> {
+    let Some(all) = flags.get("initial-cluster") else {
+        return Ok(vec![(name(flags), peer_urls(flags)?.remove(0))]);
+    };
+    let mut members: Vec<(&str, String)> = Vec::new();
+    for member in all.split(',') {
+        let wrong = || anyhow!("--initial-cluster: {member:?} isn't like name=http://127.0.0.1:2380");
+        let (name, at) = member.trim().split_once('=').ok_or_else(wrong)?;
+        if members.iter().all(|(known, _)| *known != name) {
+            members.push((name, url(at).map_err(|_| wrong())?));
+        }
+    }
+    Ok(members)
+}
+
+/// This member's number, and the cluster file. `earlier` is the cluster of the last start.
+pub(super) fn cluster_file(flags: &Flags, earlier: Option<&Cluster>) -> Result<(usize, String)> {
+    let members = members(flags)?;
+    let own = members.iter().position(|(listed, _)| *listed == name(flags));
+    let own = own.with_context(|| format!("--initial-cluster has no member called {:?}", name(flags)))?;
+    let listened = flags.urls("listen-peer-urls", &members[own].1)?;
+    let wishes = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls"];
+    let is_encrypted = wishes.iter().any(|wish| flags.is_on(&format!("peer-{wish}")))
+        || members.iter().map(|(_, at)| at).chain(&listened).any(|at| is_https(at));
+    let mut ports: Vec<String> = members.iter().map(|(_, at)| port(at).into()).collect();
+    if members.len() > 1 {
+        let advice = "start Synod's daemons for that (deploy/docs/install.md)";
+        ensure!(!is_encrypted, "several members can't use etcd's peer certificates: {advice}");
+        for (_, at) in &members {
+            ensure!(is_own_host(address(at)), "--initial-cluster: {at} is on another host: {advice}");
+            ensure!(port(at) != "0", "--initial-cluster: the other members can't find {at}: name a port");
+        }
+    } else if port(&listened[0]) == "0" {
+        ports[0] = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
+    } else {
+        ports[0] = port(&listened[0]).into();
+    }
+    let mut text = "name = \"like-etcd\"\n".to_string();
+    // A lone member has no peers. With an authority of its own, its processes let nobody else in.
+    if is_encrypted {
+        writeln!(text, "tls = {OWN_KEYS:?}")?;
+    }
+    let wanted = (flags.number("max-request-bytes")?.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1);
+    // Limits are fixed when a cluster is formed.
+    writeln!(
+        text,
+        "[limits]\nvalue_bytes = {}",
+        earlier.map_or(wanted, |earlier| earlier.limits.value_bytes)
+    )?;
+    for (id, port) in (1..).zip(ports) {
+        for (host, table) in (1..).zip(["acceptors", "proposers", "learners"]) {
+            writeln!(text, "[[{table}]]\nid = {id}\naddress = \"127.0.0.{host}:{port}\"")?;
+        }
+    }
+    Ok((own + 1, text))
+}
+
+/// Where the gateway listens. As with etcd, each URL says whether with the certificates in `keys`.
+pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<Port>> {
+    let is_allowed =
+        flags.is_on("insecure") || std::env::var("SYNOD_INSECURE").is_ok_and(|set| set == "true");
+    let mut ports = Vec::new();
+    for (flag, default) in [
+        ("listen-client-urls", "http://localhost:2379"),
+        ("listen-client-http-urls", ""),
+        ("listen-metrics-urls", ""),
+    ] {
+        for at in flags.urls(flag, default)? {
+            let (address, only_health) =
+                (address(&at).replace("localhost:", "127.0.0.1:"), flag == "listen-metrics-urls");
+            ensure!(
+                is_https(&at) || is_own_host(&address) || only_health || is_allowed,
+                "--{flag}: others could reach {address}, and nothing is encrypted: listen at 127.0.0.1, or with https; \
+                 if you trust everybody on that network, add --insecure (SYNOD_INSECURE=true)"
+            );
+            let (protection, gateway_tls) = (Protection::Insecure, is_https(&at).then(|| keys.into()));
+            ports.push(Port {
+                address,
+                cluster: Cluster { protection, gateway_tls, ..cluster.clone() },
+                only_health,
+            });
+        }
+    }
+    let is_encrypted = ports.iter().any(|port| port.cluster.gateway_tls.is_some() && !port.only_health);
+    for flag in ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls"] {
+        ensure!(
+            is_encrypted || !flags.is_on(flag),
+            "--{flag} protects nothing without https:// in --listen-client-urls"
+        );
+    }
+    Ok(ports)
+}
+
+pub(super) fn settings(flags: &Flags) -> Result<Settings> {
+    Ok(Settings {
+        name: Some(name(flags).into()),
+        advertise_client_urls: flags.urls("advertise-client-urls", "")?,
+        peer_urls: peer_urls(flags)?,
+        host_whitelist: flags
+            .get("host-whitelist")
+            .iter()
+            .flat_map(|all| all.split(','))
+            .map(Into::into)
+            .collect(),
+        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(Settings::default().max_txn_ops),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::flags::tests::read;
+    use super::*;
+
+    fn plan(line: &str) -> Result<(usize, Cluster, Vec<Port>)> {
+        let (flags, _) = read(line)?;
+        let (id, text) = cluster_file(&flags, None)?;
+        let cluster = Cluster::parse(&text, &[])?;
+        ports(&flags, &cluster, Path::new("keys")).map(|ports| (id, cluster, ports))
+    }
+
+    #[test]
+    fn etcds_flags_make_a_cluster() {
+        let line = "--name m2 --initial-cluster m1=http://localhost:2380,m2=http://127.0.0.1:22380 \
+                    --listen-client-urls=http://127.0.0.1:22379 -force-new-cluster --client-cert-auth=false";
+        let (id, cluster, ports) = plan(line).unwrap();
+        assert_eq!((id, cluster.acceptors.len(), &ports[0].address[..]), (2, 2, "127.0.0.1:22379"));
+        assert_eq!(cluster.learners[&synod_protocol::LearnerId(2)], "127.0.0.3:22380");
+        let (id, cluster, _) = plan("--initial-cluster default=https://etcd:2380").unwrap();
+        assert_eq!(
+            (id, cluster.on_another_host(), &cluster.protection),
+            (1, None, &Protection::Tls(OWN_KEYS.into()))
+        );
+    }
+
+    #[test]
+    fn what_is_impossible_is_refused() {
+        for (line, words) in [
+            ("--name a --initial-cluster a=http://localhost:1,b=http://10.0.0.1:2380", "another host"),
+            (
+                "--name a --initial-cluster a=http://localhost:1,b=http://localhost:2 --peer-auto-tls",
+                "peer certificates",
+            ),
+            ("--name a --initial-cluster b=http://127.0.0.1:2380", "no member called"),
+            ("--listen-client-urls https://localhost:1,http://0.0.0.0:2379", "others could reach"),
+            ("--listen-client-urls unix://127.0.0.1:2379", "isn't like http://"),
+            ("--client-cert-auth", "protects nothing"),
+        ] {
+            assert!(plan(line).unwrap_err().to_string().contains(words), "{line}");
+        }
+    }
+}

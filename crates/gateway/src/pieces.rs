@@ -1,0 +1,167 @@
+//! A range in the order of its keys, a piece at a time: so its length costs no memory.
+//!
+//! Pieces are answers that add up to the whole one. Only the last has a header, `more` and `count`.
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use hyper::Response;
+use prost::Message;
+use synod_client::{Client, Keys, List};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
+use crate::convert::{key_value, keys, named, told};
+use crate::failed::Failed;
+use crate::range::{check, consistency, is_filtered, is_in_order, is_wanted, number};
+use crate::{Gateway, grpc, now};
+
+/// Bytes at which a piece is full.
+const PIECE_BYTES: usize = 1 << 20;
+/// Bytes that a key takes in memory beside its letters and its value.
+const KEY_BYTES: usize = 96;
+/// Pieces that are gathered before an answer counts as long.
+const GATHERED: usize = 8;
+
+/// The rest of a range.
+pub(crate) struct Pieces {
+    place: Place,
+    list: List,
+}
+
+/// How far a range has come.
+#[derive(Clone)]
+struct Place {
+    client: Client,
+    /// Its `revision` is set once the first keys have come.
+    request: RangeRequest,
+    /// Its `revision` is 0 until it is known.
+    header: ResponseHeader,
+    /// The last key that was looked at.
+    last: Option<Bytes>,
+    /// Keys that were looked at.
+    count: u64,
+    /// Keys that may still be told.
+    room: u64,
+}
+
+impl Place {
+    /// The keys that weren't looked at.
+    fn rest(&self) -> List {
+        let Keys { first, end } = keys(&self.request.key, &self.request.range_end);
+        let first = self.last.as_ref().map_or(first, |last| [&last[..], &[0]].concat().into());
+        let list = self.client.list(Keys { first, end }).with(consistency(&self.request));
+        named(self.request.revision).into_iter().fold(list, List::at)
+    }
+
+    fn pieces(self) -> Pieces {
+        // One more than asked for shows whether there are more.
+        let is_cut = !is_filtered(&self.request) && !self.request.count_only;
+        let list = self.rest().limit(if is_cut { self.room.saturating_add(1) } else { u64::MAX });
+        Pieces { list: if self.request.keys_only { list.keys_only() } else { list }, place: self }
+    }
+}
+
+impl Pieces {
+    /// The next piece. Don't ask again after the one with a header.
+    pub(crate) async fn next(&mut self) -> Result<RangeResponse, Failed> {
+        let Pieces { place, list } = self;
+        let (mut piece, mut bytes) = (RangeResponse::default(), 0);
+        if place.request.count_only {
+            place.count = list.count().await?;
+        }
+        while bytes < PIECE_BYTES
+            && !piece.more
+            && let Some(found) = list.next().await?
+        {
+            (place.last, place.count) = (Some(found.key.clone()), place.count + 1);
+            match key_value(found) {
+                kv if !is_wanted(&place.request, &kv) => {}
+                _ if place.room == 0 => piece.more = true,
+                kv => {
+                    place.room -= 1;
+                    bytes += KEY_BYTES + kv.key.len() + kv.value.len();
+                    piece.kvs.push(kv);
+                }
+            }
+        }
+        place.request.revision = told(list.revision().unwrap_or_default());
+        place.header.revision = place.header.revision.max(place.request.revision);
+        if bytes < PIECE_BYTES {
+            let behind = if piece.more { place.rest().count().await? } else { 0 };
+            (piece.header, piece.count) = (Some(place.header), number(place.count + behind));
+        }
+        Ok(piece)
+    }
+
+    pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
+        stream::try_unfold(Some(self), |pieces| async {
+            let Some(mut pieces) = pieces else { return Ok(None) };
+            let piece = pieces.next().await?;
+            let rest = piece.header.is_none().then_some(pieces);
+            Ok(Some((piece, rest)))
+        })
+    }
+}
+
+impl Gateway {
+    /// Begins a range, whatever order it asks for.
+    pub(crate) async fn pieces(&self, request: RangeRequest) -> Result<Pieces, Failed> {
+        check(&request)?;
+        // An answer about the past tells the newest revision too.
+        let revision =
+            if request.revision > 0 { told(now(&self.client, consistency(&request)).await?) } else { 0 };
+        let header = ResponseHeader { revision, ..self.header(Default::default()).unwrap_or_default() };
+        let room = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
+        Ok(Place { client: self.client.clone(), request, header, last: None, count: 0, room }.pieces())
+    }
+
+    /// A short answer, or the beginning of a long one and its rest.
+    pub(crate) async fn begin_range(
+        &self,
+        request: RangeRequest,
+    ) -> Result<(RangeResponse, Option<Pieces>), Failed> {
+        if request.range_end.is_empty() || !is_in_order(&request) {
+            return Ok((self.range(request).await?, None));
+        }
+        let (mut pieces, mut kvs) = (self.pieces(request).await?, Vec::new());
+        for _ in 0..GATHERED {
+            let piece = pieces.next().await?;
+            kvs.extend(piece.kvs);
+            if piece.header.is_some() {
+                return Ok((RangeResponse { kvs, ..piece }, None));
+            }
+        }
+        Ok((RangeResponse { kvs, ..RangeResponse::default() }, Some(pieces)))
+    }
+
+    /// Answers in one message. Its length comes first, so the rest of a long one is read twice.
+    pub(crate) async fn range_in_one(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
+        if request.range_end.is_empty() {
+            return grpc::one(&self.range(request).await?);
+        }
+        Box::pin(async {
+            let (first, rest) = self.begin_range(request).await?;
+            let Some(rest) = rest else { return grpc::one(&first) };
+            let again = rest.place.clone().pieces().stream();
+            let more_bytes =
+                rest.stream().try_fold(0, |sum, piece| async move { Ok(sum + piece.encoded_len()) });
+            let first = grpc::framed(&first, more_bytes.await?)?;
+            Ok(grpc::raw(
+                stream::iter([Ok(first)]).chain(again.map_ok(|piece| piece.encode_to_vec().into())).boxed(),
+            ))
+        })
+        .await
+    }
+
+    /// Answers with a message for each piece.
+    pub(crate) async fn range_stream(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
+        if !is_in_order(&request) || is_filtered(&request) {
+            return Err(Status::unimplemented(
+                "RangeStream neither sorts nor filters by revisions: use Range",
+            ));
+        }
+        let pieces = self.pieces(request).await?.stream();
+        Ok(grpc::many(pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) })))
+    }
+}

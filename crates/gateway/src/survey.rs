@@ -1,0 +1,172 @@
+//! What a gateway knows of its cluster between calls: whether there is a leader, which other
+//! gateways there are, and how much is stored.
+//!
+//! It asks each learner and proposer once a second. To learners it shows its card: its entry for
+//! the member list. They keep a card for as long as its connection lasts, and show it to the other
+//! gateways. So no gateway needs to reach another, and nothing is written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use synod_client::txn::Txn;
+use synod_client::{CallError, Client, Failure, Options};
+use synod_operator::ask::{self, AskError};
+use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::{ClientId, Cluster, NodeId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::failed::Failed;
+
+/// Time between two questions to a process.
+const OFTEN: Duration = Duration::from_secs(1);
+/// How long an answer may take, and how long it counts.
+const PATIENCE: Duration = Duration::from_millis(2_500);
+/// Calls in a row that fail before the leader counts as gone. One fails when this process pauses.
+const SURE: u32 = 2;
+/// Least time between two searches for the members, while one of them doesn't answer.
+const SEARCH: Duration = Duration::from_secs(10);
+
+/// What learners have told.
+#[derive(Debug, Default)]
+struct Told {
+    /// When each card was shown last.
+    cards: BTreeMap<Bytes, Instant>,
+    /// Bytes of keys and values.
+    bytes: u64,
+}
+
+/// Shared by all threads.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    told: watch::Sender<Told>,
+    /// Changes when somebody wants learners to be asked now.
+    wanted: watch::Sender<()>,
+    /// When a proposer last said that it leads.
+    led: watch::Sender<Instant>,
+    has_leader: watch::Sender<bool>,
+}
+
+impl Survey {
+    pub(crate) fn new() -> Survey {
+        let (led, has_leader) = (watch::Sender::new(Instant::now()), watch::Sender::new(true));
+        Survey { told: Default::default(), wanted: Default::default(), led, has_leader }
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        *self.has_leader.borrow()
+    }
+
+    /// Does `work`, unless there is no leader, or until there is none.
+    pub(crate) async fn while_led<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failed>>,
+    ) -> Result<T, Failed> {
+        let mut has_leader = self.has_leader.subscribe();
+        tokio::select! {
+            biased;
+            () = async { drop(has_leader.wait_for(|has| !has).await) } => Err(Failed::no_leader()),
+            done = work => done,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.told.borrow().bytes
+    }
+
+    pub(crate) fn cards(&self) -> Vec<Bytes> {
+        self.told.borrow().cards.keys().cloned().collect()
+    }
+
+    /// Asks the learners now, and waits a moment for the first answer.
+    pub(crate) async fn refresh(&self) {
+        let mut told = self.told.subscribe();
+        self.wanted.send_replace(());
+        let _or_the_last_one = timeout(OFTEN, told.changed()).await;
+    }
+
+    /// Keeps all this up to date.
+    pub(crate) async fn run(&self, cluster: &Cluster, card: &Bytes) {
+        tokio::join!(self.probe(cluster), self.ask_all(cluster, card));
+    }
+
+    async fn probe(&self, cluster: &Cluster) {
+        let (client, mut failed) = (Client::connect(cluster.clone(), Options { deadline: PATIENCE }), 0);
+        loop {
+            // A read needs a quorum, but no leader. If no proposer says that it leads, perhaps only
+            // learners reach the one that does: a write of nothing finds out.
+            let is_led = self.led.borrow().elapsed() < PATIENCE;
+            let error = if is_led { client.get("").await.err() } else { client.txn(Txn::new()).await.err() };
+            let is_unanswered = matches!(
+                error,
+                Some(
+                    CallError::Unknown
+                        | CallError::Failed(Failure::NoQuorum { .. } | Failure::Mismatch { .. })
+                )
+            );
+            failed = if is_unanswered { SURE.min(failed + 1) } else { 0 };
+            self.has_leader.send_if_modified(|has| std::mem::replace(has, failed < SURE) != *has);
+            sleep(if is_unanswered { OFTEN / 10 } else { OFTEN }).await;
+        }
+    }
+
+    /// Keeps a connection to each learner and proposer, also when the members change.
+    async fn ask_all(&self, file: &Cluster, card: &Bytes) {
+        let present = watch::Sender::new(Arc::new(file.clone()));
+        let missed = tokio::sync::Notify::new();
+        let search = async {
+            loop {
+                let (known, own) = (Arc::clone(&present.borrow()), ClientId(rand::random()));
+                if let Some(members) = synod_link::present(&known, own.into(), PATIENCE).await {
+                    present.send_replace(Arc::new(
+                        synod_link::locate(file, &members.rosters, own, PATIENCE).await,
+                    ));
+                }
+                sleep(SEARCH).await;
+                missed.notified().await;
+            }
+        };
+        let talk = async {
+            let (mut asked, mut talks) = (BTreeSet::new(), FuturesUnordered::new());
+            loop {
+                let cluster = Arc::clone(&present.borrow());
+                for (node, _) in cluster.nodes() {
+                    let cluster = Arc::clone(&cluster);
+                    if !matches!(node, NodeId::Acceptor(_)) && asked.insert(node) {
+                        talks.push(async move {
+                            let Err(error) = self.ask(&cluster, node, card).await;
+                            tracing::debug!(%node, %error, "doesn't answer");
+                            sleep(OFTEN).await;
+                            node
+                        });
+                    }
+                }
+                asked.remove(&talks.next().await.expect("a cluster has a learner"));
+                missed.notify_one();
+            }
+        };
+        tokio::join!(search, talk);
+    }
+
+    async fn ask(&self, cluster: &Cluster, node: NodeId, card: &Bytes) -> Result<Infallible, AskError> {
+        let (mut wanted, mut other) = (self.wanted.subscribe(), ask::begin(cluster, node, PATIENCE).await?);
+        loop {
+            match other.status_and_cards(card).await? {
+                (Status::Learner(learner), cards) => self.told.send_modify(|told| {
+                    told.bytes = learner.bytes;
+                    told.cards.extend(cards.into_iter().map(|card| (card, Instant::now())));
+                    told.cards.retain(|_, shown| shown.elapsed() < PATIENCE);
+                }),
+                (Status::Proposer(proposer), _) if proposer.phase == PhaseName::Leading => {
+                    self.led.send_replace(Instant::now());
+                }
+                (Status::Proposer(_) | Status::Acceptor(_), _) => {}
+            }
+            let _or_it_is_time = timeout(OFTEN, wanted.changed()).await;
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! One watch: it asks the cluster for changes, and tells them in answers that clients can take.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use synod_client::{CallError, Consistency, Event, Failure, Found, Keys, Revision};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Conversation, Order, Out, reason};
+use crate::api::etcdserverpb::event::EventType;
+use crate::api::etcdserverpb::watch_create_request::FilterType;
+use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
+use crate::convert::{key_value, named, told};
+use crate::{Gateway, now};
+
+/// Watches that ask for it are told at least this often up to where nothing has changed.
+const QUIET: Duration = Duration::from_secs(5);
+/// Most bytes of changes in an answer, for clients that ask for fragments.
+const FRAGMENT_BYTES: usize = 1 << 20;
+/// The same for all others. gRPC's clients take 4 MiB, and the header needs some of that.
+const ANSWER_BYTES: usize = (4 << 20) - 128;
+/// Parts of the past, about a MiB each, that are told in one answer.
+const PARTS: usize = 16;
+
+/// One watch.
+pub(super) struct Watch {
+    id: i64,
+    gateway: Arc<Gateway>,
+    out: Out,
+    wants: WatchCreateRequest,
+    changes: synod_client::Watch,
+    /// Changes that have come and aren't told.
+    events: Vec<Event>,
+    /// Only changes after this revision are wanted.
+    after: Revision,
+    /// Everything up to this revision has come.
+    known: Revision,
+    /// Everything up to this revision is told.
+    told: Revision,
+}
+
+/// The stream is over.
+struct Over;
+
+impl Watch {
+    pub(super) fn new(
+        id: i64,
+        wants: WatchCreateRequest,
+        keys: Keys,
+        now: Revision,
+        stream: &Conversation,
+    ) -> Watch {
+        let after = named(wants.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
+        let (gateway, out) = (Arc::clone(&stream.gateway), stream.out.clone());
+        let changes = gateway.client.watch(keys).after(after);
+        Watch {
+            id,
+            gateway,
+            out,
+            wants,
+            changes,
+            events: Vec::new(),
+            after,
+            known: after,
+            told: after.min(now),
+        }
+    }
+
+    pub(super) async fn run(mut self, now: Revision, mut orders: mpsc::Receiver<Order>) {
+        if self.tell_past(now).await.is_err() {
+            return;
+        }
+        let mut is_paused = false;
+        let mut quiet = Instant::now() + QUIET;
+        loop {
+            let ended = tokio::select! {
+                order = orders.recv() => match order {
+                    Some(Order::Pause(upto, told)) => {
+                        is_paused = true;
+                        let ended = self.reach(upto).await;
+                        let _gone = told.send(self.told);
+                        ended
+                    }
+                    Some(Order::GoOn) => {
+                        is_paused = false;
+                        self.tell_all().await
+                    }
+                    Some(Order::End) => {
+                        let _gone = self.answer(WatchResponse { canceled: true, ..self.empty() }).await;
+                        return;
+                    }
+                    None => return,
+                },
+                changes = self.changes.some(false), if !is_paused => {
+                    quiet = Instant::now() + QUIET;
+                    self.take(changes).await
+                }
+                () = sleep_until(quiet), if !is_paused && self.wants.progress_notify => {
+                    quiet = Instant::now() + QUIET;
+                    self.notify().await
+                }
+            };
+            if ended.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Tells what was before `now`: together, unless it is much.
+    async fn tell_past(&mut self, now: Revision) -> Result<(), Over> {
+        if self.wants.start_revision == 1 {
+            // Nothing changed there, so only a list tells whether it was compacted.
+            let first = self.gateway.client.list(Keys::none()).at(Revision::ZERO).next().await;
+            self.add(first.map(|_| Vec::new())).await?;
+        }
+        for _ in 0..PARTS {
+            if self.known < now {
+                let changes = self.changes.some(true).await;
+                self.add(changes).await?;
+            }
+        }
+        self.tell_all().await
+    }
+
+    /// Tells changes that have come.
+    async fn take(&mut self, changes: Result<Vec<Event>, CallError>) -> Result<(), Over> {
+        self.add(changes).await?;
+        self.tell_all().await
+    }
+
+    async fn add(&mut self, changes: Result<Vec<Event>, CallError>) -> Result<(), Over> {
+        match changes {
+            Ok(events) => self.events.extend(events),
+            Err(CallError::Failed(Failure::Compacted { oldest })) => {
+                let compact_revision = told(oldest);
+                // Its header tells no revision, as nothing was seen.
+                let header = self.empty().header.map(|header| ResponseHeader { revision: 0, ..header });
+                let canceled = WatchResponse { header, canceled: true, compact_revision, ..self.empty() };
+                self.answer(canceled).await?;
+                return Err(Over);
+            }
+            Err(CallError::Failed(Failure::Refused(refusal))) => {
+                let cancel_reason = reason(refusal.into());
+                self.answer(WatchResponse { canceled: true, cancel_reason, ..self.empty() }).await?;
+                return Err(Over);
+            }
+            Err(error) => {
+                let _gone = self.out.send(Err(error.into())).await;
+                return Err(Over);
+            }
+        }
+        self.known = self.changes.place().map_or(self.known, |place| place.revision);
+        Ok(())
+    }
+
+    /// Tells everything up to a revision, and nothing more.
+    async fn reach(&mut self, upto: Revision) -> Result<(), Over> {
+        self.fetch(upto).await?;
+        self.tell(upto).await
+    }
+
+    /// Waits until everything up to a revision has come.
+    async fn fetch(&mut self, upto: Revision) -> Result<(), Over> {
+        while self.known < upto {
+            let changes = self.changes.some(true).await;
+            self.add(changes).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells up to where nothing has changed.
+    async fn notify(&mut self) -> Result<(), Over> {
+        let now = now(&self.gateway.client, Consistency::Linearizable).await;
+        let Some(now) = now.ok().filter(|now| *now >= self.after) else { return Ok(()) };
+        self.fetch(now).await?;
+        let is_quiet = self.events.is_empty();
+        self.tell(self.known).await?;
+        if is_quiet { self.answer(self.empty()).await } else { Ok(()) }
+    }
+
+    /// Tells all that has come. A watch from the future knows nothing of the present.
+    async fn tell_all(&mut self) -> Result<(), Over> {
+        if self.known > self.after { self.tell(self.known).await } else { Ok(()) }
+    }
+
+    /// Tells what has come, up to this revision.
+    async fn tell(&mut self, upto: Revision) -> Result<(), Over> {
+        // The changes of one revision go together.
+        let upto = upto.min(self.known);
+        let count = self.events.partition_point(|event| event.revision <= upto);
+        self.told = self.told.max(upto);
+        let WatchCreateRequest { prev_kv, fragment, .. } = self.wants;
+        let filters: Vec<FilterType> = self.wants.filters().collect();
+        let wanted = |event: &Event| {
+            !filters.contains(if event.after.is_some() { &FilterType::Noput } else { &FilterType::Nodelete })
+        };
+        let events = self.events.drain(..count).filter(wanted).map(|event| written(event, prev_kv));
+        let pieces = cut(events, if fragment { FRAGMENT_BYTES } else { ANSWER_BYTES });
+        // Clients that know fragments put them together, also if they haven't asked for any.
+        let answer = |events| WatchResponse { events, fragment: true, ..self.empty() };
+        let mut answers: Vec<_> = pieces.into_iter().map(answer).collect();
+        let Some(last) = answers.last_mut() else { return Ok(()) };
+        last.fragment = false;
+        self.out.send(Ok(answers)).await.map_err(|_| Over)
+    }
+
+    fn empty(&self) -> WatchResponse {
+        WatchResponse {
+            header: self.gateway.header(self.told),
+            watch_id: self.id,
+            ..WatchResponse::default()
+        }
+    }
+
+    async fn answer(&self, response: WatchResponse) -> Result<(), Over> {
+        self.out.send(Ok(vec![response])).await.map_err(|_| Over)
+    }
+}
+
+/// Cuts changes into pieces of at most so many bytes: between revisions, unless one is longer.
+fn cut(events: impl Iterator<Item = api::Event>, most_bytes: usize) -> Vec<Vec<api::Event>> {
+    let size = |event: &api::Event| event.encoded_len() + 5;
+    let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+    let (mut pieces, mut piece, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for event in events {
+        while !piece.is_empty() && bytes + size(&event) > most_bytes {
+            let earlier = piece.partition_point(|other| revision(other) < revision(&event));
+            let same = if earlier > 0 { piece.split_off(earlier) } else { Vec::new() };
+            pieces.push(std::mem::replace(&mut piece, same));
+            bytes = piece.iter().map(size).sum();
+        }
+        bytes += size(&event);
+        piece.push(event);
+    }
+    pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
+    pieces
+}
+
+/// A change as etcd tells it.
+fn written(event: Event, with_previous: bool) -> api::Event {
+    let Event { revision, key, before, after } = event;
+    let record = |record| key_value(Found { key: key.clone(), record });
+    let prev_kv = before.filter(|_| with_previous).map(record);
+    match after {
+        Some(after) => api::Event { r#type: EventType::Put.into(), kv: Some(record(after)), prev_kv },
+        None => {
+            let kv = KeyValue { key: key.clone(), mod_revision: told(revision), ..KeyValue::default() };
+            api::Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What etcd's clients see while a learner, the leader, the quorum or another gateway is away.
+
+use std::io::Read;
+use std::net::TcpStream;
+
+use futures::stream;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use synod_gateway::api::etcdserverpb::request_op::Request;
+use synod_gateway::api::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchRequest,
+    WatchResponse,
+};
+use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
+use synod_gateway::etcd::Etcd;
+use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
+use synod_tests::{DEADLINE, Daemons};
+use tokio::time::timeout;
+
+use super::servers::{Gateway, Server};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_tells_the_same_without_the_learner_that_saw_it() {
+    let (calm, troubled) =
+        tokio::join!(Daemons::formed("calm", (1, 1, 1)), Daemons::formed("troubled", (1, 1, 2)));
+    let gateways = [Gateway::start(&calm.file), Gateway::start(&troubled.file)];
+    let (one, other) =
+        tokio::try_join!(Etcd::connect(gateways[0].address()), Etcd::connect(gateways[1].address())).unwrap();
+    let ops = |all: Vec<Request>| Vec::from_iter(all.into_iter().map(|one| RequestOp { request: Some(one) }));
+    let put = |key: &'static str| {
+        Request::RequestPut(PutRequest { key: key.into(), prev_kv: true, ..Default::default() })
+    };
+    let delete = |end: &'static str| {
+        Request::RequestDeleteRange(DeleteRangeRequest {
+            key: "a".into(),
+            range_end: end.into(),
+            prev_kv: true,
+        })
+    };
+    let read = || {
+        Request::RequestRange(RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() })
+    };
+    let unless_a = |failure| {
+        let compare = vec![Compare { key: "a".into(), ..Default::default() }];
+        Request::RequestTxn(TxnRequest { compare, success: ops(vec![read()]), failure: ops(failure) })
+    };
+    let rounds = [
+        vec![put("a"), put("b"), put("c")],
+        vec![put("c"), put("d"), read()],
+        vec![delete("b"), delete("c"), unless_a(vec![put("c")]), read()],
+        vec![delete("c"), unless_a(vec![put("c")])],
+    ];
+    // Each round stops the learner that has answered in the round before.
+    for (success, learner) in rounds.into_iter().zip([1, 2, 1, 2]) {
+        let txn = TxnRequest { success: ops(success), ..Default::default() };
+        let ask = async |etcd: &Etcd| {
+            let answer: TxnResponse = etcd.ask("/etcdserverpb.KV/Txn", txn.clone()).await.unwrap();
+            (answer.header.unwrap().revision, answer.responses)
+        };
+        let pid = Pid::from_raw(troubled.pids()[&NodeId::from(LearnerId(learner))] as i32).unwrap();
+        kill_process(pid, Signal::STOP).unwrap();
+        assert_eq!(ask(&other).await, ask(&one).await);
+        kill_process(pid, Signal::CONT).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
+    let mut daemons = Daemons::formed("gateway-alone", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let mut silent = TcpStream::connect(gateway.address()).unwrap();
+    let etcd = Etcd::connect(gateway.address()).await.unwrap();
+    let health: HealthCheckResponse = etcd.ask("/grpc.health.v1.Health/Check", ()).await.unwrap();
+    assert_eq!(health.status, 1);
+    let create = json!({"create_request": {"key": "a"}});
+    let mut patient = gateway.open("watch", create.clone());
+    assert_eq!(patient.next().unwrap()["result"]["created"], true);
+    let hasty = etcd.stream::<WatchRequest, WatchResponse>("/etcdserverpb.Watch/Watch", stream::pending());
+    let mut hasty = hasty.await.unwrap();
+    daemons.kill(ProposerId(1));
+    assert_eq!(
+        timeout(DEADLINE, hasty.message()).await.unwrap().unwrap_err().message(),
+        "etcdserver: no leader"
+    );
+
+    daemons.kill(AcceptorId(1));
+    let page = |path: &str| {
+        ureq::get(format!("http://{}{path}", gateway.address())).call().ok()?.body_mut().read_to_string().ok()
+    };
+    assert!(page("/health").is_none() && page("/health?serializable=true").is_some());
+    assert!(page("/metrics").unwrap().contains("\netcd_server_has_leader 0\n"));
+    assert_eq!(gateway.ask("maintenance/status", json!({}))["errors"], json!(["etcdserver: no leader"]));
+    let mut new = gateway.open("watch", json!([create, create]));
+    for _ in 0..2 {
+        assert_eq!(new.next().unwrap()["result"]["cancel_reason"], "etcdserver: no leader");
+    }
+    silent.set_read_timeout(Some(DEADLINE)).unwrap();
+    assert_eq!(silent.read(&mut [0]).unwrap(), 0, "a connection that says nothing is closed");
+
+    daemons.start_all();
+    daemons.wait_for("health", async |_| page("/health")).await;
+    gateway.ask("kv/put", json!({"key": "a"}));
+    assert_eq!(patient.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateways_find_each_other_and_forget_one_that_has_ended() {
+    let daemons = Daemons::formed("gateway-members", (1, 1, 2)).await;
+    let one = Gateway::start_with(&daemons.file, &["--advertise-client-urls", "http://0.0.0.0:1"]);
+    let other = Gateway::start_with(&daemons.file, &["--advertise-client-urls", "http://localhost:1"]);
+    let all = [json!([format!("http://{}", one.address())]), json!(["http://localhost:1"])];
+    let lists = |gateway: &Gateway, urls: &[Value]| {
+        let answer = gateway.ask("cluster/member/list", json!({}));
+        answer["members"].as_array()?.iter().map(|member| &member["clientURLs"]).eq(urls).then_some(())
+    };
+    daemons.wait_for("both to list both", async |_| lists(&one, &all).and(lists(&other, &all))).await;
+    drop(other);
+    daemons.wait_for("one to be alone", async |_| lists(&one, &all[..1])).await;
+}

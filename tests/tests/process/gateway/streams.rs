@@ -1,0 +1,115 @@
+//! Several watches in one stream, and answers that are too long for one piece.
+
+use futures::stream;
+use prost::Message;
+use serde_json::json;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::etcdserverpb::{
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
+};
+use synod_gateway::etcd::Etcd;
+use synod_tests::{DEADLINE, Daemons};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::servers::{Gateway, Server};
+
+/// A stream of watches: how to ask, and how to hear the next answer.
+async fn watches(etcd: &Etcd) -> (impl Fn(RequestUnion), impl AsyncFnMut() -> WatchResponse) {
+    let (ask, mut asked) = mpsc::unbounded_channel();
+    let asked = stream::poll_fn(move |context| asked.poll_recv(context));
+    let mut answers = etcd.stream::<_, WatchResponse>("/etcdserverpb.Watch/Watch", asked).await.unwrap();
+    let hear = async move || timeout(DEADLINE, answers.message()).await.unwrap().unwrap().unwrap();
+    (move |one| ask.send(WatchRequest { request_union: Some(one) }).unwrap(), hear)
+}
+
+async fn put(etcd: &Etcd, key: String, bytes: usize) {
+    let put = PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..Default::default() };
+    etcd.ask::<_, PutResponse>("/etcdserverpb.KV/Put", put).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn progress_ends_no_quiet_watch_and_waits_for_none_from_the_future() {
+    let daemons = Daemons::formed("gateway-progress", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let etcd = Etcd::connect(gateway.address()).await.unwrap();
+    let (ask, mut hear) = watches(&etcd).await;
+    for start_revision in [0, 7, -1] {
+        let (key, range_end) = ("a".into(), "b".into());
+        ask(RequestUnion::CreateRequest(WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        }));
+        assert_eq!(hear().await.cancel_reason.ends_with("has been compacted"), start_revision < 0);
+    }
+    for _ in 2..=5 {
+        put(&etcd, "other".into(), 1).await;
+    }
+    gateway.ask("kv/compaction", json!({"revision": 5}));
+    let brief =
+        |answer: WatchResponse| (answer.watch_id, answer.header.unwrap().revision, answer.events.len());
+    ask(RequestUnion::ProgressRequest(Default::default()));
+    assert_eq!(brief(hear().await), (-1, 5, 0));
+    put(&etcd, "a".into(), 1).await;
+    assert_eq!(brief(hear().await), (0, 6, 1));
+    put(&etcd, "a".into(), 1).await;
+    let mut both = [brief(hear().await), brief(hear().await)];
+    both.sort_unstable();
+    assert_eq!(both, [(0, 7, 1), (1, 7, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_answers_come_in_pieces_that_add_up() {
+    const KEYS: usize = 20;
+    let daemons = Daemons::formed("gateway-long", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let etcd = Etcd::connect(gateway.address()).await.unwrap();
+    let key = |number| format!("k{number:02}");
+    for number in 0..KEYS {
+        put(&etcd, key(number), 520 << 10).await;
+    }
+    let range = RangeRequest { key: "k".into(), range_end: "l".into(), limit: 18, ..Default::default() };
+    let whole: RangeResponse = etcd.ask("/etcdserverpb.KV/Range", range.clone()).await.unwrap();
+    assert!(whole.kvs.iter().map(|kv| kv.key.clone()).eq((0..18).map(key)));
+    assert_eq!((whole.count, whole.more, whole.header.unwrap().revision), (20, true, 21));
+    let mut pieces =
+        etcd.stream("/etcdserverpb.KV/RangeStream", stream::iter([range.clone()])).await.unwrap();
+    let mut sum = RangeResponse::default();
+    while let Some(RangeStreamResponse { range_response: Some(piece) }) = pieces.message().await.unwrap() {
+        assert!(sum.header.is_none() && piece.encoded_len() < 4 << 20);
+        sum.merge(&piece.encode_to_vec()[..]).unwrap();
+    }
+    assert!(sum == whole);
+    let text = gateway.ask("kv/range", json!({"key": "k", "range_end": "l", "limit": 18}));
+    assert_eq!(json!([text["kvs"][17]["key"], text["count"], text["more"]]), json!(["k17", "20", true]));
+    let last = RangeRequest { limit: 1, sort_order: 2, ..range };
+    let last: RangeResponse = etcd.ask("/etcdserverpb.KV/Range", last).await.unwrap();
+    assert_eq!((&last.kvs[0].key[..], last.count, last.more), (&b"k19"[..], 20, true));
+
+    let (ask, mut hear) = watches(&etcd).await;
+    for fragment in [true, true, false] {
+        let (key, range_end) = ("k".into(), "l".into());
+        ask(RequestUnion::CreateRequest(WatchCreateRequest {
+            key,
+            range_end,
+            fragment,
+            prev_kv: true,
+            ..Default::default()
+        }));
+        assert!(hear().await.created);
+    }
+    gateway.ask("kv/deleterange", json!({"key": "k", "range_end": "l"}));
+    for _ in 0..3 {
+        let (mut watch, mut events) = (None, 0);
+        while events < KEYS {
+            let piece = hear().await;
+            assert_eq!(*watch.get_or_insert(piece.watch_id), piece.watch_id, "another answer is between");
+            assert!(piece.encoded_len() <= 4 << 20);
+            events += piece.events.len();
+            assert_eq!(piece.fragment, events < KEYS);
+        }
+    }
+}
