@@ -3,6 +3,7 @@
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
 #                                           patroni kubernetes)
+#   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 # Needs Debian's packages etcd-client, python3-venv, golang-1.19-go, golang-etcd-server-dev and postgresql, and for Kubernetes its server's
 # programs, which conda-forge has as kubernetes-server. What the suites print is kept in cargo's target directory.
 set -euo pipefail
@@ -20,14 +21,14 @@ fail() {
 
 command -v etcdctl >/dev/null || fail "etcdctl not found; install Debian's package etcd-client, then run this again"
 
-"$root/scripts/build.sh" release synod-{acceptor,proposer,learner,supervisor,gateway} >/dev/null
+bin=$(realpath "${BIN:-$("$root/scripts/build.sh" release synod-{acceptor,proposer,learner,supervisor,gateway})}")
 mkdir -p "$work"
 
 # Starts a new cluster with this command, since some suites count all keys. Its clients connect at port 2379.
 server=
 start() {
     rm -rf "$work/data"
-    "$target/release/$@" --data-dir "$work/data" >"$work/server.log" 2>&1 &
+    "$bin/$@" --data-dir "$work/data" >"$work/server.log" 2>&1 &
     server=$!
     until grep -q "^ready to serve" "$work/server.log"; do
         kill -0 "$server" 2>/dev/null || fail "the cluster doesn't start; $work/server.log tells why"
@@ -52,7 +53,7 @@ mkdir -p "$work/bin"
 ln -sf "$(command -v etcdctl)" "$work/bin/etcdctl"
 cat >"$work/bin/etcd" <<END
 #!/usr/bin/env bash
-exec "$target/release/synod-gateway" --like-etcd "\$@" \
+exec "$bin/synod-gateway" --like-etcd "\$@" \
     > >(sed -u 's/^ready to serve.*/&\npublished\nenabled capabilities for version/') 2>&1
 END
 chmod +x "$work/bin/etcd"
@@ -86,7 +87,7 @@ python() {
 rust() {
     local package result
     mkdir -p "$work/rust"
-    printf '%s\n' '[package]' 'name = "fetch"' '[lib]' 'path = "lib.rs"' '[dependencies]' 'etcd-client = "0.21"' '[workspace]' >"$work/rust/Cargo.toml"
+    printf '%s\n' '[package]' 'name = "fetch"' '[lib]' 'path = "lib.rs"' '[dependencies]' 'etcd-client = "*"' '[workspace]' >"$work/rust/Cargo.toml"
     touch "$work/rust/lib.rs"
     package=$(cargo metadata --quiet --format-version 1 --manifest-path "$work/rust/Cargo.toml" | grep -o '[^"]*/etcd-client-[^"]*/Cargo.toml' | head -1)
     start synod-gateway --like-etcd
@@ -203,12 +204,11 @@ END
     echo "patroni: $rows rows were written while Synod's proposers were killed; then PostgreSQL's leader was killed, and the other took over"
 }
 
-# Kubernetes' own API server, with its controllers: they make pods, and remove them, while Synod's proposers are killed.
+# Kubernetes' API server, controllers and scheduler work under load, while Synod's processes are killed in turns. Then a new API
+# server, which knows only what Synod tells it, must have every object as it was acknowledged.
 kubernetes() {
-    local folder=$work/kubernetes pods=500 asked=0 killed=0 program
-    for program in kube-apiserver kube-controller-manager kubectl; do
-        command -v $program >/dev/null || fail "$program not found; conda-forge has it in kubernetes-server, and kubectl in kubernetes-client"
-    done
+    local folder=$work/kubernetes kinds=(proposer learner acceptor gateway) killed=0 program api load result
+    command -v kube-apiserver >/dev/null || fail "kube-apiserver not found; conda-forge has it in kubernetes-server"
     start synod-supervisor up --cluster "$root/deploy/local.toml"
     rm -rf "$folder"
     mkdir -p "$folder"
@@ -222,27 +222,33 @@ users: [{name: admin, user: {token: admin}}]
 contexts: [{name: synod, context: {cluster: synod, user: admin}}]
 current-context: synod
 END
-    kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --secure-port 6443 --cert-dir "$folder" \
-        --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$folder/accounts.key" \
-        --service-account-signing-key-file "$folder/accounts.key" --service-cluster-ip-range 10.0.0.0/24 \
-        --token-auth-file "$folder/tokens" --authorization-mode RBAC >"$folder/api.log" 2>&1 &
-    clients=($!)
-    kube-controller-manager --kubeconfig "$folder/config" --leader-elect=false \
-        --service-account-private-key-file "$folder/accounts.key" >"$folder/controllers.log" 2>&1 &
-    clients+=($!)
-    kube() { kubectl --kubeconfig "$folder/config" "$@" 2>>"$folder/kubectl.log"; }
-    has_account() { kube get serviceaccount default >/dev/null; }
-    soon has_account
-    kube create deployment web --image web --replicas $pods >/dev/null
-    are() {
-        [ $((asked++ % 5)) != 0 ] || kill_proposer
-        [ "$(kube get pods --no-headers | wc -l)" = "$1" ]
+    is_ready() { curl -skf -o /dev/null -H 'Authorization: Bearer admin' https://127.0.0.1:6443/readyz; }
+    start_api() {
+        # It refuses to advertise loopback. This address is reserved for examples, and nobody calls it.
+        kube-apiserver --etcd-servers http://127.0.0.1:2379 --etcd-compaction-interval 15s --advertise-address 192.0.2.1 \
+            --bind-address 127.0.0.1 --secure-port 6443 --cert-dir "$folder" \
+            --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$folder/accounts.key" \
+            --service-account-signing-key-file "$folder/accounts.key" --service-cluster-ip-range 10.0.0.0/24 \
+            --token-auth-file "$folder/tokens" --authorization-mode RBAC >>"$folder/api.log" 2>&1 &
+        api=$! clients+=($!)
+        soon is_ready
     }
-    soon are $pods
-    kube scale deployment web --replicas 0 >/dev/null
-    soon are 0
+    start_api
+    for program in controller-manager scheduler; do
+        "kube-$program" --kubeconfig "$folder/config" --secure-port 0 >"$folder/$program.log" 2>&1 &
+        clients+=($!)
+    done
+    python3 "$root/scripts/etcd-kubernetes.py" load "$folder/acknowledged" 2>"$folder/load.log" &
+    load=$! clients+=($!)
+    while sleep 2.5 && kill -0 "$load" 2>/dev/null; do
+        program=$(pgrep -o -P "$server" "synod-${kinds[killed % 4]}") && kill -KILL "$program" && killed=$((killed + 1))
+    done
+    wait "$load" || fail "kubernetes: $(tail -1 "$folder/load.log"); $folder has the logs"
+    { kill -KILL "$api" && wait "$api"; } 2>/dev/null || true
+    start_api
+    result=$(python3 "$root/scripts/etcd-kubernetes.py" check "$folder/acknowledged") || fail "kubernetes: $folder has the logs"
     stop
-    echo "kubernetes: its controllers made $pods pods and removed them, while Synod's proposers were killed $killed times"
+    echo "kubernetes: $result; Synod's processes were killed $killed times"
 }
 
 run() {
