@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs test suites of etcd's clients against Synod, and says what etcd itself reaches. They come from their registries.
+# Runs test suites of etcd's clients against Synod. They come from their registries. etcd-excused.txt names the tests that may fail.
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
 #                                           patroni kubernetes)
@@ -58,6 +58,18 @@ exec "$bin/synod-gateway" --like-etcd "\$@" \
 END
 chmod +x "$work/bin/etcd"
 
+# Tells a suite's result, and those of its failed tests that have no excuse. Then this script fails.
+status=0
+judge() {
+    local result=$1
+    shift
+    echo "$result"
+    [[ $result =~ [1-9][0-9]*\ passed ]] || status=1
+    if printf '%s\n' "$@" | grep -vE -f <(grep '^[^#]' "$root/scripts/etcd-excused.txt") | sed -n 's/^./  FAILED: &/p' | grep .; then
+        status=1
+    fi
+}
+
 # Programs in Python, from their registry. Debian's own Python can be run by every user.
 python_packages() {
     [ -x "$work/venv/bin/pip" ] || /usr/bin/python3 -m venv "$work/venv" ||
@@ -70,17 +82,17 @@ python() {
     local name=$1 tests=$2 etcd=$3 result
     shift 3
     if [ ! -x "$work/venv/bin/pytest" ]; then
-        python_packages pytest pytest-cov pytest-timeout pytest-asyncio pytest-mock oslotest 'hypothesis<6' mock tenacity six \
+        python_packages pytest pytest-cov pytest-timeout pytest-asyncio pytest-mock oslotest 'hypothesis<6' mock 'tenacity<7' six \
             testtools etcd3gw aetcd grpcio
     fi
     if ! ls -d "$work/$name"-*/ >/dev/null 2>&1; then
-        (cd "$work" && venv/bin/pip download -q --no-binary :all: --no-deps "$name" && tar xf "$name"-*.tar.gz)
+        (cd "$work" && venv/bin/pip download -q --no-binary "$name" --no-deps "$name" && tar xf "$name"-*.tar.gz)
     fi
     start synod-gateway --like-etcd
     result=$(cd "$work/$name"-*/ && env "$@" "$work/venv/bin/pytest" -q --timeout 30 -p no:cacheprovider "$tests" 2>&1 |
         tee "$work/$name.log" | tail -1) || true
     stop
-    echo "$name: $result; etcd itself: $etcd ($work/$name.log)"
+    judge "$name: $result; etcd itself: $etcd ($work/$name.log)" $(sed -nE 's/^(FAILED|ERROR) [^ ]*::([^ ]*).*/\2/p' "$work/$name.log")
 }
 
 # The tests of the client library in Rust, which come with its package.
@@ -96,13 +108,13 @@ rust() {
     result=$(CARGO_TARGET_DIR=$work/rust/target cargo test --no-fail-fast --manifest-path "$package" --tests -- --test-threads 1 2>&1 |
         tee "$work/rust.log" | awk '/^test result/ { passed += $4; failed += $6 } END { print passed " passed, " failed " failed" }') || true
     stop
-    echo "etcd-client: $result; etcd itself: 23 of 23 ($work/rust.log)"
+    judge "etcd-client: $result; etcd itself: 23 of 23 ($work/rust.log)" $(sed -nE 's/^---- (.*::)?(.*) stdout.*/\2/p' "$work/rust.log")
 }
 
-# A suite of etcd's own, in Go: its name, its package, its tests, and what etcd reaches. Each test is a process, and
+# A suite of etcd's own, in Go: its name, its package, and its tests. Each test is a process, and
 # has a cluster of its own.
 go_suite() {
-    local name=$1 package=$2 tests=$3 etcd=$4 sources=/usr/share/gocode/src/go.etcd.io/etcd go=/usr/lib/go-1.19/bin/go
+    local name=$1 package=$2 tests=$3 sources=/usr/share/gocode/src/go.etcd.io/etcd go=/usr/lib/go-1.19/bin/go
     [ -x "$go" ] && [ -d "$sources" ] || fail "install Debian's packages golang-1.19-go and golang-etcd-server-dev"
     # Their cluster is replaced by ours: what it does in its own way, theirs does under another name.
     sed -E 's/^func (NewClusterV3|\(c \*ClusterV3\) Terminate|\(c \*cluster\) WaitLeader|\(m \*member\) (Close|Restart|Terminate))\(/&INSIDE/
@@ -115,15 +127,16 @@ go_suite() {
     [ "$name" != e2e ] || flags=(-bin-dir "$work/bin" -cert-dir "$sources/integration/fixtures")
     : >"$work/$name.log"
     for one in $("$work/$name.test" "${flags[@]}" -test.list "$tests" | grep ^Test); do
-        if (cd "$sources/$package" && OUTSIDE=$work/bin/etcd timeout 60 "$work/$name.test" "${flags[@]}" \
+        mkdir -p "$work/$name.data"
+        if (cd "$sources/$package" && TMPDIR=$work/$name.data OUTSIDE=$work/bin/etcd timeout 60 "$work/$name.test" "${flags[@]}" \
             -test.run "^$one\$") >>"$work/$name.log" 2>&1; then
             passed=$((passed + 1))
         else
             failed+=("$one")
         fi
+        rm -rf "$work/$name.data" 2>/dev/null || true
     done
-    echo "$name: $passed passed, ${#failed[@]} failed; etcd itself: $etcd ($work/$name.log)"
-    [ ${#failed[@]} = 0 ] || printf '  failed: %s\n' "${failed[@]}"
+    judge "$name: $passed passed, ${#failed[@]} failed ($work/$name.log)" "${failed[@]}"
 }
 
 # Waits until a command succeeds.
@@ -258,10 +271,10 @@ run() {
     etcd-client) rust ;;
     etcd3gw) python etcd3gw etcd3gw/tests "39 of 39" TOOZ_TEST_HTTP_URL=http://localhost:2379 TOOZ_TEST_ETCD_PORT=2379 ;;
     aetcd) python aetcd tests/integration "61 of 61" TEST_ETCD_HTTP_URL=http://localhost:2379 ;;
-    etcd3) python etcd3 tests "79 of 82" PYTHON_ETCD_HTTP_URL=http://localhost:2379 ;;
-    clientv3) go_suite clientv3 clientv3/integration . "113 of 125" ;;
-    integration) go_suite integration integration '^TestV3' "101 of 123" ;;
-    e2e) go_suite e2e tests/e2e '^TestCtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role)' "133 of 133" ;;
+    etcd3) python etcd3 tests "79 of 82" PYTHONPATH=etcd3 PYTHON_ETCD_HTTP_URL=http://localhost:2379 ;;
+    clientv3) go_suite clientv3 clientv3/integration . ;;
+    integration) go_suite integration integration '^TestV3' ;;
+    e2e) go_suite e2e tests/e2e '^TestCtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role)' ;;
     *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, patroni and kubernetes" ;;
     esac
 }
@@ -270,3 +283,4 @@ run() {
 for name in "$@"; do
     run "$name"
 done
+exit $status

@@ -23,9 +23,13 @@ var servers = map[*ClusterV3]*exec.Cmd{}
 func NewClusterV3(t testing.TB, cfg *ClusterConfig) *ClusterV3 {
 	cfg.UseGRPC = true
 	clus := &ClusterV3{cluster: NewClusterByConfig(t, cfg)}
-	first := clus.Members[0]
+	// Not in a member's directory: that is removed when the member ends.
+	data, err := os.MkdirTemp("", "outside")
+	if err != nil {
+		t.Fatal(err)
+	}
 	address, peer := free(t), "http://"+free(t)
-	server := exec.Command(os.Getenv("OUTSIDE"), "--name", "m", "--data-dir", first.DataDir+"/outside",
+	server := exec.Command(os.Getenv("OUTSIDE"), "--name", "m", "--data-dir", data,
 		"--listen-client-urls", "http://"+address, "--advertise-client-urls", "http://"+address,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "m="+peer)
 	// It ends with this test, however that ends.
