@@ -16,6 +16,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use sha2::{Digest, Sha256};
 use synod_console::{Stop, eprintln, log, println};
 use synod_gateway::settings::Settings;
 use synod_gateway::{Door, Port, VERSION, ready};
@@ -40,6 +41,8 @@ const SOON: Duration = Duration::from_millis(20);
 const REREAD: Duration = Duration::from_secs(2);
 /// The age at which the certificates of the member's own processes are made anew.
 const RENEW: Duration = Duration::from_secs(24 * 60 * 60);
+/// What stands before the 32 bytes of a private key in a file (RFC 8410, 7).
+const ED25519_KEY: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The arguments for etcd, if the first one says so, or this program is called `etcd`.
 pub(crate) fn asked(mut arguments: impl Iterator<Item = String>) -> Option<Vec<String>> {
@@ -136,8 +139,16 @@ impl Member {
         Ok((member, ports))
     }
 
+    /// A lone member draws an authority, so its processes let nobody else in. Several derive one
+    /// from their flags: as etcd's `--peer-auto-tls`, that encrypts, and keeps nobody out.
     fn certify_processes(&self) -> Result<()> {
         if let Protection::Tls(directory) = &self.cluster.protection {
+            if self.cluster.acceptors.len() > 1 {
+                let seed = Sha256::digest(self.flags.get("initial-cluster-token").unwrap_or_default());
+                let key = rcgen::KeyPair::try_from([ED25519_KEY, &seed[..]].concat())?;
+                DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+                write(&directory.join(certificates::AUTHORITY_KEY), &key.serialize_pem())?;
+            }
             certificates::make(&self.cluster, directory, SystemTime::now())?;
         }
         Ok(())

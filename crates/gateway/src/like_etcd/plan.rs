@@ -60,13 +60,15 @@ pub(super) fn cluster_file(flags: &Flags, earlier: Option<&Cluster>) -> Result<(
     let own = members.iter().position(|(listed, _)| *listed == name(flags));
     let own = own.with_context(|| format!("--initial-cluster has no member called {:?}", name(flags)))?;
     let listened = flags.urls("listen-peer-urls", &members[own].1)?;
-    let wishes = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls"];
-    let is_encrypted = wishes.iter().any(|wish| flags.is_on(&format!("peer-{wish}")))
+    let wishes = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
+    let has_certificates = wishes.iter().any(|wish| flags.is_on(wish));
+    let is_encrypted = has_certificates
+        || flags.is_on("peer-auto-tls")
         || members.iter().map(|(_, at)| at).chain(&listened).any(|at| is_https(at));
     let mut ports: Vec<String> = members.iter().map(|(_, at)| port(at).into()).collect();
     if members.len() > 1 {
         let advice = "start Synod's daemons for that (deploy/docs/install.md)";
-        ensure!(!is_encrypted, "several members can't use etcd's peer certificates: {advice}");
+        ensure!(!has_certificates, "several members can't use etcd's peer certificates: {advice}");
         for (_, at) in &members {
             ensure!(is_own_host(address(at)), "--initial-cluster: {at} is on another host: {advice}");
             ensure!(port(at) != "0", "--initial-cluster: the other members can't find {at}: name a port");
@@ -77,7 +79,6 @@ pub(super) fn cluster_file(flags: &Flags, earlier: Option<&Cluster>) -> Result<(
         ports[0] = port(&listened[0]).into();
     }
     let mut text = "name = \"like-etcd\"\n".to_string();
-    // A lone member has no peers. With an authority of its own, its processes let nobody else in.
     if is_encrypted {
         writeln!(text, "tls = {OWN_KEYS:?}")?;
     }
@@ -178,7 +179,7 @@ mod tests {
         for (line, words) in [
             ("--name a --initial-cluster a=http://localhost:1,b=http://10.0.0.1:2380", "another host"),
             (
-                "--name a --initial-cluster a=http://localhost:1,b=http://localhost:2 --peer-auto-tls",
+                "--name a --initial-cluster a=http://localhost:1,b=http://localhost:2 --peer-key-file k",
                 "peer certificates",
             ),
             ("--name a --initial-cluster b=http://127.0.0.1:2380", "no member called"),

@@ -261,7 +261,9 @@ fn three_members_start_with_etcds_flags() {
     let start = |name: &str, number: usize| {
         let data = folder.join(name);
         let flags = ["--name", name, "--initial-cluster", &all, "--listen-client-urls", &urls[number + 3]];
-        let flags = [&flags[..], &["--snapshot-count=5", "--data-dir", data.to_str().unwrap()]].concat();
+        let flags =
+            [&flags[..], &["--snapshot-count=5", "--peer-auto-tls", "--data-dir", data.to_str().unwrap()]]
+                .concat();
         Gateway::like_etcd(&flags)
     };
     let members = std::thread::scope(|scope| {
