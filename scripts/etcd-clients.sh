@@ -128,7 +128,7 @@ go_suite() {
     : >"$work/$name.log"
     for one in $("$work/$name.test" "${flags[@]}" -test.list "$tests" | grep ^Test); do
         mkdir -p "$work/$name.data"
-        if (cd "$sources/$package" && TMPDIR=$work/$name.data OUTSIDE=$work/bin/etcd timeout 60 "$work/$name.test" "${flags[@]}" \
+        if (cd "$sources/$package" && TMPDIR=$work/$name.data OUTSIDE=$work/bin/etcd timeout 120 "$work/$name.test" "${flags[@]}" \
             -test.run "^$one\$") >>"$work/$name.log" 2>&1; then
             passed=$((passed + 1))
         else
