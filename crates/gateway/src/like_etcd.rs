@@ -164,7 +164,7 @@ impl Member {
             while !door.has_leader() {
                 sleep(SOON).await;
             }
-            log::announce(ready(&door.addresses()));
+            log::announce(ready(&door.addresses));
             synod_console::ready();
             self.keep_certified().await
         };

@@ -11,8 +11,8 @@ use futures::future::select_all;
 use synod_client::Options;
 use synod_console::{eprintln, files};
 use synod_protocol::Cluster;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -56,7 +56,9 @@ type Taken = (std::net::TcpStream, Arc<Port>);
 pub struct Door {
     /// The address of the first port.
     pub address: String,
-    listeners: Vec<(TcpListener, Arc<Port>)>,
+    /// The addresses of all ports for clients.
+    pub addresses: Vec<String>,
+    listeners: Mutex<Vec<(synod_link::Port, Arc<Port>)>>,
     members: Arc<Members>,
     survey: JoinSet<()>,
     to: Vec<mpsc::UnboundedSender<Taken>>,
@@ -81,13 +83,23 @@ impl Door {
         let mut listeners = Vec::new();
         for port in ports {
             settings.host_whitelist.push(port.address.clone());
-            listeners.push((TcpListener::bind(&port.address).await?, Arc::new(port)));
+            listeners.push((synod_link::Port::open(&port.address).await?, Arc::new(port)));
         }
         let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
-        let (bound, logins) = (first.local_addr()?, Arc::default());
+        let (bound, logins) = (first.address(), Arc::default());
         let members = Arc::new(Members::new(cluster, scheme(&port.cluster), bound, settings).await);
         let (address, (survey, to, threads)) = (bound.to_string(), Default::default());
-        let mut door = Door { address, listeners, members: Arc::clone(&members), survey, to, threads };
+        let open = listeners.iter().filter(|(_, port)| !port.only_health);
+        let addresses = open.map(|(listener, _)| listener.address().to_string()).collect();
+        let mut door = Door {
+            address,
+            addresses,
+            listeners: Mutex::new(listeners),
+            members: Arc::clone(&members),
+            survey,
+            to,
+            threads,
+        };
         for number in 0..thread::available_parallelism()?.get() {
             door.start(number, cluster.clone(), Arc::clone(&members), Arc::clone(&logins))?;
         }
@@ -136,21 +148,16 @@ impl Door {
         unreachable!("there is a thread")
     }
 
-    /// The addresses of all ports for clients.
-    pub fn addresses(&self) -> Vec<String> {
-        let open = self.listeners.iter().filter(|(_, port)| !port.only_health);
-        open.filter_map(|(listener, _)| Some(listener.local_addr().ok()?.to_string())).collect()
-    }
-
     /// False once the cluster has been without a leader for some seconds.
     pub fn has_leader(&self) -> bool {
         self.members.survey.has_leader()
     }
 
     async fn accept(&self) -> (io::Result<TcpStream>, Arc<Port>) {
+        let mut listeners = self.listeners.lock().await;
         let (taken, at, _) =
-            select_all(self.listeners.iter().map(|(listener, _)| Box::pin(listener.accept()))).await;
-        (taken.map(|(stream, _)| stream), Arc::clone(&self.listeners[at].1))
+            select_all(listeners.iter_mut().map(|(listener, _)| Box::pin(listener.accept()))).await;
+        (taken.map(|(stream, _)| stream), Arc::clone(&listeners[at].1))
     }
 
     /// Ends all sessions in the cluster, and then the threads.
