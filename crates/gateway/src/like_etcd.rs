@@ -66,7 +66,6 @@ pub(crate) async fn run(arguments: Vec<String>) -> Result<()> {
         return Ok(());
     }
     let (member, ports) = Member::prepare(&arguments).context("nothing was started")?;
-    log::detach();
     let mut asked = Stop::listen()?;
     let program =
         std::env::current_exe().context("cannot find this executable")?.with_file_name("synod-supervisor");

@@ -65,8 +65,17 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended =
         runtime.map_err(anyhow::Error::from).and_then(|runtime| match like_etcd::asked(std::env::args()) {
-            Some(arguments) => runtime.block_on(like_etcd::run(arguments)),
-            None => runtime.block_on(run(Flags::parse())),
+            Some(arguments) => {
+                log::detach();
+                runtime.block_on(like_etcd::run(arguments))
+            }
+            None => {
+                let flags = Flags::parse();
+                if flags.command.is_none() {
+                    log::detach();
+                }
+                runtime.block_on(run(flags))
+            }
         });
     let code = match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -85,9 +94,6 @@ fn main() -> ExitCode {
 }
 
 async fn run(flags: Flags) -> Result<()> {
-    if flags.command.is_none() {
-        log::detach();
-    }
     let cluster = flags.cluster.load(&[])?;
     let mut asked = Stop::listen()?;
     if flags.lifeline {
