@@ -13,12 +13,14 @@ pub(crate) struct Admission {
     passed: AtomicU64,
     /// `passed` may rise to this number. The driver raises it.
     allowed: AtomicU64,
+    /// How often another cluster has taken the place of the one that the driver knew.
+    history: AtomicU64,
 }
 
 impl Admission {
     /// The driver has room for `room` writes.
     pub(crate) fn new(room: u64) -> Admission {
-        Admission { passed: AtomicU64::new(0), allowed: AtomicU64::new(room) }
+        Admission { passed: AtomicU64::new(0), allowed: AtomicU64::new(room), history: AtomicU64::new(0) }
     }
 
     /// Whether one more write may be passed on; counts it if so.
@@ -26,6 +28,15 @@ impl Admission {
         let allowed = self.allowed.load(Ordering::Relaxed);
         let next = |passed| (passed < allowed).then_some(passed + 1);
         self.passed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+    }
+
+    /// A number that changes when revisions are counted anew.
+    pub(crate) fn history(&self) -> u64 {
+        self.history.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn begin_history(&self) {
+        self.history.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The driver has taken in `taken` writes since it began, and has room for `room` more.

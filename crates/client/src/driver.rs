@@ -15,7 +15,7 @@ use synod_protocol::command::Operation;
 use synod_protocol::hello::Members;
 use synod_protocol::message::{Consistency, Keys, ToClient};
 use synod_protocol::rights::Actor;
-use synod_protocol::{ClientId, Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ pub(crate) enum Request {
 
 #[derive(Debug)]
 enum Event {
-    Up(Outbox),
+    Up(Outbox, Option<ClusterId>),
     Message(ToClient),
     /// The peer has answered [`Effect::Ask`].
     Answer,
@@ -91,6 +91,8 @@ pub(crate) struct Driver {
     asks: Option<oneshot::Receiver<Option<Members>>>,
     /// When that was last asked.
     asked_at: Option<Instant>,
+    /// The cluster that has answered last.
+    id: Option<ClusterId>,
     session: Session<Ticket>,
     start: Instant,
     connections: BTreeMap<NodeId, Connection>,
@@ -124,6 +126,7 @@ impl Driver {
             session,
             file: Arc::clone(&cluster),
             cluster,
+            id: None,
             asks: None,
             asked_at: None,
             start: Instant::now(),
@@ -215,8 +218,12 @@ impl Driver {
             return ignore_closed_connection(node);
         };
         match event {
-            Event::Up(outbox) => {
+            Event::Up(outbox, id) => {
                 connection.outbox = Some(outbox);
+                if id.is_some_and(|id| self.id.replace(id).is_some_and(|known| known != id)) {
+                    self.admission.begin_history();
+                    self.session.on_other_cluster(now);
+                }
                 self.session.on_link_up(node, now);
             }
             Event::Message(message) => self.session.on_message(node, message, now),
@@ -342,7 +349,7 @@ async fn connect([file, cluster]: [Arc<Cluster>; 2], node: NodeId, number: u64, 
             if link.hello.known.0 > cluster.members {
                 let _gone = events.send((node, number, Event::OldMembers)).await;
             }
-            match events.send((node, number, Event::Up(link.outbox))).await {
+            match events.send((node, number, Event::Up(link.outbox, link.hello.standing.cluster))).await {
                 Ok(()) => read(link.reader, node, number, &events).await,
                 Err(_) => return,
             }

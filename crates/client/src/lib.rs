@@ -25,6 +25,7 @@ mod list;
 mod outcome;
 mod recipes;
 mod renewing;
+mod restore;
 pub mod session;
 mod users;
 mod watch;

@@ -53,9 +53,10 @@ pub enum Failure {
     #[error("refused: {0}; nothing was done")]
     Refused(#[from] Refusal),
     /// What was asked for is older than what any learner remembers.
-    #[error("that revision is too old: the oldest that a learner remembers is {oldest}; nothing was done")]
+    #[error("{}", forgotten(*.oldest))]
     Compacted {
-        /// The oldest revision that can be read.
+        /// The oldest revision that can be read. 0 if a watch comes from another history: the
+        /// cluster was restored, or formed anew.
         oldest: Revision,
     },
     /// There is no such revision yet.
@@ -64,6 +65,18 @@ pub enum Failure {
     /// The client was closed.
     #[error("this client is closed: nothing was done")]
     Closed,
+}
+
+fn forgotten(oldest: Revision) -> String {
+    if oldest == Revision::ZERO {
+        return "this is another history: the cluster was restored or formed anew since that revision; list the keys again, and watch from there".into();
+    }
+    format!("that revision is too old: the oldest that a learner remembers is {oldest}; nothing was done")
+}
+
+impl Failure {
+    /// How a watch ends whose revisions are those of another cluster.
+    pub const OTHER_HISTORY: Failure = Failure::Compacted { oldest: Revision::ZERO };
 }
 
 fn because(trouble: Option<&str>) -> String {

@@ -15,7 +15,7 @@ use crate::session::Question;
 ///
 /// A slow watch takes no memory in the cluster. But learners remember only so many changes. A
 /// client that falls further behind is told [`Failure::Compacted`]: then list the keys, and watch
-/// from that list's revision on.
+/// from that list's revision on. So is a client whose cluster was restored meanwhile.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -28,11 +28,21 @@ pub struct Watch {
     answer: Option<oneshot::Receiver<Ended>>,
     /// Whether it comes even if nothing changes.
     at_once: bool,
+    /// The history to which `after` belongs.
+    history: u64,
 }
 
 impl Watch {
     pub(crate) fn new(client: Client, keys: Keys) -> Watch {
-        Watch { client, keys, after: None, events: VecDeque::new(), answer: None, at_once: false }
+        Watch {
+            history: client.admission.history(),
+            client,
+            keys,
+            after: None,
+            events: VecDeque::new(),
+            answer: None,
+            at_once: false,
+        }
     }
 
     /// All changes after that revision. After that of a list, none is missed.
@@ -74,6 +84,7 @@ impl Watch {
         }
         let mut list = self.client.list(self.keys.clone()).limit(0);
         list.next().await?;
+        self.history = self.client.admission.history();
         let now = list.revision().unwrap_or(Revision::ZERO);
         self.after = Some(Place { revision: now, more: 0 });
         Ok(now)
@@ -139,6 +150,9 @@ impl Watch {
         self.at_once = at_once;
         let answer = match &mut self.answer {
             Some(answer) => answer,
+            None if self.history != self.client.admission.history() => {
+                return Err(Failure::OTHER_HISTORY.into());
+            }
             None => {
                 let after = self.after.unwrap_or_default();
                 let watch = message::Watch { id: 0, keys: self.keys.clone(), after, at_once };
@@ -147,6 +161,9 @@ impl Watch {
         };
         let ended = answer.await.unwrap_or(Err(Failure::Closed.into()));
         self.answer = None;
+        if self.history != self.client.admission.history() {
+            return Err(Failure::OTHER_HISTORY.into());
+        }
         let Told::Changes(events, upto) = ended?.value else { return Ok(Vec::new()) };
         self.after = Some(upto);
         Ok(events)

@@ -4,7 +4,7 @@
 //! * Keys on disk, for data larger than memory: [`stores`] manages LSM trees, one of which has the
 //!   state. [`DiskStorage`] implements [`Storage`](synod_store::Storage) with fjall's LSM tree.
 //!
-//! Both make checkpoints durable by [`CheckpointWriter`].
+//! Both make checkpoints durable by [`CheckpointWriter`]. With both, [`past`] keeps older changes.
 //!
 //! The disk engine writes to disk only in checkpoints. Between them, writes are collected in
 //! memory, in an overlay. A checkpoint freezes the overlay, and the state machine goes on with a
@@ -36,6 +36,7 @@ mod layer;
 mod manifest;
 mod merged;
 mod open;
+pub mod past;
 mod record;
 mod storage;
 pub mod stores;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use crate::{Capacity, Disk, DiskFile, Error};
 
+pub mod folder;
 pub mod read_only;
 
 mod direct;

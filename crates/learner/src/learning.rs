@@ -213,6 +213,22 @@ impl<S: Storage> Learner<S> {
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 
+    /// Answers the reads and looks that have waited for a round, and for slots.
+    pub(crate) fn answer_ready(&mut self, effects: &mut Out) {
+        for (client, look) in self.clients.answer_ready_reads(&self.state) {
+            if !self.watching.on_level((client, look.id), &self.state, effects) {
+                self.looking.answer(
+                    client,
+                    &look,
+                    &mut self.clients,
+                    &self.watching.past,
+                    &self.state,
+                    effects,
+                );
+            }
+        }
+    }
+
     /// Sets the timer if slots are missing. Ends a join if none are.
     pub(crate) fn watch_gap(&mut self, effects: &mut Out) {
         if self.log.gap().is_some() {

@@ -131,7 +131,7 @@ impl<S: Storage> Learner<S> {
             giving: Giving::default(),
             receiving: Receiving::new(),
             looking: Looking::default(),
-            watching: Watching::new(machine.revision(), tuning.history_bytes),
+            watching: Watching::new(&machine, tuning.history_bytes),
             alarm: Alarm::new(applied, machine.chain()),
             state: State {
                 config,
@@ -160,7 +160,7 @@ impl<S: Storage> Learner<S> {
     /// The last checkpoint before the process ends: due or not, if there are slots that aren't
     /// synced.
     pub fn last_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
-        self.checkpoints.begin(&mut self.state)
+        self.checkpoints.begin(&mut self.state).inspect(|it| self.watching.past.close_page(it.image.chain()))
     }
 
     /// Whether a checkpoint is being made durable.
@@ -285,9 +285,10 @@ impl<S: Storage> Role for Learner<S> {
                 self.looking.on_look(from, look, &mut self.clients, past, state, effects);
             }
             (ToLearner::Watch(watch), NodeId::Client(from)) => {
-                self.watching.on_watch(from, watch, &self.clients.acting, state, effects);
+                self.watching.on_watch(from, watch, &mut self.clients, state, effects);
             }
             (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.watching.stop_waiting((from, id)),
+            (ToLearner::Recall(recall), NodeId::Client(from)) => self.on_recall(from, recall, effects),
             (ToLearner::ActsFor(actor), NodeId::Client(from)) => self.clients.acting.begin(from, actor),
             (ToLearner::Forward(propose), NodeId::Client(from)) => {
                 self.clients.on_forward(from, propose, state, effects);
@@ -312,6 +313,7 @@ impl<S: Storage> Role for Learner<S> {
                 | ToLearner::Look(_)
                 | ToLearner::Watch(_)
                 | ToLearner::Unwatch { .. }
+                | ToLearner::Recall(_)
                 | ToLearner::ActsFor(_)
                 | ToLearner::Forward(_)
                 | ToLearner::Status { .. },
@@ -361,10 +363,7 @@ impl<S: Storage> Role for Learner<S> {
     fn end_of_batch(&mut self, effects: &mut Out) {
         self.watch_gap(effects);
         self.checkpoints.watch_room(effects);
-        for (client, look) in self.clients.answer_ready_reads(&self.state) {
-            let past = &self.watching.past;
-            self.looking.answer(client, &look, &mut self.clients, past, &self.state, effects);
-        }
+        self.answer_ready(effects);
         self.clients.reads.go_on(&self.state, effects);
         self.clients.count_leases(&self.state, effects);
         // When clients begin to wait for this learner, tell the proposers at once.

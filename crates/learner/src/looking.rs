@@ -15,11 +15,13 @@ use synod_protocol::command::Record;
 use synod_protocol::message::{Consistency, Found, Granted, Keys, Part, Query, Shown, Sight, ToClient, Want};
 use synod_protocol::role::Delay;
 use synod_protocol::{ClientId, LeaseId, Revision};
+use synod_store::past::Undoing;
 use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, needs_to_look};
 
 use crate::clients::{Clients, answers};
 use crate::expiry::{Idle, LEASE_SWEEP_MS};
 use crate::state::State;
+use crate::watching::{quiet_until, unread};
 use crate::{Out, Timer};
 
 /// Keys in one part, at most, if only keys or their number are wanted; also leases.
@@ -30,6 +32,8 @@ const RECORDS: u64 = 1_000;
 const RECORD_BYTES: usize = 64;
 /// Snapshots that are kept at once.
 const KEPT: usize = 4;
+/// Chunks of the past that are read for one question about an older revision.
+const SLICE_CHUNKS: u64 = 16;
 
 /// The keys as they were at a revision.
 #[derive(Clone)]
@@ -46,6 +50,7 @@ struct Moment<S: Storage> {
 #[derive(Clone)]
 pub(crate) struct Looking<S: Storage> {
     kept: VecDeque<Moment<S>>,
+    undoing: Undoing,
 }
 
 impl<S: Storage> Looking<S> {
@@ -106,12 +111,12 @@ impl<S: Storage> Looking<S> {
             let undone = Undone::new();
             return Sight::Part(part(look, revision, &moment.keys, &moment.leases, undone, most_bytes));
         }
-        let Some(undone) = past.undo(&look.keys, revision) else {
-            return Sight::Elsewhere { oldest: past.first() };
-        };
+        if revision < newest {
+            return self.look_back(look, revision, past, state, effects);
+        }
         let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases());
-        let part = part(look, revision, &keys, leases, undone, most_bytes);
-        if part.next.is_some() && revision == newest {
+        let part = part(look, revision, &keys, leases, Undone::new(), most_bytes);
+        if part.next.is_some() {
             if self.kept.is_empty() {
                 effects.set_timer(Timer::Look, Delay::exactly(state.config.tuning.snapshot_keep_ms));
             }
@@ -123,10 +128,36 @@ impl<S: Storage> Looking<S> {
         Sight::Part(part)
     }
 
+    /// The first part of a range at an older revision.
+    fn look_back(
+        &mut self,
+        look: &Query,
+        revision: Revision,
+        past: &Past,
+        state: &State<S>,
+        effects: &mut Out,
+    ) -> Sight {
+        let tuning = &state.config.tuning;
+        if self.kept.is_empty() {
+            effects.set_timer(Timer::Look, Delay::exactly(tuning.snapshot_keep_ms));
+        }
+        let quiet = quiet_until(past, &look.keys, revision, state);
+        let undone = match self.undoing.undo(past, &look.keys, quiet, SLICE_CHUNKS * tuning.chunk_bytes) {
+            Ok(Some(undone)) => undone,
+            Ok(None) => return Sight::Busy { retry_ms: 1 },
+            Err(why) => return unread(why, past, state),
+        };
+        let mut look = look.clone();
+        look.keys.end = undone.next.clone().or(look.keys.end);
+        let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases());
+        let part = part(&look, revision, &keys, leases, undone.records, tuning.chunk_bytes);
+        Sight::Part(Part { next: part.next.or(undone.next), ..part })
+    }
+
     /// Drops what nobody has asked for since the timer was set.
     pub(crate) fn on_look_timer(&mut self, keep_ms: u64, effects: &mut Out) {
         self.kept.retain_mut(|moment| std::mem::take(&mut moment.asked));
-        if !self.kept.is_empty() {
+        if self.undoing.sweep() || !self.kept.is_empty() {
             effects.set_timer(Timer::Look, Delay::exactly(keep_ms));
         }
     }
@@ -171,7 +202,7 @@ pub(crate) fn tell<S: Storage>(client: ClientId, id: u64, sight: Sight, state: &
 
 impl<S: Storage> Default for Looking<S> {
     fn default() -> Self {
-        Looking { kept: VecDeque::new() }
+        Looking { kept: VecDeque::new(), undoing: Undoing::default() }
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod commands {
     pub(crate) mod background;
+    pub(crate) mod past;
     pub(crate) mod store;
     pub(crate) mod throttle;
 }
@@ -20,6 +21,7 @@ use synod_protocol::role::{Never, Persist};
 use synod_store::{MemoryStorage, Storage};
 
 use commands::background::Background;
+use commands::past::KeptPast;
 use commands::store;
 
 #[derive(Debug, clap::Parser)]
@@ -85,6 +87,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
     // to this one's.
     let id = LearnerId(setup.id);
     let mut config = Config::new(id, synod_daemon::random_u64(), &setup.cluster);
+    let history_bytes = config.tuning.history_bytes;
     match flags.engine {
         Engine::Memory => {
             let seed = synod_daemon::random_u64();
@@ -100,9 +103,11 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
                 );
             }
             warn_of_small_disk(&keeper);
-            let learner = Learner::recovered(config, recovered.machine, recovered.cluster);
+            let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
+            let past =
+                KeptPast::open(&flags.data_dir, &mut learner, history_bytes).map_err(Failure::fatal)?;
             let empty = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
-            setup.run(learner, Background::start(keeper, empty).map_err(Failure::fatal)?)
+            setup.run(learner, Background::start(keeper, past, empty).map_err(Failure::fatal)?)
         }
         Engine::Disk => {
             config.engine = "disk";
@@ -117,9 +122,11 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
                     "set an unusable store aside; the state is fetched from a peer"
                 );
             }
-            let learner = Learner::recovered(config, opened.machine, opened.cluster);
+            let mut learner = Learner::recovered(config, opened.machine, opened.cluster);
+            let past =
+                KeptPast::open(&flags.data_dir, &mut learner, history_bytes).map_err(Failure::fatal)?;
             let empty = move |state: &_| opened.folders.empty(state);
-            setup.run(learner, Background::start(opened.stores, empty).map_err(Failure::fatal)?)
+            setup.run(learner, Background::start(opened.stores, past, empty).map_err(Failure::fatal)?)
         }
     }
 }

@@ -3,39 +3,48 @@
 //! The past is the only source, for changes that are just applied and for older ones. A question
 //! that is answered is forgotten: whoever goes on watching asks again from where the answer ends.
 //! So no queue can grow here, and a client may go on at any learner.
+//!
+//! A restored cluster gives revisions anew that the old one had given. So there, a watch from a
+//! revision that the cluster hasn't reached is one of another history, and ends.
 
+mod recalling;
 mod waiting;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use synod_protocol::command::SessionId;
-use synod_protocol::message::{Event, Keys, Place, Sight, Watch};
+use synod_protocol::message::{Consistency, Event, Keys, Place, Query, Sight, Want, Watch};
 use synod_protocol::rights::Access;
 use synod_protocol::{ClientId, Revision, Value};
-use synod_store::{Change, Need, Past, Results, Storage, Witness};
+use synod_store::past::{Bookmark, Point, Shelf, Unread};
+use synod_store::{Change, Entry, Need, Past, Results, StateMachine, Storage, Witness};
 
-use crate::Out;
 use crate::acting::Acting;
 use crate::attach::Attachments;
-use crate::clients::answers;
+use crate::clients::{Clients, answers};
 use crate::looking::{busy, tell};
 use crate::state::State;
+use crate::{Learner, Out};
 use waiting::{Asked, Waiting};
 
-/// Bytes that a change takes beside its key and values.
-const EVENT_BYTES: usize = 128;
-/// Changes that are looked through for one question.
-const LOOKED_THROUGH: usize = 20_000;
+/// Bytes of changes that are looked through for one question. No answer has more.
+const LOOKED_THROUGH: u64 = 4 << 20;
+/// Chunks in one answer. A watcher that is behind must get more in a turn than writers add.
+const CHUNKS: u64 = 4;
 
 /// What this learner remembers of the past, and who waits for the future.
 #[derive(Clone, Debug)]
 pub(crate) struct Watching {
     pub(crate) past: Past,
     waiting: Waiting,
+    /// Watches that are ahead of this learner, until a read has shown whether it is only behind.
+    ahead: BTreeSet<Asked>,
 }
 
-/// The past is no part of what a learner is: it begins anew after a start.
+/// The past is no part of what a learner is.
 impl PartialEq for Watching {
     fn eq(&self, other: &Self) -> bool {
         self.waiting == other.waiting
@@ -50,9 +59,22 @@ impl Hash for Watching {
     }
 }
 
+impl<S: Storage> Learner<S> {
+    /// From its start on, the learner keeps its past on this shelf.
+    pub fn keep_past_on(&mut self, shelf: Arc<dyn Shelf>, bookmark: Bookmark) {
+        self.watching.past.keep_on(shelf, bookmark);
+    }
+
+    /// The latest changes.
+    pub fn past(&self) -> &Past {
+        &self.watching.past
+    }
+}
+
 impl Watching {
-    pub(crate) fn new(revision: Revision, history_bytes: u64) -> Watching {
-        Watching { past: Past::new(revision, history_bytes), waiting: Waiting::default() }
+    pub(crate) fn new<S: Storage>(machine: &StateMachine<S>, history_bytes: u64) -> Watching {
+        let past = Past::new(Point::behind(machine.applied(), machine.revision()), history_bytes);
+        Watching { past, waiting: Waiting::default(), ahead: BTreeSet::new() }
     }
 
     /// A client asks for the next changes.
@@ -60,7 +82,7 @@ impl Watching {
         &mut self,
         from: ClientId,
         watch: Watch,
-        acting: &Acting,
+        clients: &mut Clients,
         state: &State<S>,
         effects: &mut Out,
     ) {
@@ -73,14 +95,20 @@ impl Watching {
         let quiet = || at_once.then(|| Sight::Changes { events: Vec::new(), upto });
         let sight = if !answers(state) {
             Some(busy(state))
-        } else if let Err(refusal) = acting.check(from, needs(&keys), &state.machine) {
+        } else if let Err(refusal) = clients.acting.check(from, needs(&keys), &state.machine) {
             Some(Sight::Refused(refusal))
+        } else if after.revision > newest && self.past.is_restored() {
+            let (consistency, keys, want) = (Consistency::Linearizable, Keys::none(), Want::Count);
+            let waits =
+                clients.wait_to_look(from, Query { id, consistency, revision: None, keys, limit: 0, want });
+            self.ahead.extend(waits.then_some((from, id)));
+            (!waits).then(|| busy(state))
         } else if after.revision >= newest {
             quiet()
         } else {
             match self.changes(&keys, after, state) {
-                Some(found) => found.or_else(quiet),
-                None => Some(Sight::Elsewhere { oldest: self.past.first() }),
+                Ok(found) => found.or_else(quiet),
+                Err(why) => Some(unread(why, &self.past, state)),
             }
         };
         match sight {
@@ -89,43 +117,46 @@ impl Watching {
         }
     }
 
+    /// All is applied that was acknowledged before a question came. Returns whether the question is
+    /// a watch that was ahead.
+    pub(crate) fn on_level<S: Storage>(&mut self, asked: Asked, state: &State<S>, effects: &mut Out) -> bool {
+        let was_ahead = self.ahead.remove(&asked);
+        if was_ahead && let Some(after) = self.waiting.remove(asked) {
+            let sight = if after.revision > state.machine.revision() {
+                Sight::Elsewhere { oldest: Revision::ZERO }
+            } else {
+                Sight::Busy { retry_ms: 1 }
+            };
+            tell(asked.0, asked.1, sight, state, effects);
+        }
+        was_ahead
+    }
+
     /// Nobody waits for this answer any more.
     pub(crate) fn stop_waiting(&mut self, asked: Asked) {
         self.waiting.remove(asked);
     }
 
-    /// Changes of some keys after a place: an answer, or nothing yet. `None` if they are forgotten.
-    fn changes<S: Storage>(&self, keys: &Keys, after: Place, state: &State<S>) -> Option<Option<Sight>> {
-        let (upto, most_bytes) = (behind(after.revision), state.config.tuning.chunk_bytes);
-        let mut changes = Changes { after, events: Vec::new(), bytes: 0, most_bytes, upto };
-        // A key's own changes are found without looking at those of others.
-        let trail = match keys.single() {
-            Some(key) => {
-                let last = state.machine.get(key).map(|record| record.stamp.modified);
-                Some(self.past.trail(key, last, after.revision)?)
-            }
-            None => None,
-        };
-        let all = if trail.is_none() { Some(self.past.after(after.revision, keys)?) } else { None };
-        for event in trail.into_iter().flatten() {
-            if !changes.take(event) {
-                return Some(Some(changes.sight()));
-            }
+    /// Changes of some keys after a place: an answer, or nothing yet.
+    fn changes<S: Storage>(
+        &self,
+        keys: &Keys,
+        after: Place,
+        state: &State<S>,
+    ) -> Result<Option<Sight>, Unread> {
+        if after.revision < self.past.told_after() {
+            return Err(Unread::Forgotten);
         }
-        for (looked, (revision, event)) in all.into_iter().flatten().enumerate() {
-            if looked >= LOOKED_THROUGH && revision > changes.upto.revision.next() {
-                changes.upto = behind(Revision(revision.0 - 1));
-                return Some(Some(changes.sight()));
+        let mut changes = Changes::new(after, state);
+        let quiet = quiet_until(&self.past, keys, after.revision, state);
+        let upto = self.past.changes(quiet, LOOKED_THROUGH, &mut |_, change| {
+            if keys.contains(change.key) {
+                changes.take(change, &mut None);
             }
-            if event.is_some_and(|event| !changes.take(event)) {
-                return Some(Some(changes.sight()));
-            }
-        }
-        if changes.events.is_empty() {
-            return Some(None);
-        }
-        changes.upto = behind(state.machine.revision());
-        Some(Some(changes.sight()))
+            if changes.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        let is_quiet = changes.events.is_empty() && upto == state.machine.revision();
+        Ok((!is_quiet).then(|| changes.sight(upto)))
     }
 
     /// A slot was applied, after which `before` was the revision: answers those who waited for what
@@ -137,31 +168,37 @@ impl Watching {
         state: &State<S>,
         effects: &mut Out,
     ) {
+        self.past.end();
         if self.waiting.is_empty() {
             return;
         }
         if !answers(state) {
             return self.end_waiting(|_| true, &busy(state), state, effects);
         }
-        let told_after = self.past.told_after();
+        let (told_after, newest) = (self.past.told_after(), state.machine.revision());
         if before < told_after {
-            // The slot has changed more than is remembered.
+            // The slot has changed more than is remembered, or has ended a restore.
             let is_behind = |after: &Place| after.revision < told_after;
             let sight = Sight::Elsewhere { oldest: self.past.first() };
             self.end_waiting(is_behind, &sight, state, effects);
+            self.end_waiting(|after| after.revision > newest, &Sight::Busy { retry_ms: 1 }, state, effects);
         }
-        let before = before.max(told_after);
-        let mut concerned: BTreeSet<Asked> = BTreeSet::new();
-        for key in self.past.keys_after(before).into_iter().flatten() {
-            concerned.extend(self.waiting.for_key(key));
+        let mut concerned: BTreeMap<Asked, Changes> = BTreeMap::new();
+        let read = self.past.changes(before.max(told_after), u64::MAX, &mut |_, change| {
+            let mut shared = None;
+            for asked in self.waiting.for_key(change.key) {
+                let new = || Changes::new(self.waiting.get(asked).1, state);
+                concerned.entry(asked).or_insert_with(new).take(change, &mut shared);
+            }
+            ControlFlow::Continue(())
+        });
+        if read.is_err() {
+            return self.end_waiting(|_| true, &busy(state), state, effects);
         }
-        for asked in concerned {
-            let (keys, after) = self.waiting.get(asked);
-            let allowed = acting.check(asked.0, needs(keys), &state.machine);
-            // Unless it has heard of these changes elsewhere.
-            let Some(sight) = self.changes(keys, (*after).max(behind(before)), state).flatten() else {
-                continue;
-            };
+        // Some have heard of these changes elsewhere.
+        for (asked, changes) in concerned.into_iter().filter(|(_, changes)| !changes.events.is_empty()) {
+            let allowed = acting.check(asked.0, needs(&self.waiting.get(asked).0), &state.machine);
+            let sight = changes.sight(newest);
             let sight = allowed.map_or_else(Sight::Refused, |()| sight);
             self.stop_waiting(asked);
             tell(asked.0, asked.1, sight, state, effects);
@@ -171,7 +208,7 @@ impl Watching {
     /// A peer's state has taken the place of the learner's: what lies between isn't known here.
     pub(crate) fn on_installed<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         let revision = state.machine.revision();
-        self.past = Past::new(revision, state.config.tuning.history_bytes);
+        self.past.begin_anew(Point::behind(state.machine.applied(), revision));
         let is_behind = |after: &Place| after.revision < revision;
         self.end_waiting(is_behind, &Sight::Elsewhere { oldest: revision }, state, effects);
     }
@@ -192,9 +229,30 @@ impl Watching {
     }
 
     pub(crate) fn on_client_gone(&mut self, client: ClientId) {
+        self.ahead.retain(|(asker, _)| *asker != client);
         let its: Vec<_> = self.waiting.of(Some(client)).collect();
         its.into_iter().for_each(|(asked, _)| self.stop_waiting(asked));
     }
+}
+
+/// The answer to whoever needs a part of the past that wasn't read.
+pub(crate) fn unread<S: Storage>(why: Unread, past: &Past, state: &State<S>) -> Sight {
+    match why {
+        Unread::Forgotten => Sight::Elsewhere { oldest: past.first().max(Revision(1)) },
+        Unread::Failed => busy(state),
+    }
+}
+
+/// A revision up to which these keys haven't changed since `after`.
+pub(crate) fn quiet_until<S: Storage>(
+    past: &Past,
+    keys: &Keys,
+    after: Revision,
+    state: &State<S>,
+) -> Revision {
+    let modified = |key| state.machine.get(key).map(|record| record.stamp.modified);
+    let key = keys.single().filter(|_| (past.first()..state.machine.revision()).contains(&after));
+    key.map_or(after, |key| past.quiet_until(key, modified(key), after))
 }
 
 /// What a watch of these keys needs. That may change while it waits.
@@ -216,31 +274,46 @@ struct Changes {
     most_bytes: u64,
     /// Where the answer ends so far.
     upto: Place,
+    /// Whether a change found no room.
+    is_full: bool,
 }
 
 impl Changes {
-    /// Takes in the next change; false if there is no more room.
-    fn take(&mut self, event: Event) -> bool {
-        if event.revision > self.upto.revision.next() {
-            self.upto = behind(Revision(event.revision.0 - 1));
+    fn new<S: Storage>(after: Place, state: &State<S>) -> Changes {
+        let most_bytes = (CHUNKS * state.config.tuning.chunk_bytes).min(LOOKED_THROUGH);
+        Changes {
+            after,
+            events: Vec::new(),
+            bytes: 0,
+            most_bytes,
+            upto: behind(after.revision),
+            is_full: false,
         }
-        let value =
-            |record: &Option<synod_protocol::command::Record>| record.as_ref().map_or(0, |it| it.value.len());
-        let bytes = (EVENT_BYTES + event.key.len() + value(&event.before) + value(&event.after)) as u64;
-        if !self.events.is_empty() && self.bytes + bytes > self.most_bytes {
-            return false;
+    }
+
+    /// Takes in the next change, if there is room. All answers share one copy of it.
+    fn take(&mut self, change: Change<'_>, shared: &mut Option<Event>) {
+        if self.is_full || change.revision <= self.after.revision {
+            return;
+        }
+        if change.revision > self.upto.revision.next() {
+            self.upto = behind(Revision(change.revision.0 - 1));
+        }
+        self.is_full = !self.events.is_empty() && self.bytes + change.bytes() > self.most_bytes;
+        if self.is_full {
+            return;
         }
         self.upto.more += 1;
         // Those that the client has are counted, not told.
-        if self.upto.revision > self.after.revision || self.upto.more > self.after.more {
-            self.bytes += bytes;
-            self.events.push(event);
+        if self.upto > self.after {
+            self.bytes += change.bytes();
+            self.events.push(shared.get_or_insert_with(|| change.to_event()).clone());
         }
-        true
     }
 
-    fn sight(self) -> Sight {
-        Sight::Changes { events: self.events, upto: self.upto }
+    /// The answer, after all changes up to `offered` were offered.
+    fn sight(self, offered: Revision) -> Sight {
+        Sight::Changes { events: self.events, upto: if self.is_full { self.upto } else { behind(offered) } }
     }
 }
 
@@ -260,7 +333,15 @@ impl<'a> Noting<'a> {
 
 impl Witness for Noting<'_> {
     fn see(&mut self, change: Change<'_>) {
-        self.past.note(change);
+        self.past.note(Entry::Change(change));
+    }
+
+    fn see_other(&mut self, entry: Entry<'_>) {
+        self.past.note(entry);
+    }
+
+    fn restored(&mut self, revision: Revision) {
+        self.past.restored(revision);
     }
 
     fn compact(&mut self, revision: Revision) {

@@ -225,7 +225,7 @@ fn to_learner(message: &ToLearner) -> Brief {
         ToLearner::Attach(attach) => Brief::Attach { is_new: matches!(attach, Attach::Nonce(_)) },
         ToLearner::Read(reads) => Brief::Read { count: count(reads.len()) },
         ToLearner::Forward(_) => Brief::Forward,
-        ToLearner::Look(_) => Brief::Look,
+        ToLearner::Look(_) | ToLearner::Recall(_) => Brief::Look,
         ToLearner::Watch(_) | ToLearner::Unwatch { .. } => Brief::Watch,
         ToLearner::Status { .. } => Brief::AskStatus,
     }
@@ -246,7 +246,7 @@ fn to_client(message: &ToClient) -> Brief {
         ToClient::SnapshotChunk(chunk) => Brief::SnapshotChunk { slot: chunk.slot },
         ToClient::NoSnapshot(_) => Brief::NoSnapshot,
         ToClient::Formed { .. } => Brief::Formed,
-        ToClient::Seen(_) | ToClient::Done { .. } => Brief::Seen,
+        ToClient::Seen(_) | ToClient::Recalled(_) | ToClient::Done { .. } => Brief::Seen,
         ToClient::Change { .. } => Brief::Changes,
         ToClient::Status { .. } => Brief::Status,
     }

@@ -5,8 +5,8 @@
 //! |---|---|
 //! | acceptor | Prepare, Accept, Probe, QuorumRead, Fetch, Rosters, Reached, Form, Status |
 //! | proposer | Promise, Nack, Accepted, ProbeReply, Fetched, Propose, Subscribe, Settle, Change, Status |
-//! | learner | Chosen, Fetched, QuorumReadReply, Rosters, Refused, Fetch, SnapshotFetch, SnapshotChunk, NoSnapshot, Chains, Attach, Read, Look, Watch, Unwatch, ActsFor, Forward, Status |
-//! | client | Opened, Attached, Replies, ReadReplies, Seen, Done, Refused, SnapshotChunk, NoSnapshot, Formed, Change, Status |
+//! | learner | Chosen, Fetched, QuorumReadReply, Rosters, Refused, Fetch, SnapshotFetch, SnapshotChunk, NoSnapshot, Chains, Attach, Read, Look, Watch, Unwatch, Recall, ActsFor, Forward, Status |
+//! | client | Opened, Attached, Replies, ReadReplies, Seen, Done, Recalled, Refused, SnapshotChunk, NoSnapshot, Formed, Change, Status |
 //!
 //! Every message may be lost, repeated or reordered. Each handler says what it does then.
 
@@ -17,13 +17,15 @@ mod formation;
 mod from_user;
 mod look;
 mod reads;
+mod recall;
 mod snapshot;
 mod status;
+mod subscribe;
 mod votes;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Opened, Reply, Rules, SessionId};
+use crate::command::{Opened, Reply, SessionId};
 use crate::ids::{Ballot, DiskId, ProposerId, Revision, Slot};
 use crate::positions::{DiskAt, Positions};
 use crate::rights::Actor;
@@ -40,8 +42,10 @@ pub use look::{Event, Granted, Part, Place, Query, Shown, Sight, Want, Watch};
 pub use reads::{
     AsOf, Consistency, Read, ReadOutcome, ReadReplies, ReadRepliesBuilder, ReadReply, Reads, ReadsBuilder,
 };
+pub use recall::{Recall, Recalled};
 pub use snapshot::{Chains, NoSnapshot, SnapshotChunk, SnapshotFetch};
 pub use status::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status, Transfer};
+pub use subscribe::{Subscribe, Wants};
 pub use votes::{Accepted, Promise, Vote};
 
 #[doc(hidden)]
@@ -191,35 +195,6 @@ pub enum ToProposer {
     },
 }
 
-/// A learner's subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Subscribe {
-    /// First slot it lacks.
-    pub next: Slot,
-    /// Every slot up to here is applied and synced.
-    pub synced: Slot,
-    /// Acceptors must keep the slots above this one, for a peer that fetches a snapshot.
-    pub pinned: Option<Slot>,
-    /// How to stream values to it.
-    pub wants: Wants,
-    /// The rosters that it knows.
-    pub known: Newness,
-    /// The newest rules by which it can apply commands.
-    pub rules: Rules,
-}
-
-/// How a leader streams chosen values to a learner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Wants {
-    /// Each value at once: clients wait for this learner.
-    AtOnce,
-    /// Many values in one message, some milliseconds late: no client waits.
-    Late,
-    /// No values, only the chosen prefix: so many slots are missing that the learner has no room
-    /// for new ones.
-    Nothing,
-}
-
 /// Commands to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Propose {
@@ -308,6 +283,8 @@ pub enum ToLearner {
     /// For whom this client acts. Only the first one on a connection counts: whoever lets a user in
     /// says it before that user can say anything.
     ActsFor(Actor),
+    /// A client asks for a part of the past.
+    Recall(Recall),
 }
 
 /// Consecutive chosen values.
@@ -393,4 +370,6 @@ pub enum ToClient {
         /// What came of each step that was done.
         steps: Vec<Done>,
     },
+    /// The answer to Recall.
+    Recalled(Recalled),
 }

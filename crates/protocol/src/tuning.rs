@@ -93,9 +93,9 @@ tuning! {
     /// Bytes of new values after which acceptors no longer keep slots for a learner that is away or
     /// behind. While it fetches a snapshot, three times the bytes fetched are added.
     pin_bytes = 1 << 30, 1;
-    /// Bytes of the latest changes that a learner keeps. With them, older revisions can be read,
-    /// and watches can go on at another learner.
-    history_bytes = 64 << 20, 1;
+    /// Bytes of the latest changes that a learner keeps on disk. With them, older revisions can be
+    /// read, and watches can go on at another learner.
+    history_bytes = 128 << 20, 1;
     /// Bytes of the cache of a learner's disk engine.
     engine_cache_bytes = 256 << 20, 1;
     /// Most reads that wait in one learner. Beyond that, clients are told Busy.

@@ -1,14 +1,14 @@
 //! Reads an image's records chunk by chunk, without building a state: for backups.
 //!
-//! Keys of leases are left out: in a cluster that is restored, their leases would have ended.
-//!
 //! Only the records of one chunk are in memory at a time, and all open sessions. It makes the same
 //! checks as [`Builder`], except for the limits, which the reader may not know.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use synod_protocol::command::{Record, Stamp};
 use synod_protocol::rights::Rights;
-use synod_protocol::{Revision, Slot};
+use synod_protocol::{LeaseId, Revision, Slot};
 
 use crate::builder::{Builder, ImageError};
 use crate::storage::{Elsewhere, RecordRef, Storage};
@@ -26,7 +26,7 @@ pub struct Summary {
     pub chain: u64,
     /// The revision of the last mutation.
     pub revision: Revision,
-    /// How many keys there are, without those of leases.
+    /// How many keys there are.
     pub keys: u64,
     /// Whether a backup was being restored. Then the state isn't complete.
     pub restoring: bool,
@@ -42,8 +42,13 @@ impl Contents {
     pub fn take(&mut self, chunk: &[u8]) -> Result<Vec<(Bytes, Record)>, ImageError> {
         self.0.take(chunk)?;
         let mut records = std::mem::take(&mut self.0.storage_mut().passing);
-        records.retain(|(key, _)| self.0.leases().of(key).is_none());
+        records.iter_mut().for_each(|(key, record)| record.lease = self.0.leases().of(key));
         Ok(records)
+    }
+
+    /// Every lease with its time to live in milliseconds; known once the first key has come.
+    pub fn leases(&self) -> BTreeMap<LeaseId, u64> {
+        self.0.leases().after(None).map(|(id, lease)| (id, lease.ttl_ms)).collect()
     }
 
     /// Every user and role; known once the first key has come.
@@ -63,7 +68,7 @@ impl Contents {
             applied: machine.applied(),
             chain: machine.chain(),
             revision: machine.revision(),
-            keys: machine.storage().len() - machine.leases().attached(),
+            keys: machine.storage().len(),
             restoring: machine.is_restoring(),
         })
     }

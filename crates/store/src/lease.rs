@@ -121,11 +121,6 @@ impl Leases {
         self.granted.len() as u64
     }
 
-    /// How many keys have a lease.
-    pub(crate) fn attached(&self) -> u64 {
-        self.of_keys.len() as u64
-    }
-
     /// The leases after this one, in the order of their ids.
     pub fn after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> + '_ {
         let first = after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -1,14 +1,16 @@
 //! What whoever applies slots may be shown of them beside the state: changes for the past, and what
 //! transactions read. None of it is part of the state.
 
-use synod_protocol::command::SessionId;
+use bytes::Bytes;
+use synod_protocol::command::{Record, SessionId};
+use synod_protocol::message::Event;
 use synod_protocol::txn::Done;
 use synod_protocol::{LeaseId, Revision};
 
 use crate::storage::RecordRef;
 
 /// A key that changes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
     /// At which revision.
     pub revision: Revision,
@@ -20,6 +22,41 @@ pub struct Change<'a> {
     pub after: Option<RecordRef<'a>>,
     /// Its leases until then, and from then on.
     pub leases: [Option<LeaseId>; 2],
+}
+
+impl Change<'_> {
+    /// About how many bytes it takes in a message.
+    pub fn bytes(&self) -> u64 {
+        let value = |record: Option<RecordRef<'_>>| record.map_or(0, |record| record.value.len());
+        (128 + self.key.len() + value(self.before) + value(self.after)) as u64
+    }
+
+    pub(crate) fn record_before(&self) -> Option<Record> {
+        self.before.map(|record| Record { lease: self.leases[0], ..record.to_record() })
+    }
+
+    pub(crate) fn record_after(&self) -> Option<Record> {
+        self.after.map(|record| Record { lease: self.leases[1], ..record.to_record() })
+    }
+
+    /// A copy of it.
+    pub fn to_event(&self) -> Event {
+        let key = Bytes::copy_from_slice(self.key);
+        Event { revision: self.revision, key, before: self.record_before(), after: self.record_after() }
+    }
+}
+
+/// Something that a slot does, and that a restore must bring back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry<'a> {
+    /// A key changes.
+    Change(Change<'a>),
+    /// A lease is granted, for so many milliseconds.
+    Granted(LeaseId, u64),
+    /// A lease has ended. Its keys are gone already.
+    Ended(LeaseId),
+    /// Users or roles change: the bytes of a [`Change`](synod_protocol::rights::Change).
+    Rights(&'a [u8]),
 }
 
 /// What the steps of a transaction came to.
@@ -39,6 +76,12 @@ pub struct Results {
 pub trait Witness {
     /// A key changes.
     fn see(&mut self, change: Change<'_>);
+
+    /// A lease, a user or a role changes.
+    fn see_other(&mut self, _entry: Entry<'_>) {}
+
+    /// A restore has ended at this revision.
+    fn restored(&mut self, _revision: Revision) {}
 
     /// How keys were before this revision is to be forgotten.
     fn compact(&mut self, revision: Revision);

@@ -142,6 +142,7 @@ impl LearnerCell {
             | ToLearner::Look(_)
             | ToLearner::Watch(_)
             | ToLearner::Unwatch { .. }
+            | ToLearner::Recall(_)
             | ToLearner::ActsFor(_)
             | ToLearner::Forward(_)
             | ToLearner::Status { .. } => false,

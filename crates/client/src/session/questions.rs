@@ -161,6 +161,11 @@ impl<T> Questions<T> {
         }
     }
 
+    /// Revisions are counted anew.
+    pub(crate) fn forget_level(&mut self) {
+        self.level.1 = Revision::ZERO;
+    }
+
     /// Ends a question.
     pub(crate) fn end(&mut self, id: u64) -> Option<Pending<T>> {
         let pending = self.remove(id)?;

@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod files;
 mod full_disk;
+mod past;
 mod side_by_side;
 mod stores;
 #[path = "../../../store/tests/store/support.rs"]

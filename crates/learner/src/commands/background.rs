@@ -11,6 +11,7 @@ use synod_learner::{Checkpoint, Learner};
 use synod_protocol::Slot;
 use synod_store::Storage;
 
+use super::past::KeptPast;
 use super::throttle::Rate;
 
 /// At shutdown: how long to wait for the checkpoint under way, and then for a last one. With it,
@@ -44,6 +45,7 @@ pub(crate) struct Background<S: Storage> {
 impl<S: Storage> Background<S> {
     pub(crate) fn start<K>(
         mut keep: K,
+        past: KeptPast,
         empty: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
     ) -> std::io::Result<Self>
     where
@@ -56,6 +58,7 @@ impl<S: Storage> Background<S> {
         std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
             step_back();
             while let Ok(checkpoint) = inbox.recv() {
+                past.sync();
                 let made = make(&mut keep, checkpoint, &throttled).map_err(|error| error.to_string());
                 let told = outbox.send(made).is_ok();
                 let tidied = keep.tidy().map_err(|error| outbox.send(Err(error.to_string())));

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use synod_console::{eprintln, println};
 use synod_engine::files::{KeeperError, Verified, verify};
+use synod_engine::past::PAST;
 use synod_engine::stores::{Owned, STORE, find_owner};
 use synod_journal::Disk;
 use synod_journal::directory::read_only::ReadOnly;
@@ -80,7 +81,7 @@ fn look(directory: &Path, cluster: Option<&Path>) -> Result<Looked, String> {
     }
     let names = disk.names().map_err(|error| error.to_string())?;
     // Files that were set aside or aren't complete have these words in their names too.
-    let is_ours = |name: &String| name.contains("checkpoint") || name.contains(STORE);
+    let is_ours = |name: &String| name.contains("checkpoint") || name.contains(STORE) || name == PAST;
     if let (false, Some(other)) = (names.iter().any(is_ours), names.first()) {
         return Err(format!("this is no learner's directory: it holds {other}, and no checkpoint"));
     }

@@ -131,7 +131,7 @@ fn whoever_waits_is_told_that_a_slot_has_changed_more_than_is_remembered() {
 fn d18_each_change_is_told_once_and_in_order() {
     for seed in 0..20 {
         let mut random = Random::new(seed);
-        let mut drivers = [Driver::new(), Driver::of(2, |_| {})];
+        let mut drivers = [1, 2].map(|id| Driver::of(id, |tuning| tuning.chunk_bytes /= 4));
         let session = drivers.each_mut().map(|driver| driver.open(1))[0];
         let (mut expected, mut after, mut parts) = (VecDeque::new(), place(0), 0);
         // The number of the latest question, and of the one that waits.

@@ -31,10 +31,11 @@ impl Waiting {
         self.questions.insert(asked, (keys, after));
     }
 
-    pub(crate) fn remove(&mut self, asked: Asked) {
-        if let Some((keys, _)) = self.questions.remove(&asked) {
-            self.by_stem.remove(&(keys.stem(), asked));
-        }
+    /// Removes a question. Returns from where on it asked.
+    pub(crate) fn remove(&mut self, asked: Asked) -> Option<Place> {
+        let (keys, after) = self.questions.remove(&asked)?;
+        self.by_stem.remove(&(keys.stem(), asked));
+        Some(after)
     }
 
     pub(crate) fn get(&self, asked: Asked) -> &(Keys, Place) {
@@ -96,7 +97,7 @@ mod tests {
             let expected = all.iter().filter(|(_, keys)| keys.contains(key)).map(|(id, _)| *id);
             assert_eq!(found, expected.collect::<Vec<_>>(), "{key:?}");
         }
-        all.iter().for_each(|(id, _)| waiting.remove((ClientId(id % 3), *id)));
+        all.iter().for_each(|(id, _)| _ = waiting.remove((ClientId(id % 3), *id)));
         assert_eq!(waiting, Waiting::default());
     }
 }

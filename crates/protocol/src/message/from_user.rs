@@ -54,6 +54,7 @@ impl ToLearner {
             | ToLearner::Look(_)
             | ToLearner::Watch(_)
             | ToLearner::Unwatch { .. }
+            | ToLearner::Recall(_)
             | ToLearner::ActsFor(_)
             | ToLearner::Status { .. } => Some(self),
             ToLearner::Chosen(_)

@@ -129,7 +129,7 @@ pub enum Sight {
     Leases(Vec<Granted>),
     /// This learner doesn't know that revision: others may. The oldest that it knows.
     Elsewhere {
-        /// The oldest revision that it knows.
+        /// The oldest revision that it knows. 0: the revision is one of another history.
         oldest: Revision,
     },
     /// There is no such revision yet.

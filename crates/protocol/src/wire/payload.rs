@@ -111,6 +111,7 @@ payload!(
         | ToLearner::Look(_)
         | ToLearner::Watch(_)
         | ToLearner::Unwatch { .. }
+        | ToLearner::Recall(_)
         | ToLearner::ActsFor(_)
         | ToLearner::Status { .. },
     adds up: Read,
@@ -127,6 +128,7 @@ payload!(
         | ToClient::Refused { .. }
         | ToClient::SnapshotChunk(_)
         | ToClient::NoSnapshot(_)
+        | ToClient::Recalled(_)
         | ToClient::Formed { .. }
         | ToClient::Change { .. }
         | ToClient::Seen(_)

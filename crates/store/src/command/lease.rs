@@ -10,6 +10,7 @@ use super::{State, kind};
 use crate::chain::SlotHash;
 use crate::lease::MOST;
 use crate::storage::Storage;
+use crate::witness::Entry;
 
 impl<S: Storage> State<'_, S> {
     pub(super) fn grant(&mut self, lease: LeaseId, ttl_ms: u64) -> Result<Outcome, Refusal> {
@@ -17,7 +18,12 @@ impl<S: Storage> State<'_, S> {
             return Err(Refusal::TooManyLeases { limit: MOST });
         }
         let is_new = self.leases.grant(lease, ttl_ms, self.slot());
-        if is_new { Ok(Outcome::Granted) } else { Err(Refusal::LeaseExists) }
+        if is_new {
+            self.witness.see_other(Entry::Granted(lease, ttl_ms));
+            Ok(Outcome::Granted)
+        } else {
+            Err(Refusal::LeaseExists)
+        }
     }
 
     pub(super) fn renew(&mut self, leases: &[u8]) -> Outcome {
@@ -54,6 +60,7 @@ impl<S: Storage> State<'_, S> {
             self.remove(key, revision);
         }
         self.leases.end(lease);
+        self.witness.see_other(Entry::Ended(lease));
         if keys.is_empty() {
             return None;
         }

@@ -87,6 +87,7 @@ impl<S: Storage> State<'_, S> {
         }
         self.progress.restoring = None;
         self.progress.revision = revision;
+        self.witness.restored(revision);
         Ok(Outcome::Restored)
     }
 

@@ -12,10 +12,11 @@ use super::{State, kind};
 use crate::chain::SlotHash;
 use crate::guard::Guard;
 use crate::storage::Storage;
+use crate::witness::Entry;
 
 impl<S: Storage> State<'_, S> {
-    pub(super) fn change_rights(&mut self, actor: Option<&Actor>, change: &[u8]) -> Result<Outcome, Refusal> {
-        let change: Change = wire::decode_place(change).map_err(|_| Refusal::Unsound)?;
+    pub(super) fn change_rights(&mut self, actor: Option<&Actor>, bytes: &[u8]) -> Result<Outcome, Refusal> {
+        let change: Change = wire::decode_place(bytes).map_err(|_| Refusal::Unsound)?;
         let revision = self.progress.revision;
         if matches!(change, Change::Restore(_)) && revision != Revision::ZERO {
             return Err(Refusal::NotEmpty { revision });
@@ -25,6 +26,7 @@ impl<S: Storage> State<'_, S> {
         let by = actor.map_or("the cluster's operator".into(), |actor| format!("{actor:?}"));
         info!(slot = %self.progress.applied.next(), by, change = told, "changed who may do what");
         self.hash.rights(self.guard);
+        self.witness.see_other(Entry::Rights(bytes));
         Ok(Outcome::RightsChanged)
     }
 }

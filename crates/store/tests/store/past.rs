@@ -10,13 +10,14 @@ use synod_protocol::command::{BatchBuilder, Call, Command, Operation, Record, Se
 use synod_protocol::message::{Event, Keys};
 use synod_protocol::txn::{Action, Txn};
 use synod_protocol::{Revision, Slot};
-use synod_store::{Change, MemoryStorage, Past, Results, Snapshot, StateMachine, Storage, Witness};
+use synod_store::past::{Point, Undoing};
+use synod_store::{Change, Entry, MemoryStorage, Past, Results, Snapshot, StateMachine, Storage, Witness};
 
 struct Noting<'a>(&'a mut Past);
 
 impl Witness for Noting<'_> {
     fn see(&mut self, change: Change<'_>) {
-        self.0.note(change);
+        self.0.note(Entry::Change(change));
     }
 
     fn compact(&mut self, revision: Revision) {
@@ -42,7 +43,30 @@ fn keyed(machine: &StateMachine<MemoryStorage>) -> Keyed {
 }
 
 fn events(past: &Past, revision: Revision, keys: &Keys) -> Option<Vec<Event>> {
-    Some(past.after(revision, keys)?.filter_map(|(_, event)| event).collect())
+    let (mut events, mut after) = (Vec::new(), revision);
+    while after < past.present().revision {
+        let mut see = |_, change: Change<'_>| {
+            events.extend(keys.contains(change.key).then(|| change.to_event()));
+            ControlFlow::Continue(())
+        };
+        after = past.changes(after, 20_000, &mut see).ok()?;
+    }
+    Some(events)
+}
+
+/// All keys that have changed since a revision, found in small slices.
+fn undone(
+    undoing: &mut Undoing,
+    past: &Past,
+    revision: Revision,
+) -> Option<Vec<(bytes::Bytes, Option<Record>)>> {
+    let (mut all, mut keys) = (Vec::new(), Keys::all());
+    loop {
+        let Some(undone) = undoing.undo(past, &keys, revision, 10_000).ok()? else { continue };
+        all.extend(undone.records);
+        let Some(next) = undone.next else { return Some(all) };
+        keys.first = next;
+    }
 }
 
 #[test]
@@ -57,7 +81,8 @@ fn d9_every_revision_since_the_first_can_be_read_and_watched_from() {
             batch.finish().0
         });
         let session = SessionId { slot: Slot(1), position: 0 };
-        let mut past = Past::new(Revision::ZERO, random.random_range(2_000..80_000));
+        let mut past = Past::new(Point::behind(Slot(1), Revision::ZERO), random.random_range(2_000..160_000));
+        let mut undoing = Undoing::default();
         let mut versions = vec![Keyed::new()];
         let (mut sequence, mut forgotten, mut compacted) = (0, false, Revision::ZERO);
         for slot in 2..50 {
@@ -92,6 +117,7 @@ fn d9_every_revision_since_the_first_can_be_read_and_watched_from() {
             past.begin(value.bytes());
             let before = machine.revision();
             machine.apply_before(Slot(slot), &value, &mut Noting(&mut past));
+            past.end();
             let new = events(&past, before, &Keys::all()).unwrap_or_default();
             for event in new {
                 if event.revision.0 == versions.len() as u64 {
@@ -115,17 +141,21 @@ fn d9_every_revision_since_the_first_can_be_read_and_watched_from() {
                 break;
             }
             for revision in (0..versions.len() as u64).map(Revision) {
-                let is_watched = past.after(revision, &Keys::all()).is_some();
+                let since = events(&past, revision, &Keys::all());
+                let is_watched = since.is_some();
                 assert!(!is_watched || revision.next() >= compacted, "seed {seed}: watched after {revision}");
-                let Some(undone) = past.undo(&Keys::all(), revision) else {
+                let Some(undone) = undone(&mut undoing, &past, revision) else {
                     assert!(revision < past.first());
                     continue;
                 };
                 assert!(revision >= compacted, "seed {seed}: revision {revision} was to be forgotten");
                 for key in (0..12).map(|number| vec![b'k', number]) {
-                    let last = keyed(&machine).get(&key).map(|record| record.stamp.modified);
-                    let trail = past.trail(&key, last, revision);
-                    let all = events(&past, revision, &Keys::one(key));
+                    let last = machine.get(&key).map(|record| record.stamp.modified);
+                    let trail =
+                        events(&past, past.quiet_until(&key, last, revision), &Keys::one(key.clone()));
+                    let all = since
+                        .as_ref()
+                        .map(|all| all.iter().filter(|it| it.key == key).cloned().collect::<Vec<_>>());
                     trails += trail.as_ref().map_or(0, Vec::len);
                     assert!(trail == all, "seed {seed}: since revision {revision}");
                 }

@@ -63,6 +63,7 @@ fn kind(message: &Message) -> &'static str {
             ToLearner::Look(_) => "look",
             ToLearner::Watch(_) => "watch",
             ToLearner::Unwatch { .. } => "unwatch",
+            ToLearner::Recall(_) => "recall",
             ToLearner::ActsFor(_) => "acts-for",
             ToLearner::Status { .. } => "status-of-learner",
         },
@@ -76,6 +77,7 @@ fn kind(message: &Message) -> &'static str {
             ToClient::NoSnapshot(_) => "no-snapshot-to-client",
             ToClient::Formed { .. } => "formed",
             ToClient::Seen(_) => "seen",
+            ToClient::Recalled(_) => "recalled",
             ToClient::Done { .. } => "done",
             ToClient::Change { .. } => "changed",
             ToClient::Status { .. } => "status",
@@ -84,7 +86,7 @@ fn kind(message: &Message) -> &'static str {
 }
 
 /// Kinds of message.
-const KINDS: usize = 9 + 10 + 18 + 12;
+const KINDS: usize = 9 + 10 + 19 + 13;
 
 fn messages() -> Vec<Message> {
     let all = [

@@ -1,0 +1,106 @@
+//! The files of the past: their budget, what archives hold, and errors that pass.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use synod_engine::past::{PAST, PastFiles};
+use synod_journal::Directory;
+use synod_journal::directory::folder::Folder;
+use synod_protocol::{Revision, Slot};
+use synod_store::past::{Past, Point, Unread};
+use synod_store::{Change, Entry, RecordRef, Stamp};
+
+const BUDGET: u64 = 100_000;
+const CHAIN: u64 = 7;
+
+/// A past in which each slot has one change of 1,000 bytes.
+struct Life(Past, Arc<PastFiles<Folder>>);
+
+impl Life {
+    fn begin(folder: &Path, slot: u64, chain: u64) -> Life {
+        let (files, bookmark) =
+            PastFiles::open(Folder(folder.into()), (Slot(slot), chain), BUDGET, || {}).expect("it opens");
+        let (mut past, files) =
+            (Past::new(Point::behind(Slot(slot), Revision(slot)), BUDGET), Arc::new(files));
+        past.keep_on(files.clone(), bookmark);
+        Life(past, files)
+    }
+
+    /// Applies slots, and begins a checkpoint.
+    fn apply(&mut self, slots: u64, now_s: u64) -> std::io::Result<()> {
+        for _ in 0..slots {
+            let revision = self.0.present().revision.next();
+            let after = Some(RecordRef {
+                stamp: Stamp { created: revision, modified: revision, version: 1 },
+                value: &[7; 973],
+            });
+            self.0.note(Entry::Change(Change {
+                revision,
+                key: b"k",
+                before: None,
+                after,
+                leases: [None; 2],
+            }));
+            self.0.end();
+        }
+        self.0.close_page(CHAIN);
+        self.1.sync(now_s)
+    }
+
+    fn read(&self, after: u64) -> Result<u64, Unread> {
+        let mut last = after;
+        self.0.changes(Revision(after), u64::MAX, &mut |_, change| {
+            last += 1;
+            assert_eq!(change.revision.0, last);
+            ControlFlow::Continue(())
+        })?;
+        Ok(last)
+    }
+}
+
+#[test]
+fn i22_the_past_keeps_its_budget_but_for_an_archive_and_outlives_errors() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("past-{}", std::process::id()));
+    let (_locked, folder, aside) = (Directory::open(&path).unwrap(), path.join(PAST), path.join("aside"));
+    let bytes =
+        || folder.read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>();
+    let mut life = Life::begin(&folder, 0, 0);
+    (0..10).for_each(|_| life.apply(30, 0).unwrap());
+    assert!((BUDGET / 2..=BUDGET).contains(&bytes()), "{}", bytes());
+    life.0.hold(1, Slot(251));
+    life.apply(30, 0).unwrap();
+
+    // The last checkpoint was never finished.
+    life = Life::begin(&folder, 300, CHAIN);
+    life.apply(200, 3_600).unwrap();
+    assert_eq!(
+        (life.read(100), life.read(250)),
+        (Err(Unread::Forgotten), Ok(500)),
+        "I23: held for an archive"
+    );
+
+    fs::rename(&folder, &aside).unwrap();
+    fs::write(&folder, "no folder").unwrap();
+    assert!(life.apply(200, 3_600).is_err());
+    assert_eq!(
+        (life.read(250), life.read(500)),
+        (Err(Unread::Failed), Ok(700)),
+        "a failed read is no damage"
+    );
+    fs::remove_file(&folder).unwrap();
+    fs::rename(&aside, &folder).unwrap();
+    life.apply(0, 3_600).unwrap();
+    life = Life::begin(&folder, 700, CHAIN);
+    assert_eq!(life.read(250), Ok(700));
+
+    life.apply(100, 25 * 3_600).unwrap();
+    assert!(bytes() <= BUDGET, "the archive was silent for a day");
+    assert_eq!(
+        Life::begin(&folder, 800, CHAIN + 1).read(799),
+        Err(Unread::Forgotten),
+        "another state's past"
+    );
+    fs::remove_dir_all(&path).unwrap();
+}
