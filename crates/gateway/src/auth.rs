@@ -72,10 +72,12 @@ impl Gateway {
             return Err(Failed::new(Code::FailedPrecondition, "authentication is not enabled"));
         };
         let user = rights.users.remove(&request.name).unwrap_or_default();
+        let (hash, shown) = (user.password.clone(), request.password.clone());
         let fits = with_password(request.password, move |password| password.fits(user.password.as_ref()));
         if !fits.await? {
             return Err(Failed::invalid("authentication failed, invalid user ID or password"));
         }
+        self.logins.for_etcd.note(&request.name, hash, shown).await;
         let token = give(&request.name, user.since, &seal);
         Ok(api::AuthenticateResponse { header: self.header(self.now().await?), token })
     }

@@ -15,6 +15,7 @@ use synod_client::{Client, Password};
 use tokio::sync::Semaphore;
 
 use crate::failed::Failed;
+use crate::snapshot::EtcdHashes;
 
 /// How long a login counts that nobody uses.
 const UNUSED: Duration = Duration::from_secs(300);
@@ -26,6 +27,7 @@ static HASHING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
 /// What all threads of a gateway know about logins.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
+    pub(crate) for_etcd: EtcdHashes,
     seal: Mutex<Option<Secret>>,
     /// When each login was used last.
     used: Mutex<HashMap<String, Instant>>,

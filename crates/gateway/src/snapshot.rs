@@ -1,6 +1,9 @@
-//! Etcd's snapshot: all keys and leases in a file that `etcdctl snapshot restore` takes. So there
-//! is a way back, too. Backups for Synod itself are made with `synod backup`.
+//! Etcd's snapshot: all keys, leases and users in a file that `etcdctl snapshot restore` takes. So
+//! there is a way back, too. Backups for Synod itself are made with `synod backup`.
 
+mod users;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -17,6 +20,7 @@ use crate::bolt::{self, Entry};
 use crate::convert::{key_value, lease_number, told};
 use crate::failed::Failed;
 use crate::{Gateway, status};
+pub(crate) use users::EtcdHashes;
 
 /// Bytes of keys and values, at most: they are put in order in memory.
 const MOST_BYTES: usize = 1 << 30;
@@ -65,14 +69,18 @@ impl Gateway {
         let revision = list.revision().unwrap_or_default();
         all.sort_by_key(|kv| kv.mod_revision);
         let leases = self.client.leases().await?;
+        // A key whose lease has ended meanwhile would never end there.
+        let granted: BTreeSet<i64> = leases.iter().map(|it| lease_number(Some(it.lease))).collect();
+        all.retain(|kv| kv.lease == 0 || granted.contains(&kv.lease));
+        let [auth, roles, users] = self.logins.for_etcd.trees(self.own.rights().await?);
         let compacted = named(told(revision), 0);
         let meta = ["finishedCompactRev", "scheduledCompactRev"];
         let meta = meta.map(|name| (Bytes::from_static(name.as_bytes()), compacted.clone()));
         let trees = vec![
             ("alarm", Vec::new()),
-            ("auth", Vec::new()),
-            ("authRoles", Vec::new()),
-            ("authUsers", Vec::new()),
+            ("auth", auth),
+            ("authRoles", roles),
+            ("authUsers", users),
             ("cluster", Vec::new()),
             (
                 "key",

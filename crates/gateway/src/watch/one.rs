@@ -134,6 +134,9 @@ impl Watch {
         match changes {
             Ok(events) => self.events.extend(events),
             Err(CallError::Failed(Failure::Compacted { oldest })) => {
+                // After a compaction, etcd's clients read all again, as another history needs.
+                let is_other = oldest == Revision::ZERO;
+                let oldest = if is_other { self.gateway.now().await.unwrap_or(oldest) } else { oldest };
                 let compact_revision = told(oldest);
                 // Its header tells no revision, as nothing was seen.
                 let header = self.empty().header.map(|header| ResponseHeader { revision: 0, ..header });

@@ -184,12 +184,35 @@ async fn a_snapshot_is_one_of_etcds_own() {
     gateway.ask("kv/deleterange", json!({"key": "k7"}));
     let folder = new_folder("snapshot-etcd");
     let file = folder.join("db");
-    if !etcdctl(&["--endpoints", gateway.address(), "snapshot", "save"], &file) {
+    let is_done = |server: &str, line: &str| {
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3").args([
+            "--command-timeout=30s",
+            "--dial-timeout=30s",
+            "--endpoints",
+            server,
+        ]);
+        etcdctl.args(line.split(' ')).output().is_ok_and(|output| output.status.success())
+    };
+    let users = "user add root:r,user grant-role root root,user add ann:a,user add bob:b,role add reader,\
+                 role grant-permission reader read k1,user grant-role ann reader,auth enable,--user ann:a get k1";
+    let has_users = users.split(',').all(|line| is_done(gateway.address(), line));
+    if !etcdctl(
+        &["--endpoints", gateway.address(), "--user=root:r", "--dial-timeout=30s", "snapshot", "save"],
+        &file,
+    ) {
         return;
     }
+    assert!(has_users);
     let data = folder.join("data").to_str().unwrap().to_string();
     etcdctl(&["snapshot", "restore", "--data-dir", &data], &file);
     let Some(etcd) = Etcd::start_in(folder) else { return };
+    for refused in ["get k1", "--user ann:a get k2", "--user ann:x get k1", "--user bob:x user get bob"] {
+        assert!(!is_done(etcd.address(), refused), "A7: {refused}");
+    }
+    for allowed in ["--user ann:a get k1", "--user root:r user get bob", "--user root:r auth disable"] {
+        assert!(is_done(etcd.address(), allowed) && is_done(gateway.address(), allowed), "{allowed}");
+    }
     assert_eq!(all(&etcd), all(&gateway));
     let revision = |server: &dyn Fn(&str, Value) -> Value| {
         server("kv/range", json!({"key": "k1"}))["header"]["revision"].take()
