@@ -14,7 +14,7 @@ use synod_protocol::message::{
     Change, Consistency, FormStep, Formation, Keys, Message, Query, Shown, Sight, Status, ToAcceptor,
     ToClient, ToLearner, ToProposer, Want, Wish,
 };
-use synod_protocol::{AcceptorId, ClientId, Cluster, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, NodeId, ProposerId};
 use tokio::time::{Instant, sleep};
 
 /// Time between two attempts to reach a process that doesn't listen yet.
@@ -183,6 +183,11 @@ impl Conversation {
                 Err(error) => return error.into(),
             }
         }
+    }
+
+    /// The cluster to which the process belongs.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.link.hello.standing.cluster
     }
 
     /// The address of another process that claims to be the same node, if one has called lately.

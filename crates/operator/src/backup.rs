@@ -3,7 +3,7 @@
 //! The cluster goes on with writes, since a learner keeps an image of its state while that is
 //! fetched. The content is checked as it comes, down to its digest and totals. A file gets its name
 //! only once it is whole and synced. So there is a whole backup or none, whatever goes wrong. An
-//! unfinished backup in a stream has no end mark. A backup has all keys with their revisions. It
+//! unfinished backup in a stream has no end mark. A backup has all keys, leases and users. It
 //! also has the sessions with their kept replies, which aren't restored: sessions belong to one
 //! log.
 
@@ -23,6 +23,7 @@ use crate::ask::{self, AskError, Conversation};
 use fetching::{Fetching, Next, Took};
 pub use reading::{ReadError, Reading, Verified, verify};
 pub use target::Target;
+pub(crate) use target::sync_directory;
 
 /// Longest time for one chunk. Shorter than the time after which a learner drops an image that
 /// nobody fetches.

@@ -5,14 +5,18 @@
 //! [`watch`] keeps asking, and makes a picture of the answers. [`backup`] writes a cluster's state
 //! to a file, and [`restore`] brings it into a new cluster. Absent on purpose: printing, arguments
 //! and exit codes (the command has them).
+//!
+//! [`recall`] asks learners about their past. [`archive`] keeps it, to restore any moment.
 
 pub mod admin;
+pub mod archive;
 pub mod ask;
 pub mod backup;
 pub mod certificates;
 pub mod explain;
 pub mod launch;
 pub mod members;
+pub mod recall;
 pub mod restore;
 pub mod status;
 pub mod text;

@@ -1,6 +1,6 @@
 //! Restoring a backup into a new cluster, through its log.
 //!
-//! The whole file is checked before anything is sent. Then each record is sent as a call, many at a
+//! The whole file is checked before anything is sent. Then leases and records are sent, many at a
 //! time, and users and roles at the end. An unanswered call is sent again, since setting the same
 //! twice does no harm. Once the restore has ended, the state machine refuses late copies.
 //!
@@ -14,14 +14,17 @@ use std::io::Seek;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Failure};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::rights::{Change, Rights};
+use synod_protocol::{LeaseId, Revision};
+use synod_store::past::Replay;
 use tokio::time::{Instant, sleep};
 
-use crate::backup::{self, ReadError, Reading, Verified};
+use crate::backup::{ReadError, Reading, Verified};
 
 /// Most calls under way.
 const MOST_CALLS: usize = 512;
@@ -73,12 +76,29 @@ pub enum RestoreError {
     /// The cluster file is another cluster's.
     #[error("{0}")]
     Mismatch(#[source] CallError),
+    /// The cluster skips the calls that restore leases.
+    #[error(
+        "leases can be restored only once all proposers and learners are of this release, and each learner has been up; \
+         run this again then, or add --without-leases"
+    )]
+    EarlierRelease,
     /// The cluster doesn't answer.
     #[error(
         "no call was answered for {PATIENCE:?}; until a restore has ended, the cluster takes no writes; see with `synod status` what is missing, \
          then run this again with the same file: it goes on"
     )]
     NoAnswer(#[source] CallError),
+}
+
+/// What to make of a backup.
+#[derive(Clone, Debug, Default)]
+pub struct Wanted {
+    /// What an archive has changed since.
+    pub replay: Option<Replay>,
+    /// Whether to leave out the leases, and the keys that have one.
+    pub without_leases: bool,
+    /// Revisions that the new cluster never gives, behind the restored one.
+    pub skipped_revisions: u64,
 }
 
 /// The progress of a restore.
@@ -94,11 +114,26 @@ struct Progress {
 pub async fn restore(
     client: &Client,
     limits: &Limits,
+    file: File,
+    report: impl FnMut(&str),
+) -> Result<Verified, RestoreError> {
+    restore_as(client, limits, file, Wanted::default(), report).await
+}
+
+/// The same with choices. The summary tells the keys and the revision that the cluster has then.
+pub async fn restore_as(
+    client: &Client,
+    limits: &Limits,
     mut file: File,
+    wanted: Wanted,
     mut report: impl FnMut(&str),
 ) -> Result<Verified, RestoreError> {
     file.rewind().map_err(RestoreError::Pipe)?;
-    let verified = backup::verify(&file).map_err(|error| RestoreError::Unusable { error })?;
+    let unusable = |error| RestoreError::Unusable { error };
+    let mut reading = Reading::new(&file).map_err(unusable)?.after(wanted.replay.clone());
+    while reading.records().map_err(unusable)?.is_some() {}
+    let leases = Vec::from_iter(reading.leases());
+    let verified = reading.finish().map_err(unusable)?;
     for (what, found, limit) in [
         ("key", verified.longest_key, limits.key_bytes),
         ("value", verified.longest_value, limits.value_bytes),
@@ -107,14 +142,20 @@ pub async fn restore(
             return Err(RestoreError::TooLong { what, found, limit });
         }
     }
-    let Verified { summary, checksum, .. } = verified;
+    // A restore that began with leases must not end without them.
+    let checksum = verified.checksum ^ u64::from(wanted.without_leases && !leases.is_empty());
+    let mut summary = verified.summary;
     report(&format!("the file is sound: {} keys, revision {}", summary.keys, summary.revision));
     let changed = |error: ReadError| RestoreError::Changed(error.to_string());
     file.rewind().map_err(RestoreError::Pipe)?;
-    let mut reading = Reading::new(&file).map_err(changed)?;
+    let mut reading = Reading::new(&file).map_err(changed)?.after(wanted.replay);
     let now = Instant::now();
     let mut progress = Progress { answered: now, told: now, keys: 0, bytes: 0 };
-    while let Some(records) = reading.records().map_err(changed)? {
+    if !wanted.without_leases {
+        grant(client, checksum, &leases, &mut progress).await?;
+    }
+    while let Some(mut records) = reading.records().map_err(changed)? {
+        records.retain(|(_, record)| record.lease.is_none() || !wanted.without_leases);
         // If the file was exchanged since, this is noticed below, and the restore never ends.
         send(client, checksum, records, &mut progress, &mut report).await?;
     }
@@ -127,8 +168,39 @@ pub async fn restore(
     {
         progress.may_try_again(error).await?;
     }
-    end(client, &verified, &mut progress).await?;
-    Ok(verified)
+    let left_out = std::mem::replace(&mut summary.keys, progress.keys) - progress.keys;
+    summary.revision.0 = summary.revision.0.saturating_add(wanted.skipped_revisions);
+    let restored = Verified { summary, checksum, ..verified };
+    end(client, &restored, &mut progress).await?;
+    if wanted.without_leases {
+        report(&format!("left out {left_out} keys with a lease, and {} leases", leases.len()));
+    } else if !leases.is_empty() {
+        report(&format!("{} leases begin anew with their whole time", leases.len()));
+    }
+    Ok(restored)
+}
+
+/// Restores leases, each with its time to live.
+async fn grant(
+    client: &Client,
+    backup: u64,
+    leases: &[(LeaseId, u64)],
+    progress: &mut Progress,
+) -> Result<(), RestoreError> {
+    let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
+    for some in leases.chunks(MOST_CALLS) {
+        let mut skipped = 0;
+        while let Err(error) = try_join_all(some.iter().map(grant)).await {
+            // Every release answers this call, which changes nothing.
+            skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
+            if skipped > 1 {
+                return Err(RestoreError::EarlierRelease);
+            }
+            progress.may_try_again(error).await?;
+        }
+        progress.answered = Instant::now();
+    }
+    Ok(())
 }
 
 /// Restores the records of one chunk.
@@ -180,7 +252,11 @@ async fn call(
     record: Record,
 ) -> (Bytes, Record, Result<(), CallError>) {
     let ended = client.restore(key.clone(), record.clone(), backup).await;
-    (key, record, ended.map(|_| ()))
+    let ended = match (ended, record.lease) {
+        (Ok(_), Some(lease)) => client.restore_attached(key.clone(), lease, backup).await,
+        (ended, _) => ended.map(drop),
+    };
+    (key, record, ended)
 }
 
 /// Ends the restore. If an unanswered call has ended it already, the next one is refused in a way

@@ -31,11 +31,11 @@ async fn formed(name: &str, sizes: (u16, u16, u16)) -> Daemons {
     daemons
 }
 
-fn client(daemons: &Daemons) -> Client {
+pub(crate) fn client(daemons: &Daemons) -> Client {
     Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(20) })
 }
 
-async fn synod(daemons: &Daemons, arguments: &[&str]) -> Output {
+pub(crate) async fn synod(daemons: &Daemons, arguments: &[&str]) -> Output {
     let mut synod = command("synod");
     synod.arg("--cluster").arg(&daemons.file).args(["--deadline-ms", "25000"]).args(arguments);
     tokio::task::spawn_blocking(move || synod.output().unwrap()).await.unwrap()
@@ -43,7 +43,7 @@ async fn synod(daemons: &Daemons, arguments: &[&str]) -> Output {
 
 /// Checks the exit code. Returns everything that the command printed.
 #[track_caller]
-fn ended(output: &Output, code: i32) -> String {
+pub(crate) fn ended(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text

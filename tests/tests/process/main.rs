@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod anything_fails;
+mod archives;
 mod backups;
 mod browser;
 mod certificates;
@@ -36,6 +37,7 @@ mod metrics;
 mod mounted;
 mod names;
 mod page;
+mod past;
 mod readmes;
 mod release;
 mod released;

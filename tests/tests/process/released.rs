@@ -124,9 +124,7 @@ async fn backups_of_earlier_releases_are_restored() {
     for release in releases() {
         let daemons = Daemons::formed("released-backup", (3, 1, 1)).await;
         said(&daemons, &["restore", release.join("backup").to_str().unwrap()]).await;
-        // A backup leaves out keys with a lease.
-        let all = read_to_string(release.join("list.json")).unwrap();
-        let wanted: Vec<_> = all.lines().filter(|line| !line.contains("\"leased\"")).collect();
-        assert_eq!(said(&daemons, LIST).await.lines().collect::<Vec<_>>(), wanted);
+        assert_eq!(said(&daemons, LIST).await, read_to_string(release.join("list.json")).unwrap());
+        assert!(said(&daemons, &["lease", "list"]).await.contains("1 keys"));
     }
 }

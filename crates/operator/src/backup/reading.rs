@@ -1,5 +1,6 @@
 //! Reads a backup: its records in order. Also checks whether a whole backup is sound.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -7,6 +8,8 @@ use std::path::Path;
 use bytes::Bytes;
 use synod_protocol::command::Record;
 use synod_protocol::rights::Rights;
+use synod_protocol::{LeaseId, wire};
+use synod_store::past::Replay;
 use synod_store::{BackupError, BackupReader, Contents, ImageError, Summary};
 
 /// Why a backup can't be used.
@@ -53,6 +56,9 @@ pub struct Verified {
 pub struct Reading<R> {
     reader: BackupReader<BufReader<R>>,
     contents: Contents,
+    /// What an archive has changed since.
+    replay: Option<Replay>,
+    keys: u64,
     longest_key: u64,
     longest_value: u64,
 }
@@ -68,14 +74,32 @@ impl<R: Read> Reading<R> {
     /// Begins to read a backup from `input`.
     pub fn new(input: R) -> Result<Reading<R>, ReadError> {
         let reader = BackupReader::new(BufReader::new(input))?;
-        Ok(Reading { reader, contents: Contents::new(), longest_key: 0, longest_value: 0 })
+        Ok(Reading {
+            reader,
+            contents: Contents::new(),
+            replay: None,
+            keys: 0,
+            longest_key: 0,
+            longest_value: 0,
+        })
+    }
+
+    /// Reads the state that `replay` has made of this backup, if there is one.
+    #[must_use]
+    pub fn after(self, replay: Option<Replay>) -> Reading<R> {
+        Reading { replay, ..self }
     }
 
     /// The records of the next chunk, which may be none. Nothing at the end.
     pub fn records(&mut self) -> Result<Option<Vec<(Bytes, Record)>>, ReadError> {
         let offset = self.reader.offset();
-        let Some(chunk) = self.reader.chunk()? else { return Ok(None) };
-        let records = self.contents.take(&chunk).map_err(|error| ReadError::Content { offset, error })?;
+        let records = self.reader.chunk()?.map(|chunk| self.contents.take(&chunk)).transpose();
+        let mut records = records.map_err(|error| ReadError::Content { offset, error })?;
+        if let Some(replay) = &mut self.replay {
+            records = replay.records(records);
+        }
+        let Some(records) = records else { return Ok(None) };
+        self.keys += records.len() as u64;
         for (key, record) in &records {
             self.longest_key = self.longest_key.max(key.len() as u64);
             self.longest_value = self.longest_value.max(record.value.len() as u64);
@@ -85,16 +109,25 @@ impl<R: Read> Reading<R> {
 
     /// Users and roles. They come before the first record.
     pub fn rights(&self) -> &Rights {
-        self.contents.rights()
+        self.replay.as_ref().map_or(self.contents.rights(), |replay| &replay.rights)
+    }
+
+    /// Each lease with its time to live in milliseconds. They come before the first record.
+    pub fn leases(&self) -> BTreeMap<LeaseId, u64> {
+        self.replay.as_ref().map_or_else(|| self.contents.leases(), |replay| replay.leases.clone())
     }
 
     /// Ends the reading after the last chunk.
     pub fn finish(self) -> Result<Verified, ReadError> {
-        let Reading { reader, contents, longest_key, longest_value } = self;
-        let (bytes, checksum) = (reader.offset(), reader.checksum());
-        let summary = contents.finish().map_err(|error| ReadError::Content { offset: bytes, error })?;
+        let Reading { reader, contents, replay, keys, longest_key, longest_value } = self;
+        let (bytes, mut checksum) = (reader.offset(), reader.checksum());
+        let mut summary = contents.finish().map_err(|error| ReadError::Content { offset: bytes, error })?;
         if summary.restoring {
             return Err(ReadError::Restoring);
+        }
+        if let Some(Replay { reached, leases, .. }) = replay {
+            (summary.keys, summary.revision) = (keys, reached.revision);
+            checksum = wire::hash_of(&(checksum, reached.revision, leases)) as u64;
         }
         Ok(Verified { summary, bytes, checksum, longest_key, longest_value })
     }

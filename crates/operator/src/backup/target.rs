@@ -98,16 +98,25 @@ impl Unfinished {
     /// Syncs the file, gives it its name, and syncs the directory.
     fn name(&self) -> io::Result<()> {
         self.file.sync_all()?;
-        if self.replace {
-            fs::rename(&self.partial, &self.target)?;
-        } else {
-            // Unlike a rename, a hard link never replaces a file, not even one that was created a
-            // moment ago.
-            fs::hard_link(&self.partial, &self.target)?;
-            fs::remove_file(&self.partial)?;
+        // Unlike a rename, a hard link never replaces a file, not even one that was created a
+        // moment ago. FUSE and exFAT have no links: there, the look just before must do.
+        match (!self.replace).then(|| fs::hard_link(&self.partial, &self.target)) {
+            Some(Ok(())) => fs::remove_file(&self.partial)?,
+            Some(Err(_)) if self.target.exists() => return Err(io::ErrorKind::AlreadyExists.into()),
+            Some(Err(_)) | None => fs::rename(&self.partial, &self.target)?,
         }
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+        sync_directory(parent.unwrap_or(Path::new(".")))
+    }
+}
+
+/// Makes the names in a directory durable, if its file system can.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    match File::open(directory)?.sync_all() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
     }
 }
 

@@ -1,4 +1,4 @@
-//! backup, restore, verify-backup.
+//! backup, restore, verify-backup; and the keys of a backup for get and list.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Args;
 use synod_console::{Output, Stop, eprintln, println};
-use synod_operator::backup::{self, Made, Target, Verified};
-use synod_operator::restore;
-use synod_protocol::Slot;
-use synod_protocol::message::Consistency;
+use synod_operator::archive::{self, ArchiveError, Moment, Replay};
+use synod_operator::backup::{self, Made, Reading, Target, Verified};
+use synod_operator::restore::{self, Wanted};
+use synod_protocol::message::{Consistency, Found, Keys};
+use synod_protocol::{Revision, Slot};
 
-use super::{Exit, Invocation};
+use super::{Exit, Invocation, Usage, moment};
 
 /// Stands for standard input or output.
 const STANDARD: &str = "-";
@@ -23,8 +24,7 @@ const STANDARD: &str = "-";
 /// The state is that of one slot, at or after every write that was acknowledged before the command
 /// began; clients are served meanwhile. The file is checksummed, and gets its name only when it is
 /// whole and synced. On standard output, one that breaks off has no end mark, the exit code isn't
-/// 0, and `verify-backup` and `restore` refuse it. Sessions, leases and the keys with a lease
-/// aren't restored: they belong to clients of the old cluster.
+/// 0, and `verify-backup` and `restore` refuse it. It has all keys, leases, users and roles.
 #[derive(Debug, Args)]
 pub(super) struct Backup {
     /// The file to write, or - for standard output
@@ -37,7 +37,7 @@ pub(super) struct Backup {
     stale: bool,
 }
 
-/// Restore a backup into a new cluster
+/// Restore a backup, or any moment of an archive, into a new cluster
 ///
 /// The cluster must be formed and must never have taken a write. The whole file is verified before
 /// anything is sent. Every key gets the revisions and the version that it had. If it is
@@ -45,14 +45,24 @@ pub(super) struct Backup {
 /// no writes and no other backup.
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The backup, or - for standard input if that is a file
+    /// The backup, an archive's directory, or - for standard input if that is a file
     file: PathBuf,
+    /// The moment of an archive: a revision, or a time such as '2026-12-24 09:30' in this host's
+    /// time zone. Without it, the last one
+    #[arg(long, value_name = "REVISION|TIME", value_parser = moment::parse)]
+    at: Option<Moment>,
+    /// Leave out the leases and their keys. Otherwise each lease begins anew with its whole time
+    #[arg(long)]
+    without_leases: bool,
+    /// Go on so many revisions later, so that none of the old cluster's is given again
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..1 << 60))]
+    bump_revision: u64,
 }
 
-/// Read a backup and say whether it is sound; needs no cluster
+/// Read a backup or an archive and say whether it is sound; needs no cluster
 #[derive(Debug, Args)]
 pub(super) struct VerifyBackup {
-    /// The backup, or - for standard input
+    /// The backup, an archive's directory, or - for standard input
     file: PathBuf,
 }
 
@@ -104,6 +114,46 @@ fn open(file: &Path) -> anyhow::Result<File> {
     opened.with_context(|| format!("{} can't be opened", name(file, "standard input")))
 }
 
+/// Opens a backup, or finds a moment in an archive.
+fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Replay>)> {
+    if !path.is_dir() {
+        let file = open(path)?;
+        ensure!(
+            at.is_none(),
+            Usage("a backup has only one moment: --at needs the directory of `synod archive`".into())
+        );
+        return Ok((file, None));
+    }
+    let found = archive::moment(path, at.unwrap_or(Moment::Latest));
+    let reach = match &found {
+        Err(ArchiveError::TooEarly(first)) => {
+            moment::show(first.time_us).map(|time| format!(" (from {time} on)"))
+        }
+        Err(ArchiveError::TooLate(last)) => moment::show(last.time_us).map(|time| format!(" (up to {time})")),
+        Ok(_) | Err(_) => None,
+    };
+    let (file, replay) = found.with_context(|| format!("{}{}", path.display(), reach.unwrap_or_default()))?;
+    Ok((file, Some(replay)))
+}
+
+/// Shows some keys of a backup or an archive, in order. Returns their revision.
+pub(super) fn read(
+    path: &Path,
+    at: Option<Moment>,
+    keys: &Keys,
+    mut see: impl FnMut(Found) -> anyhow::Result<()>,
+) -> anyhow::Result<Revision> {
+    let ((file, replay), name) = (open_at(path, at)?, || name(path, "standard input"));
+    let mut reading = Reading::new(file).with_context(name)?.after(replay);
+    while let Some(records) = reading.records().with_context(name)? {
+        records
+            .into_iter()
+            .filter(|(key, _)| keys.contains(key))
+            .try_for_each(|(key, record)| see(Found { key, record }))?;
+    }
+    Ok(reading.finish().with_context(name)?.summary.revision)
+}
+
 /// The slot at which a read is answered: it sees every write that was acknowledged before.
 async fn slot_of_now(invocation: &Invocation) -> anyhow::Result<Slot> {
     let answer = invocation.client().record("", Consistency::Linearizable).await;
@@ -113,10 +163,12 @@ async fn slot_of_now(invocation: &Invocation) -> anyhow::Result<Slot> {
 
 impl Restore {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
+        let ((file, replay), name) = (open_at(&self.file, self.at)?, name(&self.file, "standard input"));
+        let wanted =
+            Wanted { replay, without_leases: self.without_leases, skipped_revisions: self.bump_revision };
         let client = invocation.client();
         let report = |line: &str| eprintln!("{line}");
-        let ended = restore::restore(&client, &invocation.cluster.limits, file, report).await;
+        let ended = restore::restore_as(&client, &invocation.cluster.limits, file, wanted, report).await;
         let Verified { summary, .. } = ended.with_context(|| format!("{name} wasn't restored"))?;
         eprintln!(
             "restored {name}: {} keys, revision {}; the cluster takes writes",
@@ -128,6 +180,9 @@ impl Restore {
 
 impl VerifyBackup {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
+        if self.file.is_dir() {
+            return super::archive::verify(&self.file);
+        }
         let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
         let Verified { summary, bytes, checksum, .. } = backup::verify(file).with_context(|| name.clone())?;
         println!(

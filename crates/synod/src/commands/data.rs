@@ -1,6 +1,7 @@
 //! put, get, delete.
 
 use std::io::{IsTerminal, Read};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,15 +10,15 @@ use clap::Args;
 use synod_client::txn::{Action, Done, Txn};
 use synod_client::{CallError, Client, Failure, Found, Keys, LeaseId, Record};
 use synod_console::{duration, eprintln, println};
+use synod_operator::archive::Moment;
 use synod_operator::explain::{Watch, journey};
 use synod_operator::text;
-use synod_protocol::Revision;
 use synod_protocol::command::Stamp;
 use synod_protocol::message::Consistency;
 
 use super::condition::{Condition, change_if};
 use super::output::{self, Form};
-use super::{Exit, Invocation, Source, Usage};
+use super::{Exit, Invocation, Source, Usage, backup, moment};
 
 /// `delete --prefix` removes so many keys at once.
 const DELETED_AT_ONCE: u64 = 10_000;
@@ -48,9 +49,12 @@ pub(super) struct Get {
     /// Read what one learner has: quicker, needs no quorum, and may be old
     #[arg(long)]
     stale: bool,
-    /// What it was at this revision
-    #[arg(long, value_name = "N", conflicts_with = "stale")]
-    revision: Option<u64>,
+    /// What it was at this revision; in an archive also at a time
+    #[arg(long, visible_alias = "at", value_name = "N", value_parser = moment::parse, conflicts_with = "stale")]
+    revision: Option<Moment>,
+    /// Read a backup, or an archive's directory; needs no cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["stale", "wait", "until"])]
+    backup: Option<PathBuf>,
     /// Wait at most so long, such as 30s, until the key is there; then end with exit code 1
     #[arg(long, value_name = "TIME", value_parser = duration::parse, conflicts_with_all = ["stale", "revision"])]
     wait: Option<Duration>,
@@ -116,10 +120,10 @@ impl Get {
         let key = Bytes::from(text::parse(&self.key)?);
         let name = key.clone();
         let awaited = self.wait(&client, &key).await?;
-        let (record, slot) = match self.revision {
+        let (record, slot) = match moment::revision(self.revision)? {
             _ if awaited.is_some() => (awaited, None),
             Some(revision) => {
-                let found = client.list(Keys::one(key)).at(Revision(revision)).next().await?;
+                let found = client.list(Keys::one(key)).at(revision).next().await?;
                 (found.map(|found| found.record), None)
             }
             None => {
@@ -130,6 +134,21 @@ impl Get {
         if let Some(slot) = slot.filter(|_| self.stale || self.verbose) {
             eprintln!("as of slot {slot}");
         }
+        self.print(name, record, invocation.source == Source::Script)
+    }
+
+    /// Reads the key from a backup, if one is named.
+    pub(super) fn run_alone(&self, is_script: bool) -> anyhow::Result<Option<Exit>> {
+        let Some(path) = &self.backup else { return Ok(None) };
+        let (key, mut record) = (Bytes::from(text::parse(&self.key)?), None);
+        backup::read(path, self.revision, &Keys::one(key.clone()), |found| {
+            record = Some(found.record);
+            Ok(())
+        })?;
+        self.print(key, record, is_script).map(Some)
+    }
+
+    fn print(&self, name: Bytes, record: Option<Record>, is_script: bool) -> anyhow::Result<Exit> {
         let Some(record) = record else {
             eprintln!("not found");
             return Ok(Exit::Failed);
@@ -147,7 +166,7 @@ impl Get {
             return Ok(Exit::Ok);
         }
         output::print(&record.value);
-        if output::is_terminal() || invocation.source == Source::Script {
+        if output::is_terminal() || is_script {
             output::print(b"\n");
         }
         Ok(Exit::Ok)

@@ -1,17 +1,18 @@
 //! list: many keys, all as they were at one moment.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 
 use anyhow::ensure;
 use clap::Args;
 use synod_client::{Found, Keys};
 use synod_console::{eprintln, println};
+use synod_operator::archive::Moment;
 use synod_operator::text;
-use synod_protocol::Revision;
 
 use super::output::{self, Form};
 use super::range::Which;
-use super::{Exit, Invocation};
+use super::{Exit, Invocation, backup, moment};
 
 /// Print keys with their values, in order and all as they were at one moment.
 #[derive(Debug, Args)]
@@ -33,9 +34,12 @@ pub(super) struct List {
     /// Print only how many there are
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
     count: bool,
-    /// As the keys were at this revision
-    #[arg(long, value_name = "N")]
-    revision: Option<u64>,
+    /// As the keys were at this revision; in an archive also at a time
+    #[arg(long, visible_alias = "at", value_name = "N", value_parser = moment::parse)]
+    revision: Option<Moment>,
+    /// Read a backup, or an archive's directory; needs no cluster
+    #[arg(long, value_name = "FILE")]
+    backup: Option<PathBuf>,
     /// How it is printed
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Form::Table)]
     output: Form,
@@ -44,8 +48,8 @@ pub(super) struct List {
 impl List {
     pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let mut list = invocation.client().list(self.keys.keys()?);
-        if let Some(revision) = self.revision {
-            list = list.at(Revision(revision));
+        if let Some(revision) = moment::revision(self.revision)? {
+            list = list.at(revision);
         }
         if let Some(limit) = self.limit.filter(|_| !self.reverse) {
             list = list.limit(limit);
@@ -59,12 +63,7 @@ impl List {
         }
         let mut last = VecDeque::new();
         while let Some(found) = list.next().await? {
-            if !self.reverse {
-                self.print(&found)?;
-                continue;
-            }
-            last.push_front(found);
-            last.truncate(usize::try_from(self.limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX));
+            self.take(found, &mut last)?;
         }
         last.iter().try_for_each(|found| self.print(found))?;
         if let Some(revision) = list.revision() {
@@ -72,6 +71,33 @@ impl List {
         }
         self.warn_of_dots(invocation).await;
         Ok(Exit::Ok)
+    }
+
+    /// Lists a backup, if one is named.
+    pub(super) fn run_alone(&self) -> anyhow::Result<Option<Exit>> {
+        let Some(path) = &self.backup else { return Ok(None) };
+        let (limit, mut count, mut last) = (self.limit.unwrap_or(u64::MAX), 0, VecDeque::new());
+        let revision = backup::read(path, self.revision, &self.keys.keys()?, |found| {
+            count += 1;
+            if self.count || count > limit && !self.reverse { Ok(()) } else { self.take(found, &mut last) }
+        })?;
+        last.iter().try_for_each(|found| self.print(found))?;
+        if self.count {
+            println!("{}", limit.min(count));
+        } else {
+            eprintln!("as of revision {revision}");
+        }
+        Ok(Some(Exit::Ok))
+    }
+
+    /// Prints a key, or keeps it among the `last` ones for the reverse order.
+    fn take(&self, found: Found, last: &mut VecDeque<Found>) -> anyhow::Result<()> {
+        if !self.reverse {
+            return self.print(&found);
+        }
+        last.push_front(found);
+        last.truncate(usize::try_from(self.limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX));
+        Ok(())
     }
 
     fn print(&self, found: &Found) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! Arguments of the `synod` command, and what each of its commands gets.
 
 mod admin;
+mod archive;
 mod backup;
 mod compact;
 mod condition;
@@ -15,6 +16,8 @@ mod lease;
 mod lines;
 mod list;
 mod lock;
+mod log;
+mod moment;
 mod output;
 mod prompt;
 mod range;
@@ -110,6 +113,7 @@ enum Command {
     /// Print keys with their values, in order and all as they were at one moment
     List(list::List),
     Import(import::Import),
+    Log(log::Log),
     Incr(incr::Incr),
     Lease(lease::Lease),
     Lock(lock::Lock),
@@ -128,6 +132,7 @@ enum Command {
     #[command(subcommand)]
     Role(users::Role),
     Backup(backup::Backup),
+    Archive(archive::Archive),
     Restore(backup::Restore),
     /// Form a cluster, change its members, make certificates
     Admin(admin::Admin),
@@ -164,6 +169,9 @@ pub(crate) fn run() -> ExitCode {
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
     let command = match arguments.command.take() {
         // Needs no cluster, and so no cluster file.
+        Some(ref command) if let Some(ended) = command.run_alone(false).transpose() => {
+            return told(ended).into();
+        }
         Some(Command::Tool(tool)) => return told(tool.run()).into(),
         None if !(has_script() || stdin().is_terminal() && stdout().is_terminal()) => {
             // Tells what is missing, and ends the program.
@@ -200,6 +208,9 @@ pub(crate) fn run() -> ExitCode {
 
 impl Command {
     async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        if let Some(exit) = self.run_alone(invocation.source == Source::Script)? {
+            return Ok(exit);
+        }
         if self.is_for_operators()
             && let Ok(Some(user)) = synod_link::own_user(&invocation.cluster)
         {
@@ -213,6 +224,8 @@ impl Command {
             Command::Delete(delete) => delete.run(invocation).await,
             Command::List(list) => list.run(invocation).await,
             Command::Import(import) => import.run(invocation).await,
+            Command::Log(log) => log.run(invocation).await,
+            Command::Archive(archive) => archive.run(invocation).await,
             Command::Incr(incr) => incr.run(invocation).await,
             Command::Lease(lease) => lease.run(invocation).await,
             Command::Lock(lock) => lock.run(invocation).await,
@@ -234,9 +247,18 @@ impl Command {
         }
     }
 
+    /// Runs it if it reads a backup.
+    fn run_alone(&self, is_script: bool) -> anyhow::Result<Option<Exit>> {
+        match self {
+            Command::Get(get) => get.run_alone(is_script),
+            Command::List(list) => list.run_alone(),
+            _ => Ok(None),
+        }
+    }
+
     /// Whether it asks processes for more than users may know.
     fn is_for_operators(&self) -> bool {
-        matches!(self, Command::Backup(_) | Command::Admin(_))
+        matches!(self, Command::Archive(_) | Command::Backup(_) | Command::Admin(_))
     }
 
     /// Whether it may have changed something if nobody waits for its end.
@@ -258,6 +280,8 @@ impl Command {
             | Command::Admin(_) => true,
             Command::Get(_)
             | Command::List(_)
+            | Command::Log(_)
+            | Command::Archive(_)
             | Command::Watch(_)
             | Command::Status(_)
             | Command::Explain(_)

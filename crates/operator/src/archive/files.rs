@@ -1,0 +1,120 @@
+//! The files of an archive. Their names say all that is needed to choose among them.
+//!
+//! | name | content |
+//! |---|---|
+//! | `CLUSTER-SLOT-REVISION-TIME.backup` | a base, which was whole at that time |
+//! | `CLUSTER-SLOT-ENTRY.changes` | pages from that spot on; never changes again |
+//! | `CLUSTER-SLOT-ENTRY.open` | the same while it grows; a crash may tear its last page |
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes};
+use synod_protocol::{Revision, Slot};
+use synod_store::past::{Head, Page, Point, Spot};
+
+use super::ArchiveError;
+
+pub(super) const BASE: &str = "backup";
+pub(super) const CHANGES: &str = "changes";
+pub(super) const OPEN: &str = "open";
+/// How the names of bases begin that aren't whole yet.
+pub(super) const UNFINISHED: &str = "unfinished-base-";
+
+/// The files of an archive, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) bases: Vec<(Point, PathBuf)>,
+    pub(super) changes: Vec<(Spot, PathBuf)>,
+}
+
+impl Files {
+    /// Lists a directory. All files must be of one cluster: this one, if it is given.
+    pub(super) fn list(directory: &Path, mut cluster: Option<String>) -> Result<Files, ArchiveError> {
+        let mut files = Files::default();
+        for entry in fs::read_dir(directory).map_err(failed(directory))? {
+            let entry = entry.map_err(failed(directory))?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some((prefix, numbers, kind)) = parts(&name) else { continue };
+            match (kind, &numbers[..]) {
+                (BASE, &[slot, revision, time_us]) => files
+                    .bases
+                    .push((Point { time_us, ..Point::behind(Slot(slot), Revision(revision)) }, entry.path())),
+                (CHANGES | OPEN, &[slot, entries]) => {
+                    files.changes.push(((Slot(slot), entries), entry.path()))
+                }
+                _ => continue,
+            }
+            if cluster.get_or_insert_with(|| prefix.into()) != prefix {
+                return Err(ArchiveError::OtherCluster);
+            }
+        }
+        files.bases.sort_by_key(|(point, _)| (point.spot, point.time_us));
+        files.changes.sort();
+        // A copy of the directory may have a file both finished and from before.
+        files.changes.dedup_by_key(|(spot, _)| *spot);
+        Ok(files)
+    }
+
+    /// The number of the first file of changes that a base needs.
+    pub(super) fn first_after(&self, base: Point) -> usize {
+        self.changes.partition_point(|(from, _)| *from <= base.spot).saturating_sub(1)
+    }
+}
+
+fn parts(name: &str) -> Option<(&str, Vec<u64>, &str)> {
+    let (prefix, rest) = name
+        .split_once('-')
+        .filter(|(prefix, _)| prefix.len() == 8 && u32::from_str_radix(prefix, 16).is_ok())?;
+    let (numbers, kind) = rest.split_once('.')?;
+    Some((prefix, numbers.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?, kind))
+}
+
+pub(super) fn is_open(path: &Path) -> bool {
+    path.extension().is_some_and(|kind| kind == OPEN)
+}
+
+/// The sound pages at the beginning of a file, and the damage behind them, if there is any.
+pub(super) fn pages(path: &Path) -> Result<(Vec<Page>, Option<ArchiveError>), ArchiveError> {
+    // The archiver may have finished it a moment ago.
+    let read = fs::read(path).or_else(|error| fs::read(path.with_extension(CHANGES)).or(Err(error)));
+    let (mut rest, mut pages, mut offset) = (Bytes::from(read.map_err(failed(path))?), Vec::new(), 0);
+    while let Some(page) = Page::read(&rest) {
+        rest.advance(page.head.bytes as usize);
+        offset += page.head.bytes;
+        pages.push(page);
+    }
+    let is_sound = match is_open(path) {
+        true => (1..rest.len()).all(|at| Head::read(&rest[at..]).is_none()),
+        false => rest.is_empty() && offset > 0,
+    };
+    Ok((pages, (!is_sound).then(|| ArchiveError::Damaged(path.into(), offset))))
+}
+
+/// Makes the directory, and locks it while the file is open. Also returns the archive's number.
+pub(super) fn lock(directory: &Path) -> Result<(File, u64), ArchiveError> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed(directory))?;
+    let path = directory.join("LOCK");
+    let mut file = File::options().read(true).append(true).create(true).open(&path).map_err(failed(&path))?;
+    // Some file systems have no locks.
+    if let Err(TryLockError::WouldBlock) = file.try_lock() {
+        return Err(ArchiveError::Locked);
+    }
+    let known = io::read_to_string(&file).map_err(failed(&path))?.parse::<u64>().ok();
+    let number = known.unwrap_or_else(rand::random);
+    if known.is_none() {
+        write!(file, "{number}").map_err(failed(&path))?;
+    }
+    for entry in fs::read_dir(directory).map_err(failed(directory))?.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+            fs::remove_file(entry.path()).map_err(failed(directory))?;
+        }
+    }
+    Ok((file, number))
+}
+
+pub(super) fn failed(path: &Path) -> impl FnOnce(io::Error) -> ArchiveError {
+    move |error| ArchiveError::File(path.into(), error)
+}

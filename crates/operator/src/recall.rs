@@ -1,0 +1,115 @@
+//! Asks learners about their past. Each keeps its own, so if one doesn't know, the next may.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use synod_protocol::message::{Event, Message, Recall, Recalled, ToClient, ToLearner};
+use synod_protocol::{Cluster, ClusterId, LearnerId, Revision};
+
+use crate::ask::{self, AskError, Conversation};
+use crate::members;
+
+/// Longest time for one answer.
+const ANSWER: Duration = Duration::from_secs(3);
+
+/// No learner gave the answer that was needed. Holds what each one said.
+#[derive(Debug, thiserror::Error)]
+#[error("no learner tells its past ({}); those of an earlier release don't answer this", said(.0))]
+pub struct Untold(pub(crate) BTreeMap<LearnerId, Result<Recalled, AskError>>);
+
+fn said(answers: &BTreeMap<LearnerId, Result<Recalled, AskError>>) -> String {
+    let each = answers.iter().map(|(learner, answer)| match answer {
+        Ok(Recalled::Forgotten) => format!("{learner} has forgotten it"),
+        Ok(Recalled::Refused(refusal)) => format!("{learner}: {refusal}"),
+        Ok(Recalled::Page(_) | Recalled::Held | Recalled::Key { .. } | Recalled::Later) => {
+            format!("{learner} can't at the moment")
+        }
+        Err(error) => format!("{learner}: {error}"),
+    });
+    each.collect::<Vec<_>>().join("; ")
+}
+
+/// The learners of a cluster, with connections to them.
+#[derive(Debug)]
+pub(crate) struct Learners {
+    pub(crate) cluster: Cluster,
+    /// Learners of any other cluster aren't asked.
+    id: Option<ClusterId>,
+    /// The learner to ask first.
+    turn: usize,
+    conversations: BTreeMap<LearnerId, Conversation>,
+}
+
+impl Learners {
+    pub(crate) fn new(cluster: Cluster, id: Option<ClusterId>) -> Learners {
+        Learners { cluster, id, turn: 0, conversations: BTreeMap::new() }
+    }
+
+    /// Asks one after the other, until `take` makes something of an answer. Cancel-safe.
+    pub(crate) async fn ask<T>(
+        &mut self,
+        recall: Recall,
+        take: impl Fn(&Recalled) -> Option<T>,
+    ) -> Result<T, Untold> {
+        let all: Vec<LearnerId> = self.cluster.learners.keys().copied().collect();
+        let (message, mut answers) = (Message::Learner(ToLearner::Recall(recall)), BTreeMap::new());
+        for _ in &all {
+            let learner = all[self.turn % all.len()];
+            let answer = self.ask_one(learner, &message).await;
+            if let Some(taken) = answer.as_ref().ok().and_then(&take) {
+                return Ok(taken);
+            }
+            answers.insert(learner, answer);
+            self.turn += 1;
+        }
+        Err(Untold(answers))
+    }
+
+    async fn ask_one(&mut self, learner: LearnerId, message: &Message) -> Result<Recalled, AskError> {
+        let mut conversation = match self.conversations.remove(&learner) {
+            Some(conversation) => conversation,
+            None => ask::begin(&self.cluster, learner.into(), ANSWER).await?,
+        };
+        if self.id.is_some() && conversation.cluster() != self.id {
+            return Ok(Recalled::Later);
+        }
+        let answer = conversation.ask(message, |answer| match answer {
+            ToClient::Recalled(recalled) => Some(recalled),
+            other => ask::ignore_unasked(&other),
+        });
+        let answer = answer.await?;
+        self.conversations.insert(learner, conversation);
+        Ok(answer)
+    }
+}
+
+/// Shows the changes of a key up to `newest`, the oldest first, each with the time of its slot.
+/// Returns the revision after which none is forgotten.
+pub async fn changes_of(
+    cluster: &Cluster,
+    key: &Bytes,
+    newest: Revision,
+    mut see: impl FnMut(u64, Event),
+) -> Result<Revision, Untold> {
+    let mut learners = Learners::new(members::up_to_date(cluster).await, None);
+    let (mut forgotten, mut reached) = (Revision::ZERO, Revision::ZERO);
+    let parts = |answer: &Recalled| {
+        let Recalled::Key { after, upto, events } = answer else { return None };
+        Some((*after, *upto, events.clone()))
+    };
+    while reached < newest {
+        let whole = |answer: &Recalled| parts(answer).filter(|(after, ..)| *after == reached);
+        let answer = learners.ask(Recall::Key { key: key.clone(), after: reached }, whole).await;
+        let (after, upto, events) = answer.or_else(|untold| {
+            let longest = untold.0.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
+            longest.ok_or(untold)
+        })?;
+        if after > reached {
+            forgotten = after;
+        }
+        events.into_iter().for_each(|(time_us, event)| see(time_us, event));
+        reached = upto;
+    }
+    Ok(forgotten)
+}

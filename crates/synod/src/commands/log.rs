@@ -1,0 +1,77 @@
+//! log: what a key was, and when.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use clap::Args;
+use serde_json::json;
+use synod_client::{Consistency, Event, Known};
+use synod_console::eprintln;
+use synod_operator::{recall, text};
+use synod_protocol::Revision;
+
+use super::output::{self, Form};
+use super::{Exit, Invocation, moment};
+
+/// Print a key's revisions with their times, the newest first
+///
+/// It reaches as far back as learners remember (history_bytes). An unknown time is printed as -.
+#[derive(Debug, Args)]
+pub(super) struct Log {
+    /// The key
+    key: String,
+    /// At most so many revisions
+    #[arg(long, short = 'n', value_name = "N", default_value_t = usize::MAX, hide_default_value = true)]
+    limit: usize,
+    /// How it is printed
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Form::Table)]
+    output: Form,
+}
+
+impl Log {
+    pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let key = Bytes::from(text::parse(&self.key)?);
+        let Known { record, revision } =
+            invocation.client().record(key.clone(), Consistency::Linearizable).await?.value;
+        let mut changes = VecDeque::new();
+        let see = |time_us, event: Event| {
+            changes.truncate(self.limit);
+            changes.push_front((time_us, event));
+        };
+        let forgotten = recall::changes_of(&invocation.cluster, &key, revision, see).await?;
+        changes.retain(|(_, event)| event.revision > forgotten);
+        // What the key was before its oldest known change is known too, but not since when.
+        if let Some(oldest) = changes.back().map_or(record, |(_, event)| event.before.clone()) {
+            changes.push_back((
+                0,
+                Event { revision: oldest.stamp.modified, key, before: None, after: Some(oldest) },
+            ));
+        }
+        changes
+            .iter()
+            .take(self.limit)
+            .for_each(|(time_us, event)| self.print(moment::show(*time_us), event));
+        if forgotten > Revision::ZERO && changes.len() <= self.limit {
+            eprintln!("changes up to revision {forgotten} are forgotten");
+        }
+        if changes.is_empty() {
+            eprintln!("not found");
+            return Ok(Exit::Failed);
+        }
+        Ok(Exit::Ok)
+    }
+
+    fn print(&self, time: Option<String>, Event { revision, key, after, .. }: &Event) {
+        let (number, shown) = (revision.to_string(), time.as_deref().unwrap_or("-").as_bytes());
+        match (self.output, after) {
+            (Form::Json, _) => {
+                let mut object =
+                    json!({"revision": revision.0, "time": time, "key": text::show(key), "value": null});
+                after.iter().for_each(|record| output::set_value(&mut object, "value", &record.value));
+                output::print_json(&object);
+            }
+            (form, Some(record)) => form.line(&[number.as_bytes(), shown, b"put", &record.value]),
+            (form, None) => form.line(&[number.as_bytes(), shown, b"delete"]),
+        }
+    }
+}
