@@ -149,6 +149,10 @@ counters! {
     ChangeHeard: "changes that watchers heard of";
     ChangesInParts: "answers to watchers that ended within a revision";
     ChangesForgotten: "watchers that began anew because changes were forgotten";
+    PastRecovered: "learners that started with their past";
+    PastUnwritten: "failed writes of a learner's past";
+    Restored: "moments restored from an archive";
+    RestoredWithLease: "restored moments in which a key had a lease";
     RightsChanged: "changes of what a user may do";
     CallDenied: "calls and watches refused for want of a right";
     Healthy: "status answers within their limits";

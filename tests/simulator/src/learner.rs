@@ -27,7 +27,8 @@ use crate::story::Teller;
 use crate::turn::GoesOn;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
-use engines::{Opened, StoredLearner, open_files, open_folder};
+pub(crate) use engines::StoredLearner;
+use engines::{Opened, open_files, open_folder};
 
 /// After one in this many steps of a checkpoint, the world checks what a crash would leave.
 const AUDIT_EVERY: u64 = 4;
@@ -159,7 +160,7 @@ impl<T: Teller> World<T> {
         let opened = self.open_patiently(place, config);
         let us = self.disk_time(place);
         self.nodes[place].busy_until = self.now + us;
-        let Opened { learner, is_found, set_aside } = match opened {
+        let Opened { mut learner, is_found, set_aside } = match opened {
             Ok(opened) => opened,
             Err(error) => return self.not_recovered(place, &error).map(|()| None),
         };
@@ -183,6 +184,7 @@ impl<T: Teller> World<T> {
         self.story.note(self.now, || format!("{id} recovers slot {}", state.applied()));
         self.ledger.on_store_recovered(id, &state, is_rotten)?;
         self.coverage.add(Happening::ObserverJoined, u64::from(is_observer && !self.is_calm));
+        self.open_past(place, &mut *learner)?;
         Ok(Some(Learner {
             applied: learner.applied(),
             stored: learner,
@@ -213,7 +215,9 @@ impl<T: Teller> World<T> {
         }
         // Without checkpoints, not even installed states are written: floors would rest on learners
         // that the plan may lose.
-        match process.role.after_batch(self.plan.stores.checkpoints) {
+        let begins = process.role.after_batch(self.plan.stores.checkpoints);
+        self.keep_past(place, &*process.role.stored, begins == Ok(true))?;
+        match begins {
             Ok(true) => self.step_later(place, 0),
             Ok(false) => {}
             Err(error) => return self.end_by_disk(place, &error).map(|()| false),
@@ -234,6 +238,7 @@ impl<T: Teller> World<T> {
         if role.compared_installs < learner.installed() {
             role.compared_installs = learner.installed();
             self.ledger.on_installed(id, &learner.state()?)?;
+            self.pasts.on_installed(place, applied);
             self.on_installed(place);
         }
         Ok(())
@@ -322,6 +327,7 @@ impl<T: Teller> World<T> {
         let node = &mut self.nodes[place];
         (node.disk, node.folder) = (None, None);
         (node.is_full, node.is_failing, node.is_rotten) = (false, false, false);
+        self.pasts.lose(place);
         self.ledger.on_store_lost(learner);
         self.start_later(place, down_us, down_us);
     }

@@ -10,6 +10,7 @@
 mod claims;
 mod leases;
 mod members;
+mod past;
 mod pins;
 mod ranges;
 mod rights;
@@ -269,8 +270,9 @@ impl Ledger {
             }
             None => drop(self.chosen.insert(slot, (ballot, value.clone()))),
         }
+        let headings = usize::from(command::Heading::of(value.bytes()).is_some());
         seen.see(if value.is_noop() { Happening::NoopChosen } else { Happening::ValueChosen });
-        for (command, _) in command::pieces(value, 1, usize::MAX).into_iter().flatten() {
+        for (command, _) in command::pieces(value, 1, usize::MAX).into_iter().flatten().skip(headings) {
             let hash = xxh3_64(command.bytes());
             check(self.proposed.contains(&hash), "I5", || {
                 format!("slot {slot} holds a command that nobody has proposed")

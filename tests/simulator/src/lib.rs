@@ -26,6 +26,7 @@ mod ledger;
 mod network;
 mod node;
 mod operator;
+mod past;
 pub mod plan;
 mod process;
 mod random;

@@ -29,6 +29,7 @@ pub type Us = u64;
 /// Each part of a run draws from its own stream of the seed.
 pub(crate) mod stream {
     pub(crate) const PLAN: u64 = 1;
+    pub(crate) const PASTS: u64 = 42;
     pub(crate) const FAULTS: u64 = 2;
     pub(crate) const NETWORK: u64 = 3;
     pub(crate) const NODES: u64 = 4;

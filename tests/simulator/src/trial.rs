@@ -105,6 +105,7 @@ fn phases<T: Teller>(world: &mut World<T>) -> Check {
     catch_up(world, target)?;
     lead_on(world)?;
     relearn(world, target)?;
+    world.restore_archive()?;
     check_history(world)
 }
 

@@ -62,6 +62,7 @@ impl<T: Teller> World<T> {
         let goes_on = match &mut running {
             Running::Acceptor(process, votes) => self.turn_of_acceptor(place, process, votes, &mut inputs)?,
             Running::Proposer(process) => {
+                process.role.on_clock(&|| self.now);
                 self.turn_in_steps(place, process, &mut inputs, Self::look_at_proposer)?
             }
             Running::Learner(process) => self.turn_of_learner(place, process, &mut inputs)?,

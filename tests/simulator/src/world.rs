@@ -22,6 +22,7 @@ use crate::ledger::Ledger;
 use crate::network::Network;
 use crate::node::{Node, Running, Timer};
 use crate::operator::Edit;
+use crate::past::Pasts;
 use crate::plan::{Plan, SEATS, Us, Weather, stream};
 use crate::random::Random;
 use crate::restored::DiskCopy;
@@ -126,6 +127,7 @@ pub(crate) struct World<T> {
     /// The member that this change moves, and its new address.
     pub(crate) moving: Option<(NodeId, String)>,
     pub(crate) transfers: Transfers,
+    pub(crate) pasts: Pasts,
     pub(crate) history: History,
     pub(crate) coverage: Coverage,
     /// Ballots at which something was proposed.
@@ -173,6 +175,7 @@ impl<T: Teller> World<T> {
             edit: None,
             moving: None,
             transfers: Transfers::default(),
+            pasts: Pasts::new(plan.seed),
             history: History::new(),
             coverage: Coverage::default(),
             ballots: BTreeSet::new(),

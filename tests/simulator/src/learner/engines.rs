@@ -3,6 +3,8 @@
 //!
 //! Here is all in which they differ. The rest of the simulator sees a [`StoredLearner`].
 
+use std::sync::Arc;
+
 use synod_engine::files::{CheckpointFiles, Options, Recovered, SetAside};
 use synod_engine::stores::open_stores;
 use synod_engine::{CheckpointWriter, DiskStorage, Options as Bounds, Step};
@@ -13,6 +15,7 @@ use synod_learner::{Checkpoint, Config, Learner};
 use synod_protocol::Slot;
 use synod_protocol::message::ToLearner;
 use synod_protocol::role::{Never, Role};
+use synod_store::past::{Bookmark, Past, Shelf};
 use synod_store::{Builder, Cursor, ImageError, MemoryStorage, StateMachine, Storage};
 
 use crate::folder::Folder;
@@ -27,6 +30,10 @@ pub(crate) trait StoredLearner {
 
     /// The same, only to look at.
     fn shown(&self) -> &AnyLearner;
+
+    fn past(&self) -> &Past;
+
+    fn keep_past_on(&mut self, shelf: Arc<dyn Shelf>, bookmark: Bookmark);
 
     /// The applied slot.
     fn applied(&self) -> Slot;
@@ -70,6 +77,14 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
 
     fn shown(&self) -> &AnyLearner {
         &self.role
+    }
+
+    fn past(&self) -> &Past {
+        self.role.past()
+    }
+
+    fn keep_past_on(&mut self, shelf: Arc<dyn Shelf>, bookmark: Bookmark) {
+        self.role.keep_past_on(shelf, bookmark);
     }
 
     fn applied(&self) -> Slot {

@@ -55,6 +55,11 @@ impl Stores {
         self.states.push(state);
     }
 
+    /// The state after a slot.
+    pub(super) fn state(&self, slot: Slot) -> &StateMachine<MemoryStorage> {
+        &self.states[slot.0 as usize]
+    }
+
     /// These learners count from here on.
     pub(super) fn regroup(&mut self, learners: impl Iterator<Item = LearnerId>) {
         self.configured = learners.collect();
