@@ -276,6 +276,8 @@ pub struct Verified {
     pub files: Vec<(String, u64)>,
     /// Damaged files, each with the reason. Also damage that was found while the store was in use.
     pub flaws: Vec<(String, String)>,
+    /// Files that can't be read, each with the reason. They may be sound.
+    pub unread: Vec<(String, String)>,
 }
 
 /// Reads every byte of the store in `folder` and checks it against the checksums. No process may
@@ -292,7 +294,8 @@ pub fn verify(folder: &Path) -> Verified {
             return verified;
         }
         Err(error) => {
-            verified.flaws.push((manifest::CURRENT.into(), error.to_string()));
+            let list = if error.is_damage() { &mut verified.flaws } else { &mut verified.unread };
+            list.push((manifest::CURRENT.into(), error.to_string()));
             return verified;
         }
     };
@@ -304,7 +307,10 @@ pub fn verify(folder: &Path) -> Verified {
             Ok((bytes, false)) => {
                 verified.flaws.push((name, format!("is damaged: the checksum of its {bytes} bytes differs")));
             }
-            Err(error) => verified.flaws.push((name, format!("can't be read: {error}"))),
+            Err(error) => {
+                let list = if is_missing(&error) { &mut verified.flaws } else { &mut verified.unread };
+                list.push((name, format!("can't be read: {error}")));
+            }
         }
     }
     verified

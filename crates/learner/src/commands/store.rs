@@ -117,15 +117,18 @@ fn report(directory: &Path, verified: &Verified) -> ExitCode {
 }
 
 fn report_disk(directory: &Path, owner: Owned, verified: &synod_engine::Verified) -> ExitCode {
-    let synod_engine::Verified { files, flaws } = verified;
+    let synod_engine::Verified { files, flaws, unread } = verified;
     let name = |name: &str| owner.folder(directory).join(name).display().to_string();
     for (file, bytes) in files {
         println!("{}: sound, {bytes} bytes", name(file));
     }
-    for (file, why) in flaws {
+    for (file, why) in flaws.iter().chain(unread) {
         println!("{}: {why}", name(file));
     }
     let (learner, cluster) = (owner.learner, owner.cluster);
     println!("{}: {learner} of cluster {cluster}, kept by the disk engine", directory.display());
+    if flaws.is_empty() && !unread.is_empty() {
+        return ExitCode::from(2);
+    }
     ExitCode::from(u8::from(!flaws.is_empty()))
 }

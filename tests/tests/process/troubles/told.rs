@@ -93,6 +93,10 @@ async fn data_in_memory_is_told() {
 async fn a_failed_read_of_a_table_is_tried_again() {
     let (mut daemons, _) = formed(L1, "read", Errno::IO).await;
     daemons.stop(L1).await;
+    let (mut verify, data) = (command("synod-learner"), daemons.data_dir(L1));
+    Switch::new(&mut verify, "read", Errno::IO.raw_os_error(), &data.join("store-1/tables")).set(true);
+    let verified = verify.args(["store", "verify"]).arg(data).output().unwrap();
+    assert_eq!(verified.status.code(), Some(2), "unread isn't damaged: {verified:?}");
     let switch = start(&mut daemons, L1, "read", Errno::IO, true);
     logs(&daemons, L1, "waits for its disk").await;
     switch.set(false);
@@ -138,6 +142,17 @@ async fn the_directory_of_another_role_is_refused() {
         let (code, log) = daemons.ended(node).await;
         assert!(code == Some(3) && log.contains(whose), "{code:?}: {log}");
     }
+}
+
+#[tokio::test]
+async fn a_log_that_works_again_tells_of_its_gap() {
+    let mut daemons = Daemons::prepare("log-gap", (1, 1, 1), "");
+    let switch = start(&mut daemons, A1, "log", Errno::NOSPC, true);
+    daemons.wait_for("a line to be lost", async |_| switch.has_struck().then_some(())).await;
+    switch.set(false);
+    daemons.start_all();
+    daemons.form().await;
+    logs(&daemons, A1, "lines are lost").await;
 }
 
 #[test]
