@@ -82,7 +82,16 @@ def deploy():
     create(DEPLOYMENTS, {"metadata": {"name": "web"}, "spec": {"replicas": PODS, "selector": {"matchLabels": {"app": "web"}}, "template": template}})
     until("pods on the node", lambda: sum("nodeName" in pod["spec"] for pod in items(HERE + "/pods") or []) == PODS)
     until("the deployment to go", lambda: call("DELETE", DEPLOYMENTS + "/web")[0] in (200, 404))
-    until("its pods to go", lambda: items(HERE + "/pods") == [])
+    until("its pods to go", are_pods_gone)
+
+
+def are_pods_gone():
+    """Does a kubelet's part: it ends a pod whose removal was begun, and broke off with a gateway."""
+    pods = items(HERE + "/pods")
+    for pod in pods or []:
+        if "deletionTimestamp" in pod["metadata"]:
+            call("DELETE", f"{HERE}/pods/{pod['metadata']['name']}")
+    return pods == []
 
 
 def load():
