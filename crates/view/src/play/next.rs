@@ -81,7 +81,12 @@ impl Stage {
             |node: &NodeId| self.seats[node].disk.as_ref().is_some_and(|disk| disk.0.cluster().is_some());
         let new =
             self.acceptors().filter(|node| has_joined(node) && !self.is_member(*node) && self.is_up(*node));
-        moves.extend(new.filter(|_| !self.leaders().is_empty()).map(|node| format!("replace-{node}")));
+        // A change may need somebody who is dead or cut off: then asking again sends nothing.
+        let is_idle = |played: &&String| played.starts_with("replace-") || played.ends_with('x');
+        let in_vain = self.played.iter().rev().take_while(is_idle).count() >= 6;
+        moves.extend(
+            new.filter(|_| !in_vain && !self.leaders().is_empty()).map(|node| format!("replace-{node}")),
+        );
         let longest_ago =
             moves.into_iter().min_by_key(|next| self.played.iter().rposition(|played| played == next));
         longest_ago.or_else(|| {

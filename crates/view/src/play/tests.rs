@@ -73,7 +73,7 @@ impl<'a> Game<'a> {
             };
             self.play(&next);
         }
-        panic!("Next leads nowhere: {}", self.stage.played.join("/"));
+        panic!("Next leads nowhere: {}", self.stage.played[..60].join("/"));
     }
 }
 
