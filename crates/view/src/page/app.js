@@ -110,6 +110,7 @@ function App() {
   const open = async hash => {
     const next = await parse(hash).catch(error => ({ trouble: error.message }));
     if (hash !== location.hash) return;
+    scrollTo(0, 0);
     if (!next.about) return latest.current.number++, setTrouble(next.trouble), setScene(next);
     await show(next, next.moments, next.step);
     setTrouble(trouble => trouble || doubt(hash));

@@ -58,7 +58,7 @@ const pill = (x, y, width, text, colour, full) => html`<g transform=${`translate
 const badge = (x, y, text, dark) => html`<g transform=${`translate(${x} ${y})`}>
   <circle r="9" fill=${dark ? "var(--ink)" : "var(--card)"} stroke=${dark ? "var(--card)" : "var(--soft)"} stroke-width="1.5" />
   ${cross(dark ? "var(--card)" : "var(--soft)", 1.9)}
-  <text class="halo" stroke="var(--card)" x=${dark ? -13 : 13} y=${dark ? 24 : 4} text-anchor=${dark ? "middle" : "start"}
+  <text class="halo" stroke="var(--card)" x=${dark ? 4 : 13} y=${dark ? 31 : 4} text-anchor=${dark ? "middle" : "start"}
     font-size="11.5" font-weight="600" fill=${dark ? "var(--ink)" : "var(--soft)"}>${text}</text>
 </g>`;
 
