@@ -7,15 +7,14 @@
 //! compacts, so no failure is lost in the background, and the two never compete for room on disk.
 //! Absent on purpose: threads.
 
-use std::collections::BTreeMap;
 use std::fs::File;
-use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lsm_tree::compaction::Leveled;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
 use synod_journal::trouble::{Meaning, Trouble, is_missing, patiently};
 
@@ -23,6 +22,7 @@ use crate::error::{EngineError, TOLD, gives_up};
 use crate::foreign;
 use crate::manifest::{self, Manifest};
 use crate::open::Options;
+use crate::tables::Tables;
 
 /// Most table files that are open at once.
 const OPEN_FILES: u64 = 400;
@@ -33,6 +33,10 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const COMPACTIONS: usize = 4;
 /// Most sets of writes that wait for compaction. A manifest has room for 255.
 const RUNS_MOST: usize = 100;
+/// A tree of at most so many full tables is written anew if many of its entries are deletions.
+const FEW_TABLES: u64 = 8;
+/// Many deletions: at least this number, and an eighth of all entries.
+const MANY_DELETED: u64 = 1_000;
 
 /// A tree, shared by its storage, its vault and snapshots.
 #[derive(Clone)]
@@ -41,10 +45,10 @@ pub(crate) struct Base(Arc<Inner>);
 struct Inner {
     folder: PathBuf,
     tree: AnyTree,
-    /// Readers see the writes below this number.
-    visible: SequenceNumberCounter,
-    /// How many snapshots there are, by the number that they see. Locked while one is taken.
-    snapshots: Mutex<BTreeMap<SeqNo, u64>>,
+    /// What readers see.
+    tables: Mutex<Arc<Tables>>,
+    /// Bytes of a merged table: about one set of writes, so that no merge holds up many sets.
+    table_bytes: u64,
     /// Locked while the tree is written or compacted.
     writing: Mutex<()>,
 }
@@ -58,7 +62,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Repeats a read while its error may pass.
-fn reading<T>(read: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
+pub(crate) fn reading<T>(read: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
     patiently(PATIENCE, EngineError::meaning, read)
 }
 
@@ -77,6 +81,9 @@ impl Base {
         let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, OPEN_FILES);
         let config = Config::new(folder, next.clone(), visible.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
+            // Otherwise a read that misses the cache loads a table's whole index.
+            .index_block_partitioning_policy(PinningPolicy::all(true))
+            .filter_block_partitioning_policy(PinningPolicy::all(true))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(files as usize))));
         let tree = foreign::hidden(folder, || config.open())?;
         for table in tree.current_version().iter_tables() {
@@ -96,9 +103,10 @@ impl Base {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(EngineError::io("sync", path))?;
         }
-        let (snapshots, writing) = (Mutex::default(), Mutex::default());
+        let (tables, writing) = (Mutex::new(Arc::new(Tables::of(&tree))), Mutex::default());
+        let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
-        Ok(Base(Arc::new(Inner { folder, tree, visible, snapshots, writing })))
+        Ok(Base(Arc::new(Inner { folder, tree, tables, table_bytes, writing })))
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -107,20 +115,20 @@ impl Base {
 
     /// How much room the tables take on disk.
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.tree.disk_space()
+        self.tables().bytes()
     }
 
     /// Removes everything.
     pub(crate) fn clear(&self) -> Result<(), EngineError> {
         let _writing = lock(&self.0.writing);
         if self.0.tree.table_count() > 0 {
-            self.0.tree.clear()?;
+            self.or_clean(|tree| tree.clear())?;
         }
         Ok(())
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<lsm_tree::UserValue>, EngineError> {
-        reading(|| Ok(self.0.tree.get(key, SeqNo::MAX)?))
+        reading(|| Ok(self.tables().get(key)?))
     }
 
     /// Writes a set, sorted by key, and syncs it: all of it or nothing. If the disk is full
@@ -144,37 +152,60 @@ impl Base {
         })
     }
 
-    /// Merges tables if necessary. If the disk is full, the tree is unchanged.
-    pub(crate) fn compact(&self) -> Result<(), EngineError> {
+    /// Merges tables if necessary, and frees the room of deleted keys. If the disk is full, the
+    /// tree is unchanged. True if there may be more to do.
+    pub(crate) fn compact(&self) -> Result<bool, EngineError> {
         let _writing = lock(&self.0.writing);
+        let table_bytes = self.0.table_bytes;
+        // First what needs no room.
+        let has_dropped = self.drop_dead()?;
         for _ in 0..COMPACTIONS {
             let before = self.0.tree.current_version().id();
-            self.or_clean(|tree| tree.compact(Arc::new(Leveled::default()), self.unseen()))?;
+            let leveled = Leveled::default().with_table_target_size(table_bytes);
+            // No older record is kept: snapshots have their own tables.
+            self.or_clean(|tree| tree.compact(Arc::new(leveled), SeqNo::MAX))?;
             if self.0.tree.current_version().id() == before {
-                break;
+                let (deleted, entries) = self.tables().deleted();
+                if deleted >= MANY_DELETED.max(entries / 8) && self.bytes() <= FEW_TABLES * table_bytes {
+                    self.or_clean(|tree| tree.major_compact(table_bytes, SeqNo::MAX))?;
+                }
+                return Ok(has_dropped);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// No snapshot needs overwritten values below this number.
-    fn unseen(&self) -> SeqNo {
-        let snapshots = lock(&self.0.snapshots);
-        let oldest = snapshots.keys().next();
-        oldest.copied().unwrap_or(self.0.visible.get()).saturating_sub(1)
+    /// Drops a table whose keys are all deleted. False if there is none.
+    fn drop_dead(&self) -> Result<bool, EngineError> {
+        let tables = self.tables();
+        let Some(dead) = tables.dead_range()? else { return Ok(false) };
+        self.or_clean(|tree| tree.drop_range(dead.min().to_vec()..=dead.max().to_vec()))?;
+        Ok(true)
+    }
+
+    /// The tree at this moment.
+    pub(crate) fn tables(&self) -> Arc<Tables> {
+        Arc::clone(&lock(&self.0.tables))
+    }
+
+    /// Shows readers the tree as it is, and lets go of its older manifests.
+    fn publish(&self) -> Result<(), EngineError> {
+        let Inner { folder, tree, tables, .. } = &*self.0;
+        let newer = Arc::new(Tables::of(tree));
+        let _older = std::mem::replace(&mut *lock(tables), newer);
+        Ok(tree.get_version_history_lock().maintenance(folder, SeqNo::MAX)?)
     }
 
     /// Runs `work`, which writes tables. If the disk is full, removes these tables, since they take
     /// room that others may need.
     fn or_clean(&self, work: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>) -> Result<(), EngineError> {
         let Inner { folder, tree, .. } = &*self.0;
-        let first = tree.next_table_id();
-        let Err(error) = work(tree).map_err(EngineError::from) else { return Ok(()) };
+        let (first, number) = (tree.next_table_id(), tree.current_version().id());
+        let Err(error) = work(tree).map_err(EngineError::from) else { return self.publish() };
         if !error.io_error().is_some_and(gives_up) {
             return Err(error);
         }
         // If `current` was replaced, these tables are the state already.
-        let number = tree.current_version().id();
         if reading(|| manifest::read_current(folder))
             .ok()
             .flatten()
@@ -186,14 +217,6 @@ impl Base {
             let _tried = std::fs::remove_file(manifest::table_path(folder, id));
         }
         Err(error)
-    }
-
-    pub(crate) fn snapshot(&self) -> BaseSnapshot {
-        let mut snapshots = lock(&self.0.snapshots);
-        let sees = self.0.visible.get();
-        *snapshots.entry(sees).or_default() += 1;
-        drop(snapshots);
-        BaseSnapshot { base: self.clone(), sees }
     }
 
     /// Ends the process: no later answer could be trusted (S3). If the store is damaged, leaves a
@@ -219,54 +242,6 @@ impl Base {
 /// start looks for it.
 fn is_proof(error: &EngineError) -> bool {
     error.is_damage() && !error.io_error().is_some_and(is_missing)
-}
-
-/// The tree at one moment. The tree keeps this data while the snapshot exists.
-pub(crate) struct BaseSnapshot {
-    base: Base,
-    sees: SeqNo,
-}
-
-impl BaseSnapshot {
-    /// Keys and values in order. After a failed read it begins anew, behind the last key.
-    pub(crate) fn range(
-        &self,
-        (first, end): (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    ) -> impl Iterator<Item = Result<(lsm_tree::UserKey, lsm_tree::UserValue), EngineError>> {
-        let (mut rest, mut last) = (None, None::<lsm_tree::UserKey>);
-        let mut next = move || {
-            let found = rest.get_or_insert_with(|| {
-                let first = last.as_ref().map_or_else(|| first.clone(), |key| Bound::Excluded(key.to_vec()));
-                self.base.0.tree.range::<Vec<u8>, _>((first, end.clone()), self.sees, None)
-            });
-            let found = found.next().map(Guard::into_inner).transpose().inspect_err(|_| rest = None)?;
-            Ok(found.inspect(|(key, _)| last = Some(key.clone())))
-        };
-        std::iter::from_fn(move || reading(&mut next).transpose())
-    }
-
-    pub(crate) fn base(&self) -> &Base {
-        &self.base
-    }
-}
-
-impl Clone for BaseSnapshot {
-    fn clone(&self) -> BaseSnapshot {
-        *lock(&self.base.0.snapshots).entry(self.sees).or_default() += 1;
-        BaseSnapshot { base: self.base.clone(), sees: self.sees }
-    }
-}
-
-impl Drop for BaseSnapshot {
-    fn drop(&mut self) {
-        let mut snapshots = lock(&self.base.0.snapshots);
-        if let Some(count) = snapshots.get_mut(&self.sees) {
-            *count -= 1;
-            if *count == 0 {
-                snapshots.remove(&self.sees);
-            }
-        }
-    }
 }
 
 /// What [`verify`] found.

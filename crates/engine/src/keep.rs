@@ -39,8 +39,8 @@ pub trait CheckpointWriter {
     /// Runs the next step of the checkpoint.
     fn step(&mut self) -> Result<Step, Self::Error>;
 
-    /// Tidies up after a checkpoint. May take long.
-    fn tidy(&mut self) -> Result<(), Self::Error> {
-        Ok(())
+    /// Tidies up after a checkpoint. May take long. True if there may be more to do.
+    fn tidy(&mut self) -> Result<bool, Self::Error> {
+        Ok(false)
     }
 }

@@ -41,6 +41,10 @@ impl Layer {
 
     /// Adds the writes of a newer layer.
     pub(crate) fn absorb(&mut self, newer: Layer) {
+        if self.is_empty() {
+            *self = newer;
+            return;
+        }
         for (key, record) in newer.entries {
             self.set(&key, record);
         }

@@ -24,13 +24,14 @@
 //!
 //! The tree has checksums of its blocks, and each record has its own. If a read finds damage, the
 //! process ends and leaves a note in the store, so that the next start refuses it (S3): a damaged
-//! value is never served. Absent on purpose: threads (the caller has them), and the state machine's
-//! rules.
+//! value is never served. Absent on purpose: a thread that writes (the caller has it), and the
+//! state machine's rules.
 
 mod base;
 mod error;
 pub mod files;
 mod foreign;
+mod gaps;
 mod keep;
 mod layer;
 mod manifest;
@@ -40,6 +41,8 @@ pub mod past;
 mod record;
 mod storage;
 pub mod stores;
+mod tables;
+mod threads;
 mod vault;
 
 pub use base::{Verified, verify};

@@ -1,5 +1,5 @@
 //! Reads the overlay, the frozen overlay and the tree as one ordered map. If several have a key,
-//! the newest one counts.
+//! the newest one counts. Deleted keys are told too, so that each step is short.
 
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -12,10 +12,15 @@ use crate::storage::DiskSnapshot;
 
 type Entries<'a> = Peekable<Box<dyn Iterator<Item = (Bytes, Option<Record>)> + 'a>>;
 
-/// Keys with their records, in order.
+/// Bytes that are read in the time that one more entry takes.
+const ENTRY_BYTES: usize = 128;
+
+/// Keys in order, with their records unless they are deleted.
 pub(crate) struct Merged<'a> {
     /// The newest first.
     layers: [Entries<'a>; 3],
+    /// About how many bytes it has read, older records included.
+    pub(crate) read_bytes: u64,
 }
 
 impl<'a> Merged<'a> {
@@ -26,7 +31,7 @@ impl<'a> Merged<'a> {
         let frozen: Box<dyn Iterator<Item = _>> =
             Box::new(snapshot.frozen.iter().flat_map(move |layer| layer.from(first)).map(owned));
         let base: Box<dyn Iterator<Item = _>> = Box::new(base(snapshot, first));
-        Merged { layers: [live.peekable(), frozen.peekable(), base.peekable()] }
+        Merged { layers: [live.peekable(), frozen.peekable(), base.peekable()], read_bytes: 0 }
     }
 }
 
@@ -35,40 +40,31 @@ fn base(snapshot: &DiskSnapshot, first: Bound<&[u8]>) -> impl Iterator<Item = (B
         Bound::Unbounded => Bound::Included(vec![record::RECORDS]),
         Bound::Included(_) | Bound::Excluded(_) => first.map(record::record_key),
     };
-    let end = Bound::Excluded(vec![record::RECORDS + 1]);
-    snapshot.base.range((first, end)).map(|found| {
-        let decoded = found.and_then(|(key, value)| {
-            let key = Bytes::copy_from_slice(&key[1..]);
-            let record = record::decode(&key, &value)?;
-            Ok((key, Some(record)))
+    // Records are the last entries of the tree.
+    let tables = &*snapshot.tables;
+    tables.entries(first.map(Into::into)).map(|found| {
+        let decoded = found.and_then(|entry| {
+            let key = Bytes::copy_from_slice(&entry.key.user_key[1..]);
+            let record = (!entry.key.is_tombstone()).then(|| record::decode(&key, &entry.value));
+            Ok((key, record.transpose()?))
         });
-        decoded.unwrap_or_else(|error| snapshot.base.base().stop(error))
+        decoded.unwrap_or_else(|error| snapshot.base.stop(error))
     })
 }
 
 impl Iterator for Merged<'_> {
-    type Item = (Bytes, Record);
+    type Item = (Bytes, Option<Record>);
 
-    fn next(&mut self) -> Option<(Bytes, Record)> {
-        loop {
-            let mut least: Option<Bytes> = None;
-            for layer in &mut self.layers {
-                if let Some((key, _)) = layer.peek()
-                    && least.as_ref().is_none_or(|least| key < least)
-                {
-                    least = Some(key.clone());
-                }
-            }
-            let least = least?;
-            let mut upper = None;
-            for layer in &mut self.layers {
-                if let Some((_, record)) = layer.next_if(|(key, _)| *key == least) {
-                    upper = upper.or(Some(record));
-                }
-            }
-            if let Some(Some(record)) = upper {
-                return Some((least, record));
+    fn next(&mut self) -> Option<(Bytes, Option<Record>)> {
+        let least = self.layers.iter_mut().filter_map(|layer| Some(&layer.peek()?.0)).min()?.clone();
+        let mut newest = None;
+        for layer in &mut self.layers {
+            while let Some((key, record)) = layer.next_if(|(key, _)| *key == least) {
+                let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
+                self.read_bytes += (ENTRY_BYTES + key.len() + value_bytes) as u64;
+                newest = newest.or(Some(record));
             }
         }
+        Some((least, newest.flatten()))
     }
 }

@@ -17,13 +17,22 @@ pub struct Options {
     pub cache_bytes: u64,
     /// While a state is being built: bytes of overlay at which its keys are written to the tree.
     pub spill_bytes: u64,
-    /// Bytes of overlay at which the storage is full, until a checkpoint is durable.
+    /// Bytes of overlay at which the storage is full, until a checkpoint is durable. It asks for
+    /// one at a quarter of that.
     pub most_overlay_bytes: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { cache_bytes: 256 << 20, spill_bytes: 64 << 20, most_overlay_bytes: 1 << 30 }
+        Options::with_cache(256 << 20)
+    }
+}
+
+impl Options {
+    /// A cache of this size, and as much again for the overlay, but enough for the largest slots.
+    pub fn with_cache(cache_bytes: u64) -> Options {
+        let most_overlay_bytes = cache_bytes.max(16 << 20);
+        Options { cache_bytes, spill_bytes: most_overlay_bytes / 3, most_overlay_bytes }
     }
 }
 

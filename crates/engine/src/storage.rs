@@ -1,17 +1,34 @@
 //! The disk engine's storage and its snapshots.
 
+use std::cell::RefCell;
 use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
+use bytes::Bytes;
+use synod_protocol::message::Keys;
 use synod_store::{Record, RecordRef, Snapshot, Stamp, Storage};
 
-use crate::base::{Base, BaseSnapshot};
+use crate::base::Base;
+use crate::error::EngineError;
+use crate::gaps::Gaps;
 use crate::layer::Layer;
 use crate::merged::Merged;
 use crate::open::Options;
 use crate::record;
+use crate::tables::Tables;
+use crate::threads::{discard, read_together};
 use crate::vault::Vault;
+
+/// Most keys that are read ahead at once.
+const AHEAD: usize = 256;
+/// Larger values aren't held when they are read ahead: they are read again, from a cache.
+const AHEAD_BYTES: usize = 32 << 10;
+
+/// What the tree has for some keys.
+type Ahead = HashMap<Vec<u8>, Option<Record>>;
 
 /// Keys on disk, with an overlay in memory for the writes since the last checkpoint.
 pub struct DiskStorage {
@@ -20,6 +37,11 @@ pub struct DiskStorage {
     live: Layer,
     /// Writes that the checkpoint under way stores in the tree. Absent once it is durable.
     frozen: Option<Layer>,
+    /// Records that the present slot will need. Forgotten when an overlay goes.
+    expected: RefCell<Ahead>,
+    gaps: Gaps,
+    /// Bytes of the values that were deleted since the last checkpoint began.
+    deleted_bytes: u64,
     /// Number of keys.
     len: u64,
     /// Whether the tree has a checkpoint. Before the first one, writes may go to the tree at any
@@ -41,6 +63,9 @@ impl DiskStorage {
             base,
             live,
             frozen,
+            expected: RefCell::default(),
+            gaps: Gaps::default(),
+            deleted_bytes: 0,
             len,
             kept,
             spill_bytes,
@@ -59,6 +84,30 @@ impl DiskStorage {
         self.live.bytes() + self.frozen.as_ref().map_or(0, Layer::bytes)
     }
 
+    fn in_overlay(&self, key: &[u8]) -> Option<Option<&Record>> {
+        self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key))
+    }
+
+    /// Reads from the tree, together, those of the keys that the overlay doesn't have.
+    fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Ahead {
+        let mut keys: Vec<&[u8]> = keys.filter(|key| self.in_overlay(key).is_none()).take(AHEAD).collect();
+        keys.dedup();
+        let tables = self.base.tables();
+        // A failed read is done again when its record is needed, and is dealt with then.
+        let found = read_together(&keys, |key| match tables.get(&record::record_key(key)).ok()? {
+            Some(bytes) if bytes.len() > AHEAD_BYTES => None,
+            found => found.map(|bytes| record::decode(key, &bytes)).transpose().ok(),
+        });
+        keys.iter().zip(found).filter_map(|(key, found)| Some((key.to_vec(), found?))).collect()
+    }
+
+    fn find(&self, key: &[u8], ahead: &Ahead) -> Option<Record> {
+        match self.in_overlay(key).or_else(|| ahead.get(key).map(Option::as_ref)) {
+            Some(known) => known.cloned(),
+            None => read(&self.base, key).unwrap_or_else(|error| self.base.stop(error)),
+        }
+    }
+
     fn set(&mut self, key: &[u8], record: Option<Record>) {
         self.live.set(key, record);
         if !self.kept && self.frozen.is_none() && self.live.bytes() > self.spill_at_bytes {
@@ -69,6 +118,7 @@ impl DiskStorage {
     /// Before the first checkpoint: writes the overlay to the tree. If the disk is full, the
     /// overlay stays in memory, and is tried again when it has twice the size.
     fn spill(&mut self) {
+        self.expected.take();
         match self.vault().spill(&self.live) {
             Ok(()) => (self.live, self.spill_at_bytes) = (Layer::default(), self.spill_bytes),
             // The learner stops when the storage is full, so the overlay can't grow much more.
@@ -80,6 +130,10 @@ impl DiskStorage {
     }
 }
 
+fn read(base: &Base, key: &[u8]) -> Result<Option<Record>, EngineError> {
+    base.get(&record::record_key(key))?.map(|bytes| record::decode(key, &bytes)).transpose()
+}
+
 impl fmt::Debug for DiskStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys, {} bytes of overlay", self.len, self.overlay_bytes())
@@ -89,18 +143,35 @@ impl fmt::Debug for DiskStorage {
 impl Storage for DiskStorage {
     type Snapshot = DiskSnapshot;
 
+    const IS_SLOW: bool = true;
+
     fn get(&self, key: &[u8]) -> Option<Record> {
-        if let Some(known) = self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key)) {
-            return known.cloned();
+        self.find(key, &self.expected.borrow())
+    }
+
+    fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
+        for (part, some) in keys.chunks(AHEAD).enumerate() {
+            let ahead = self.read_ahead(some.iter().copied());
+            for (number, key) in (part * AHEAD..).zip(some) {
+                see(number, self.find(key, &ahead).as_ref().map(RecordRef::of));
+            }
         }
-        let found = self.base.get(&record::record_key(key));
-        let decoded = found.and_then(|found| found.map(|bytes| record::decode(key, &bytes)).transpose());
-        decoded.unwrap_or_else(|error| self.base.stop(error))
+    }
+
+    fn expect<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.expected.replace(self.read_ahead(keys));
+    }
+
+    fn emptied(&mut self, Keys { first, end }: Keys<&[u8]>) {
+        self.gaps.add(Keys { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) });
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], stamp: impl FnOnce(Option<RecordRef<'_>>) -> Stamp) -> Stamp {
         let before = self.get(key);
-        self.len += u64::from(before.is_none());
+        if before.is_none() {
+            self.len += 1;
+            self.gaps.fill(key);
+        }
         let stamp = stamp(before.as_ref().map(RecordRef::of));
         self.set(key, Some(RecordRef { stamp, value }.to_record()));
         stamp
@@ -111,6 +182,7 @@ impl Storage for DiskStorage {
         if let Some(record) = &before {
             see(RecordRef::of(record));
             self.len -= 1;
+            self.deleted_bytes += record.value.len() as u64;
             self.set(key, None);
         }
         before.is_some()
@@ -128,6 +200,10 @@ impl Storage for DiskStorage {
         self.overlay_bytes() >= self.most_overlay_bytes
     }
 
+    fn wants_checkpoint(&self) -> bool {
+        self.overlay_bytes() + self.deleted_bytes >= self.most_overlay_bytes / 4
+    }
+
     fn relieve(&mut self) {
         if !self.kept && self.frozen.is_none() && !self.live.is_empty() {
             self.spill();
@@ -136,7 +212,9 @@ impl Storage for DiskStorage {
 
     fn snapshot(&self) -> DiskSnapshot {
         DiskSnapshot {
-            base: self.base.snapshot(),
+            base: self.base.clone(),
+            tables: self.base.tables(),
+            gaps: self.gaps.clone(),
             live: self.live.clone(),
             frozen: self.frozen.clone(),
             len: self.len,
@@ -144,21 +222,26 @@ impl Storage for DiskStorage {
     }
 
     fn freeze(&mut self) {
+        self.deleted_bytes = 0;
         let live = std::mem::take(&mut self.live);
         // If the last checkpoint found no room, its writes are still here. This one writes both.
         self.frozen.get_or_insert_default().absorb(live);
     }
 
     fn thaw(&mut self) {
-        self.frozen = None;
+        let bytes = self.frozen.as_ref().map_or(0, Layer::bytes);
+        discard(self.frozen.take(), bytes);
+        self.expected.take();
         self.kept = true;
     }
 }
 
-/// A [`DiskStorage`] at one moment. The tree keeps this data while the snapshot exists.
+/// A [`DiskStorage`] at one moment. The files of its tables stay while the snapshot exists.
 #[derive(Clone)]
 pub struct DiskSnapshot {
-    pub(crate) base: BaseSnapshot,
+    pub(crate) base: Base,
+    pub(crate) tables: Arc<Tables>,
+    gaps: Gaps,
     pub(crate) live: Layer,
     pub(crate) frozen: Option<Layer>,
     len: u64,
@@ -167,7 +250,7 @@ pub struct DiskSnapshot {
 impl DiskSnapshot {
     /// Makes the checkpoints of its storage durable.
     pub(crate) fn vault(&self) -> Vault {
-        Vault::new(self.base.base().clone())
+        Vault::new(self.base.clone())
     }
 }
 
@@ -181,14 +264,38 @@ impl Snapshot for DiskSnapshot {
     type Mark = DiskSnapshot;
     type Difference = DiskSnapshot;
 
-    fn scan<V>(&self, first: Bound<&[u8]>, mut visit: V)
+    fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        for (key, record) in Merged::new(self, first) {
-            if visit(&key, RecordRef::of(&record)).is_break() {
-                return;
+        self.slice(first, None, u64::MAX, visit);
+    }
+
+    fn slice<V>(
+        &self,
+        first: Bound<&[u8]>,
+        end: Option<&[u8]>,
+        most_bytes: u64,
+        mut visit: V,
+    ) -> Option<Bytes>
+    where
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        let (mut merged, mut passed) = (Merged::new(self, first), None);
+        loop {
+            let (key, record) = merged.next().filter(|(key, _)| end.is_none_or(|end| key[..] < *end))?;
+            let read_bytes = merged.read_bytes;
+            if read_bytes > most_bytes && passed.is_some() {
+                return passed;
             }
+            if let Some(record) = record {
+                visit(&key, RecordRef::of(&record)).continue_value()?;
+            } else if let Some(gap) = self.gaps.around(&key) {
+                merged = Merged::new(self, Bound::Included(gap.end.as_deref()?));
+                (merged.read_bytes, passed) = (read_bytes, None);
+                continue;
+            }
+            passed = Some(key);
         }
     }
 
@@ -207,8 +314,9 @@ impl Snapshot for DiskSnapshot {
         V: FnMut(&[u8], Option<RecordRef<'_>>) -> ControlFlow<()>,
     {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let (mut newer, mut older) =
-            (Merged::new(self, after).peekable(), Merged::new(older, after).peekable());
+        let there = |(key, record): (Bytes, Option<Record>)| Some((key, record?));
+        let [mut newer, mut older] =
+            [self, older].map(|keys| Merged::new(keys, after).filter_map(there).peekable());
         loop {
             let order = match (newer.peek(), older.peek()) {
                 (None, None) => return,

@@ -153,7 +153,8 @@ pub fn open_stores(
         })?,
     };
     let cluster = owner.map(|owner| owner.cluster);
-    let stores = Stores { directory: locked, learner, owner, written: None, naming: None };
+    let written = (machine.applied() > Slot::ZERO).then(|| machine.storage().vault());
+    let stores = Stores { directory: locked, learner, owner, written, naming: None };
     Ok(Opened { machine, cluster, stores, folders, set_aside })
 }
 
@@ -303,11 +304,11 @@ impl CheckpointWriter for Stores {
         Ok(Step::Over(Some(slot)))
     }
 
-    fn tidy(&mut self) -> Result<(), String> {
-        match self.written.as_ref().map_or(Ok(()), Vault::compact) {
+    fn tidy(&mut self) -> Result<bool, String> {
+        match self.written.as_ref().map_or(Ok(false), Vault::compact) {
             // If the disk is full, the next checkpoint tries again.
             Err(error) if !error.is_no_space() => Err(error.to_string()),
-            Ok(()) | Err(_) => Ok(()),
+            more => Ok(more.unwrap_or(false)),
         }
     }
 }

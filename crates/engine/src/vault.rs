@@ -47,8 +47,9 @@ impl Vault {
         self.told(self.base.write(head.chain(snapshot.frozen.iter().flat_map(writes))))
     }
 
-    /// Merges tables if necessary. Blocks. If the disk is full, the store is unchanged.
-    pub fn compact(&self) -> Result<(), EngineError> {
+    /// Merges tables if necessary. Blocks. If the disk is full, the store is unchanged. True if
+    /// there may be more to do.
+    pub fn compact(&self) -> Result<bool, EngineError> {
         self.told(self.base.compact())
     }
 
@@ -57,11 +58,11 @@ impl Vault {
         self.base.write(writes(layer))?;
         match self.base.compact() {
             Err(error) if error.is_no_space() => Ok(()),
-            done => done,
+            done => done.map(drop),
         }
     }
 
-    fn told(&self, done: Result<(), EngineError>) -> Result<(), EngineError> {
+    fn told<T>(&self, done: Result<T, EngineError>) -> Result<T, EngineError> {
         done.inspect_err(|error| self.base.tell(error))
     }
 }

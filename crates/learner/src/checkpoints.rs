@@ -79,6 +79,11 @@ impl Checkpoints {
         !self.wait.is_over()
     }
 
+    /// Whether new commands would only fill the memory that is left, for lack of room on disk.
+    pub(crate) fn is_stuck(&self, storage: &impl Storage) -> bool {
+        self.is_full() && storage.wants_checkpoint()
+    }
+
     pub(crate) fn note_applied(&mut self, value_bytes: u64) {
         self.since_bytes += journal_bytes(value_bytes);
     }
@@ -101,8 +106,10 @@ impl Checkpoints {
     }
 
     pub(crate) fn is_due<S: Storage>(&self, state: &State<S>) -> bool {
-        let is_urgent =
-            self.is_asked_for || self.is_other || self.is_full() || state.machine.storage().is_full();
+        let is_urgent = self.is_asked_for
+            || self.is_other
+            || self.is_full()
+            || state.machine.storage().wants_checkpoint();
         (is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)) && self.may_begin(state)
     }
 

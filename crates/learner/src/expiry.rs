@@ -39,9 +39,9 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// The leader was heard. Without room on the acceptors' disks, it takes no renewals.
-    pub(crate) fn note_leader(&mut self, room_bytes: u64) {
-        if room_bytes > 0 {
+    /// The leader was heard. Without room on the disks, it takes no renewals.
+    pub(crate) fn note_leader(&mut self, has_room: bool) {
+        if has_room {
             self.silent_rounds = 0;
         }
     }

@@ -33,7 +33,8 @@ impl<S: Storage> Learner<S> {
         }
         if ballot == self.state.leader {
             self.checkpoints.note_room(chosen.room_bytes);
-            self.clients.outage.note_leader(chosen.room_bytes);
+            let is_stuck = self.checkpoints.is_stuck(self.state.machine.storage());
+            self.clients.outage.note_leader(chosen.room_bytes > 0 && !is_stuck);
         } else {
             self.ignore_deposed_leader(from, ballot);
         }
@@ -194,9 +195,18 @@ impl<S: Storage> Learner<S> {
             false => self.clients.audience.wants(),
         };
         let known = self.state.rosters.known();
+        let is_full = self.checkpoints.is_stuck(self.state.machine.storage());
         effects.send(
             proposer,
-            ToProposer::Subscribe(Subscribe { next, synced, pinned, wants, known, rules: Rules::NEWEST }),
+            ToProposer::Subscribe(Subscribe {
+                next,
+                synced,
+                pinned,
+                wants,
+                known,
+                rules: Rules::NEWEST,
+                is_full,
+            }),
         );
     }
 

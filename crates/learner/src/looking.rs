@@ -1,6 +1,7 @@
 //! Looks at many keys, a part at a time and all parts at one revision.
 //!
-//! A part costs little, so other clients hardly wait for it. If there is more, the keys are kept as
+//! A part costs little, so other clients hardly wait for it. Among deleted keys, it may be empty.
+//! If there is more, the keys are kept as
 //! they are until the client comes back for the next part: a snapshot costs next to nothing, and
 //! lets the state go on. Only a few are kept, and none for long. Absent on purpose: threads.
 
@@ -241,7 +242,8 @@ fn part(
     let mut filling = Filling::new(look, revision, most_bytes);
     let mut undone = undone.into_iter().peekable();
     let mut is_full = false;
-    snapshot.scan(Bound::Included(&look.keys.first), |key, record| {
+    let Keys { first, end } = look.keys.borrowed();
+    let passed = snapshot.slice(Bound::Included(first), end, most_bytes, |key, record| {
         while let Some((earlier, before)) = undone.next_if(|(earlier, _)| **earlier < *key) {
             if let Some(before) = before
                 && filling.see(&earlier, RecordRef::of(&before), before.lease).is_break()
@@ -258,6 +260,8 @@ fn part(
         is_full = flow.is_break();
         flow
     });
+    filling.part.next = filling.part.next.or(passed.clone().and_then(|key| Keys::one(key).end));
+    let undone = undone.take_while(|(key, _)| passed.as_ref().is_none_or(|passed| key <= passed));
     // Behind the last key there may have been others.
     for (key, before) in undone.filter(|_| !is_full) {
         if before.is_some_and(|before| filling.see(&key, RecordRef::of(&before), before.lease).is_break()) {
@@ -301,6 +305,6 @@ impl<'a> Filling<'a> {
             let record = Record { stamp: record.stamp, value: Bytes::copy_from_slice(value), lease };
             part.found.push(Found { key: Bytes::copy_from_slice(key), record });
         }
-        ControlFlow::Continue(())
+        if part.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

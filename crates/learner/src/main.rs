@@ -111,8 +111,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
         }
         Engine::Disk => {
             config.engine = "disk";
-            let cache_bytes = config.tuning.engine_cache_bytes;
-            let options = synod_engine::Options { cache_bytes, ..synod_engine::Options::default() };
+            let options = synod_engine::Options::with_cache(config.tuning.engine_cache_bytes);
             let open = |directory| stores::open_stores(directory, id, config.limits, options);
             let (setup, mut opened) = setup.open_data(&flags.data_dir, open)?;
             if let Some((renamed, why)) = &opened.set_aside {

@@ -1,7 +1,8 @@
 //! Requests of learners and clients to a proposer: subscriptions with their reports, proposals,
 //! slots to settle, status.
 //!
-//! Upholds I14 (clients are told Busy over a limit, and while too few acceptors have room). Upholds
+//! Upholds I14 (clients are told Busy over a limit, and while too few acceptors, or no learners,
+//! have room). Upholds
 //! S11 through [`crate::floor`].
 
 use synod_protocol::message::{
@@ -17,7 +18,7 @@ impl Proposer {
     pub(crate) fn on_propose(&mut self, from: NodeId, propose: &Propose, effects: &mut Out) {
         let tuning = &self.config.tuning;
         let taken = match &mut self.phase {
-            Phase::Leading(leading) if !leading.has_room() => {
+            Phase::Leading(leading) if !leading.has_room() || self.subscribers.are_full(&leading.rosters) => {
                 Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms })
             }
             Phase::Leading(leading) => leading.pipeline.enqueue(from, propose.tag, &propose.commands, tuning),
@@ -29,7 +30,7 @@ impl Proposer {
     }
 
     pub(crate) fn on_subscribe(&mut self, from: LearnerId, subscribe: Subscribe, effects: &mut Out) {
-        let Subscribe { next, synced, pinned, wants, known, rules } = subscribe;
+        let Subscribe { next, synced, pinned, wants, known, rules, is_full } = subscribe;
         if let Some(news) = self.rosters().in_force().news_for(known) {
             effects.send(from, ToLearner::Rosters(news));
         }
@@ -43,6 +44,7 @@ impl Proposer {
             debug!(learner = %from, %next, %synced, ?wants, "subscribed");
         }
         self.subscribers.note_rules(from, rules, &self.rosters().clone());
+        self.subscribers.note_full(from, is_full);
         self.reports.note(from, synced, pinned);
         if let Phase::Leading(leading) = &mut self.phase {
             leading.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);

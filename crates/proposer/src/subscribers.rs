@@ -7,7 +7,7 @@
 //! and how many bytes it wasn't streamed, so that it knows how quickly the log grows. What learners
 //! have synced is [`crate::floor`]'s: it counts whatever they are streamed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::command::Rules;
 use synod_protocol::message::Wants;
@@ -26,6 +26,8 @@ enum Streamed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Subscribers {
     learners: BTreeMap<LearnerId, Streamed>,
+    /// Those of them that have no room for more commands.
+    full: BTreeSet<LearnerId>,
     /// The newest rules that each learner knows. They stay when its connection is gone.
     known: BTreeMap<LearnerId, Rules>,
     /// The newest rules that all members and all subscribed observers know.
@@ -54,6 +56,19 @@ impl Subscribers {
     /// Its connection is gone.
     pub fn remove(&mut self, learner: LearnerId) {
         self.learners.remove(&learner);
+        self.full.remove(&learner);
+    }
+
+    pub(crate) fn note_full(&mut self, learner: LearnerId, is_full: bool) {
+        match is_full {
+            true => self.full.insert(learner),
+            false => self.full.remove(&learner),
+        };
+    }
+
+    /// Whether no subscribed member has room for more commands.
+    pub(crate) fn are_full(&self, rosters: &Rosters) -> bool {
+        !self.full.is_empty() && self.all().all(|id| self.full.contains(&id) || !rosters.now.has(id))
     }
 
     /// Whether `learner` is subscribed.

@@ -198,6 +198,7 @@ fn subscribe(next: u64) -> ToProposer {
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     })
 }
 

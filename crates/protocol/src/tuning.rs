@@ -96,7 +96,7 @@ tuning! {
     /// Bytes of the latest changes that a learner keeps on disk. With them, older revisions can be
     /// read, and watches can go on at another learner.
     history_bytes = 128 << 20, 1;
-    /// Bytes of the cache of a learner's disk engine.
+    /// Bytes of the cache of a learner's disk engine. As many again may wait for a checkpoint.
     engine_cache_bytes = 256 << 20, 1;
     /// Most reads that wait in one learner. Beyond that, clients are told Busy.
     waiting_reads = 1 << 16, 1;

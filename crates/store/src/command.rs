@@ -27,7 +27,7 @@ pub(crate) mod outcome;
 mod put;
 pub(crate) mod restore;
 mod rights;
-mod txn;
+pub(crate) mod txn;
 
 /// The kinds of entries in the hash chain. A number never changes its meaning.
 pub(crate) mod kind {

@@ -31,6 +31,9 @@ use crate::lease::Leases;
 use crate::session::Sessions;
 use crate::storage::{Elsewhere, RecordRef, Snapshot};
 
+/// Bytes of deleted and older records that are passed for one chunk. So a chunk may have no items.
+const PASSED_BYTES: u64 = 1 << 20;
+
 /// The state without its sessions and keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Progress {
@@ -183,14 +186,20 @@ impl<T: Snapshot> Image<T> {
 
     fn chunk_after(&self, older: Option<&Older<T>>, at: &Cursor, most_bytes: u64) -> Chunk {
         let mut writer = Writer::new(at.items, at.digest, most_bytes);
-        let full = self.fill(older, &mut writer, at.section.clone());
+        let full = self.fill(older, &mut writer, at.section.clone(), most_bytes);
         let (bytes, items, digest) = writer.finish();
         let next = full.break_value().map(|section| Cursor { section, items, digest });
         Chunk { bytes, next }
     }
 
     /// Writes items from `section` on. Breaks with the place where the chunk is full.
-    fn fill(&self, older: Option<&Older<T>>, writer: &mut Writer, section: Section) -> ControlFlow<Section> {
+    fn fill(
+        &self,
+        older: Option<&Older<T>>,
+        writer: &mut Writer,
+        section: Section,
+        most_bytes: u64,
+    ) -> ControlFlow<Section> {
         let mut section = section;
         loop {
             section = match section {
@@ -213,7 +222,7 @@ impl<T: Snapshot> Image<T> {
                     Section::Keys(None)
                 }
                 Section::Keys(after) => {
-                    let last = self.fill_keys(older, writer, after)?;
+                    let last = self.fill_keys(older, writer, after, most_bytes)?;
                     let has_ended = writer.end();
                     return if has_ended {
                         ControlFlow::Continue(())
@@ -279,6 +288,7 @@ impl<T: Snapshot> Image<T> {
         older: Option<&Older<T>>,
         writer: &mut Writer,
         mut after: Option<Bytes>,
+        most_bytes: u64,
     ) -> ControlFlow<Section, Option<Bytes>> {
         let first = after.clone();
         let mut last = Vec::new();
@@ -301,7 +311,12 @@ impl<T: Snapshot> Image<T> {
             Some(Older { difference, .. }) => self.keys.changes(difference, first.as_deref(), visit),
             None => {
                 let first = first.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                self.keys.scan(first, |key, record| visit(key, Some(record)));
+                let read_bytes = most_bytes.saturating_add(PASSED_BYTES);
+                if let Some(passed) =
+                    self.keys.slice(first, None, read_bytes, |key, record| visit(key, Some(record)))
+                {
+                    return ControlFlow::Break(Section::Keys(Some(passed)));
+                }
             }
         }
         if any {

@@ -17,6 +17,7 @@ use synod_protocol::rights::Actor;
 use synod_protocol::{Revision, Slot, Value};
 
 use crate::chain::SlotHash;
+use crate::command::txn::touched_by_txn;
 use crate::command::{State, touches};
 use crate::guard::Guard;
 use crate::image::{Beside, Image, Progress};
@@ -80,7 +81,12 @@ impl<S: Storage> StateMachine<S> {
     pub fn apply_before(&mut self, slot: Slot, value: &Value, witness: &mut dyn Witness) -> Applied {
         let before = self.progress.applied;
         assert!(slot == before.next(), "S7: slot {slot} can't be applied after slot {before}");
-        self.storage.expect(commands(value.bytes()).filter_map(|command| touches(&command?)));
+        let touched = commands(value.bytes()).filter_map(|command| touches(&command?));
+        if S::IS_SLOW {
+            self.storage.expect(touched.chain(commands(value.bytes()).flatten().flat_map(touched_by_txn)));
+        } else {
+            self.storage.expect(touched);
+        }
         let mut hash = SlotHash::begin(self.progress.chain, slot, value.bytes());
         let mut applied = Applied::default();
         let rules = Heading::of(value.bytes()).unwrap_or_default().rules;

@@ -12,6 +12,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 pub use synod_protocol::command::{Record, Stamp};
+use synod_protocol::message::Keys;
 
 /// A record that borrows its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,6 +40,10 @@ pub trait Storage {
     /// The keys at one moment.
     type Snapshot: Snapshot;
 
+    /// Whether a lookup may wait for a disk. Then even the keys of transactions are worth finding
+    /// for [`Storage::expect`].
+    const IS_SLOW: bool = false;
+
     /// The record of `key`.
     fn get(&self, key: &[u8]) -> Option<Record>;
 
@@ -60,6 +65,10 @@ pub trait Storage {
     /// Removes `key`, and shows its record first; tells whether it was there.
     fn delete(&mut self, key: &[u8], see: impl FnOnce(RecordRef<'_>)) -> bool;
 
+    /// Many keys were just deleted, and this range has none left. An engine in which deleted keys
+    /// leave traces may skip it from now on.
+    fn emptied(&mut self, _keys: Keys<&[u8]>) {}
+
     /// How many keys there are.
     fn len(&self) -> u64;
 
@@ -70,6 +79,11 @@ pub trait Storage {
     /// until a checkpoint is durable (I14). Never true for the engine in memory.
     fn is_full(&self) -> bool {
         false
+    }
+
+    /// Whether a checkpoint would free much memory or disk. True long before [`Storage::is_full`].
+    fn wants_checkpoint(&self) -> bool {
+        self.is_full()
     }
 
     /// Writes changes that no checkpoint has to disk, as far as there is room. The engine in memory
@@ -133,6 +147,26 @@ pub trait Snapshot: Clone + Send + 'static {
     fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
+
+    /// Visits keys in the same way, up to `end`. An engine on disk gives up after it has read about
+    /// `most_bytes`, even if it has met only deleted keys. Then it returns the last key that it has
+    /// passed, and there may be more behind that one.
+    fn slice<V>(
+        &self,
+        first: Bound<&[u8]>,
+        end: Option<&[u8]>,
+        _most_bytes: u64,
+        mut visit: V,
+    ) -> Option<Bytes>
+    where
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        self.scan(first, |key, record| match end {
+            Some(end) if key >= end => ControlFlow::Break(()),
+            Some(_) | None => visit(key, record),
+        });
+        None
+    }
 
     /// What must be kept of this snapshot for [`Snapshot::difference`].
     fn mark(&self) -> Self::Mark;

@@ -91,6 +91,7 @@ impl Synod {
                     wants: Wants::AtOnce,
                     known: (1, Ballot::NONE),
                     rules: synod_protocol::command::Rules::NEWEST,
+                    is_full: false,
                 });
                 let proposers = (1..=self.config.proposers).map(|id| NodeId::from(ProposerId(id)));
                 sends.extend(proposers.map(|to| (to, Message::Proposer(report.clone()))));

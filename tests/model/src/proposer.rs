@@ -61,6 +61,7 @@ impl ProposerCell {
                 wants: Wants::AtOnce,
                 known: (1, Ballot::NONE),
                 rules: synod_protocol::command::Rules::NEWEST,
+                is_full: false,
             });
             cell.role.on_message(learner.into(), subscribe, &mut effects).expect("learners subscribe");
         }

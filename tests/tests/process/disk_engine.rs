@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use synod_client::Keys;
 use synod_protocol::LearnerId;
 use synod_tests::Daemons;
 
@@ -100,4 +101,39 @@ async fn i12_damage_met_while_running_ends_a_learner_once() {
     let client = put(&daemons, 3, 1).await;
     assert_eq!(client.get("key-7").await.unwrap().value.as_deref(), Some(&b"value-2"[..]));
     wait_until_level(&daemons, LearnerId(2)).await;
+}
+
+/// The deleted values are more than is read for one part of a list, or for one chunk.
+#[tokio::test]
+async fn d14_lists_and_a_new_learner_get_past_deleted_keys() {
+    let tuning =
+        "[tuning]\nsegment_bytes = 1048576\nchunk_bytes = 100000\nlearner_tail_bytes = 1\npin_bytes = 4096\n";
+    let mut daemons = Daemons::prepare("past-deleted-keys", (1, 1, 2), tuning);
+    let [l1, l2] = [1, 2].map(LearnerId);
+    daemons.start_with(l1, DISK);
+    daemons.start_all();
+    daemons.kill(l2);
+    daemons.form().await;
+    let (client, key) = (put(&daemons, 0, 0).await, |number: u64| format!("{number:02}"));
+    for number in 0..60 {
+        client.put(key(number), vec![7; 60_000]).await.unwrap();
+    }
+    daemons.stop(l1).await;
+    daemons.start_with(l1, DISK);
+    let mut revisions = Vec::new();
+    for number in 1..59 {
+        revisions.extend(client.delete(key(number)).await.unwrap().value);
+    }
+    for deleted in [1, 30, 58] {
+        let mut list = client.list(Keys::all()).keys_only().at(revisions[deleted as usize - 1]);
+        for number in (0..1).chain(deleted + 1..60) {
+            assert_eq!(list.next().await.unwrap().unwrap().key, key(number));
+        }
+        assert_eq!(list.next().await.unwrap(), None);
+    }
+    assert_eq!(client.list(Keys::range("01", "99")).limit(1).next().await.unwrap().unwrap().key, "59");
+    wait_for_floor(&daemons, 10).await;
+    daemons.start_with(l2, DISK);
+    assert_eq!(wait_until_level(&daemons, l2).await.keys, 2);
+    assert!(daemons.log(l2).contains(INSTALLED), "{}", daemons.log(l2));
 }

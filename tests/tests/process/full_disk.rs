@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use synod_client::{Client, Options};
+use synod_client::{CallError, Client, Failure, Options};
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
 use synod_protocol::{AcceptorId, LearnerId};
 use synod_tests::{Daemons, command};
@@ -172,6 +172,43 @@ async fn a_learner_without_room_serves_reads_and_makes_checkpoints_again_when_th
         .await;
     assert!(!status_line(&daemons, "l2").await.contains("no room"));
     assert_eq!(daemons.pids().get(&L2.into()), Some(&pid), "the same process");
+    daemons.kill_all();
+    drop(mounted);
+}
+
+#[tokio::test]
+async fn i14_with_a_full_disk_the_disk_engine_serves_reads_and_puts_are_busy() {
+    let tuning = "[tuning]\nsegment_bytes = 1048576\nengine_cache_bytes = 33554432\n";
+    let mut daemons = Daemons::prepare("full-engine", (1, 1, 2), tuning);
+    let directory = daemons.data_dir(L2);
+    std::fs::create_dir_all(&directory).unwrap();
+    let mounted = match Mounted::over(&directory, 2 * DISK_BYTES) {
+        Ok(mounted) => mounted,
+        Err(why) => return eprintln!("SKIPPED: a full disk needs root, mkfs.ext4 and a loop device: {why}"),
+    };
+    daemons.start_with(L2, &["--engine", "disk"]);
+    daemons.start_all();
+    daemons.kill(LearnerId(1));
+    daemons.form().await;
+    daemons.wait_until_serving().await;
+    let ballast = directory.join("ballast");
+    fill(&ballast, FREE_BYTES);
+    let [hasty, patient] = [1, 30].map(|seconds| {
+        Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(seconds) })
+    });
+    for number in 0.. {
+        if l2(&daemons).await.is_some_and(|status| status.bytes >= 8 << 20) {
+            break;
+        }
+        patient.put(format!("k{number}"), vec![1; VALUE_BYTES]).await.unwrap();
+    }
+    let is_busy = async |_: &Daemons| {
+        (hasty.put("more", "").await == Err(CallError::Failed(Failure::Busy))).then_some(())
+    };
+    daemons.wait_for("puts to be Busy", is_busy).await;
+    assert!(patient.get("k0").await.unwrap().value.is_some());
+    std::fs::remove_file(&ballast).unwrap();
+    patient.put("last", "with room again").await.unwrap();
     daemons.kill_all();
     drop(mounted);
 }

@@ -59,6 +59,7 @@ fn synced() -> Vec<Message> {
         wants: Wants::Late,
         known: Newness::default(),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     }))]
 }
 

@@ -99,6 +99,7 @@ impl World {
             wants: Wants::AtOnce,
             known: (1, Ballot::NONE),
             rules: synod_protocol::command::Rules::NEWEST,
+            is_full: false,
         });
         world.propose(|proposer, effects| proposer.on_rosters(&rosters(), effects));
         world.propose(|proposer, effects| proposer.on_message(L1.into(), subscribe, effects).unwrap());

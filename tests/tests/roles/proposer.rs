@@ -86,6 +86,7 @@ pub(crate) fn probed(quorums: QuorumSystem, tuning: Tuning, last: u16) -> Propos
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     });
     hear(&mut proposer, LearnerId(1), subscribe);
     for timer in [Timer::Probe, Timer::Stand] {

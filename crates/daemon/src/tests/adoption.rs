@@ -68,6 +68,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
             wants: Wants::AtOnce,
             known: (1, Ballot::NONE),
             rules: synod_protocol::command::Rules::NEWEST,
+            is_full: false,
         }))],
     );
     let message = ToProposer::Subscribe(Subscribe {
@@ -77,6 +78,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     });
     assert_eq!(proposer.sees().await, Seen::Message(AcceptorId(3).into(), message));
 }

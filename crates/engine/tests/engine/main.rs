@@ -6,6 +6,7 @@
 
 mod crash;
 mod damage;
+mod deleted;
 mod files;
 mod full_disk;
 mod past;

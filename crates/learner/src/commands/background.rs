@@ -57,12 +57,14 @@ impl<S: Storage> Background<S> {
         let throttled = rate.clone();
         std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
             step_back();
-            while let Ok(checkpoint) = inbox.recv() {
+            while let Some(checkpoint) = next_job(&mut keep, &inbox).unwrap_or_else(|error| {
+                let _gone = outbox.send(Err(error.to_string()));
+                None
+            }) {
                 past.sync();
                 let made = make(&mut keep, checkpoint, &throttled).map_err(|error| error.to_string());
-                let told = outbox.send(made).is_ok();
-                let tidied = keep.tidy().map_err(|error| outbox.send(Err(error.to_string())));
-                if !told || tidied.is_err() {
+                let has_failed = made.is_err();
+                if outbox.send(made).is_err() || has_failed {
                     return;
                 }
             }
@@ -126,6 +128,16 @@ impl<S: Storage> Background<S> {
         }
         Ok(())
     }
+}
+
+/// Tidies up, at least once, until a checkpoint is due. Nothing if the run loop has ended.
+fn next_job<K: CheckpointWriter, J>(keep: &mut K, inbox: &Receiver<J>) -> Result<Option<J>, K::Error> {
+    while keep.tidy()? {
+        if let Ok(job) = inbox.try_recv() {
+            return Ok(Some(job));
+        }
+    }
+    Ok(inbox.recv().ok())
 }
 
 /// Makes a checkpoint durable, at this rate. No slot: the disk is full.

@@ -12,6 +12,7 @@ fn subscribe(world: &mut World, learner: NodeId, next: u64, wants: Wants) -> Sen
         wants,
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     };
     world.message(learner, ToProposer::Subscribe(subscribe))
 }

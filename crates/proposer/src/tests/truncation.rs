@@ -11,6 +11,7 @@ pub(super) fn subscribe(next: u64, synced: u64) -> ToProposer {
         wants: Wants::AtOnce,
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
+        is_full: false,
     })
 }
 

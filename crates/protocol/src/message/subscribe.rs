@@ -21,6 +21,8 @@ pub struct Subscribe {
     pub known: Newness,
     /// The newest rules by which it can apply commands.
     pub rules: Rules,
+    /// Whether it has no room for more commands, neither on disk nor in memory.
+    pub is_full: bool,
 }
 
 /// How a leader streams chosen values to a learner.

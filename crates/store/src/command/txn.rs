@@ -7,7 +7,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use synod_protocol::command::{Outcome, Record, Refusal, Rules, check_lengths};
+use synod_protocol::command::{Command, Operation, Outcome, Record, Refusal, Rules, check_lengths};
 use synod_protocol::message::{Found, Keys};
 use synod_protocol::txn::{Action, Condition, Done, Lists, Program};
 use synod_protocol::{LeaseId, Revision, wire};
@@ -20,6 +20,8 @@ use crate::storage::{RecordRef, Snapshot, Storage};
 const MOST_KEYS: u64 = 100_000;
 /// Keys that are looked up together before they are removed.
 const SLICE: usize = 8_192;
+/// Keys whose removal leaves a stretch that is worth skipping.
+const MANY: u64 = 100;
 
 /// Something that is going to be done.
 enum Planned<'a> {
@@ -52,6 +54,9 @@ impl<'a, S: Storage> State<'a, S> {
                 Planned::Delete(keys) => {
                     let count = self.remove_all(keys, revision);
                     has_changed |= count > 0;
+                    if count >= MANY {
+                        self.storage.emptied(keys);
+                    }
                     Done::Deleted(count)
                 }
                 Planned::Read(keys) if is_awaited => Done::Read(self.read(&keys)),
@@ -109,10 +114,7 @@ impl<'a, S: Storage> State<'a, S> {
                 .map_or(ControlFlow::Continue(()), |record| visit(key, RecordRef::of(&record)));
         }
         let mut flow = ControlFlow::Continue(());
-        self.storage.snapshot().scan(Bound::Included(keys.first), |key, record| {
-            if !keys.contains(key) {
-                return ControlFlow::Break(());
-            }
+        self.storage.snapshot().slice(Bound::Included(keys.first), keys.end, u64::MAX, |key, record| {
             flow = visit(key, record);
             flow
         });
@@ -195,6 +197,21 @@ impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
         });
         if flow.is_break() { Err(Refusal::TooManyKeys { limit: MOST_KEYS }) } else { Ok(()) }
     }
+}
+
+/// The single keys that a command may look up, if it is a transaction.
+pub(crate) fn touched_by_txn(command: Command<'_>) -> Vec<&[u8]> {
+    let Some((_, Command::Call(call))) = command.unsigned() else { return Vec::new() };
+    let Operation::Txn { body } = call.operation else { return Vec::new() };
+    let decoded: Result<Program<&[u8]>, _> = wire::decode_command(body);
+    let Ok(Program { conditions, steps, .. }) = decoded else { return Vec::new() };
+    let tested = conditions.iter().filter_map(|Condition { keys, .. }| keys.single().map(|_| keys.first));
+    let changed = steps.iter().filter_map(|step| match step {
+        Action::Put { key, .. } => Some(*key),
+        Action::Delete(keys) => keys.single().map(|_| keys.first),
+        Action::Read(_) | Action::Txn => None,
+    });
+    tested.chain(changed).collect()
 }
 
 /// A key has one record at a revision: a transaction may set it once, and not remove it too.

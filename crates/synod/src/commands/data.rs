@@ -22,6 +22,8 @@ use super::{Exit, Invocation, Source, Usage, backup, moment};
 
 /// `delete --prefix` removes so many keys at once.
 const DELETED_AT_ONCE: u64 = 10_000;
+/// If there are more, it removes so many in each part: other commands wait while a part is applied.
+const DELETED_IN_A_PART: u64 = 500;
 
 /// Set a key to a value.
 #[derive(Debug, Args)]
@@ -225,12 +227,14 @@ impl Delete {
     }
 }
 
-/// Removes the keys of a range, some thousands at once.
+/// Removes the keys of a range, in parts if there are many.
 async fn delete_all(client: &Client, mut keys: Keys) -> anyhow::Result<Exit> {
     let all = client.list(keys.clone()).count().await?;
     let mut deleted = 0;
+    let most = if all > DELETED_AT_ONCE { DELETED_IN_A_PART } else { DELETED_AT_ONCE };
+    let mut told = 0;
     loop {
-        let mut part = client.list(keys.clone()).keys_only().limit(DELETED_AT_ONCE);
+        let mut part = client.list(keys.clone()).keys_only().limit(most);
         let mut last = None;
         while let Some(found) = part.next().await? {
             last = Some(found.key);
@@ -238,6 +242,7 @@ async fn delete_all(client: &Client, mut keys: Keys) -> anyhow::Result<Exit> {
         let Some(last) = last else { break };
         let Keys { end: behind, .. } = Keys::one(last);
         let part = Keys { first: keys.first, end: behind.clone() };
+        let began = std::time::Instant::now();
         let ended = client.txn(Txn::new().then(Action::Delete(part))).await;
         let committed =
             ended.with_context(|| format!("{deleted} of {all} keys are deleted; try again"))?.value;
@@ -245,7 +250,12 @@ async fn delete_all(client: &Client, mut keys: Keys) -> anyhow::Result<Exit> {
             deleted += count;
         }
         if all > DELETED_AT_ONCE {
-            eprintln!("{deleted} of {all} deleted");
+            if deleted >= told + DELETED_AT_ONCE || deleted == all {
+                eprintln!("{deleted} of {all} deleted");
+                told = deleted;
+            }
+            // Others get at least half of the learners' time.
+            tokio::time::sleep(began.elapsed()).await;
         }
         keys.first = behind.unwrap_or_default();
     }

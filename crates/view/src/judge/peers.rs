@@ -117,6 +117,7 @@ impl Proposer {
             wants: Wants::AtOnce,
             known,
             rules: Rules::FIRST,
+            is_full: false,
         };
         proposer.deliver(LearnerId(1).into(), ToProposer::Subscribe(subscribe));
         // It stands one round above a leader that acceptors have twice called silent.

@@ -127,7 +127,7 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
         let stepped = match self.given.take() {
             // The daemon tidies up as soon as a checkpoint is over. Here a crash may come between.
             Some(Checkpoint { image, cluster, is_other }) => {
-                self.keep.tidy().and_then(|()| self.keep.begin(image, cluster, is_other))
+                self.keep.tidy().and_then(|_| self.keep.begin(image, cluster, is_other))
             }
             None => self.keep.step(),
         };

@@ -79,6 +79,7 @@ pub(super) fn to_proposers() -> Vec<ToProposer> {
             wants,
             known,
             rules: crate::command::Rules::NEWEST,
+            is_full: false,
         })
     };
     let promise = Promise {
