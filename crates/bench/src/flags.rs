@@ -11,7 +11,7 @@ use synod_console::duration;
 /// Measures a Synod cluster on this host: speed, latency, and what a call costs
 #[derive(Debug, Parser)]
 #[command(name = "synod-bench", version, after_help = AFTER)]
-#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count"]))]
+#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large"]))]
 pub(crate) struct Flags {
     /// Kinds of calls; several give several cases
     #[arg(long = "case", value_enum, value_delimiter = ',', default_value = "puts")]
@@ -69,6 +69,10 @@ pub(crate) struct Flags {
     /// slow down when one joins with an empty directory
     #[arg(long, conflicts_with_all = ["against", "json", "cases", "rounds"])]
     pub(crate) join: bool,
+    /// Instead: measure the disk engine with --keys keys, and a tenth of their size as memory:
+    /// calls, a backup, a restart, a large delete, a join
+    #[arg(long, requires = "keys", conflicts_with_all = ["against", "json", "cases", "rounds", "engine", "gateway"])]
+    pub(crate) large: bool,
     /// Instead: measure puts of a cluster that is old or has lost something, as a percentage of a
     /// fresh cluster's; all conditions unless some are named
     #[arg(long, value_enum, value_name = "CONDITIONS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "cases"])]
@@ -139,7 +143,7 @@ impl Flags {
     /// The number of calls in flight if no flag sets it, for questions where one value is enough.
     fn in_flight(&self) -> &[u32] {
         let usual = [1, 64, 256, 1_024];
-        let growth = self.growth.is_some() || self.join;
+        let growth = self.growth.is_some() || self.join || self.large;
         match self.in_flight.as_slice() {
             all if *all != usual => all,
             _ if self.gap.is_some() || self.members => &[64],

@@ -193,7 +193,7 @@ fn verdict(join: &Join, phases: &[Phase]) -> Result<()> {
 }
 
 /// Asks a learner until `will_do` accepts its answer, with a pause between two questions.
-async fn until(
+pub(crate) async fn until(
     synod: &Synod,
     learner: LearnerId,
     pause: Duration,

@@ -8,6 +8,7 @@
 //! leader is killed), [`growth`] (the cluster is old, or has lost something), [`overload`] (more
 //! calls than it can answer), [`join`] (a learner comes back or joins), [`members`] (they change),
 //! [`builds`] (is this build as fast as another one), [`count`] (instructions and allocations).
+//! [`large`] has more data than memory.
 //! Absent on purpose: any time that isn't measured in the run.
 
 pub mod builds;
@@ -18,6 +19,7 @@ pub mod gap;
 pub mod growth;
 pub mod idle;
 pub mod join;
+pub mod large;
 pub mod load;
 pub mod members;
 pub mod overload;

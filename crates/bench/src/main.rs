@@ -19,7 +19,7 @@ use synod_bench::members::{self, Noticed};
 use synod_bench::overload::{self, Overload};
 use synod_bench::result::{Outcome, ratios};
 use synod_bench::rounds::{Rival, Rounds, cleared};
-use synod_bench::{gap, idle};
+use synod_bench::{gap, idle, large};
 use synod_console::{Stop, fail, println};
 
 use crate::flags::{Flags, Peer};
@@ -84,6 +84,13 @@ async fn measure(flags: &Flags, places: (&Path, PathBuf)) -> Result<()> {
     }
     if flags.count {
         return run_count(flags, places).await;
+    }
+    if flags.large {
+        let window = Duration::from_secs(flags.seconds.unwrap_or(SECONDS));
+        for case in flags.cases() {
+            cleared(large::run(case, window, places.0, &places.1).await, &places.1)?;
+        }
+        return Ok(());
     }
     if flags.join {
         return run_join(flags, places).await;

@@ -49,8 +49,13 @@ impl Synod {
     /// # Errors
     /// If a daemon can't be started, or the cluster doesn't answer in time.
     pub async fn start(shape: &Shape, bin_dir: &Path, folder: &Path) -> Result<Synod> {
+        Synod::tuned(shape, "", bin_dir, folder).await
+    }
+
+    /// The same, with `tuning` at the end of the cluster file.
+    pub(crate) async fn tuned(shape: &Shape, tuning: &str, bin_dir: &Path, folder: &Path) -> Result<Synod> {
         let sizes = (shape.acceptors.try_into()?, shape.proposers.try_into()?, shape.learners.try_into()?);
-        let mut text = cluster_text(sizes)?;
+        let mut text = cluster_text(sizes)? + tuning;
         std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         let file = folder.join(FILE);
         let mut cluster = Cluster::parse(&text, &[]).context("the benchmark's cluster file")?;
