@@ -57,7 +57,7 @@ while read -r id host; do
     nsenter --net="/run/netns/$host" synod-supervisor up --cluster "$file" --only "$id" --data-dir "$data/$host" \
         >"$data/$host.log" 2>&1 </dev/null &
 done <<<"$hosts"
-until synod status >"$data/status" 2>&1; do
+until synod status >"$data/status" 2>&1 && ! grep -q 'none answers' "$data/status" && synod list --limit 1 >/dev/null 2>&1; do
     [ $SECONDS -lt 60 ] || fail "the cluster doesn't work after a minute. $(cat "$data/status")
 The hosts say: $(tail -n 3 "$data"/*.log)"
     sleep 0.2
