@@ -37,6 +37,12 @@ async fn said(daemons: &Daemons, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// What the release printed. The one value that isn't text has a further field beside it.
+fn expected(release: &Path, file: &str) -> String {
+    let text = read_to_string(release.join(file)).unwrap();
+    text.replace(r#"\\xff","version""#, r#"\\xff","value_base64":"YQBi/w==","version""#)
+}
+
 /// What a program prints that has only these dependencies. It runs far from the cluster file.
 fn printed(daemons: &Daemons, source: &str, dependencies: &[&str]) -> String {
     let mut program = Command::new(compile(source, dependencies, &daemons.folder));
@@ -93,7 +99,7 @@ async fn data_of_earlier_releases_opens_whole_with_each_engine() {
             for (file, arguments) in
                 [("list.json", LIST), ("users.txt", &["user", "list"]), ("roles.txt", &["role", "list"])]
             {
-                assert_eq!(said(&daemons, arguments).await, read_to_string(release.join(file)).unwrap());
+                assert_eq!(said(&daemons, arguments).await, expected(&release, file));
             }
             assert!(said(&daemons, &["lease", "list"]).await.contains("1 keys"));
             said(&daemons, &["put", "after", "it"]).await;
@@ -124,7 +130,7 @@ async fn backups_of_earlier_releases_are_restored() {
     for release in releases() {
         let daemons = Daemons::formed("released-backup", (3, 1, 1)).await;
         said(&daemons, &["restore", release.join("backup").to_str().unwrap()]).await;
-        assert_eq!(said(&daemons, LIST).await, read_to_string(release.join("list.json")).unwrap());
+        assert_eq!(said(&daemons, LIST).await, expected(&release, "list.json"));
         assert!(said(&daemons, &["lease", "list"]).await.contains("1 keys"));
     }
 }
