@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use hyper::header::HeaderName;
 use hyper::{HeaderMap, Request, Response};
 use prost::Message;
 use tonic::Status;
@@ -19,10 +20,12 @@ const REQUEST_BYTES: usize = 3 << 19;
 /// A request that is too long by more bytes than these isn't even read.
 const SPARE_BYTES: usize = 1 << 19;
 
+pub(crate) static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+
 type Answer = BoxFuture<'static, Result<Response<Body>, Status>>;
 
 /// Answers a call.
-pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn answer(gateway: Arc<Gateway>, request: Box<Request<Body>>) -> Response<Body> {
     let needs_leader = match gateway.needs_leader(request.headers()) {
         Ok(needs_leader) => needs_leader,
         Err(Failed(status)) => return status.into_http(),
@@ -34,7 +37,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Body>) -> Res
 impl Gateway {
     /// Whether a client would rather go elsewhere than wait for a leader. Fails if it should now.
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, Failed> {
-        let needs = headers.get("hasleader").is_some_and(|needs| needs == "true");
+        let needs = headers.get(&HAS_LEADER).is_some_and(|needs| needs == "true");
         if needs && !self.members.survey.has_leader() { Err(Failed::no_leader()) } else { Ok(needs) }
     }
 }

@@ -61,9 +61,9 @@ pub(crate) async fn serve(
     let is_local = is_loopback && !reader.is_encrypted();
     let connection = Arc::new(Connection { desk, caller, is_local, only_health: port.only_health });
     let has_spoken = Arc::new(AtomicBool::new(false));
-    let answer = service_fn(|request| {
+    let answer = service_fn(|request: Request<Incoming>| {
         has_spoken.store(true, Ordering::Relaxed);
-        Arc::clone(&connection).answer(request)
+        Arc::clone(&connection).answer(Box::new(request.map(Body::new)))
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
@@ -102,24 +102,25 @@ async fn write(mut answers: DuplexStream, mut socket: impl AsyncWrite + Unpin) -
 }
 
 impl Connection {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn answer(self: Arc<Self>, request: Box<Request<Body>>) -> Result<Response<Body>, Infallible> {
         let kind = request.headers().get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
         let is_grpc = kind.starts_with(b"application/grpc");
         // Browsers speak no HTTP/2 without TLS, and gRPC's clients name all kinds of hosts.
         let is_local = self.is_local && !(is_grpc && request.version() == Version::HTTP_2);
         let anybody = &self.desk.anybody;
-        if let Some((code, text)) = site::refusal(&request, &anybody.members.names, is_local) {
+        if let Some((code, text)) = site::refusal(&*request, &anybody.members.names, is_local) {
             return Ok(json::plain(code, "text/plain", text));
         }
-        if !is_grpc && let Some(page) = Box::pin(health::page(anybody, request.uri())).await {
+        let (uri, headers) = (request.uri(), request.headers());
+        if !is_grpc && let Some(page) = Box::pin(health::page(anybody, uri)).await {
             return Ok(page);
         }
         if self.only_health {
             return Ok(json::not_found());
         }
-        Ok(match self.desk.gateway(&request, self.caller.as_ref()).await {
-            Ok(gateway) if is_grpc => calls::answer(gateway, request.map(Body::new)).await,
-            Ok(gateway) => Box::pin(json::answer(gateway, request)).await,
+        Ok(match self.desk.gateway(uri, headers, self.caller.as_ref()).await {
+            Ok(gateway) if is_grpc => calls::answer(gateway, request).await,
+            Ok(gateway) => Box::pin(async move { json::answer(gateway, *request).await }).await,
             Err(Failed(status)) if is_grpc => status.into_http(),
             Err(Failed(status)) => json::failed(&status),
         })

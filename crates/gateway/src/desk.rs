@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use hyper::Request;
-use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderName};
+use hyper::{HeaderMap, Uri};
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
 use synod_protocol::Cluster;
@@ -20,7 +20,7 @@ use crate::{Gateway, Members};
 /// Users whose clients are kept, though nobody may need them any more.
 const KEPT: usize = 256;
 /// Where clients put what they got for their password: in gRPC, and in JSON.
-const TOKEN: [&str; 2] = ["token", "authorization"];
+static TOKEN: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 
 /// The gateways of one thread.
 #[derive(Debug)]
@@ -48,18 +48,18 @@ impl Desk {
     /// The gateway for a call. `caller` is whom the certificate names.
     pub(crate) async fn gateway(
         &self,
-        request: &Request<Incoming>,
+        uri: &Uri,
+        headers: &HeaderMap,
         caller: Option<&Actor>,
     ) -> Result<Arc<Gateway>, Failed> {
-        let token = TOKEN.iter().find_map(|name| request.headers().get(*name)?.to_str().ok());
+        let token = TOKEN.iter().find_map(|name| headers.get(name)?.to_str().ok());
         let token = token.map(|token| match token.split_once(' ') {
             Some((kind, token)) if kind.eq_ignore_ascii_case("bearer") => token.trim(),
             Some(_) | None => token,
         });
         // A client that logs in anew may still show the login that is over.
-        let token = token.filter(|_| {
-            !["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end))
-        });
+        let token =
+            token.filter(|_| !["/Authenticate", "/authenticate"].iter().any(|end| uri.path().ends_with(end)));
         let login = match token {
             Some(token) => Box::pin(self.anybody.logins.actor(token, &self.anybody.own)).await?,
             None => None,

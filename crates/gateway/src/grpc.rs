@@ -24,7 +24,8 @@ pub(crate) type Requests<Q> = BoxStream<'static, Result<Q, Status>>;
 
 /// What a client sends in one call.
 pub(crate) struct Asked {
-    request: Request<Body>,
+    /// Boxed, since each future on its way would copy it.
+    request: Box<Request<Body>>,
     /// Bytes that have come and aren't decoded.
     bytes: BytesMut,
     /// Most bytes of a message, packed or not.
@@ -32,7 +33,7 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    pub(crate) fn new(request: Request<Body>, most_bytes: usize) -> Asked {
+    pub(crate) fn new(request: Box<Request<Body>>, most_bytes: usize) -> Asked {
         Asked { request, bytes: BytesMut::new(), most_bytes }
     }
 
@@ -167,7 +168,7 @@ mod tests {
         let frames = Vec::from_iter(bytes.iter().map(|byte| Frame::data(Bytes::from(vec![*byte]))));
         let body = respond(stream::iter(frames)).into_body();
         let request = Request::post("/").header("grpc-encoding", encoding).body(body).unwrap();
-        Asked::new(request, 100).one().await.map_err(|status| status.code())
+        Asked::new(request.into(), 100).one().await.map_err(|status| status.code())
     }
 
     fn packed(text: &str) -> Vec<u8> {

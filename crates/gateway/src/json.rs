@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use prost::Message as _;
@@ -85,7 +85,7 @@ static MESSAGES: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(api::DESCRIPTION).expect("the build has made it"));
 
 /// Answers whatever isn't gRPC.
-pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn answer(gateway: Arc<Gateway>, request: Request<Body>) -> Response<Body> {
     let path = request.uri().path().to_string();
     let is_call = |(known, _): &&(&str, &str)| {
         ["/v3/", "/v3beta/", "/v3alpha/"].iter().any(|base| path.strip_prefix(base) == Some(known))
@@ -110,7 +110,7 @@ pub(crate) fn not_found() -> Response<Body> {
 async fn call_in_json(
     gateway: Arc<Gateway>,
     call: &str,
-    request: Request<Incoming>,
+    request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let (service, name) = call.split_once('/').expect("calls are written so");
     let service = MESSAGES.get_service_by_name(service).expect("it is described");
@@ -123,15 +123,16 @@ async fn call_in_json(
         body = grpc::unpack(Some(encoding), &body, MOST_BYTES)?;
     }
     if let Some(needs) = head.headers.remove("grpc-metadata-hasleader") {
-        head.headers.insert("hasleader", needs);
+        head.headers.insert(&calls::HAS_LEADER, needs);
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");
     let request = Request::from_parts(head, Body::new(Full::new(written(&method.input(), &body)?)));
     if name == "Range" {
         gateway.needs_leader(request.headers())?;
-        return range_in_json(&gateway, Asked::new(request, MOST_BYTES).one().await?, method.output()).await;
+        return range_in_json(&gateway, Asked::new(request.into(), MOST_BYTES).one().await?, method.output())
+            .await;
     }
-    let answer = calls::answer(gateway, request).await;
+    let answer = calls::answer(gateway, request.into()).await;
     if method.is_server_streaming() {
         return Ok(stream_in_json(answer, method.output()));
     }
