@@ -5,12 +5,14 @@
 //! then reads. The queue between these tasks and the driver is bounded; when it is full, the tasks
 //! stop reading and TCP slows the peer down. The session decides everything about calls.
 
+mod connecting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_link::{Frame, FrameReader, Outbox};
+use synod_link::Outbox;
 use synod_protocol::command::Operation;
 use synod_protocol::hello::Members;
 use synod_protocol::message::{Consistency, Keys, ToClient};
@@ -50,7 +52,9 @@ pub(crate) enum Request {
 
 #[derive(Debug)]
 enum Event {
-    Up(Outbox, Option<ClusterId>),
+    /// The peer belongs to this cluster. Before `Up`, if the peer knows it by then.
+    Cluster(ClusterId),
+    Up(Outbox),
     Message(ToClient),
     /// The peer has answered [`Effect::Ask`].
     Answer,
@@ -218,12 +222,14 @@ impl Driver {
             return ignore_closed_connection(node);
         };
         match event {
-            Event::Up(outbox, id) => {
-                connection.outbox = Some(outbox);
-                if id.is_some_and(|id| self.id.replace(id).is_some_and(|known| known != id)) {
+            Event::Cluster(id) => {
+                if self.id.replace(id).is_some_and(|known| known != id) {
                     self.admission.begin_history();
                     self.session.on_other_cluster(now);
                 }
+            }
+            Event::Up(outbox) => {
+                connection.outbox = Some(outbox);
                 self.session.on_link_up(node, now);
             }
             Event::Message(message) => self.session.on_message(node, message, now),
@@ -308,7 +314,7 @@ impl Driver {
     fn dial(&mut self, node: NodeId) {
         self.count += 1;
         let clusters = [&self.file, &self.cluster].map(Arc::clone);
-        let task = tokio::spawn(connect(clusters, node, self.count, self.events.clone()));
+        let task = tokio::spawn(connecting::connect(clusters, node, self.count, self.events.clone()));
         let connection = Connection { number: self.count, task: task.abort_handle(), outbox: None };
         self.connections.insert(node, connection);
     }
@@ -335,49 +341,6 @@ impl Driver {
             }
         }
         broken
-    }
-}
-
-/// Dials `node`, then reads until the connection ends. Sends `Up` at most once, then `Down` once.
-async fn connect([file, cluster]: [Arc<Cluster>; 2], node: NodeId, number: u64, events: Events) {
-    // Each connection has its own client id: the peer may not have noticed yet that the last one
-    // ended.
-    let own = ClientId(rand::random());
-    let patience = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-    let why = match synod_link::reach(&file, &cluster, (own, node), patience).await {
-        Ok((link, _)) => {
-            if link.hello.known.0 > cluster.members {
-                let _gone = events.send((node, number, Event::OldMembers)).await;
-            }
-            match events.send((node, number, Event::Up(link.outbox, link.hello.standing.cluster))).await {
-                Ok(()) => read(link.reader, node, number, &events).await,
-                Err(_) => return,
-            }
-        }
-        Err(error) => {
-            let _gone = events.send((node, number, Event::OldMembers)).await;
-            if error.is_mismatch() {
-                let _gone = events.send((node, number, Event::Mismatch(error.to_string()))).await;
-            }
-            format!("{}: {error}", cluster.address(node).unwrap_or_default())
-        }
-    };
-    // When the driver is gone, nobody needs to know.
-    let _gone = events.send((node, number, Event::Down(why))).await;
-}
-
-async fn read(mut reader: FrameReader, node: NodeId, number: u64, events: &Events) -> String {
-    loop {
-        let event = match reader.frame().await {
-            Ok(Frame::Message(message, _)) => Event::Message(message),
-            Ok(Frame::Answer) => Event::Answer,
-            // Servers don't ask clients, and this one asks for no events.
-            Ok(Frame::Question | Frame::Aside(_)) => continue,
-            Err(error) => return error.to_string(),
-        };
-        if events.send((node, number, event)).await.is_err() {
-            return "the client is gone".into();
-        }
     }
 }
 

@@ -46,6 +46,8 @@ async fn replace(daemons: &mut Daemons) {
     daemons.kill_all();
     daemons.nodes().into_iter().for_each(|node| drop(fs::remove_dir_all(daemons.data_dir(node))));
     daemons.start_all();
+    // Clients connect again before the learner knows its cluster.
+    tokio::time::sleep(Duration::from_millis(700)).await;
     daemons.form().await;
 }
 
