@@ -155,7 +155,7 @@ fn the_table_is_narrow_and_tells_why_a_process_is_not_up() {
     assert!(row("p2").contains("leading") && row("l1").contains("applied 12"));
     assert!(row("l1").contains("synced 9") && row("l1").contains("memory"));
     let columns: std::collections::BTreeSet<_> =
-        text.lines().skip(5).map(|line| line.find("127.").or(line.find("ADDRESS")).unwrap()).collect();
+        text.lines().skip(6).map(|line| line.find("127.").or(line.find("ADDRESS")).unwrap()).collect();
     assert_eq!(columns.len(), 1, "{text}");
 }
 

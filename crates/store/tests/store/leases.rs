@@ -13,6 +13,6 @@ fn d24_a_lease_that_was_renewed_meanwhile_does_not_lapse() {
 }
 
 #[test]
-fn a_backup_leaves_out_the_keys_of_leases() {
+fn a_backup_has_leases_and_their_keys() {
     trials::a_backup();
 }

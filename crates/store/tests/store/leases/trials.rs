@@ -207,6 +207,8 @@ pub(crate) fn a_backup() {
     let mut contents = Contents::new();
     let chunk = trial.machine.image().chunk(&Cursor::start(), u64::MAX);
     let records = contents.take(&chunk.bytes).unwrap();
-    assert_eq!(records.iter().map(|(key, _)| &key[..]).collect::<Vec<_>>(), [b"kept"]);
-    assert_eq!(contents.finish().unwrap().keys, 1);
+    let found: Vec<_> = records.iter().map(|(key, record)| (&key[..], record.lease)).collect();
+    assert_eq!(found, [(&b"kept"[..], None), (b"lock", Some(lease))]);
+    assert_eq!(contents.leases(), [(lease, 9)].into());
+    assert_eq!(contents.finish().unwrap().keys, 2);
 }
