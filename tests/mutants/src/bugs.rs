@@ -42,7 +42,7 @@ struct Edit {
 pub(crate) enum Catcher {
     Test { test: String, says: String },
     Model { world: String },
-    Simulator { seeds: u64 },
+    Simulator { seeds: u64, first: Option<u64> },
 }
 
 pub(crate) fn read(project: &Path) -> Result<Bugs> {

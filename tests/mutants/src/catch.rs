@@ -50,21 +50,25 @@ fn list(programs: &[Program]) -> Result<Tests<'_>> {
 
 /// The line in which the catcher tells of the bug.
 fn one(bug: &str, catcher: &Catcher, tests: &Tests) -> Result<String> {
-    let (test, words, variable) = match catcher {
-        Catcher::Test { test, says } => (test.as_str(), says.as_str(), None),
+    let (test, words, variables) = match catcher {
+        Catcher::Test { test, says } => (test.as_str(), says.as_str(), Vec::new()),
         Catcher::Model { world } => {
-            ("model no_state_breaks_a_rule", "breaks a rule", Some(("SYNOD_SEARCH_WORLD", world.clone())))
+            ("model no_state_breaks_a_rule", "breaks a rule", vec![("SYNOD_SEARCH_WORLD", world.clone())])
         }
-        Catcher::Simulator { seeds } => {
-            let variable = ("SYNOD_SEARCH_SEEDS", seeds.to_string());
-            ("simulator no_seed_breaks_a_promise", "breaks a promise", Some(variable))
+        Catcher::Simulator { seeds, first } => {
+            let first = ("SYNOD_SEARCH_FIRST", first.unwrap_or(1).to_string());
+            (
+                "simulator no_seed_breaks_a_promise",
+                "breaks a promise",
+                vec![("SYNOD_SEARCH_SEEDS", seeds.to_string()), first],
+            )
         }
     };
     let Some([(program, whole)]) = tests.get(test).map(Vec::as_slice) else {
         bail!("`{test}` must name exactly one test");
     };
     let mut command = program.command(Some(bug));
-    command.args([whole, "--exact", "--include-ignored", "--nocapture"]).envs(variable);
+    command.args([whole, "--exact", "--include-ignored", "--nocapture"]).envs(variables);
     let (passed, errors) = trial::run(&mut command, PATIENCE)?.context("the test doesn't end")?;
     ensure!(!passed, "the test passes");
     // The last panic ends the test. Its first line names thread and place, and its text follows.

@@ -1,19 +1,17 @@
 //! Tries one seed after the other, up to the first that breaks a promise.
 //!
-//! `SYNOD_SEARCH_SEEDS` sets how many at most. `synod-mutants` runs these tests on code with a bug.
+//! `SYNOD_SEARCH_SEEDS` sets how many at most, and `SYNOD_SEARCH_FIRST` with which to begin.
+//! `synod-mutants` runs these tests on code with a bug.
 
 use std::process::Command;
 
 use synod_simulator::reduce::shrink;
 use synod_simulator::{Plan, run};
 
-/// Seeds that show what only one in thousands does. They are tried early, which saves minutes.
-/// 4741: a new leader hears two values for a slot, that of the lower ballot first.
-const RARE: [u64; 1] = [4_741];
-
 fn plans() -> impl Iterator<Item = Plan> {
     let mut seeds: Vec<u64> = (1..=crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20)).collect();
-    seeds.sort_by_key(|seed| if RARE.contains(seed) { 20 } else { *seed });
+    let first = crate::number("SYNOD_SEARCH_FIRST");
+    seeds.sort_by_key(|seed| Some(*seed) != first);
     seeds.into_iter().map(Plan::draw)
 }
 
