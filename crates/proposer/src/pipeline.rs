@@ -77,6 +77,8 @@ pub struct Pipeline {
     /// The heading of new batches, and the memory for the next ones.
     heading: Option<Heading>,
     buffer: BytesMut,
+    /// The parts of the batch that is being made. Empty otherwise.
+    parts: Vec<Value>,
 }
 
 impl Pipeline {
@@ -99,6 +101,7 @@ impl Pipeline {
             pace_bytes: 0,
             heading: None,
             buffer: BytesMut::new(),
+            parts: Vec::new(),
         }
     }
 
@@ -137,15 +140,20 @@ impl Pipeline {
     ) -> Result<(), NotTaken> {
         let most_commands = u32::try_from(tuning.batch_commands).unwrap_or(u32::MAX);
         let most_bytes = usize::try_from(tuning.batch_bytes).unwrap_or(usize::MAX);
-        let pieces = command::pieces(commands, most_commands, most_bytes).ok_or(NotTaken::Malformed)?;
+        let count = command::count(commands).ok_or(NotTaken::Malformed)?;
         if self.waiting_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_backed_up() {
             return Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms });
         }
         let mut first = true;
-        for (commands, count) in pieces {
+        let mut queue = |(commands, count): (Value, u32)| {
             self.waiting_bytes += commands.len() as u64;
             self.waiting.push_back(Waiting { from, tag, first, commands, count, since: self.resend_round });
             first = false;
+        };
+        if (1..=most_commands).contains(&count) && commands.len() <= most_bytes {
+            queue((commands.clone(), count));
+        } else {
+            command::pieces(commands, most_commands, most_bytes).into_iter().flatten().for_each(queue);
         }
         Ok(())
     }
@@ -175,7 +183,8 @@ impl Pipeline {
             let Some((slot, value)) = self.next_value(tuning) else { break };
             assert!(slot > self.chosen, "S6: slot {slot} proposed anew though chosen up to {}", self.chosen);
             self.in_flight_bytes += value.len() as u64;
-            let flight = InFlight { value: value.clone(), voters: Vec::new(), sent: self.resend_round };
+            let flight =
+                InFlight { value: value.clone(), voters: Vec::with_capacity(4), sent: self.resend_round };
             let old = self.in_flight.insert(slot, flight);
             assert!(old.is_none(), "S1: slot {slot} proposed twice in one ballot");
             fresh.push(Entry { slot, value });
@@ -200,7 +209,8 @@ impl Pipeline {
     }
 
     fn next_batch(&mut self, tuning: &Tuning) -> Option<Value> {
-        let (mut batch, mut commands, mut bytes) = (Vec::new(), 0, 0);
+        self.waiting.front()?;
+        let (batch, mut commands, mut bytes) = (&mut self.parts, 0, 0);
         while let Some(waiting) = self.waiting.front() {
             commands += u64::from(waiting.count);
             bytes += waiting.commands.len() as u64;
@@ -211,10 +221,10 @@ impl Pipeline {
             self.opened_bytes += waiting.commands.len() as u64;
             batch.extend(self.waiting.pop_front().map(|waiting| waiting.commands));
         }
-        (!batch.is_empty()).then(|| match self.heading {
-            Some(heading) => heading.before(&batch, &mut self.buffer),
-            None => command::join(batch),
-        })
+        let Some(heading) = self.heading else { return Some(command::join(std::mem::take(batch))) };
+        let value = heading.before(batch, &mut self.buffer);
+        batch.clear();
+        Some(value)
     }
 
     /// Counts votes of this ballot, and moves the chosen prefix where it can.
