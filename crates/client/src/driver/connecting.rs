@@ -6,6 +6,7 @@ use std::time::Duration;
 use synod_link::{Frame, FrameReader};
 use synod_protocol::hello::Members;
 use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
+use tokio::task::JoinSet;
 
 use super::{Event, Events};
 
@@ -24,21 +25,17 @@ pub(super) async fn connect([file, cluster]: [Arc<Cluster>; 2], node: NodeId, nu
                 let _gone = events.send((node, number, Event::Cluster(id))).await;
             }
             let _gone = events.send((node, number, Event::Up(link.outbox))).await;
-            let mut reading = std::pin::pin!(read(link.reader, node, number, &events));
-            'read: {
-                if link.hello.standing.cluster.is_none() {
-                    let there = if cluster.address(node) == Some(address) { &cluster } else { &file };
-                    tokio::select! {
-                        why = &mut reading => break 'read why,
-                        id = adopted(there, own, node, patience) => {
-                            // Go on reading meanwhile: the reader may be first in the queue.
-                            let told = events.send((node, number, Event::Cluster(id)));
-                            break 'read tokio::join!(told, reading).1;
-                        }
-                    }
-                }
-                reading.await
+            // Ends with this task.
+            let mut asking = JoinSet::new();
+            if link.hello.standing.cluster.is_none() {
+                let there = Arc::clone(if cluster.address(node) == Some(address) { &cluster } else { &file });
+                let events = events.clone();
+                asking.spawn(async move {
+                    let id = adopted(&there, own, node, patience).await;
+                    let _gone = events.send((node, number, Event::Cluster(id))).await;
+                });
             }
+            read(link.reader, node, number, &events).await
         }
         Err(error) => {
             let _gone = events.send((node, number, Event::OldMembers)).await;
