@@ -8,8 +8,6 @@ use crate::trace::Trace;
 
 /// Replays for one rule, after which the best so far is taken.
 const REPLAYS: usize = 4_000;
-/// Steps that a reader can follow. While all runs are longer, each gets the replays anew.
-const READABLE: usize = 12;
 /// What a new process counts for, in replays.
 const RESTART: usize = 40;
 
@@ -110,9 +108,7 @@ pub(super) fn shortest(exam: &Exam, program: &mut Program, candidates: Vec<Outco
         // Three that end at the same length have most likely found the least.
         let steps = outcome.size().0;
         shrunk.push(outcome);
-        if shrunk.iter().all(|other| other.size().0 > READABLE) {
-            budget = REPLAYS;
-        } else if shrunk.iter().filter(|other| other.size().0 == steps).count() == 3 {
+        if shrunk.iter().filter(|other| other.size().0 == steps).count() == 3 {
             break;
         }
     }
