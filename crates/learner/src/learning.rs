@@ -2,7 +2,7 @@
 //! machine in slot order (S7). Or a peer's state replaces the learner's. Here the parts of a
 //! learner work together.
 
-use synod_protocol::command::Rules;
+use synod_protocol::command::{Heading, Rules};
 use synod_protocol::message::{Chains, Chosen, Fetch, Fetched, Subscribe, ToLearner, ToProposer, Wants};
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::{Ballot, LearnerId, NodeId, ProposerId, Slot, Value};
@@ -142,6 +142,7 @@ impl<S: Storage> Learner<S> {
             let done = noting.done;
             self.alarm.history.note(slot, self.state.machine.chain());
             let bytes = value.len() as u64;
+            self.state.rules = self.state.rules.max(Heading::of(value.bytes()).unwrap_or_default().rules);
             self.checkpoints.note_applied(bytes);
             self.giving.note_applied(bytes, self.state.config.tuning.pin_bytes);
             self.clients.tell_done(done, &self.state, effects);
@@ -206,6 +207,7 @@ impl<S: Storage> Learner<S> {
                 known,
                 rules: Rules::NEWEST,
                 is_full,
+                used: self.state.rules,
             }),
         );
     }

@@ -141,6 +141,7 @@ impl<S: Storage> Learner<S> {
                 in_doubt: false,
                 cluster,
                 leader: Ballot::NONE,
+                rules: Default::default(),
                 linked: BTreeSet::new(),
             },
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use synod_protocol::command::Rules;
 use synod_protocol::message::{AsOf, ToLearner};
 use synod_protocol::role::Misdirected;
 use synod_protocol::{Ballot, ClusterId, LearnerId, NodeId, ProposerId, Rosters};
@@ -27,6 +28,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) cluster: Option<ClusterId>,
     /// The highest ballot whose leader has streamed to this learner.
     pub(crate) leader: Ballot,
+    /// The newest rules of the slots that it has applied since its start.
+    pub(crate) rules: Rules,
     /// Acceptors, proposers and peers with a connection.
     pub(crate) linked: BTreeSet<NodeId>,
 }

@@ -30,7 +30,7 @@ impl Proposer {
     }
 
     pub(crate) fn on_subscribe(&mut self, from: LearnerId, subscribe: Subscribe, effects: &mut Out) {
-        let Subscribe { next, synced, pinned, wants, known, rules, is_full } = subscribe;
+        let Subscribe { next, synced, pinned, wants, known, rules, is_full, used } = subscribe;
         if let Some(news) = self.rosters().in_force().news_for(known) {
             effects.send(from, ToLearner::Rosters(news));
         }
@@ -43,7 +43,7 @@ impl Proposer {
         if self.subscribers.subscribe(from, wants) {
             debug!(learner = %from, %next, %synced, ?wants, "subscribed");
         }
-        self.subscribers.note_rules(from, rules, &self.rosters().clone());
+        self.subscribers.note_rules(from, rules, used, &self.rosters().clone());
         self.subscribers.note_full(from, is_full);
         self.reports.note(from, synced, pinned);
         if let Phase::Leading(leading) = &mut self.phase {

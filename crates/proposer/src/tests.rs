@@ -199,6 +199,7 @@ fn subscribe(next: u64) -> ToProposer {
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     })
 }
 

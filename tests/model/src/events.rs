@@ -92,6 +92,7 @@ impl Synod {
                     known: (1, Ballot::NONE),
                     rules: synod_protocol::command::Rules::NEWEST,
                     is_full: false,
+                    used: Default::default(),
                 });
                 let proposers = (1..=self.config.proposers).map(|id| NodeId::from(ProposerId(id)));
                 sends.extend(proposers.map(|to| (to, Message::Proposer(report.clone()))));

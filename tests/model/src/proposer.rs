@@ -62,6 +62,7 @@ impl ProposerCell {
                 known: (1, Ballot::NONE),
                 rules: synod_protocol::command::Rules::NEWEST,
                 is_full: false,
+                used: Default::default(),
             });
             cell.role.on_message(learner.into(), subscribe, &mut effects).expect("learners subscribe");
         }

@@ -60,6 +60,7 @@ fn synced() -> Vec<Message> {
         known: Newness::default(),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     }))]
 }
 

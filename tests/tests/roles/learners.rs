@@ -311,6 +311,7 @@ fn nobody_leads_for_an_observer_alone() {
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     });
     proposer.on_message(LearnerId(7).into(), subscribe, &mut effects).unwrap();
     proposer.on_timer(synod_proposer::Timer::Probe, &mut effects);

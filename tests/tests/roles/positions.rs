@@ -100,6 +100,7 @@ impl World {
             known: (1, Ballot::NONE),
             rules: synod_protocol::command::Rules::NEWEST,
             is_full: false,
+            used: Default::default(),
         });
         world.propose(|proposer, effects| proposer.on_rosters(&rosters(), effects));
         world.propose(|proposer, effects| proposer.on_message(L1.into(), subscribe, effects).unwrap());

@@ -87,6 +87,7 @@ pub(crate) fn probed(quorums: QuorumSystem, tuning: Tuning, last: u16) -> Propos
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     });
     hear(&mut proposer, LearnerId(1), subscribe);
     for timer in [Timer::Probe, Timer::Stand] {

@@ -69,6 +69,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
             known: (1, Ballot::NONE),
             rules: synod_protocol::command::Rules::NEWEST,
             is_full: false,
+            used: Default::default(),
         }))],
     );
     let message = ToProposer::Subscribe(Subscribe {
@@ -79,6 +80,7 @@ async fn s12_links_come_up_only_after_a_quorum_of_equal_ids() {
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     });
     assert_eq!(proposer.sees().await, Seen::Message(AcceptorId(3).into(), message));
 }

@@ -65,6 +65,7 @@ fn subscribes_to_every_proposer_on_its_timer_and_when_one_is_linked() {
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     };
     let subscribe = Message::Proposer(ToProposer::Subscribe(subscribe));
     let sent = driver.fire(Timer::Subscribe);

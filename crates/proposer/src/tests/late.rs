@@ -13,6 +13,7 @@ fn subscribe(world: &mut World, learner: NodeId, next: u64, wants: Wants) -> Sen
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     };
     world.message(learner, ToProposer::Subscribe(subscribe))
 }

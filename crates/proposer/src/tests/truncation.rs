@@ -12,6 +12,7 @@ pub(super) fn subscribe(next: u64, synced: u64) -> ToProposer {
         known: (1, Ballot::NONE),
         rules: synod_protocol::command::Rules::NEWEST,
         is_full: false,
+        used: Default::default(),
     })
 }
 

@@ -5,6 +5,7 @@
 //! The rules are the switch for updates. A release that changes what a command does adds new
 //! [`Rules`]. Each learner tells the leader the newest rules that it knows, and the leader names
 //! those that all learners know. So the log itself says how each slot applies, for ever.
+//! Learners also tell which rules the log has used: so a new leader keeps them while one is away.
 
 use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};

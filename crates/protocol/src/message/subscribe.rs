@@ -23,6 +23,8 @@ pub struct Subscribe {
     pub rules: Rules,
     /// Whether it has no room for more commands, neither on disk nor in memory.
     pub is_full: bool,
+    /// The newest rules of the slots that it has applied since its start.
+    pub used: Rules,
 }
 
 /// How a leader streams chosen values to a learner.

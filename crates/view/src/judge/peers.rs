@@ -118,6 +118,7 @@ impl Proposer {
             known,
             rules: Rules::FIRST,
             is_full: false,
+            used: Default::default(),
         };
         proposer.deliver(LearnerId(1).into(), ToProposer::Subscribe(subscribe));
         // It stands one round above a leader that acceptors have twice called silent.

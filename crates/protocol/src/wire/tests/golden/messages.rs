@@ -80,6 +80,7 @@ pub(super) fn to_proposers() -> Vec<ToProposer> {
             known,
             rules: crate::command::Rules::NEWEST,
             is_full: false,
+            used: crate::command::Rules::SECOND,
         })
     };
     let promise = Promise {
