@@ -72,11 +72,12 @@ fn the_manual_explains_every_setting_with_its_default() {
     }
 }
 
-/// Clusters were formed from these files, and refuse processes with other limits.
 #[test]
-fn the_examples_keep_their_limits() {
-    for file in ["five-servers.toml", "kubernetes/cluster.toml"] {
-        assert_eq!(Cluster::parse(&text(file), &[]).unwrap().limits, Limits::default(), "{file}");
+fn the_examples_take_etcds_values() {
+    assert_eq!(Limits::default().value_bytes, 1 << 20, "clusters were formed from files without limits");
+    for file in ["local.toml", "five-servers.toml", "kubernetes/cluster.toml"] {
+        let limits = Limits { value_bytes: 3 << 19, ..Limits::default() };
+        assert_eq!(Cluster::parse(&text(file), &[]).unwrap().limits, limits, "{file}");
     }
 }
 
