@@ -2,10 +2,12 @@
 # Runs test suites of etcd's clients against Synod. They come from their registries. etcd-excused.txt names the tests that may fail.
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
-#                                           patroni kubernetes)
+#                                           storage patroni kubernetes)
+#   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists the flags
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
-# Needs Debian's packages etcd-client, python3-venv, golang-1.19-go, golang-etcd-server-dev and postgresql, and for Kubernetes its server's
-# programs, which conda-forge has as kubernetes-server. What the suites print is kept in cargo's target directory.
+#   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
+# Needs Debian, its packages etcd-client, python3-venv and postgresql, and for Kubernetes its server's programs, which conda-forge
+# has as kubernetes-server. What is fetched, and what the suites print, is kept in cargo's target directory.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -47,16 +49,6 @@ stop() {
     server= clients=()
 }
 trap stop EXIT
-
-# An `etcd` for tests that start one. They want its words.
-mkdir -p "$work/bin"
-ln -sf "$(command -v etcdctl)" "$work/bin/etcdctl"
-cat >"$work/bin/etcd" <<END
-#!/usr/bin/env bash
-exec "$bin/synod-gateway" --like-etcd "\$@" \
-    > >(sed -u 's/^ready to serve.*/&\npublished\nenabled capabilities for version/') 2>&1
-END
-chmod +x "$work/bin/etcd"
 
 # Tells a suite's result, and those of its failed tests that have no excuse. Then this script fails.
 status=0
@@ -102,40 +94,64 @@ rust() {
     printf '%s\n' '[package]' 'name = "fetch"' '[lib]' 'path = "lib.rs"' '[dependencies]' 'etcd-client = "*"' '[workspace]' >"$work/rust/Cargo.toml"
     touch "$work/rust/lib.rs"
     package=$(cargo metadata --quiet --format-version 1 --manifest-path "$work/rust/Cargo.toml" | grep -o '[^"]*/etcd-client-[^"]*/Cargo.toml' | head -1)
-    start synod-gateway --like-etcd
+    start synod-gateway --like-etcd --auth-token-ttl 2
     # Its tests log in as this user, and let nobody else in meanwhile.
     etcdctl user add root:rootpwd >/dev/null && etcdctl user grant-role root root >/dev/null
     result=$(CARGO_TARGET_DIR=$work/rust/target cargo test --no-fail-fast --manifest-path "$package" --tests -- --test-threads 1 2>&1 |
         tee "$work/rust.log" | awk '/^test result/ { passed += $4; failed += $6 } END { print passed " passed, " failed " failed" }') || true
     stop
-    judge "etcd-client: $result; etcd itself: 23 of 23 ($work/rust.log)" $(sed -nE 's/^---- (.*::)?(.*) stdout.*/\2/p' "$work/rust.log")
+    judge "etcd-client: $result ($work/rust.log)" $(sed -nE 's/^---- (.*::)?(.*) stdout.*/\2/p' "$work/rust.log")
 }
 
-# A suite of etcd's own, in Go: its name, its package, and its tests. Each test is a process, and
-# has a cluster of its own.
+# Unpacks Go, etcd and Kubernetes' sources from Debian's unstable branch, which has the newest. Nothing is installed.
+debian=$work/debian
+sources=$debian/usr/share/gocode/src
+fetch_go() (
+    mkdir -p "$work/apt/lists/partial" && cd "$work/apt" && touch status
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]" \
+        "$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p) sid main" >sources.list
+    apt=(apt-get -qq --no-install-recommends -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$PWD/lists" -o "Dir::State::Status=$PWD/status" -o "Dir::Cache=$PWD")
+    "${apt[@]}" update || fail "Debian's packages can't be listed; run apt-get update, then this again"
+    "${apt[@]}" download etcd-{server,client} \
+        $("${apt[@]}" --simulate install golang-{go,etcd-server-dev,k8s-apiserver-dev} | awk '/^Inst golang/ { print $2 }')
+    for package in *.deb; do dpkg -x "$package" all; done
+    mv all "$debian" && rm -r "$work/apt"
+)
+
+# Runs Go, with the files of etcd-go among those sources. The functions that they replace get other names.
+go() {
+    [ -d "$debian" ] || fetch_go
+    local ours=$root/scripts/etcd-go etcd=$sources/go.etcd.io/etcd/tests/integration kube=$sources/k8s.io/apiserver/pkg/storage/etcd3/testserver
+    sed -i -E 's/^func (RunEtcd|\((c \*cluster|m \*member)\) (Launch|waitLeader|WaitOK))\(/func \1Inside(/' "$etcd/cluster.go" "$kube/test_server.go"
+    mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
+    cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
+    cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
+    # With this file, Go finds packages whose names have a version.
+    echo 'module outside' >"$sources/outside/go.mod"
+    ln -sf "$debian"/usr/bin/etcd{ctl,utl} "$work/bin" && ln -sf "$bin/synod-gateway" "$work/bin/etcd"
+    GO111MODULE=off CGO_ENABLED=0 GOPATH=${sources%/src} GOCACHE=$work/go "$debian"/usr/lib/go-1.*/bin/go "$1" -ldflags '-s -w' \
+        -gcflags all=-dwarf=false -gcflags={k8s.io,go.etcd.io/etcd/{server,tests}}'/...=-dwarf=false -N -l' "${@:2}"
+}
+
+# A suite in Go: its name, its tests, and its packages. Each test is a process, and has a cluster of its own.
 go_suite() {
-    local name=$1 package=$2 tests=$3 sources=/usr/share/gocode/src/go.etcd.io/etcd go=/usr/lib/go-1.19/bin/go
-    [ -x "$go" ] && [ -d "$sources" ] || fail "install Debian's packages golang-1.19-go and golang-etcd-server-dev"
-    # Their cluster is replaced by ours: what it does in its own way, theirs does under another name.
-    sed -E 's/^func (NewClusterV3|\(c \*ClusterV3\) Terminate|\(c \*cluster\) WaitLeader|\(m \*member\) (Close|Restart|Terminate))\(/&INSIDE/
-        s/([A-Za-z0-9]+)\(INSIDE/\1Inside(/' "$sources/integration/cluster.go" >"$work/cluster.go"
-    echo "{\"Replace\": {\"$sources/integration/cluster.go\": \"$work/cluster.go\",
-        \"$sources/integration/outside.go\": \"$root/scripts/etcd-outside.go\"}}" >"$work/overlay.json"
-    GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$work/go "$go" test -vet=off -overlay "$work/overlay.json" -c \
-        -o "$work/$name.test" "go.etcd.io/etcd/$package"
-    local passed=0 failed=() one flags=()
-    [ "$name" != e2e ] || flags=(-bin-dir "$work/bin" -cert-dir "$sources/integration/fixtures")
+    local name=$1 tests=$2 passed=0 failed=() package program one flags=()
+    [ "$name" != e2e ] || flags=(-bin-dir "$work/bin")
     : >"$work/$name.log"
-    for one in $("$work/$name.test" "${flags[@]}" -test.list "$tests" | grep ^Test); do
-        mkdir -p "$work/$name.data"
-        if (cd "$sources/$package" && TMPDIR=$work/$name.data OUTSIDE=$work/bin/etcd timeout 120 "$work/$name.test" "${flags[@]}" \
-            -test.run "^$one\$") >>"$work/$name.log" 2>&1; then
-            passed=$((passed + 1))
-        else
-            failed+=("$one")
-        fi
-        rm -rf "$work/$name.data" 2>/dev/null || true
+    for package in "${@:3}"; do
+        program=$work/${package##*/}.test
+        go test -vet=off -c -o "$program" "$package"
+        cd "$sources/$package"
+        for one in $("$program" -test.list "$tests" | grep ^Test | grep -E "${ONLY:-.}"); do
+            if TMPDIR=$work/tmp OUTSIDE=$work/bin/etcd "$program" "${flags[@]}" -test.timeout 90s -test.run "^$one\$" >>"$work/$name.log" 2>&1; then
+                passed=$((passed + 1))
+            else
+                failed+=("$one")
+            fi
+        done
     done
+    cd "$root"
     judge "$name: $passed passed, ${#failed[@]} failed ($work/$name.log)" "${failed[@]}"
 }
 
@@ -272,14 +288,21 @@ run() {
     etcd3gw) python etcd3gw etcd3gw/tests "39 of 39" TOOZ_TEST_HTTP_URL=http://localhost:2379 TOOZ_TEST_ETCD_PORT=2379 ;;
     aetcd) python aetcd tests/integration "61 of 61" TEST_ETCD_HTTP_URL=http://localhost:2379 ;;
     etcd3) python etcd3 tests "79 of 82" PYTHONPATH=etcd3 PYTHON_ETCD_HTTP_URL=http://localhost:2379 ;;
-    clientv3) go_suite clientv3 clientv3/integration . ;;
-    integration) go_suite integration integration '^TestV3' ;;
-    e2e) go_suite e2e tests/e2e '^TestCtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role)' ;;
-    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, patroni and kubernetes" ;;
+    clientv3) go_suite clientv3 . go.etcd.io/etcd/tests/integration/clientv3{,/lease,/experimental/recipes} ;;
+    integration) go_suite integration '^Test(V3|Election|STM|KV|Health|Watch|.*InTXN)' go.etcd.io/etcd/tests/integration ;;
+    e2e) go_suite e2e '^Test(CtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role|Compact|Endpoint|MakeMirror)|V3Curl[A-Z]|DeleteEvent|StartWatcher)' \
+        go.etcd.io/etcd/tests/e2e ;;
+    storage) go_suite storage . k8s.io/apiserver/pkg/storage/etcd3 ;;
+    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, patroni and kubernetes" ;;
     esac
 }
 
-[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e patroni kubernetes
+if [ "${1:-}" = speed ]; then
+    go build -o "$work/speed" outside/speed
+    "$debian/usr/bin/etcd" --version | sed -n 1p
+    TMPDIR=$work/tmp exec "$work/speed" "${@:2}" "Synod=$work/bin/etcd" "etcd=$debian/usr/bin/etcd"
+fi
+[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage patroni kubernetes
 for name in "$@"; do
     run "$name"
 done

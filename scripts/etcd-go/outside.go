@@ -1,0 +1,88 @@
+// Package outside starts a program that takes etcd's flags. scripts/etcd-clients.sh builds the files of this folder.
+package outside
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+)
+
+// Cluster is some members on this host.
+type Cluster struct {
+	Addresses []string // where clients connect
+	Processes []*os.Process
+	folder    string
+}
+
+// Must ends the program after an error.
+func Must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// Addresses that nobody uses.
+func free(count int) (addresses []string) {
+	for len(addresses) < count {
+		listener := Must(net.Listen("tcp", "127.0.0.1:0"))
+		defer listener.Close()
+		addresses = append(addresses, listener.Addr().String())
+	}
+	return addresses
+}
+
+// Start returns once all members are ready. They end with this process, however that ends.
+func Start(program string, members int, scheme string, flags ...string) *Cluster {
+	addresses := free(2 * members)
+	cluster := &Cluster{Addresses: addresses[:members], folder: Must(os.MkdirTemp("", "outside"))}
+	var all []string
+	for number, peer := range addresses[members:] {
+		all = append(all, fmt.Sprintf("m%d=http://%s", number, peer))
+	}
+	said := make(chan string)
+	for number, member := range all {
+		name, peer, _ := strings.Cut(member, "=")
+		url := scheme + "://" + addresses[number]
+		server := exec.Command(program, append(flags, "--name", name, "--data-dir", cluster.folder+"/"+name,
+			"--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer,
+			"--initial-advertise-peer-urls", peer, "--initial-cluster", strings.Join(all, ","))...)
+		server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		output := Must(server.StdoutPipe())
+		server.Stderr = server.Stdout
+		Must(0, server.Start())
+		cluster.Processes = append(cluster.Processes, server.Process)
+		go func() {
+			text := ""
+			for lines := bufio.NewScanner(output); !strings.Contains(text, ready) && lines.Scan(); {
+				text += lines.Text() + "\n"
+			}
+			said <- text
+			io.Copy(io.Discard, output)
+		}()
+	}
+	for range all {
+		if text := <-said; !strings.Contains(text, ready) {
+			panic(text)
+		}
+	}
+	return cluster
+}
+
+const ready = "ready to serve client requests"
+
+// Stop ends the members, and removes their files.
+func (cluster *Cluster) Stop() {
+	for _, process := range cluster.Processes {
+		process.Signal(syscall.SIGTERM)
+	}
+	for _, process := range cluster.Processes {
+		process.Wait()
+	}
+	os.RemoveAll(cluster.folder)
+}
