@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tonic::body::Body;
 
+use crate::counts::Call;
 use crate::desk::Desk;
 use crate::failed::Failed;
 use crate::host::Hosts;
@@ -119,9 +120,9 @@ impl Connection {
             return Ok(json::not_found());
         }
         Ok(match self.desk.gateway(uri, headers, self.caller.as_ref()).await {
-            Ok(gateway) if is_grpc => calls::answer(gateway, request).await,
+            Ok(gateway) if is_grpc => Call::begin(uri.path()).answer(calls::answer(gateway, request).await),
             Ok(gateway) => Box::pin(async move { json::answer(gateway, *request).await }).await,
-            Err(Failed(status)) if is_grpc => status.into_http(),
+            Err(Failed(status)) if is_grpc => Call::begin(uri.path()).answer(status.into_http()),
             Err(Failed(status)) => json::failed(&status),
         })
     }

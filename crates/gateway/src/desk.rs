@@ -60,8 +60,9 @@ impl Desk {
         // A client that logs in anew may still show the login that is over.
         let token =
             token.filter(|_| !["/Authenticate", "/authenticate"].iter().any(|end| uri.path().ends_with(end)));
+        let ttl_s = self.anybody.members.settings.auth_token_ttl;
         let login = match token {
-            Some(token) => Box::pin(self.anybody.logins.actor(token, &self.anybody.own)).await?,
+            Some(token) => Box::pin(self.anybody.logins.actor(token, ttl_s, &self.anybody.own)).await?,
             None => None,
         };
         let actor = login.or_else(|| caller.cloned());

@@ -17,7 +17,7 @@ use tonic::body::Body;
 
 /// Bytes before each message.
 pub(crate) const HEAD: usize = 5;
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// The messages of a client's stream. They end with the first error.
 pub(crate) type Requests<Q> = BoxStream<'static, Result<Q, Status>>;

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::api::etcdserverpb::RangeResponse;
+use crate::counts::Call;
 use crate::grpc::{self, Asked, HEAD};
 use crate::{Gateway, api, calls};
 
@@ -81,7 +82,7 @@ const PATHS: &[(&str, &str)] = &[
     ("election/resign", "v3electionpb.Election/Resign"),
 ];
 
-static MESSAGES: LazyLock<DescriptorPool> =
+pub(crate) static MESSAGES: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(api::DESCRIPTION).expect("the build has made it"));
 
 /// Answers whatever isn't gRPC.
@@ -127,12 +128,13 @@ async fn call_in_json(
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");
     let request = Request::from_parts(head, Body::new(Full::new(written(&method.input(), &body)?)));
+    let call = Call::begin(request.uri().path());
     if name == "Range" {
-        gateway.needs_leader(request.headers())?;
-        return range_in_json(&gateway, Asked::new(request.into(), MOST_BYTES).one().await?, method.output())
-            .await;
+        let answer = range_in_json(&gateway, request, method.output()).await;
+        call.end(answer.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        return answer;
     }
-    let answer = calls::answer(gateway, request.into()).await;
+    let answer = call.answer(calls::answer(gateway, request.into()).await);
     if method.is_server_streaming() {
         return Ok(stream_in_json(answer, method.output()));
     }
@@ -151,10 +153,11 @@ async fn call_in_json(
 /// Writes a long range while it is read. If that fails, the connection ends within the answer.
 async fn range_in_json(
     gateway: &Gateway,
-    request: RangeRequest,
+    request: Request<Body>,
     kind: MessageDescriptor,
 ) -> Result<Response<Body>, Status> {
-    let (first, rest) = gateway.begin_range(request).await?;
+    gateway.needs_leader(request.headers())?;
+    let (first, rest) = gateway.begin_range(Asked::new(request.into(), MOST_BYTES).one().await?).await?;
     let Some(rest) = rest else { return Ok(told(&read(&kind, first.encode_to_vec().into())?)) };
     let key = MESSAGES.get_message_by_name("etcdserverpb.KeyValue").expect("it is described");
     let mut before = "{\"kvs\":[";

@@ -1,12 +1,12 @@
 //! Logins: a client shows a password once, and then what it got for it with each call.
 //!
 //! That text names the user, and is sealed with a secret that all gateways know: so each of them
-//! believes what another one gave, also after a start. It counts for five minutes, and for as long
-//! as it is used. The cluster itself ends it when the password changes.
+//! believes what another one gave, also after a start. It counts for `--auth-token-ttl`, and for as
+//! long as it is used. The cluster itself ends it when the password changes.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -17,8 +17,6 @@ use tokio::sync::Semaphore;
 use crate::failed::Failed;
 use crate::snapshot::EtcdHashes;
 
-/// How long a login counts that nobody uses.
-const UNUSED: Duration = Duration::from_secs(300);
 /// Logins whose last use is remembered before those that are over are looked for.
 const REMEMBERED: usize = 1_024;
 /// Passwords that are hashed at once: each takes 19 MiB.
@@ -83,8 +81,9 @@ fn read(token: &str, seal: &Secret) -> Option<(Actor, u64)> {
 }
 
 impl Logins {
-    /// For whom a client acts that shows this. Nothing if nobody has to log in.
-    pub(crate) async fn actor(&self, token: &str, own: &Client) -> Result<Option<Actor>, Failed> {
+    /// For whom a client acts that shows this. Nothing if nobody has to log in. A login
+    /// ends when it isn't used for `ttl_s` seconds.
+    pub(crate) async fn actor(&self, token: &str, ttl_s: u64, own: &Client) -> Result<Option<Actor>, Failed> {
         let known = lock(&self.seal).clone();
         let read = match known.and_then(|seal| read(token, &seal)) {
             Some(read) => read,
@@ -97,17 +96,20 @@ impl Logins {
             }
         };
         let (actor, given) = read;
-        if self.is_fresh(token, given) { Ok(Some(actor)) } else { Err(Failed::bad_token()) }
+        if self.is_fresh(token, given, ttl_s) { Ok(Some(actor)) } else { Err(Failed::bad_token()) }
     }
 
-    fn is_fresh(&self, token: &str, given: u64) -> bool {
-        let mut used = lock(&self.used);
-        let is_used = used.get(token).is_some_and(|last| last.elapsed() < UNUSED);
+    fn is_fresh(&self, token: &str, given: u64, ttl_s: u64) -> bool {
+        let (mut used, is_recent) = (lock(&self.used), |last: &Instant| last.elapsed().as_secs() < ttl_s);
+        if let Some(last) = used.get_mut(token).filter(|last| is_recent(last)) {
+            *last = Instant::now();
+            return true;
+        }
         // The clocks of two gateways may differ a little.
-        let is_fresh = is_used || now().abs_diff(given) < UNUSED.as_secs();
+        let is_fresh = now().abs_diff(given) <= ttl_s;
         if is_fresh {
             if used.len() >= REMEMBERED {
-                used.retain(|_, last| last.elapsed() < UNUSED);
+                used.retain(|_, last| is_recent(last));
             }
             used.insert(token.into(), Instant::now());
         }
@@ -139,7 +141,8 @@ mod tests {
     #[test]
     fn an_old_login_counts_only_where_it_was_used_lately() {
         let logins = Logins::default();
-        assert!(!logins.is_fresh("old", now() - 1_000) && logins.is_fresh("new", now()));
-        assert!(logins.is_fresh("new", now() - 1_000), "it was used a moment ago");
+        assert!(!logins.is_fresh("old", now() - 1_000, 300) && logins.is_fresh("new", now(), 300));
+        assert!(logins.is_fresh("new", now() - 1_000, 300), "it was used a moment ago");
+        assert!(!logins.is_fresh("new", now() - 1, 0) && logins.is_fresh("old", now() - 1_000, 2_000));
     }
 }

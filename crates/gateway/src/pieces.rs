@@ -1,4 +1,4 @@
-//! A range in the order of its keys, a piece at a time: so its length costs no memory.
+//! A range, a piece at a time: so its length costs no memory.
 //!
 //! Pieces are answers that add up to the whole one. Only the last has a header, `more` and `count`.
 
@@ -10,31 +10,43 @@ use synod_client::{Client, Keys, List};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
+use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
 use crate::convert::{key_value, keys, named, told};
 use crate::failed::Failed;
 use crate::range::{check, consistency, is_filtered, is_in_order, is_wanted, number};
+use crate::sorted::Sorted;
 use crate::{Gateway, grpc, now};
 
 /// Bytes at which a piece is full.
-const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const PIECE_BYTES: usize = 1 << 20;
 /// Bytes that a key takes in memory beside its letters and its value.
 const KEY_BYTES: usize = 96;
 /// Pieces that are gathered before an answer counts as long.
 const GATHERED: usize = 8;
 
+/// Bytes that a key takes in memory.
+pub(crate) fn size(kv: &KeyValue) -> usize {
+    KEY_BYTES + kv.key.len() + kv.value.len()
+}
+
 /// The rest of a range.
-pub(crate) struct Pieces {
-    place: Place,
+pub(crate) enum Pieces {
+    InOrder(Box<InOrder>),
+    Sorted(Box<Sorted>),
+}
+
+/// The rest of a range in the order of its keys.
+pub(crate) struct InOrder {
+    pub(crate) place: Place,
     list: List,
 }
 
 /// How far a range has come.
 #[derive(Clone)]
-struct Place {
+pub(crate) struct Place {
     client: Client,
     /// Its `revision` is set once the first keys have come.
-    request: RangeRequest,
+    pub(crate) request: RangeRequest,
     /// Its `revision` is 0 until it is known.
     header: ResponseHeader,
     /// The last key that was looked at.
@@ -42,7 +54,7 @@ struct Place {
     /// Keys that were looked at.
     count: u64,
     /// Keys that may still be told.
-    room: u64,
+    pub(crate) room: u64,
 }
 
 impl Place {
@@ -50,22 +62,31 @@ impl Place {
     fn rest(&self) -> List {
         let Keys { first, end } = keys(&self.request.key, &self.request.range_end);
         let first = self.last.as_ref().map_or(first, |last| [&last[..], &[0]].concat().into());
-        let list = self.client.list(Keys { first, end }).with(consistency(&self.request));
+        self.list(Keys { first, end })
+    }
+
+    /// A key that was seen in the range.
+    pub(crate) async fn one(&self, key: Bytes) -> Result<KeyValue, Failed> {
+        self.list(Keys::one(key)).next().await?.map(key_value).ok_or_else(Failed::lost)
+    }
+
+    fn list(&self, keys: Keys) -> List {
+        let list = self.client.list(keys).with(consistency(&self.request));
         named(self.request.revision).into_iter().fold(list, List::at)
     }
 
-    fn pieces(self) -> Pieces {
+    pub(crate) fn pieces(self) -> InOrder {
         // One more than asked for shows whether there are more.
         let is_cut = !is_filtered(&self.request) && !self.request.count_only;
         let list = self.rest().limit(if is_cut { self.room.saturating_add(1) } else { u64::MAX });
-        Pieces { list: if self.request.keys_only { list.keys_only() } else { list }, place: self }
+        InOrder { list: if self.request.keys_only { list.keys_only() } else { list }, place: self }
     }
 }
 
-impl Pieces {
+impl InOrder {
     /// The next piece. Don't ask again after the one with a header.
     pub(crate) async fn next(&mut self) -> Result<RangeResponse, Failed> {
-        let Pieces { place, list } = self;
+        let InOrder { place, list } = self;
         let (mut piece, mut bytes) = (RangeResponse::default(), 0);
         if place.request.count_only {
             place.count = list.count().await?;
@@ -80,7 +101,7 @@ impl Pieces {
                 _ if place.room == 0 => piece.more = true,
                 kv => {
                     place.room -= 1;
-                    bytes += KEY_BYTES + kv.key.len() + kv.value.len();
+                    bytes += size(&kv);
                     piece.kvs.push(kv);
                 }
             }
@@ -92,6 +113,24 @@ impl Pieces {
             (piece.header, piece.count) = (Some(place.header), number(place.count + behind));
         }
         Ok(piece)
+    }
+}
+
+impl Pieces {
+    /// The next piece. Don't ask again after the one with a header.
+    pub(crate) async fn next(&mut self) -> Result<RangeResponse, Failed> {
+        match self {
+            Pieces::InOrder(rest) => rest.next().await,
+            Pieces::Sorted(rest) => rest.next().await,
+        }
+    }
+
+    /// The same rest once more.
+    fn again(&self) -> Pieces {
+        match self {
+            Pieces::InOrder(rest) => Pieces::InOrder(rest.place.clone().pieces().into()),
+            Pieces::Sorted(rest) => Pieces::Sorted(rest.clone()),
+        }
     }
 
     pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
@@ -105,7 +144,7 @@ impl Pieces {
 }
 
 impl Gateway {
-    /// Begins a range, whatever order it asks for.
+    /// Begins a range.
     pub(crate) async fn pieces(&self, request: RangeRequest) -> Result<Pieces, Failed> {
         check(&request)?;
         // An answer about the past tells the newest revision too.
@@ -113,7 +152,11 @@ impl Gateway {
             if request.revision > 0 { told(now(&self.client, consistency(&request)).await?) } else { 0 };
         let header = ResponseHeader { revision, ..self.header(Default::default()).unwrap_or_default() };
         let room = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
-        Ok(Place { client: self.client.clone(), request, header, last: None, count: 0, room }.pieces())
+        let place = Place { client: self.client.clone(), request, header, last: None, count: 0, room };
+        Ok(match is_in_order(&place.request) {
+            true => Pieces::InOrder(place.pieces().into()),
+            false => Pieces::Sorted(Sorted::new(place).into()),
+        })
     }
 
     /// A short answer, or the beginning of a long one and its rest.
@@ -121,7 +164,7 @@ impl Gateway {
         &self,
         request: RangeRequest,
     ) -> Result<(RangeResponse, Option<Pieces>), Failed> {
-        if request.range_end.is_empty() || !is_in_order(&request) {
+        if request.range_end.is_empty() {
             return Ok((self.range(request).await?, None));
         }
         let (mut pieces, mut kvs) = (self.pieces(request).await?, Vec::new());
@@ -143,7 +186,7 @@ impl Gateway {
         Box::pin(async {
             let (first, rest) = self.begin_range(request).await?;
             let Some(rest) = rest else { return grpc::one(&first) };
-            let again = rest.place.clone().pieces().stream();
+            let again = rest.again().stream();
             let more_bytes =
                 rest.stream().try_fold(0, |sum, piece| async move { Ok(sum + piece.encoded_len()) });
             let first = grpc::framed(&first, more_bytes.await?)?;
@@ -156,10 +199,12 @@ impl Gateway {
 
     /// Answers with a message for each piece.
     pub(crate) async fn range_stream(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
-        if !is_in_order(&request) || is_filtered(&request) {
-            return Err(Status::unimplemented(
-                "RangeStream neither sorts nor filters by revisions: use Range",
-            ));
+        check(&request)?;
+        if !is_in_order(&request) && request.sort_order != 0 {
+            return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
+        }
+        if is_filtered(&request) {
+            return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let pieces = self.pieces(request).await?.stream();
         Ok(grpc::many(pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) })))

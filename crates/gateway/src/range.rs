@@ -1,7 +1,5 @@
 //! Reads of one key or of many.
 
-use std::cmp::Ordering;
-
 use bytes::Bytes;
 use synod_client::{Found, Known};
 use synod_protocol::message::Consistency;
@@ -12,6 +10,7 @@ use crate::api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
 use crate::convert::{key_value, named};
 use crate::failed::Failed;
+use crate::sorted::Order;
 
 /// Bytes of keys and values in an answer that is gathered in memory, at most.
 const MOST_BYTES: usize = 512 << 20;
@@ -31,28 +30,18 @@ impl Gateway {
         Box::pin(self.list(&request)).await
     }
 
-    /// Gathers a whole answer in memory. With a limit, only the best keys so far are kept.
+    /// Gathers a whole answer in memory, as a transaction needs it.
     async fn list(&self, request: &RangeRequest) -> Result<RangeResponse, Failed> {
-        let limit = if is_cut_first(request) { request.limit.saturating_add(1) } else { 0 };
-        let keys_only = request.keys_only && request.sort_target() != SortTarget::Value;
-        let mut pieces = self.pieces(RangeRequest { limit, keys_only, ..request.clone() }).await?;
-        let size = |kvs: &[KeyValue]| kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let (mut pieces, mut kvs, mut bytes) = (self.pieces(request.clone()).await?, Vec::new(), 0);
         loop {
-            let RangeResponse { header, kvs: more, count, .. } = pieces.next().await?;
-            bytes += size(&more);
-            kvs.extend(more);
-            if header.is_some() {
-                return Ok(RangeResponse { header, count, ..shape(request, kvs) });
-            }
-            if kvs.len() / 2 > most(request) {
-                sort(request, &mut kvs);
-                kvs.truncate(most(request) + 1);
-                bytes = size(&kvs);
+            let piece = pieces.next().await?;
+            bytes += piece.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
+            kvs.extend(piece.kvs);
+            if piece.header.is_some() {
+                return Ok(RangeResponse { kvs, ..piece });
             }
             if bytes > MOST_BYTES {
-                let text =
-                    "the answer is too large: ask for the keys in their own order, or for a part with limit";
+                let text = "the answer is too large: ask for the keys outside a transaction, or for a part with limit";
                 return Err(Failed::new(Code::ResourceExhausted, text));
             }
         }
@@ -64,7 +53,7 @@ pub(crate) fn consistency(request: &RangeRequest) -> Consistency {
 }
 
 /// Most keys in the answer.
-fn most(request: &RangeRequest) -> usize {
+pub(crate) fn most(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
@@ -92,7 +81,7 @@ pub(crate) fn number(count: u64) -> i64 {
 
 /// Whether the limit holds before keys are sorted by something else: that is so if no order and no
 /// revisions are asked for.
-fn is_cut_first(request: &RangeRequest) -> bool {
+pub(crate) fn is_cut_first(request: &RangeRequest) -> bool {
     request.limit > 0 && request.sort_order() == SortOrder::None && !is_filtered(request)
 }
 
@@ -115,7 +104,7 @@ pub(crate) fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResp
     }
     kvs.retain(|kv| is_wanted(request, kv));
     if !is_in_order(request) {
-        sort(request, &mut kvs);
+        kvs.sort_by(|one, other| Order::of(request).compare(one, other));
     }
     let more = kvs.len() > most(request);
     kvs.truncate(most(request));
@@ -123,20 +112,4 @@ pub(crate) fn shape(request: &RangeRequest, mut kvs: Vec<KeyValue>) -> RangeResp
         kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
     }
     RangeResponse { header: None, kvs, more, count }
-}
-
-fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
-    let target = request.sort_target();
-    let compare = |one: &KeyValue, other: &KeyValue| match target {
-        SortTarget::Key => one.key.cmp(&other.key),
-        SortTarget::Version => one.version.cmp(&other.version),
-        SortTarget::Create => one.create_revision.cmp(&other.create_revision),
-        SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
-        SortTarget::Value => one.value.cmp(&other.value),
-    };
-    let direct = |order: Ordering| match request.sort_order() {
-        SortOrder::Descend => order.reverse(),
-        SortOrder::None | SortOrder::Ascend => order,
-    };
-    kvs.sort_by(|one, other| direct(compare(one, other)));
 }

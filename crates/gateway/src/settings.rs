@@ -1,12 +1,15 @@
 //! What one gateway is told at its start. The flags have etcd's names.
 
+use std::time::Duration;
+
+use clap::Parser;
 use hyper::Uri;
 
 /// Etcd's default for `--max-txn-ops`.
 const TXN_OPS: usize = 128;
 
 /// The settings of one gateway.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Parser)]
 pub struct Settings {
     /// Its name in the member list [default: its address]
     #[arg(long)]
@@ -23,13 +26,38 @@ pub struct Settings {
     /// Most conditions, or operations, in a list of a transaction
     #[arg(long, value_name = "NUMBER", default_value_t = TXN_OPS)]
     pub max_txn_ops: usize,
+    /// How long a login counts that isn't used
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..))]
+    pub auth_token_ttl: u64,
+    /// How often a quiet watch is told the revision, if it asks for that
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = interval)]
+    pub watch_progress_notify_interval: Duration,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        let (advertise_client_urls, peer_urls, host_whitelist) = Default::default();
-        Settings { name: None, advertise_client_urls, peer_urls, host_whitelist, max_txn_ops: TXN_OPS }
+        Settings::parse_from([""])
     }
+}
+
+/// Reads a time as Go writes it, or nanoseconds as in etcd's file. As etcd does, it takes 0 for ten
+/// minutes, and nothing shorter than 0.1 s.
+///
+/// # Errors
+/// If it is neither.
+pub fn interval(text: &str) -> Result<Duration, String> {
+    let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let (mut rest, mut ns) = (text, 0.0);
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|letter| !is_number(letter)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
+        let units = [("ns", 1.0), ("us", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
+        match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
+            (Ok(number), Some((_, each))) => (rest, ns) = (after, ns + number * each),
+            _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
+        }
+    }
+    Ok(Duration::from_nanos(if ns == 0.0 { 600e9 } else { ns.max(1e8) } as u64))
 }
 
 /// Checks a URL, and writes it as `SCHEME://HOST:PORT`.

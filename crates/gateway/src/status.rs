@@ -38,6 +38,7 @@ impl Gateway {
             header: self.header(revision),
             errors: Vec::from_iter((!has_leader).then(|| Failed::no_leader().0.message().into())),
             storage_version: MINOR_VERSION.into(),
+            downgrade_info: Some(Default::default()),
             version: VERSION.into(),
             db_size: size,
             db_size_in_use: size,
@@ -86,6 +87,7 @@ impl Gateway {
     }
 
     pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Failed> {
+        self.check_root().await?;
         if request.target_id == self.members.leader() {
             return Ok(MoveLeaderResponse::default());
         }

@@ -10,7 +10,8 @@ use synod_gateway::settings::url;
 pub(super) const OBEYED: &str = "name data-dir config-file listen-client-urls listen-client-http-urls \
     listen-metrics-urls advertise-client-urls listen-peer-urls initial-advertise-peer-urls initial-cluster \
     initial-cluster-state cert-file key-file trusted-ca-file client-cert-auth auto-tls peer-cert-file peer-key-file \
-    peer-trusted-ca-file peer-client-cert-auth peer-auto-tls host-whitelist max-txn-ops max-request-bytes insecure";
+    peer-trusted-ca-file peer-client-cert-auth peer-auto-tls host-whitelist max-txn-ops max-request-bytes \
+    auth-token-ttl watch-progress-notify-interval experimental-watch-progress-notify-interval insecure";
 /// A flag with one of these words in its name protects something.
 const PROTECTING: [&str; 9] = ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
 
@@ -126,7 +127,6 @@ fn protects(name: &str, value: &str) -> bool {
     match (name, value) {
         ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3") | ("auth-token", "simple") => false,
         ("self-signed-cert-validity", _) => false,
-        ("auth-token-ttl", _) => !value.parse().is_ok_and(|seconds: u64| seconds >= 300),
         _ => !is_off(value) && name.split(['-', '_']).any(|word| PROTECTING.contains(&word)),
     }
 }
@@ -163,7 +163,6 @@ pub(super) mod tests {
             "--cipher-suites x",
             "--tls-min-version TLS1.3",
             "--auth-token jwt",
-            "ETCD_AUTH_TOKEN_TTL=10",
             "ETCD_ROOT_PASSWORD=x",
         ] {
             assert!(read(line).unwrap_err().to_string().contains("let in"), "{line}");

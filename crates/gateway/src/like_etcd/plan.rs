@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use synod_gateway::Port;
-use synod_gateway::settings::{Settings, address, url};
+use synod_gateway::settings::{Settings, address, interval, url};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_own_host};
 
@@ -134,6 +134,10 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
 }
 
 pub(super) fn settings(flags: &Flags) -> Result<Settings> {
+    let (usual, flag) = (Settings::default(), "watch-progress-notify-interval");
+    let quiet = flags.get(flag).or(flags.get(&format!("experimental-{flag}"))).map(interval).transpose();
+    let quiet = quiet.map_err(|why| anyhow!("--{flag}: {why}"))?;
+    let ttl = flags.number("auth-token-ttl")?.filter(|seconds| *seconds > 0);
     Ok(Settings {
         name: Some(name(flags).into()),
         advertise_client_urls: flags.urls("advertise-client-urls", "")?,
@@ -144,7 +148,9 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
             .flat_map(|all| all.split(','))
             .map(Into::into)
             .collect(),
-        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(Settings::default().max_txn_ops),
+        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(usual.max_txn_ops),
+        auth_token_ttl: ttl.map_or(usual.auth_token_ttl, |seconds| seconds as u64),
+        watch_progress_notify_interval: quiet.unwrap_or(usual.watch_progress_notify_interval),
     })
 }
 
@@ -172,6 +178,19 @@ mod tests {
             (id, cluster.on_another_host(), &cluster.protection),
             (1, None, &Protection::Tls(OWN_KEYS.into()))
         );
+    }
+
+    #[test]
+    fn times_are_read_as_by_etcd() {
+        let of = |line: &str| settings(&read(line).unwrap().0).ok();
+        assert_eq!(of("ETCD_AUTH_TOKEN_TTL=2").unwrap().auth_token_ttl, 2);
+        assert_eq!(of("--auth-token-ttl 0").unwrap().auth_token_ttl, 300);
+        let ms = |time| {
+            let settings = of(&format!("--experimental-watch-progress-notify-interval={time}"));
+            Some(settings?.watch_progress_notify_interval.as_millis())
+        };
+        assert_eq!(["1m0.5s", "1ms", "0", "2000000000"].map(ms), [60_500, 100, 600_000, 2_000].map(Some));
+        assert_eq!(["s", "1m5", "-1s", "1d", "1..s"].map(ms), [None; 5]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! One watch: it asks the cluster for changes, and tells them in answers that clients can take.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use prost::Message;
 use synod_client::{CallError, Consistency, Event, Failure, Found, Keys, Revision};
@@ -13,10 +13,9 @@ use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::convert::{key_value, named, told};
+use crate::counts::WATCHES;
 use crate::{Gateway, now};
 
-/// Watches that ask for it are told at least this often up to where nothing has changed.
-const QUIET: Duration = Duration::from_secs(5);
 /// Most bytes of changes in an answer, for clients that ask for fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// The same for all others. gRPC's clients take 4 MiB, and the header needs some of that.
@@ -44,6 +43,12 @@ pub(super) struct Watch {
 /// The stream is over.
 struct Over;
 
+impl Drop for Watch {
+    fn drop(&mut self) {
+        WATCHES.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Watch {
     pub(super) fn new(
         id: i64,
@@ -55,6 +60,7 @@ impl Watch {
         let after = named(wants.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
         let (gateway, out) = (Arc::clone(&stream.gateway), stream.out.clone());
         let changes = gateway.client.watch(keys).after(after);
+        WATCHES.fetch_add(1, Ordering::Relaxed);
         Watch {
             id,
             gateway,
@@ -73,7 +79,8 @@ impl Watch {
             return;
         }
         let mut is_paused = false;
-        let mut quiet = Instant::now() + QUIET;
+        let interval = self.gateway.members.settings.watch_progress_notify_interval;
+        let mut quiet = Instant::now() + interval;
         loop {
             let ended = tokio::select! {
                 order = orders.recv() => match order {
@@ -94,11 +101,11 @@ impl Watch {
                     None => return,
                 },
                 changes = self.changes.some(false), if !is_paused => {
-                    quiet = Instant::now() + QUIET;
+                    quiet = Instant::now() + interval;
                     self.take(changes).await
                 }
                 () = sleep_until(quiet), if !is_paused && self.wants.progress_notify => {
-                    quiet = Instant::now() + QUIET;
+                    quiet = Instant::now() + interval;
                     self.notify().await
                 }
             };

@@ -88,7 +88,19 @@ async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
         ureq::get(format!("http://{}{path}", gateway.address())).call().ok()?.body_mut().read_to_string().ok()
     };
     assert!(page("/health").is_none() && page("/health?serializable=true").is_some());
-    assert!(page("/metrics").unwrap().contains("\netcd_server_has_leader 0\n"));
+    assert_eq!(page("/livez?verbose").unwrap(), "[+]serializable_read ok\nok\n");
+    assert!(page("/readyz").is_none() && page("/readyz?exclude=linearizable_read").is_some());
+    let metrics = page("/metrics").unwrap();
+    for (name, count) in [
+        ("etcd_server_has_leader", " 0"),
+        ("etcd_debugging_mvcc_watcher_total", " 1"),
+        (r#"grpc_server_started_total{grpc_method="Watch""#, " 2"),
+        (r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Check""#, " 1"),
+        (r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Watch""#, " 1"),
+    ] {
+        let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
+        assert!(line.ends_with(count), "{line}");
+    }
     assert_eq!(gateway.ask("maintenance/status", json!({}))["errors"], json!(["etcdserver: no leader"]));
     let mut new = gateway.open("watch", json!([create, create]));
     for _ in 0..2 {
@@ -116,4 +128,17 @@ async fn gateways_find_each_other_and_forget_one_that_has_ended() {
     daemons.wait_for("both to list both", async |_| lists(&one, &all).and(lists(&other, &all))).await;
     drop(other);
     daemons.wait_for("one to be alone", async |_| lists(&one, &all[..1])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_transactions_go_on_under_a_new_leader_while_a_learner_is_away() {
+    let mut daemons = Daemons::formed("gateway-rules", (1, 1, 2)).await;
+    let gateway = Gateway::start_with(&daemons.file, &["--max-txn-ops", "300"]);
+    let puts = Value::from_iter((0..300).map(|key| json!({"request_put": {"key": key.to_string()}})));
+    let done = || gateway.ask("kv/txn", json!({"success": puts}))["succeeded"].as_bool();
+    daemons.wait_for("the newest rules", async |_| done()).await;
+    daemons.kill(LearnerId(2));
+    daemons.kill(ProposerId(1));
+    daemons.start(ProposerId(1));
+    daemons.wait_for("the same rules", async |_| done()).await;
 }

@@ -113,3 +113,25 @@ async fn long_answers_come_in_pieces_that_add_up() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sorted_list_may_be_longer_than_what_the_gateway_holds() {
+    let daemons = Daemons::formed("gateway-sorted", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let etcd = Etcd::connect(gateway.address()).await.unwrap();
+    for number in 0..36 {
+        put(&etcd, format!("k{}", number * 7 % 36), 1_000_000 + number % 5).await;
+    }
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), revision: 37, ..Default::default() };
+    put(&etcd, "k7".into(), 1).await;
+    let ask = async |range| etcd.ask::<_, RangeResponse>("/etcdserverpb.KV/Range", range).await.unwrap();
+    let whole = ask(all.clone()).await;
+    // By the revision of the last change (3), or by value (4).
+    for (sort_target, limit) in [(3, 36), (4, 35)] {
+        let mut right = RangeResponse { more: limit < 36, ..whole.clone() };
+        right.kvs.sort_by_key(|kv| -if sort_target == 3 { kv.mod_revision } else { kv.value.len() as i64 });
+        right.kvs.truncate(limit as usize);
+        let sorted = ask(RangeRequest { sort_order: 2, sort_target, limit, ..all.clone() }).await;
+        assert!(sorted == right, "by {sort_target}");
+    }
+}
