@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
-use synod_client::{Granted, Keys, LeaseId};
+use synod_client::{Consistency, Granted, Keys, LeaseId};
 use tonic::{Code, Status};
 
 use crate::Gateway;
@@ -53,6 +53,7 @@ impl Gateway {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Failed> {
+        self.check_login(Consistency::Linearizable).await?;
         let found = match lease(request.id) {
             Some(id) => self.client.granted(id).await?,
             None => None,
@@ -77,6 +78,7 @@ impl Gateway {
         &self,
         LeaseLeasesRequest {}: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, Failed> {
+        self.check_login(Consistency::Linearizable).await?;
         let leases = self.client.leases().await?;
         let leases = leases.iter().map(|one| LeaseStatus { id: lease_number(Some(one.lease)) }).collect();
         Ok(LeaseLeasesResponse { header: self.header(self.now().await?), leases })

@@ -142,6 +142,14 @@ impl Gateway {
         Ok(MemberListResponse { header: self.header(revision), members: self.members.all() })
     }
 
+    /// Refuses a caller who must log in. No right is needed, only a name.
+    pub(crate) async fn check_login(&self, consistency: Consistency) -> Result<(), Failed> {
+        match self.client.record("", consistency).await {
+            Ok(_) | Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Refuses a caller who must log in, and brings the survey up to date. Returns the newest
     /// revision; without a quorum, that of some learner.
     pub(crate) async fn glance(&self) -> Result<At<Revision>, Failed> {
@@ -155,11 +163,7 @@ impl Gateway {
                 self.own.record("", consistency).await?
             }
         };
-        match self.client.record("", consistency).await {
-            // No right is needed, only a name.
-            Ok(_) | Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
-            Err(error) => return Err(error.into()),
-        }
+        self.check_login(consistency).await?;
         self.members.survey.refresh().await;
         Ok(At { value: known.value.revision, slot: known.slot })
     }

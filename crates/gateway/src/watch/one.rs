@@ -128,6 +128,14 @@ impl Watch {
                 self.add(changes).await?;
             }
         }
+        // What a key had before the revision of a compaction is gone. Kubernetes then lists anew.
+        let first = self.events.partition_point(|event| event.revision <= self.after.next());
+        if first > 0 && self.wants.prev_kv && self.after < now {
+            let before = self.gateway.client.list(Keys::none()).at(self.after).next().await;
+            if matches!(before, Err(CallError::Failed(Failure::Compacted { .. }))) {
+                self.events[..first].iter_mut().for_each(|event| event.before = None);
+            }
+        }
         self.tell_all().await
     }
 

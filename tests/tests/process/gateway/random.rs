@@ -63,7 +63,7 @@ fn is_judged_alike(ask: &Value) -> bool {
 }
 
 /// Switches logins on. Returns the tokens of root, of a user, and of nobody.
-fn log_in(server: &dyn Server) -> [String; 3] {
+pub(super) fn log_in(server: &dyn Server) -> [String; 3] {
     for name in ["root", "user"] {
         server.ask("auth/role/add", json!({"name": name}));
         server.ask("auth/user/add", json!({"name": name, "password": "p"}));

@@ -135,3 +135,26 @@ async fn a_sorted_list_may_be_longer_than_what_the_gateway_holds() {
         assert!(sorted == right, "by {sort_target}");
     }
 }
+
+/// The etcd that the other tests compare with may be older.
+#[tokio::test(flavor = "multi_thread")]
+async fn it_answers_as_the_newest_etcd_and_as_kubernetes_expects() {
+    let daemons = Daemons::formed("gateway-newest", (1, 1, 1)).await;
+    let gateway = Gateway::start_with(&daemons.file, &["--watch-progress-notify-interval", "100ms"]);
+    (2..=4).for_each(|_| drop(gateway.ask("kv/put", json!({"key": "a"}))));
+    for compacted in [2, 3] {
+        gateway.ask("kv/compaction", json!({"revision": compacted}));
+        let create = json!({"key": "a", "start_revision": 3, "prev_kv": true, "progress_notify": true});
+        let mut watch = gateway.open("watch", json!({"create_request": create}));
+        let events = watch.nth(1).unwrap()["result"]["events"].take();
+        assert_eq!([0, 1].map(|at| events[at]["prev_kv"].is_object()), [compacted < 3, true]);
+        assert_eq!(watch.next().unwrap()["result"], json!({"header": {"revision": "4"}}));
+    }
+    let sorted = gateway.open("kv/rangestream", json!({"key": "a", "sort_order": 2})).next().unwrap();
+    assert_eq!(sorted["error"]["message"], "RangeStream does not support custom sort orders");
+    let [root, ..] = super::random::log_in(&gateway);
+    for call in ["lease/leases", "lease/timetolive", "maintenance/status", "cluster/member/list"] {
+        assert_eq!(gateway.ask(call, json!({}))["message"], "etcdserver: user name is empty", "{call}");
+        assert!(gateway.ask_as(&root, call, json!({}))["header"].is_object(), "{call}");
+    }
+}
