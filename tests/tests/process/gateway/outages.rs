@@ -94,9 +94,9 @@ async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
     for (name, count) in [
         ("etcd_server_has_leader", " 0"),
         ("etcd_debugging_mvcc_watcher_total", " 1"),
-        (r#"grpc_server_started_total{grpc_method="Watch""#, " 2"),
+        (r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcd"#, " 2"),
         (r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Check""#, " 1"),
-        (r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Watch""#, " 1"),
+        (r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Watch",grpc_service="etcd"#, " 1"),
     ] {
         let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
         assert!(line.ends_with(count), "{line}");
