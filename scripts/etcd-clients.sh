@@ -124,6 +124,8 @@ go() {
     [ -d "$debian" ] || fetch_go
     local ours=$root/scripts/etcd-go etcd=$sources/go.etcd.io/etcd/tests/integration kube=$sources/k8s.io/apiserver/pkg/storage/etcd3/testserver
     sed -i -E 's/^func (RunEtcd|\((c \*cluster|m \*member)\) (Launch|waitLeader|WaitOK))\(/func \1Inside(/' "$etcd/cluster.go" "$kube/test_server.go"
+    # Debian switches off tests that its own builders can't run.
+    sed -i '/t.Skip("Debian-disabled.*")$/d' $(find "${etcd%/*}" -name '*.go')
     mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
     cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
     cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
@@ -136,7 +138,7 @@ go() {
 
 # A suite in Go: its name, its tests, and its packages. Each test is a process, and has a cluster of its own.
 go_suite() {
-    local name=$1 tests=$2 passed=0 failed=() package program one flags=()
+    local name=$1 tests=$2 passed=0 skipped=0 failed=() package program one flags=()
     [ "$name" != e2e ] || flags=(-bin-dir "$work/bin")
     : >"$work/$name.log"
     for package in "${@:3}"; do
@@ -144,15 +146,18 @@ go_suite() {
         go test -vet=off -c -o "$program" "$package"
         cd "$sources/$package"
         for one in $("$program" -test.list "$tests" | grep ^Test | grep -E "${ONLY:-.}"); do
-            if TMPDIR=$work/tmp OUTSIDE=$work/bin/etcd "$program" "${flags[@]}" -test.timeout 90s -test.run "^$one\$" >>"$work/$name.log" 2>&1; then
+            if ! TMPDIR=$work/tmp OUTSIDE=$work/bin/etcd "$program" "${flags[@]}" -test.v -test.timeout 90s -test.run "^$one\$" \
+                >>"$work/$name.log" 2>&1; then
+                failed+=("$one")
+            elif grep -q "^--- PASS: $one " "$work/$name.log"; then
                 passed=$((passed + 1))
             else
-                failed+=("$one")
+                skipped=$((skipped + 1))
             fi
         done
     done
     cd "$root"
-    judge "$name: $passed passed, ${#failed[@]} failed ($work/$name.log)" "${failed[@]}"
+    judge "$name: $passed passed, ${#failed[@]} failed, $skipped skipped ($work/$name.log)" "${failed[@]}"
 }
 
 # Waits until a command succeeds.

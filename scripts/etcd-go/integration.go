@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"os"
 	"outside"
+	"slices"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/testutil"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
@@ -60,6 +62,10 @@ func (m *member) Launch() error {
 	return nil
 }
 
-// All doors are equal, and ready once they are open.
-func (c *cluster) waitLeader(testutil.TB, []*member) int { return 0 }
-func (m *member) WaitOK(testutil.TB)                     {}
+// All doors are equal: the first open one leads.
+func (c *cluster) waitLeader(_ testutil.TB, all []*member) int {
+	return slices.IndexFunc(all, func(m *member) bool { return m.serverClosers != nil })
+}
+
+// WaitOK gives clients a moment to notice that the door was closed.
+func (m *member) WaitOK(testutil.TB) { time.Sleep(500 * time.Millisecond) }
