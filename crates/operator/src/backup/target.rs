@@ -11,6 +11,9 @@ use synod_store::BackupWriter;
 
 use super::BackUpError;
 
+/// Bytes after which a file is synced. One sync of gigabytes would hold up the votes on that disk.
+const SYNC_BYTES: usize = 4 << 20;
+
 /// A backup that is being written.
 #[derive(Debug)]
 pub struct Target {
@@ -29,6 +32,7 @@ struct Unfinished {
     partial: PathBuf,
     target: PathBuf,
     replace: bool,
+    unsynced_bytes: usize,
 }
 
 impl Target {
@@ -43,7 +47,7 @@ impl Target {
             let partial = target.with_file_name(partial);
             let file = OpenOptions::new().write(true).create_new(true).open(&partial)?;
             let target = target.to_path_buf();
-            let file = Unfinished { file: Arc::new(file), partial, target, replace };
+            let file = Unfinished { file: Arc::new(file), partial, target, replace, unsynced_bytes: 0 };
             Ok(Target { writer: Some(writer(Arc::clone(&file.file))?), file: Some(file) })
         };
         begin().map_err(|error| failed(target, error))
@@ -58,7 +62,8 @@ impl Target {
     /// Appends a chunk.
     pub(crate) fn chunk(&mut self, chunk: &[u8]) -> Result<(), BackUpError> {
         let written = self.writer.as_mut().ok_or_else(closed).and_then(|writer| writer.chunk(chunk));
-        written.map_err(|error| self.failed(error))
+        let synced = written.and_then(|()| self.file.as_mut().map_or(Ok(()), |file| file.wrote(chunk.len())));
+        synced.map_err(|error| self.failed(error))
     }
 
     /// Throws away what was written.
@@ -95,6 +100,15 @@ impl Target {
 }
 
 impl Unfinished {
+    fn wrote(&mut self, bytes: usize) -> io::Result<()> {
+        self.unsynced_bytes += bytes;
+        if self.unsynced_bytes < SYNC_BYTES {
+            return Ok(());
+        }
+        self.unsynced_bytes = 0;
+        self.file.sync_data()
+    }
+
     /// Syncs the file, gives it its name, and syncs the directory.
     fn name(&self) -> io::Result<()> {
         self.file.sync_all()?;
