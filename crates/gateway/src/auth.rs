@@ -87,11 +87,15 @@ impl Gateway {
         request: api::AuthUserAddRequest,
     ) -> Result<api::AuthUserAddResponse, Failed> {
         let api::AuthUserAddRequest { name: user, password, options } = request;
+        let shown = password.clone();
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
             false => Some(with_password(password, |password| password.hash()).await?),
         };
-        Ok(api::AuthUserAddResponse { header: self.change_rights(Change::AddUser { user, password }).await? })
+        let header =
+            self.change_rights(Change::AddUser { user: user.clone(), password: password.clone() }).await?;
+        self.logins.for_etcd.note(&user, password, shown).await;
+        Ok(api::AuthUserAddResponse { header })
     }
 
     pub(crate) async fn user_get(
@@ -126,8 +130,10 @@ impl Gateway {
         &self,
         request: api::AuthUserChangePasswordRequest,
     ) -> Result<api::AuthUserChangePasswordResponse, Failed> {
+        let (user, shown) = (request.name.clone(), request.password.clone());
         let password = Some(with_password(request.password, |password| password.hash()).await?);
-        let header = self.change_rights(Change::SetPassword { user: request.name, password }).await?;
+        let header = self.change_rights(Change::SetPassword { user, password: password.clone() }).await?;
+        self.logins.for_etcd.note(&request.name, password, shown).await;
         Ok(api::AuthUserChangePasswordResponse { header })
     }
 

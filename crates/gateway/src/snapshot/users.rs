@@ -1,8 +1,9 @@
 //! Users and roles in etcd's snapshot.
 //!
 //! The cluster keeps passwords as Argon2 hashes, and etcd reads only bcrypt. So a gateway makes
-//! such a hash when a user logs in, and keeps it in memory. Whoever takes a snapshot with a
-//! password has just logged in. Users without a hash can't log in until root sets their passwords.
+//! such a hash when a password is set or shown there, and keeps it in memory. Whoever takes a
+//! snapshot with a password has just logged in. Users without a hash can't log in until root sets
+//! their passwords.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -18,7 +19,7 @@ use crate::convert::permission;
 /// The cost that etcd gives its own hashes.
 const COST: u32 = 10;
 
-/// For each user who has logged in here: the cluster's hash of the password, and etcd's.
+/// For each user whose password was seen here: the cluster's hash of the password, and etcd's.
 #[derive(Debug, Default)]
 pub(crate) struct EtcdHashes(Mutex<BTreeMap<String, (Secret, Secret)>>);
 

@@ -210,7 +210,12 @@ async fn a_snapshot_is_one_of_etcds_own() {
     for refused in ["get k1", "--user ann:a get k2", "--user ann:x get k1", "--user bob:x user get bob"] {
         assert!(!is_done(etcd.address(), refused), "A7: {refused}");
     }
-    for allowed in ["--user ann:a get k1", "--user root:r user get bob", "--user root:r auth disable"] {
+    for allowed in [
+        "--user ann:a get k1",
+        "--user bob:b user get bob",
+        "--user root:r user get bob",
+        "--user root:r auth disable",
+    ] {
         assert!(is_done(etcd.address(), allowed) && is_done(gateway.address(), allowed), "{allowed}");
     }
     assert_eq!(all(&etcd), all(&gateway));
