@@ -1,9 +1,9 @@
 //! Measures the disk engine with ten times more data than memory.
 //!
-//! Each learner's settings bound it to a tenth of the data, and the run fails if one ever had more.
-//! The kernel mustn't help out: the learners' files are dropped from its cache ten times a second.
-//! This needs no root. First each kind of call is measured. Then a few callers put without end,
-//! and tell what they notice of a backup, a large delete, a restart and a join.
+//! The kernel refuses a learner more memory than a tenth of the data (`RLIMIT_DATA`). Its cache
+//! mustn't help out: the learners' files are dropped from it ten times a second. This needs no
+//! root. First each kind of call is measured, and a watch. Then a few callers put without end, and
+//! tell what they notice of a backup, large commands, restarts and a join.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Advice, fadvise};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use synod_client::txn::{Action, Done, Txn};
+use synod_client::{Client, Keys, Revision};
 use synod_console::println;
 use synod_protocol::LearnerId;
 
@@ -25,7 +28,9 @@ use crate::synod::Synod;
 const POLL: Duration = Duration::from_millis(100);
 /// Callers that put while something else happens.
 const BYSTANDERS: usize = 8;
-const L2: LearnerId = LearnerId(2);
+/// Keys that one delete removes, and keys of one lease, at most.
+const DELETED: usize = 542_000;
+const LEASED: usize = 100_000;
 
 /// Runs the measurement in a new cluster with its data in `folder`, and prints the results.
 ///
@@ -33,18 +38,26 @@ const L2: LearnerId = LearnerId(2);
 /// If a call or a step fails, or a learner takes too much memory.
 pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, folder: &Path) -> Result<()> {
     ensure!(case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
-    ensure!(case.keys >= 1_000, "too little data: try --keys 3000000 --value-bytes 1000");
+    ensure!(
+        most_bytes(&case) >= 100_000_000 && case.keys >= 100_000,
+        "too little data: try --keys 3000000 --value-bytes 1000"
+    );
     case.shape.engine = Engine::Disk;
-    let most_bytes = (case.keys * (case.value_bytes + 16) / 10) as u64;
+    let most_bytes = most_bytes(&case);
     let (cache, buffer) = (most_bytes / 5, (most_bytes / 40).max(1 << 20));
-    let buffers = ["history", "learner_tail", "learner_buffer", "inbound"]
-        .map(|name| format!("{name}_bytes = {buffer}\n"));
-    let tuning = format!("[tuning]\nengine_cache_bytes = {cache}\n{}", buffers.concat());
+    let buffers =
+        ["learner_tail", "learner_buffer", "inbound"].map(|name| format!("{name}_bytes = {buffer}\n"));
+    let tuning = format!(
+        "[tuning]\nengine_cache_bytes = {cache}\nhistory_bytes = {}\n{}",
+        10 * most_bytes,
+        buffers.concat()
+    );
     let mut synod = Synod::tuned(&case.shape, &tuning, bin_dir, folder).await?;
+    cap(&synod, &case)?;
     let _cold = keep_cold((1..=case.shape.learners).map(|id| folder.join(format!("l{id}"))).collect());
     let (services, begun) = ([Service::Synod(synod.client())], Instant::now());
     load::fill(&services, case.keys, case.value_bytes).await.context("the keys could not be put first")?;
-    println!("{} keys put in {:.1?}: {} MB on l1's disk", case.keys, begun.elapsed(), disk_mb(folder));
+    println!("{} keys put in {:.1?}: {}", case.keys, begun.elapsed(), room(&synod, folder));
     for (name, case) in [
         ("gets, warm", Case { case: Calls::Gets, keys: 1_000, ..case }),
         ("gets, cold", Case { case: Calls::Gets, ..case }),
@@ -60,25 +73,94 @@ pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, folder: &Path
             "{name:<14} {rate:>7.0} a second; half within {half:.1} ms, 99 % {most:.1} ms, all {all:.1} ms"
         );
     }
-    let peak_bytes = peak_bytes(&synod).max(disturb(&mut synod, case, window, bin_dir, folder).await?);
-    println!(
-        "{} MB on l1's disk; memory of a learner: {} of {} MB",
-        disk_mb(folder),
-        peak_bytes / 1_000_000,
-        most_bytes / 1_000_000
-    );
-    ensure!(peak_bytes <= most_bytes, "a learner took more memory than a tenth of the data: use more --keys");
+    watch(&synod, case, 2 * window).await?;
+    disturb(&mut synod, case, window, bin_dir, folder).await
+}
+
+fn most_bytes(case: &Case) -> u64 {
+    (case.keys * (case.value_bytes + 16) / 10) as u64
+}
+
+/// A learner that asks for more memory ends, and so the run fails.
+fn cap(synod: &Synod, case: &Case) -> Result<()> {
+    let most = Some(most_bytes(case));
+    for learner in synod.processes.iter().filter(|started| started.part == Part::Learner) {
+        let pid = Pid::from_raw(learner.pid().try_into()?).context("a learner has no process")?;
+        prlimit(Some(pid), Resource::Data, Rlimit { current: most, maximum: most })?;
+    }
     Ok(())
 }
 
-/// Does what operators do, while others put. Returns the most memory that a learner had.
+/// Watches all keys while some are overwritten. Prints how far the watch is behind in the end.
+async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
+    let client = synod.client();
+    let mut heard = client.put("first", "").await?.value;
+    let mut watch = synod.client().watch(Keys::all()).after(heard);
+    let follow = async {
+        loop {
+            let event = watch.next().await?;
+            heard = heard.next();
+            ensure!(event.revision == heard, "the watch has passed over revision {heard}");
+            if event.key == "first" {
+                return Ok(Instant::now());
+            }
+        }
+    };
+    let write = async {
+        let case = Case { in_flight: 4 * BYSTANDERS, keys: 10_000, ..case };
+        let rate = Steady::start(&[Service::Synod(client.clone())], &case).rate(window).await?;
+        client.put("first", "").await?;
+        Ok((rate, Instant::now()))
+    };
+    let (followed, (rate, written)) = tokio::try_join!(follow, write)?;
+    println!("watched puts   {rate:>7.0} a second; the watch ends {:.1?} later", followed - written);
+    Ok(())
+}
+
+/// Removes very many keys with one delete, and with the end of one lease.
+async fn remove(
+    client: &Client,
+    numbers: std::ops::Range<usize>,
+    others: &Steady,
+    window: Duration,
+) -> Result<()> {
+    let keys = Keys::range(load::key(numbers.start), load::key(numbers.end));
+    let delete = async {
+        let seen = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value.seen;
+        ensure!(
+            seen.is_some_and(|seen| seen.steps == [Done::Deleted(numbers.len() as u64)]),
+            "the delete hasn't told the number of its keys"
+        );
+        Ok(())
+    };
+    noticed(&format!("delete {}", numbers.len()), others, delete).await?;
+    noticed("list of those", others, async { Ok(client.list(keys).limit(1).next().await?) }).await?;
+    noticed("afterwards", others, others.rate(2 * window)).await?;
+    let lease = client.grant(Duration::from_secs(3_600)).await?;
+    let leased: Vec<_> = numbers.take(LEASED).collect();
+    for some in leased.chunks(250) {
+        let puts = some.iter().map(|number| Action::Put {
+            key: load::key(*number),
+            value: "leased".into(),
+            lease: Some(lease),
+        });
+        client.txn(puts.fold(Txn::new(), Txn::then)).await?;
+    }
+    let revoke = async {
+        client.revoke(lease).await?;
+        others.rate(window).await
+    };
+    noticed(&format!("revoke {}", leased.len()), others, revoke).await
+}
+
+/// Does what operators do, while others put.
 async fn disturb(
     synod: &mut Synod,
     case: Case,
     window: Duration,
     bin_dir: &Path,
     folder: &Path,
-) -> Result<u64> {
+) -> Result<()> {
     let file = synod.file();
     let command = async |arguments: &[&str]| -> Result<()> {
         let mut command = tokio::process::Command::new(bin_dir.join("synod"));
@@ -87,36 +169,41 @@ async fn disturb(
         ensure!(output.status.success(), "synod {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    // The last whole block of keys with a common prefix is deleted. The others put before it.
-    let digits = (case.keys / 2).ilog10();
-    let block = 10_usize.pow(digits);
-    let first = (case.keys / block - 1) * block;
-    let prefix = String::from_utf8(load::key(first)[..16 - digits as usize].to_vec())?;
+    // The last keys are deleted. The others put before them, in the same session, as at a gateway.
+    let (client, first) = (synod.client(), case.keys - DELETED.min(case.keys / 2));
     let others = &Steady::start(
-        &[Service::Synod(synod.client())],
+        &[Service::Synod(client.clone())],
         &Case { in_flight: BYSTANDERS, keys: first, ..case },
     );
     noticed("nothing", others, others.rate(window)).await?;
     let backup = folder.join("backup");
     noticed("backup", others, command(&["backup", &backup.to_string_lossy()])).await?;
-    std::fs::remove_file(&backup)?;
-    noticed(&format!("delete {block}"), others, command(&["delete", "--prefix", &prefix])).await?;
-    let mut list = synod.client().list(synod_client::Keys::prefix(prefix)).limit(1);
-    noticed("list of those", others, async { Ok(list.next().await?) }).await?;
-    let before = peak_bytes(synod);
-    for (name, is_wiped) in [("restart", false), ("join", true)] {
-        synod.stop(Part::Learner, 2)?;
-        if is_wiped {
-            std::fs::remove_dir_all(folder.join("l2"))?;
-        }
-        synod.start_again(Part::Learner, 2)?;
-        let level = until(synod, L2, POLL, |status| {
-            !status.leader.is_none() && status.applied.0 + 100 >= status.known.0
-        });
-        noticed(name, others, level).await?;
+    println!("{}", room(synod, folder));
+    remove(&client, first..case.keys, others, window).await?;
+    println!("{}", room(synod, folder));
+    noticed("restart l1", others, restart(synod, 1, None, &case)).await?;
+    noticed("restart l2", others, restart(synod, 2, None, &case)).await?;
+    let old = Revision(case.keys as u64 * 3 / 4);
+    let watch = async { Ok(client.watch(Keys::all()).after(old).next().await?) };
+    noticed("old change", others, watch).await?;
+    noticed("join", others, restart(synod, 2, Some(folder), &case)).await?;
+    println!("{}", room(synod, folder));
+    others.all_succeeded()
+}
+
+/// Kills a learner, and waits until it is level again. With `lost_in`, its directory is lost.
+async fn restart(synod: &mut Synod, id: u16, lost_in: Option<&Path>, case: &Case) -> Result<()> {
+    synod.stop(Part::Learner, id.into())?;
+    if let Some(folder) = lost_in {
+        // Removing it would keep the disk busy.
+        std::fs::rename(folder.join(format!("l{id}")), folder.join("lost"))?;
     }
-    others.all_succeeded()?;
-    Ok(before.max(peak_bytes(synod)))
+    synod.start_again(Part::Learner, id.into())?;
+    cap(synod, case)?;
+    let level = until(synod, LearnerId(id), POLL, |status| {
+        !status.leader.is_none() && status.applied.0 + 100 >= status.known.0
+    });
+    level.await.map(drop)
 }
 
 /// Prints how long `work` takes, and what the others notice of it.
@@ -154,9 +241,15 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-fn disk_mb(folder: &Path) -> u64 {
-    files(&folder.join("l1")).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum::<u64>()
-        / 1_000_000
+/// What learners take of disk and memory.
+fn room(synod: &Synod, folder: &Path) -> String {
+    let bytes =
+        |name| files(&folder.join(name)).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum();
+    let [all, past, peak] = [bytes("l1"), bytes("l1/past"), peak_bytes(synod)].map(|bytes| bytes / 1_000_000);
+    format!(
+        "l1 has {} MB of keys and {past} MB of past; most memory of a learner: {peak} MB",
+        all.saturating_sub(past)
+    )
 }
 
 /// The most resident memory that a running learner has had.
