@@ -12,6 +12,7 @@
 mod calls;
 mod congestion;
 mod connections;
+mod counting;
 mod expiry;
 mod flights;
 mod home;
@@ -105,6 +106,7 @@ struct Opening {
 pub struct Session<T> {
     life: Life,
     calls: Calls<T>,
+    counting: Vec<counting::Counting<T>>,
     reads: Reads<T>,
     questions: Questions<T>,
     flights: Flights,
@@ -152,6 +154,7 @@ impl<T> Session<T> {
         Session {
             life: Life::None,
             calls: Calls::new(cluster.limits.session_window),
+            counting: Vec::new(),
             reads: Reads::new(),
             questions: Questions::new(),
             flights: Flights::default(),
@@ -277,6 +280,7 @@ impl<T> Session<T> {
         let beat = busy.then(|| self.links.next_beat()).flatten();
         let certain = [
             self.calls.next_deadline(),
+            self.counting.iter().map(|call| call.deadline).min(),
             self.flights.next_due(),
             self.reads.next_wake(),
             self.questions.next_wake(now),
@@ -358,7 +362,7 @@ impl<T> Session<T> {
 
     fn close_when_idle(&mut self, now: Duration) {
         let Some(Closing::After(_, deadline)) = &self.closing else { return };
-        let users = self.calls.values().any(calls::Call::is_users);
+        let users = self.calls.values().any(calls::Call::is_users) || !self.counting.is_empty();
         if (users || self.is_reading()) && now < *deadline {
             return;
         }

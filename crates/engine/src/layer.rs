@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use imbl::OrdMap;
+use synod_protocol::message::Keys;
 use synod_store::Record;
 
 /// About how many bytes an entry takes beside its key and value.
@@ -14,13 +15,16 @@ const ENTRY_BYTES: u64 = 160;
 pub(crate) struct Layer {
     entries: OrdMap<Bytes, Option<Record>>,
     bytes: u64,
+    /// Ranges in which all records of older layers and of the tree are deleted.
+    pub(crate) cleared: Vec<Keys>,
 }
 
 impl Layer {
     /// The record of `key`, or `Some(None)` if it was deleted here, or `None` if it wasn't written
     /// here.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&Record>> {
-        self.entries.get(key).map(Option::as_ref)
+        let is_cleared = || self.cleared.iter().any(|keys| keys.contains(key));
+        self.entries.get(key).map(Option::as_ref).or_else(|| is_cleared().then_some(None))
     }
 
     pub(crate) fn set(&mut self, key: &[u8], record: Option<Record>) {
@@ -45,6 +49,12 @@ impl Layer {
             *self = newer;
             return;
         }
+        for keys in newer.cleared {
+            let older = self.clone();
+            let within = older.from(Bound::Included(&keys.first)).take_while(|(key, _)| keys.contains(key));
+            within.for_each(|(key, _)| self.set(key, None));
+            self.cleared.push(keys);
+        }
         for (key, record) in newer.entries {
             self.set(&key, record);
         }
@@ -56,7 +66,7 @@ impl Layer {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.cleared.is_empty()
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Bytes, &Option<Record>)> {

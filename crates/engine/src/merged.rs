@@ -5,6 +5,7 @@ use std::iter::Peekable;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use synod_protocol::message::Keys;
 use synod_store::Record;
 
 use crate::record;
@@ -28,11 +29,30 @@ impl<'a> Merged<'a> {
     pub(crate) fn new(snapshot: &'a DiskSnapshot, first: Bound<&'a [u8]>) -> Merged<'a> {
         let owned = |(key, record): (&Bytes, &Option<Record>)| (key.clone(), record.clone());
         let live: Box<dyn Iterator<Item = _>> = Box::new(snapshot.live.from(first).map(owned));
-        let frozen: Box<dyn Iterator<Item = _>> =
-            Box::new(snapshot.frozen.iter().flat_map(move |layer| layer.from(first)).map(owned));
-        let base: Box<dyn Iterator<Item = _>> = Box::new(base(snapshot, first));
+        let cleared = snapshot.live.cleared.iter();
+        let frozen = outside(cleared.clone(), first, move |first| {
+            snapshot.frozen.iter().flat_map(move |layer| layer.from(first)).map(owned)
+        });
+        let cleared = cleared.chain(snapshot.frozen.as_ref().map_or(&[][..], |layer| &layer.cleared));
+        let base = outside(cleared, first, |first| base(snapshot, first));
         Merged { layers: [live.peekable(), frozen.peekable(), base.peekable()], read_bytes: 0 }
     }
+}
+
+/// The entries from `first` on. It jumps over the `cleared` ranges.
+fn outside<'a, I: Iterator<Item = (Bytes, Option<Record>)> + 'a>(
+    cleared: impl Iterator<Item = &'a Keys> + Clone + 'a,
+    first: Bound<&'a [u8]>,
+    from: impl Fn(Bound<&'a [u8]>) -> I + 'a,
+) -> Box<dyn Iterator<Item = I::Item> + 'a> {
+    let mut entries = Some(from(first));
+    Box::new(std::iter::from_fn(move || {
+        loop {
+            let entry = entries.as_mut()?.next()?;
+            let Some(keys) = cleared.clone().find(|keys| keys.contains(&entry.0)) else { return Some(entry) };
+            entries = keys.end.as_deref().map(|end| from(Bound::Included(end)));
+        }
+    }))
 }
 
 fn base(snapshot: &DiskSnapshot, first: Bound<&[u8]>) -> impl Iterator<Item = (Bytes, Option<Record>)> {

@@ -159,6 +159,10 @@ impl<D: Disk + Clone + Send + Sync> Shelf for PastFiles<D> {
         }
     }
 
+    fn is_behind(&self) -> bool {
+        lock(&self.kept).waiting_bytes > WAITING_BYTES / 8
+    }
+
     fn clear(&self) {
         let mut kept = lock(&self.kept);
         kept.drop_files(u64::MAX);

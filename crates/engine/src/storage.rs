@@ -11,7 +11,7 @@ use bytes::Bytes;
 use synod_protocol::message::Keys;
 use synod_store::{Record, RecordRef, Snapshot, Stamp, Storage};
 
-use crate::base::Base;
+use crate::base::{Base, reading};
 use crate::error::EngineError;
 use crate::gaps::Gaps;
 use crate::layer::Layer;
@@ -40,6 +40,8 @@ pub struct DiskStorage {
     /// Records that the present slot will need. Forgotten when an overlay goes.
     expected: RefCell<Ahead>,
     gaps: Gaps,
+    /// Whether abandoned records are left. Their sweep must find them, even in gaps.
+    has_abandoned: bool,
     /// Bytes of the values that were deleted since the last checkpoint began.
     deleted_bytes: u64,
     /// Number of keys.
@@ -65,6 +67,7 @@ impl DiskStorage {
             frozen,
             expected: RefCell::default(),
             gaps: Gaps::default(),
+            has_abandoned: false,
             deleted_bytes: 0,
             len,
             kept,
@@ -104,7 +107,7 @@ impl DiskStorage {
     fn find(&self, key: &[u8], ahead: &Ahead) -> Option<Record> {
         match self.in_overlay(key).or_else(|| ahead.get(key).map(Option::as_ref)) {
             Some(known) => known.cloned(),
-            None => read(&self.base, key).unwrap_or_else(|error| self.base.stop(error)),
+            None => read(&self.base.tables(), key).unwrap_or_else(|error| self.base.stop(error)),
         }
     }
 
@@ -130,8 +133,10 @@ impl DiskStorage {
     }
 }
 
-fn read(base: &Base, key: &[u8]) -> Result<Option<Record>, EngineError> {
-    base.get(&record::record_key(key))?.map(|bytes| record::decode(key, &bytes)).transpose()
+fn read(tables: &Tables, key: &[u8]) -> Result<Option<Record>, EngineError> {
+    reading(|| Ok(tables.get(&record::record_key(key))?))?
+        .map(|bytes| record::decode(key, &bytes))
+        .transpose()
 }
 
 impl fmt::Debug for DiskStorage {
@@ -166,12 +171,19 @@ impl Storage for DiskStorage {
         self.gaps.add(Keys { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) });
     }
 
+    fn abandon(&mut self, keys: &Keys) {
+        self.live.cleared.push(keys.clone());
+        self.has_abandoned = true;
+    }
+
+    fn swept(&mut self, len: u64) {
+        (self.len, self.has_abandoned) = (len, false);
+    }
+
     fn put(&mut self, key: &[u8], value: &[u8], stamp: impl FnOnce(Option<RecordRef<'_>>) -> Stamp) -> Stamp {
         let before = self.get(key);
-        if before.is_none() {
-            self.len += 1;
-            self.gaps.fill(key);
-        }
+        self.len += u64::from(before.is_none());
+        self.gaps.fill(key);
         let stamp = stamp(before.as_ref().map(RecordRef::of));
         self.set(key, Some(RecordRef { stamp, value }.to_record()));
         stamp
@@ -202,6 +214,7 @@ impl Storage for DiskStorage {
 
     fn wants_checkpoint(&self) -> bool {
         self.overlay_bytes() + self.deleted_bytes >= self.most_overlay_bytes / 4
+            || !self.live.cleared.is_empty()
     }
 
     fn relieve(&mut self) {
@@ -214,7 +227,7 @@ impl Storage for DiskStorage {
         DiskSnapshot {
             base: self.base.clone(),
             tables: self.base.tables(),
-            gaps: self.gaps.clone(),
+            gaps: if self.has_abandoned { Gaps::default() } else { self.gaps.clone() },
             live: self.live.clone(),
             frozen: self.frozen.clone(),
             len: self.len,
@@ -263,6 +276,13 @@ impl fmt::Debug for DiskSnapshot {
 impl Snapshot for DiskSnapshot {
     type Mark = DiskSnapshot;
     type Difference = DiskSnapshot;
+
+    fn get(&self, key: &[u8]) -> Option<Record> {
+        match std::iter::once(&self.live).chain(&self.frozen).find_map(|layer| layer.get(key)) {
+            Some(known) => known.cloned(),
+            None => read(&self.tables, key).unwrap_or_else(|error| self.base.stop(error)),
+        }
+    }
 
     fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
     where

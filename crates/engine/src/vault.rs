@@ -1,5 +1,6 @@
 //! Makes checkpoints durable. Each is one atomic, synced set of writes.
 
+use std::ops::Bound;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use crate::error::EngineError;
 use crate::layer::Layer;
 use crate::record::{self, About};
 use crate::storage::DiskSnapshot;
+use crate::tables::Tables;
 
 /// About how many bytes a piece of the rest has.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -44,6 +46,8 @@ impl Vault {
         let rest =
             (0..).zip(&pieces).map(|(number, piece)| (record::rest_key(number).into(), Some(piece.to_vec())));
         let head = std::iter::once((record::ABOUT.into(), Some(about.bytes()))).chain(rest);
+        let tables = self.base.tables();
+        let writes = |layer| writes(layer, &tables, &self.base);
         self.told(self.base.write(head.chain(snapshot.frozen.iter().flat_map(writes))))
     }
 
@@ -55,7 +59,7 @@ impl Vault {
 
     /// Writes a layer to the tree before the first checkpoint.
     pub(crate) fn spill(&self, layer: &Layer) -> Result<(), EngineError> {
-        self.base.write(writes(layer))?;
+        self.base.write(writes(layer, &self.base.tables(), &self.base))?;
         match self.base.compact() {
             Err(error) if error.is_no_space() => Ok(()),
             done => done.map(drop),
@@ -67,11 +71,35 @@ impl Vault {
     }
 }
 
-/// The layer's writes, sorted by key.
-fn writes(layer: &Layer) -> impl Iterator<Item = Write> {
-    layer.entries().map(|(key, record)| {
+/// The layer's writes, sorted by key. Those for its cleared ranges are found while they are
+/// written, so they take no memory.
+fn writes(layer: &Layer, tables: &Tables, base: &Base) -> impl Iterator<Item = Write> {
+    let own = layer.entries().map(|(key, record)| {
         let value = record.as_ref().map(|record| record::encode(key, RecordRef::of(record)));
         (record::record_key(key), value)
+    });
+    let (mut own, mut cleared) = (own.peekable(), cleared(layer, tables, base).peekable());
+    std::iter::from_fn(move || {
+        if let Some(key) = cleared.next_if(|key| own.peek().is_none_or(|(next, _)| key < next)) {
+            return Some((key, None));
+        }
+        own.next().inspect(|(key, _)| drop(cleared.next_if_eq(key)))
+    })
+}
+
+/// The tree's keys that have a record in the layer's cleared ranges, in order.
+fn cleared(layer: &Layer, tables: &Tables, base: &Base) -> impl Iterator<Item = Vec<u8>> {
+    let (mut ranges, mut last) = (layer.cleared.clone(), Vec::new());
+    ranges.sort();
+    let within = ranges.into_iter().flat_map(move |keys| {
+        let entries = tables.entries(Bound::Included(record::record_key(&keys.first).into()));
+        let found = entries.map(move |entry| entry.unwrap_or_else(|error| base.stop(error)).key);
+        found.take_while(move |key| keys.contains(&key.user_key[1..]))
+    });
+    // Ranges may overlap, and only the first entry of a key counts.
+    within.filter_map(move |key| {
+        last = (key.user_key[..] > last[..]).then(|| key.user_key.to_vec())?;
+        (!key.is_tombstone()).then(|| last.clone())
     })
 }
 

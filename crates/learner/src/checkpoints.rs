@@ -122,7 +122,10 @@ impl Checkpoints {
     /// Whether there are applied slots that no checkpoint holds, and a checkpoint can begin.
     pub(crate) fn may_begin<S: Storage>(&self, state: &State<S>) -> bool {
         // A state that may be wrong must not replace a checkpoint that is right.
-        state.machine.applied() > self.synced && self.stage == Stage::Idle && !state.in_doubt
+        state.machine.applied() > self.synced
+            && self.stage == Stage::Idle
+            && !state.in_doubt
+            && state.machine.storage().is_swept()
     }
 
     /// Begins a checkpoint, if it can.

@@ -36,7 +36,7 @@ pub(crate) struct Clients {
     /// Whether leases are counted: only while there are any.
     counts_leases: bool,
     /// The answers of this batch, grouped by client. Empty between batches.
-    outgoing: Outgoing,
+    pub(crate) outgoing: Outgoing,
 }
 
 /// Whether clients are answered: not while the state may be wrong (S7).

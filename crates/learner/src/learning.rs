@@ -11,6 +11,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::alarm::MOST;
 use crate::log::Contradiction;
+use crate::sweeping::{HELD_BACK_BYTES, Sweeper};
 use crate::watching::Noting;
 use crate::{Learner, Out, Timer};
 
@@ -134,10 +135,12 @@ impl<S: Storage> Learner<S> {
     pub(crate) fn learn_waiting(&mut self, effects: &mut Out) {
         let before = self.log.next();
         while self.checkpoints.may_apply(&self.state.machine)
+            && self.watching.past.held_back_bytes() < HELD_BACK_BYTES
             && let Some((slot, value)) = self.log.take_next()
         {
             let revision = self.state.machine.revision();
-            let mut noting = Noting::new(&mut self.watching.past, &self.clients.attachments, &value);
+            let mut noting =
+                Noting::new(&mut self.watching.past, &mut self.sweeper, &self.clients.attachments, &value);
             let applied = self.state.machine.apply_before(slot, &value, &mut noting);
             let done = noting.done;
             self.alarm.history.note(slot, self.state.machine.chain());
@@ -173,6 +176,7 @@ impl<S: Storage> Learner<S> {
         self.checkpoints.note_installed();
         self.giving.drop_image();
         self.looking.clear();
+        self.sweeper = Sweeper::default();
         self.watching.on_installed(&self.state, effects);
         self.giving.following.clear();
         self.alarm.note_installed(slot, chain);

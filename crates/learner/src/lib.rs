@@ -34,6 +34,8 @@ mod receiving;
 mod room;
 mod state;
 mod status;
+mod sweeping;
+mod timer;
 mod watching;
 
 use std::collections::BTreeSet;
@@ -59,36 +61,9 @@ use looking::Looking;
 use reads::Answer;
 use receiving::Receiving;
 use state::State;
+use sweeping::Sweeper;
+pub use timer::Timer;
 use watching::Watching;
-
-/// A learner's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Timer {
-    /// Subscribe again.
-    Subscribe,
-    /// A chosen slot is still missing, or a Fetch wasn't answered.
-    CatchUp,
-    /// A read's round may lack answers.
-    Round,
-    /// Reads may wait for a slot that no leader will decide by itself.
-    Settle,
-    /// Look for sessions that were idle for their whole time.
-    Sweep,
-    /// Look for leases that weren't renewed in time.
-    Lapse,
-    /// Tell the peers our hash chains.
-    Compare,
-    /// A part of a snapshot may be lost.
-    Transfer,
-    /// A pause before the next part of a state, or of the log after it, is over.
-    Pace,
-    /// Nobody may be fetching our snapshot any more.
-    Give,
-    /// A checkpoint that found no room may be tried again.
-    Room,
-    /// Nobody may be reading a range any more.
-    Look,
-}
 
 pub(crate) type Out = Effects<Never, Timer>;
 
@@ -109,6 +84,7 @@ pub struct Learner<S: Storage = MemoryStorage> {
     looking: Looking<S>,
     /// The past, and clients that wait for changes.
     watching: Watching,
+    sweeper: Sweeper,
     /// Compares this learner's state with the peers'.
     alarm: Alarm,
 }
@@ -131,6 +107,7 @@ impl<S: Storage> Learner<S> {
             giving: Giving::default(),
             receiving: Receiving::new(),
             looking: Looking::default(),
+            sweeper: Sweeper::default(),
             watching: Watching::new(&machine, tuning.history_bytes),
             alarm: Alarm::new(applied, machine.chain()),
             state: State {
@@ -266,7 +243,7 @@ impl<S: Storage> Role for Learner<S> {
             }
             (ToLearner::Fetch(fetch), NodeId::Learner(from)) => self.on_fetch(from, fetch, effects),
             (ToLearner::SnapshotFetch(fetch), NodeId::Learner(_) | NodeId::Client(_)) => {
-                self.giving.on_snapshot_fetch(from, fetch, state, effects)?;
+                self.on_snapshot_fetch(from, fetch, effects)?;
             }
             (ToLearner::SnapshotChunk(chunk), NodeId::Learner(from)) => {
                 if let Some(machine) = self.receiving.on_snapshot_chunk(from, chunk, state, effects) {
@@ -336,6 +313,7 @@ impl<S: Storage> Role for Learner<S> {
             Timer::Transfer => self.receiving.on_transfer_timer(&self.state, effects),
             Timer::Pace => self.on_pace_timer(effects),
             Timer::Give => self.giving.on_give_timer(self.state.config.tuning.snapshot_keep_ms, effects),
+            Timer::Removed => self.on_removed_timer(effects),
             Timer::Room => self.checkpoints.on_room_timer(),
             Timer::Look => self.looking.on_look_timer(self.state.config.tuning.snapshot_keep_ms, effects),
         }
@@ -370,6 +348,9 @@ impl<S: Storage> Role for Learner<S> {
         // When clients begin to wait for this learner, tell the proposers at once.
         if self.clients.audience.comes(&self.clients.attachments) {
             self.subscribe_to_all(effects);
+        }
+        if !self.state.machine.storage().is_swept() {
+            self.watch_sweep(effects);
         }
         self.clients.flush(effects);
     }

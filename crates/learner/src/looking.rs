@@ -17,7 +17,7 @@ use synod_protocol::message::{Consistency, Found, Granted, Keys, Part, Query, Sh
 use synod_protocol::role::Delay;
 use synod_protocol::{ClientId, LeaseId, Revision};
 use synod_store::past::Undoing;
-use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, needs_to_look};
+use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, Veiled, needs_to_look};
 
 use crate::clients::{Clients, answers};
 use crate::expiry::{Idle, LEASE_SWEEP_MS};
@@ -40,7 +40,7 @@ const SLICE_CHUNKS: u64 = 16;
 #[derive(Clone)]
 struct Moment<S: Storage> {
     revision: Revision,
-    keys: S::Snapshot,
+    keys: Veiled<S::Snapshot>,
     /// Which lease each of them has.
     leases: Leases,
     /// Whether it was asked for since the timer was set.
@@ -174,9 +174,9 @@ fn leases(numbers: &Keys, leases: &Leases, idle: &Idle<LeaseId>, is_for_user: bo
     let number = numbers.first.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
     let after = NonZeroU64::new(number.saturating_sub(1)).map(LeaseId);
     let all = leases.after(after).take_while(|(id, _)| numbers.contains(&id.0.get().to_be_bytes()));
-    let granted = all.map(|(lease, Lease { ttl_ms, keys, .. })| {
+    let granted = all.map(|(lease, Lease { ttl_ms, .. })| {
         let idle_ms = idle.sweeps(lease) * LEASE_SWEEP_MS;
-        Granted { lease, ttl_ms, idle_ms, keys: if is_for_user { 0 } else { keys } }
+        Granted { lease, ttl_ms, idle_ms, keys: if is_for_user { 0 } else { leases.key_count(lease) } }
     });
     Sight::Leases(granted.take(KEYS as usize).collect())
 }

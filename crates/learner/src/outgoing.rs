@@ -83,6 +83,16 @@ impl Outgoing {
         self.replies.entry(client).or_default().push(reply);
     }
 
+    /// Takes such replies out again.
+    pub(crate) fn take_replies(&mut self, is_such: impl Fn(&Reply) -> bool) -> Vec<(ClientId, Reply)> {
+        let mut taken = Vec::new();
+        self.replies.retain(|client, replies| {
+            taken.extend(replies.extract_if(.., |reply| is_such(reply)).map(|reply| (*client, reply)));
+            !replies.is_empty()
+        });
+        taken
+    }
+
     /// The read replies for a client, of which `replies` more will follow.
     pub(crate) fn reads(&mut self, client: ClientId, replies: usize) -> &mut ForReads {
         let reads = self.reads.entry(client).or_default();

@@ -27,6 +27,7 @@ use crate::attach::Attachments;
 use crate::clients::{Clients, answers};
 use crate::looking::{busy, tell};
 use crate::state::State;
+use crate::sweeping::Sweeper;
 use crate::{Learner, Out};
 use waiting::{Asked, Waiting};
 
@@ -149,10 +150,10 @@ impl Watching {
         }
         let mut changes = Changes::new(after, state);
         let quiet = quiet_until(&self.past, keys, after.revision, state);
-        let upto = self.past.changes(quiet, LOOKED_THROUGH, &mut |_, change| {
-            if keys.contains(change.key) {
-                changes.take(change, &mut None);
-            }
+        let from = after.max(behind(quiet));
+        changes.upto = after;
+        let upto = self.past.changes_of(&mut keys.clone(), from, LOOKED_THROUGH, &mut |_, change, _| {
+            changes.take(change, &mut None);
             if changes.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         let is_quiet = changes.events.is_empty() && upto == state.machine.revision();
@@ -182,6 +183,15 @@ impl Watching {
             let sight = Sight::Elsewhere { oldest: self.past.first() };
             self.end_waiting(is_behind, &sight, state, effects);
             self.end_waiting(|after| after.revision > newest, &Sight::Busy { retry_ms: 1 }, state, effects);
+        }
+        if self.past.lacks(&Keys::all(), before) {
+            // They ask again until the keys are swept. Silence would mean that nothing has changed.
+            let all = self.waiting.of(None).map(|(asked, _)| asked);
+            let lacking = all.filter(|asked| self.past.lacks(&self.waiting.get(*asked).0, before));
+            for asked in lacking.collect::<Vec<_>>() {
+                self.stop_waiting(asked);
+                tell(asked.0, asked.1, busy(state), state, effects);
+            }
         }
         let mut concerned: BTreeMap<Asked, Changes> = BTreeMap::new();
         let read = self.past.changes(before.max(told_after), u64::MAX, &mut |_, change| {
@@ -320,14 +330,20 @@ impl Changes {
 /// Notes the past while a slot is applied, and what transactions of attached clients read.
 pub(crate) struct Noting<'a> {
     past: &'a mut Past,
+    sweeper: &'a mut Sweeper,
     attachments: &'a Attachments,
     pub(crate) done: Vec<Results>,
 }
 
 impl<'a> Noting<'a> {
-    pub(crate) fn new(past: &'a mut Past, attachments: &'a Attachments, batch: &Value) -> Noting<'a> {
+    pub(crate) fn new(
+        past: &'a mut Past,
+        sweeper: &'a mut Sweeper,
+        attachments: &'a Attachments,
+        batch: &Value,
+    ) -> Noting<'a> {
         past.begin(batch.bytes());
-        Noting { past, attachments, done: Vec::new() }
+        Noting { past, sweeper, attachments, done: Vec::new() }
     }
 }
 
@@ -338,6 +354,12 @@ impl Witness for Noting<'_> {
 
     fn see_other(&mut self, entry: Entry<'_>) {
         self.past.note(entry);
+    }
+
+    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
+        self.past.open_hole(keys.clone());
+        self.sweeper.begin(step);
+        true
     }
 
     fn restored(&mut self, revision: Revision) {
@@ -353,6 +375,6 @@ impl Witness for Noting<'_> {
     }
 
     fn done(&mut self, results: Results) {
-        self.done.push(results);
+        self.done.extend(self.sweeper.on_done(results));
     }
 }

@@ -246,7 +246,9 @@ fn to_client(message: &ToClient) -> Brief {
         ToClient::SnapshotChunk(chunk) => Brief::SnapshotChunk { slot: chunk.slot },
         ToClient::NoSnapshot(_) => Brief::NoSnapshot,
         ToClient::Formed { .. } => Brief::Formed,
-        ToClient::Seen(_) | ToClient::Recalled(_) | ToClient::Done { .. } => Brief::Seen,
+        ToClient::Seen(_) | ToClient::Recalled(_) | ToClient::Counting(_) | ToClient::Done { .. } => {
+            Brief::Seen
+        }
         ToClient::Change { .. } => Brief::Changes,
         ToClient::Status { .. } => Brief::Status,
     }

@@ -372,4 +372,6 @@ pub enum ToClient {
     },
     /// The answer to Recall.
     Recalled(Recalled),
+    /// A transaction has removed very many keys. `Done` follows when they are counted.
+    Counting(Reply),
 }

@@ -17,6 +17,7 @@ use crate::guard::{Guard, needs};
 use crate::image::Progress;
 use crate::lease::Leases;
 use crate::storage::{RecordRef, Storage};
+use crate::sweeping::Sweeping;
 use crate::witness::{Change, Results, Witness};
 
 mod delete;
@@ -25,6 +26,7 @@ mod lease;
 mod open;
 pub(crate) mod outcome;
 mod put;
+mod remove;
 pub(crate) mod restore;
 mod rights;
 pub(crate) mod txn;
@@ -45,14 +47,14 @@ pub(crate) mod kind {
 }
 
 /// The state that an operation may change: everything but the sessions.
-pub(crate) struct State<'a, S> {
+pub(crate) struct State<'a, S: Storage> {
     pub(crate) limits: &'a Limits,
     /// The rules of the slot that is being applied.
     pub(crate) rules: Rules,
     pub(crate) progress: &'a mut Progress,
     pub(crate) leases: &'a mut Leases,
     pub(crate) guard: &'a mut Arc<Guard>,
-    pub(crate) storage: &'a mut S,
+    pub(crate) storage: &'a mut Sweeping<S>,
     pub(crate) hash: &'a mut SlotHash,
     pub(crate) witness: &'a mut dyn Witness,
 }

@@ -10,11 +10,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use synod_protocol::command::Refusal;
+use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Slot};
 
 /// Leases at most.
 pub(crate) const MOST: u64 = 1_000_000;
-/// Keys of one lease, at most: they are all removed in one slot.
+/// Keys of one lease, at most.
 pub(crate) const MOST_KEYS: u64 = 100_000;
 
 /// A lease that hasn't ended.
@@ -24,7 +25,7 @@ pub struct Lease {
     pub ttl_ms: u64,
     /// Slot of its last renewal.
     pub renewed: Slot,
-    /// How many keys are attached to it.
+    /// How many keys are attached to it, with those that wait for a sweep.
     pub keys: u64,
 }
 
@@ -36,6 +37,23 @@ pub struct Leases {
     of_keys: OrdMap<Bytes, LeaseId>,
     /// The same pairs in the order of the leases.
     attached: OrdSet<(LeaseId, Bytes)>,
+    /// Which of these pairs don't count, since their keys wait for a sweep. The oldest first.
+    loose: Vec<Loose>,
+}
+
+/// The pairs of a range: all, or those of one lease.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Loose {
+    keys: Keys,
+    lease: Option<LeaseId>,
+    /// But for these keys, which were attached later.
+    anew: OrdSet<Bytes>,
+}
+
+impl Loose {
+    fn has(&self, key: &[u8], id: LeaseId) -> bool {
+        self.lease.is_none_or(|lease| lease == id) && self.keys.contains(key) && !self.anew.contains(key)
+    }
 }
 
 impl Leases {
@@ -43,7 +61,9 @@ impl Leases {
     pub(crate) fn grant(&mut self, id: LeaseId, ttl_ms: u64, slot: Slot) -> bool {
         let is_new = !self.granted.contains_key(&id);
         if is_new {
-            self.granted.insert(id, Lease { ttl_ms, renewed: slot, keys: 0 });
+            // Keys of an earlier lease with this id may wait for their sweep.
+            let keys = self.pairs_of(id, Bytes::new()).count() as u64;
+            self.granted.insert(id, Lease { ttl_ms, renewed: slot, keys });
         }
         is_new
     }
@@ -62,7 +82,9 @@ impl Leases {
     pub(crate) fn check(&self, id: LeaseId) -> Result<(), Refusal> {
         match self.get(id) {
             None => Err(Refusal::NoLease),
-            Some(lease) if lease.keys >= MOST_KEYS => Err(Refusal::LeaseFull { limit: MOST_KEYS }),
+            Some(lease) if lease.keys >= MOST_KEYS && self.key_count(id) >= MOST_KEYS => {
+                Err(Refusal::LeaseFull { limit: MOST_KEYS })
+            }
             Some(_) => Ok(()),
         }
     }
@@ -72,6 +94,9 @@ impl Leases {
     pub(crate) fn attach(&mut self, key: &[u8], id: Option<LeaseId>) {
         if self.of_keys.is_empty() && id.is_none() {
             return;
+        }
+        for loose in self.loose.iter_mut().filter(|loose| id.is_some_and(|id| loose.has(key, id))) {
+            loose.anew.insert(Bytes::copy_from_slice(key));
         }
         let before = self.of_keys.get(key).copied();
         if before == id {
@@ -90,6 +115,35 @@ impl Leases {
         }
     }
 
+    /// These keys are gone. Each will be released.
+    pub(crate) fn loosen(&mut self, keys: Keys, lease: Option<LeaseId>) {
+        self.loose.push(Loose { keys, lease, anew: OrdSet::new() });
+    }
+
+    /// Forgets the lease that a key had when it went.
+    pub(crate) fn release(&mut self, key: &[u8]) {
+        if self.of(key).is_none() {
+            self.attach(key, None);
+        }
+    }
+
+    /// All keys of the oldest [`Leases::loosen`] are released.
+    pub(crate) fn all_released(&mut self) {
+        self.loose.remove(0);
+    }
+
+    fn is_loose(&self, key: &[u8], id: LeaseId) -> bool {
+        self.loose.iter().any(|loose| loose.has(key, id))
+    }
+
+    /// How many keys a lease has.
+    pub fn key_count(&self, id: LeaseId) -> u64 {
+        match self.loose.is_empty() {
+            true => self.get(id).map_or(0, |lease| lease.keys),
+            false => self.keys_of(id, Bytes::new()).count() as u64,
+        }
+    }
+
     fn count(&mut self, id: LeaseId, change: impl FnOnce(u64) -> u64) {
         if let Some(lease) = self.granted.get_mut(&id) {
             lease.keys = change(lease.keys);
@@ -102,6 +156,10 @@ impl Leases {
 
     /// The keys of a lease from `first` on, in order.
     pub fn keys_of(&self, id: LeaseId, first: Bytes) -> impl Iterator<Item = &Bytes> + '_ {
+        self.pairs_of(id, first).filter(move |key| !self.is_loose(key, id))
+    }
+
+    fn pairs_of(&self, id: LeaseId, first: Bytes) -> impl Iterator<Item = &Bytes> + '_ {
         let its = self.attached.range((id, first)..).take_while(move |(lease, _)| *lease == id);
         its.map(|(_, key)| key)
     }
@@ -109,7 +167,11 @@ impl Leases {
     /// The lease of a key.
     #[inline]
     pub fn of(&self, key: &[u8]) -> Option<LeaseId> {
-        if self.of_keys.is_empty() { None } else { self.of_keys.get(key).copied() }
+        if self.of_keys.is_empty() {
+            None
+        } else {
+            self.of_keys.get(key).copied().filter(|id| !self.is_loose(key, *id))
+        }
     }
 
     /// Whether there are none.

@@ -23,6 +23,7 @@ mod memory;
 pub mod past;
 mod session;
 mod storage;
+mod sweeping;
 mod witness;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
@@ -35,4 +36,5 @@ pub use machine::{Applied, StateMachine};
 pub use memory::{MemoryMark, MemorySnapshot, MemoryStorage};
 pub use past::Past;
 pub use storage::{Elsewhere, Record, RecordRef, Snapshot, Stamp, Storage};
+pub use sweeping::{Sweeping, Veiled};
 pub use witness::{Change, Entry, Results, Witness};

@@ -24,7 +24,8 @@ use crate::image::{Beside, Image, Progress};
 use crate::lease::Leases;
 use crate::session::{Admission, KeptReply, Sessions};
 use crate::storage::Storage;
-use crate::witness::Witness;
+use crate::sweeping::Sweeping;
+use crate::witness::{Change, Witness};
 
 /// The results of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,9 +40,9 @@ pub struct Applied {
 
 /// The replicated state: equal at every learner that has applied the same slots.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct StateMachine<S> {
+pub struct StateMachine<S: Storage> {
     limits: Limits,
-    storage: S,
+    storage: Sweeping<S>,
     sessions: Sessions,
     leases: Leases,
     guard: Arc<Guard>,
@@ -64,12 +65,12 @@ impl<S: Storage> StateMachine<S> {
         Beside { leases, guard }: Beside,
         storage: S,
     ) -> Self {
-        StateMachine { limits, storage, sessions, leases, guard, progress }
+        StateMachine { limits, storage: Sweeping::new(storage), sessions, leases, guard, progress }
     }
 
     /// Takes a state apart.
     pub(crate) fn into_parts(self) -> (Limits, Progress, Sessions, S) {
-        (self.limits, self.progress, self.sessions, self.storage)
+        (self.limits, self.progress, self.sessions, self.storage.engine)
     }
 
     /// Applies the chosen value of `slot`, which must be the one after the applied slot (S7).
@@ -160,6 +161,12 @@ impl<S: Storage> StateMachine<S> {
         reply(slot, outcome)
     }
 
+    /// Sweeps about `most_bytes` of removed keys away, and shows each of them once. Returns their
+    /// number when all of one [`Witness::sweeps`] were shown.
+    pub fn sweep(&mut self, most_bytes: u64, see: &mut dyn FnMut(Change<'_>)) -> Option<u64> {
+        self.storage.sweep(most_bytes, &mut self.leases, see)
+    }
+
     /// Every slot up to here is applied.
     pub fn applied(&self) -> Slot {
         self.progress.applied
@@ -191,31 +198,37 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// The keys and their records.
-    pub fn storage(&self) -> &S {
+    pub fn storage(&self) -> &Sweeping<S> {
         &self.storage
     }
 
     /// The storage alone, to build another state in it.
     pub fn into_storage(self) -> S {
-        self.storage
+        self.storage.engine
     }
 
-    /// The whole state at the applied slot, for next to nothing.
+    /// The whole state at the applied slot, for next to nothing. Only when all is swept.
     pub fn image(&self) -> Image<S::Snapshot> {
         let beside = Beside { leases: self.leases.clone(), guard: Arc::clone(&self.guard) };
-        Image::new(&self.limits, self.progress, self.sessions.clone(), beside, self.storage.snapshot())
+        Image::new(
+            &self.limits,
+            self.progress,
+            self.sessions.clone(),
+            beside,
+            self.storage.snapshot().swept().clone(),
+        )
     }
 
     /// An image for a checkpoint. Call [`StateMachine::checkpointed`] once it is durable, and only
     /// then take the next one.
     pub fn checkpoint(&mut self) -> Image<S::Snapshot> {
-        self.storage.freeze();
+        self.storage.engine.freeze();
         self.image()
     }
 
     /// The image of the last [`StateMachine::checkpoint`] is durable.
     pub fn checkpointed(&mut self) {
-        self.storage.thaw();
+        self.storage.engine.thaw();
     }
 
     /// How many sessions are open.
@@ -262,9 +275,7 @@ impl<S: Storage> StateMachine<S> {
             Some(Reply { session, sequence: *sequence, slot, outcome })
         })
     }
-}
 
-impl<S> StateMachine<S> {
     /// All kept replies of a session, in the order of their sequences.
     pub fn all_kept_replies(&self, session: SessionId) -> impl Iterator<Item = Reply> {
         let replies = self.sessions.get(session).into_iter().flat_map(|found| found.replies.iter());

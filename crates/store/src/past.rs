@@ -6,20 +6,25 @@
 //!
 //! [`Undoing`] goes back from the present keys. [`Replay`] goes forward from a backup.
 
+mod holes;
 mod page;
 mod replay;
 mod undoing;
 
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use synod_protocol::command::Heading;
+use synod_protocol::message::{Keys, Place};
 use synod_protocol::{Revision, Slot};
 
 use crate::storage::RecordRef;
 use crate::witness::{Change, Entry};
+use holes::{Holes, Stretch, meet};
 pub use page::{Bookmark, Head, Page, Point, Spot};
 use page::{Entries, OpenPage};
 pub use replay::{Moment, Replay, ReplayError};
@@ -60,7 +65,7 @@ impl Start {
 pub enum Unread {
     /// It isn't kept.
     Forgotten,
-    /// The disk has failed to read it. The next attempt may work.
+    /// The disk has failed to read it, or it isn't noted yet. The next attempt may work.
     Failed,
 }
 
@@ -68,6 +73,11 @@ pub enum Unread {
 pub trait Shelf: Debug + Send + Sync {
     /// Takes the next page.
     fn put(&self, page: Page);
+    /// Whether many pages wait in memory.
+    fn is_behind(&self) -> bool {
+        false
+    }
+
     /// Forgets all pages.
     fn clear(&self);
     /// Where the oldest page begins.
@@ -89,6 +99,7 @@ pub struct Past {
     page_bytes: usize,
     bookmark: Bookmark,
     shelf: Option<Arc<dyn Shelf>>,
+    holes: Holes,
 }
 
 impl Past {
@@ -96,7 +107,16 @@ impl Past {
     pub fn new(present: Point, most_bytes: u64) -> Past {
         let page_bytes = (most_bytes / 8).min(PAGE_BYTES) as usize;
         let (open, bookmark) = (OpenPage::new(present), Bookmark::default());
-        Past { open, pages: VecDeque::new(), bytes: 0, most_bytes, page_bytes, bookmark, shelf: None }
+        Past {
+            open,
+            pages: VecDeque::new(),
+            bytes: 0,
+            most_bytes,
+            page_bytes,
+            bookmark,
+            shelf: None,
+            holes: Holes::default(),
+        }
     }
 
     /// Goes on with a shelf, whose pages end at the present with this bookmark.
@@ -130,6 +150,10 @@ impl Past {
     /// Ends a page. After a restart from a checkpoint with this hash chain, the past goes on here.
     pub fn close_page(&mut self, chain: u64) {
         let page = self.open.close(Bookmark { chain, ..self.bookmark });
+        if self.holes.are_open() { self.holes.hold_back(page) } else { self.keep(page) }
+    }
+
+    fn keep(&mut self, page: Page) {
         self.shelf.iter().for_each(|shelf| shelf.put(page.clone()));
         self.bytes += page.head.bytes;
         self.pages.push_back(page);
@@ -147,6 +171,7 @@ impl Past {
     /// The state has jumped here: what lies between isn't known.
     pub fn begin_anew(&mut self, present: Point) {
         (self.open, self.pages, self.bytes) = (OpenPage::new(present), VecDeque::new(), 0);
+        self.holes = Holes::default();
         self.shelf.iter().for_each(|shelf| shelf.clear());
     }
 
@@ -202,10 +227,18 @@ impl Past {
     fn read(
         &self,
         mut start: Start,
+        skips: impl Fn(&Stretch) -> bool,
         mut visit: impl FnMut((Point, Entry<'_>)) -> ControlFlow<()>,
     ) -> Result<(), Unread> {
         while !start.is_behind(self.open.from) {
-            let page = if start.is_behind(self.first_in_memory()) {
+            if let Some(stretch) = self.holes.stretch_at(start).filter(|stretch| skips(stretch)) {
+                start = Start::At(stretch.to);
+                continue;
+            }
+            let page = if let Some(behind) = self.holes.page_behind(start) {
+                let Some(page) = behind else { break };
+                page.clone()
+            } else if start.is_behind(self.first_in_memory()) {
                 self.pages[self.pages.partition_point(|page| start.is_behind(page.head.to))].clone()
             } else {
                 self.shelf.as_ref().ok_or(Unread::Forgotten)?.find(start)?
@@ -224,18 +257,56 @@ impl Past {
 
     /// Visits the changes after a revision, each with the time of its slot. Ends between two
     /// revisions once `most_bytes` were read, or when the visitor breaks. Returns the revision up
-    /// to which all were visited.
+    /// to which all were visited. It passes over what the past [lacks](Past::lacks).
     pub fn changes(
         &self,
         after: Revision,
         most_bytes: u64,
         visit: &mut dyn FnMut(u64, Change<'_>) -> ControlFlow<()>,
     ) -> Result<Revision, Unread> {
+        self.changes_but(after, most_bytes, |_| false, visit)
+    }
+
+    /// The same for some keys, behind a place among their changes, and nothing is passed over. The
+    /// visitor may narrow the keys.
+    pub fn changes_of(
+        &self,
+        keys: &mut Keys,
+        after: Place,
+        most_bytes: u64,
+        visit: &mut dyn FnMut(u64, Change<'_>, &mut Keys) -> ControlFlow<()>,
+    ) -> Result<Revision, Unread> {
+        if self.lacks(keys, after.revision) {
+            return Err(Unread::Failed);
+        }
+        let (keys, known) = (RefCell::new(keys), Cell::new(after.more));
+        let are_known = |revision, count| {
+            let left = known.get().checked_sub(count).filter(|_| revision == after.revision.next());
+            left.inspect(|left| known.set(*left)).is_some()
+        };
+        let skips = |Stretch { from, to, revision, keys: its }: &Stretch| {
+            let keys = keys.borrow();
+            let is_within = keys.first <= its.first && (keys.end.is_none() || its.end <= keys.end);
+            !meet(its, &keys) || is_within && are_known(*revision, to.1 - from.1)
+        };
+        self.changes_but(after.revision, most_bytes, skips, &mut |time_us, change| {
+            let is_new = keys.borrow().contains(change.key) && !are_known(change.revision, 1);
+            if is_new { visit(time_us, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
+        })
+    }
+
+    fn changes_but(
+        &self,
+        after: Revision,
+        most_bytes: u64,
+        skips: impl Fn(&Stretch) -> bool,
+        visit: &mut dyn FnMut(u64, Change<'_>) -> ControlFlow<()>,
+    ) -> Result<Revision, Unread> {
         if after.next() < self.bookmark.compacted {
             return Err(Unread::Forgotten);
         }
         let (mut bytes, mut upto) = (0, self.present().revision);
-        self.read(Start::After(after), |(point, entry)| {
+        self.read(Start::After(after), skips, |(point, entry)| {
             if let Entry::Change(change) = entry
                 && change.revision > after
             {
@@ -262,8 +333,10 @@ impl Past {
             }
             quiet = Revision(changed.0 - 1);
             // After an error, reading forward meets it again.
-            let _read = self.changes(quiet, 0, &mut |_, change| {
-                if change.key == key {
+            let (mut key, place) =
+                (Keys::one(Bytes::copy_from_slice(key)), Place { revision: quiet, more: 0 });
+            let _read = self.changes_of(&mut key, place, 0, &mut |_, change, _| {
+                if change.revision == changed {
                     modified = change.before.map(|before| before.stamp.modified);
                 }
                 ControlFlow::Continue(())
@@ -275,48 +348,37 @@ impl Past {
     /// A page for an archive, from `spot` on, which must not lie ahead. It leaves out the values
     /// that keys had before. One entry above `most_bytes` goes alone.
     pub fn excerpt(&self, spot: Spot, most_bytes: u64) -> Result<Page, Unread> {
+        if self.holes.are_open() {
+            return Err(Unread::Failed);
+        }
         let (mut page, mut to) = (OpenPage::new(Point { spot, ..self.present() }), self.present());
-        self.read(Start::At(spot), |(point, mut entry)| {
-            if point.spot < spot {
-                return ControlFlow::Continue(());
-            }
-            if let Entry::Change(Change { before: Some(RecordRef { value, .. }), .. }) = &mut entry {
-                *value = &[];
-            }
-            let length = page.body.len();
-            page.to = point;
-            page.push(entry);
-            if length == 0 {
-                page.from = Point { spot, ..point };
-            } else if page.body.len() as u64 > most_bytes {
-                page.body.truncate(length);
-                to = point;
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })?;
+        self.read(
+            Start::At(spot),
+            |_| false,
+            |(point, mut entry)| {
+                if point.spot < spot {
+                    return ControlFlow::Continue(());
+                }
+                if let Entry::Change(Change { before: Some(RecordRef { value, .. }), .. }) = &mut entry {
+                    *value = &[];
+                }
+                let length = page.body.len();
+                page.to = point;
+                page.push(entry);
+                if length == 0 {
+                    page.from = Point { spot, ..point };
+                } else if page.body.len() as u64 > most_bytes {
+                    page.body.truncate(length);
+                    to = point;
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
         page.to = to;
         Ok(page.close(Bookmark::default()))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use synod_protocol::command::Stamp;
-
-    use super::*;
-
-    #[test]
-    fn d9_the_past_keeps_within_its_budget() {
-        let mut past = Past::new(Point::behind(Slot::ZERO, Revision::ZERO), 100_000);
-        for revision in (1..10_000).map(Revision) {
-            let after = Some(RecordRef {
-                stamp: Stamp { created: revision, modified: revision, version: 1 },
-                value: &[7; 200],
-            });
-            past.note(Entry::Change(Change { revision, key: b"k", before: None, after, leases: [None; 2] }));
-            assert!(past.pages.iter().map(|page| page.body.len()).sum::<usize>() <= 100_000);
-        }
-        assert!(past.first() > Revision(9_500) && past.first() < Revision(9_600), "{}", past.first());
-    }
-}
+mod tests;

@@ -69,6 +69,13 @@ pub trait Storage {
     /// leave traces may skip it from now on.
     fn emptied(&mut self, _keys: Keys<&[u8]>) {}
 
+    /// Nobody needs the present records of this range any more. An engine may forget any of them
+    /// here, without counting them. The others are deleted one by one until [`Storage::swept`].
+    fn abandon(&mut self, _keys: &Keys) {}
+
+    /// All abandoned records are gone, and so many keys are left.
+    fn swept(&mut self, _len: u64) {}
+
     /// How many keys there are.
     fn len(&self) -> u64;
 
@@ -142,6 +149,16 @@ pub trait Snapshot: Clone + Send + 'static {
     /// The differences between two snapshots, computed once, so that the changes can be visited in
     /// parts.
     type Difference: Clone + fmt::Debug + Send;
+
+    /// The record of `key`.
+    fn get(&self, key: &[u8]) -> Option<Record> {
+        let mut found = None;
+        self.scan(Bound::Included(key), |first, record| {
+            found = (first == key).then(|| record.to_record());
+            ControlFlow::Break(())
+        });
+        found
+    }
 
     /// Visits keys in order, from `first` on, until the visitor breaks.
     fn scan<V>(&self, first: Bound<&[u8]>, visit: V)

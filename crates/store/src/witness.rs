@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use synod_protocol::command::{Record, SessionId};
-use synod_protocol::message::Event;
+use synod_protocol::message::{Event, Keys};
 use synod_protocol::txn::Done;
 use synod_protocol::{LeaseId, Revision};
 
@@ -60,7 +60,7 @@ pub enum Entry<'a> {
 }
 
 /// What the steps of a transaction came to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Results {
     /// Whose transaction it is.
     pub session: SessionId,
@@ -79,6 +79,13 @@ pub trait Witness {
 
     /// A lease, a user or a role changes.
     fn see_other(&mut self, _entry: Entry<'_>) {}
+
+    /// More keys of this range are gone than were shown. True if the witness will call
+    /// [`StateMachine::sweep`](crate::StateMachine::sweep) for them, and add their number to this
+    /// step of the next [`Results`]. Otherwise they are shown at once.
+    fn sweeps(&mut self, _keys: &Keys, _step: Option<usize>) -> bool {
+        false
+    }
 
     /// A restore has ended at this revision.
     fn restored(&mut self, _revision: Revision) {}

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use synod_client::Keys;
+use synod_client::txn::{Action, Done, Txn};
 use synod_protocol::LearnerId;
 use synod_tests::Daemons;
 
@@ -136,4 +137,35 @@ async fn d14_lists_and_a_new_learner_get_past_deleted_keys() {
     daemons.start_with(l2, DISK);
     assert_eq!(wait_until_level(&daemons, l2).await.keys, 2);
     assert!(daemons.log(l2).contains(INSTALLED), "{}", daemons.log(l2));
+}
+
+#[tokio::test]
+async fn s7_a_large_delete_is_one_change_with_both_engines_and_outlives_a_kill() {
+    let mut daemons = on_disk("large-delete").await;
+    let (client, key) = (put(&daemons, 0, 0).await, |number: u64| format!("many/{number:04}"));
+    for part in 0..40 {
+        let puts = (200 * part..200 * part + 200).map(|number| Action::put(key(number), "v"));
+        client.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+    }
+    wait_until_level(&daemons, L3).await;
+    daemons.stop(L3).await;
+    daemons.start_with(L3, DISK);
+    wait_until_level(&daemons, L3).await;
+    let (many, before) = (Keys::prefix("many/"), client.put("other", "").await.unwrap().value);
+    let done = client.txn(Txn::new().then(Action::Delete(many.clone()))).await.unwrap().value;
+    // A client that has changed its learner isn't told the number.
+    assert!(done.seen.is_none_or(|seen| seen.steps == [Done::Deleted(8_000)]));
+    daemons.kill(L3);
+    client.put(key(7_000), "again").await.unwrap();
+    daemons.start_with(L3, DISK);
+    wait_until_level(&daemons, L3).await;
+    [1, 2].into_iter().for_each(|id| daemons.kill(LearnerId(id)));
+    assert_eq!(client.list(many.clone()).count().await.unwrap(), 1);
+    assert_eq!(client.list(many.clone()).at(before).count().await.unwrap(), 8_000);
+    let mut watch = client.watch(many).after(before);
+    for number in 0..8_000 {
+        let event = watch.next().await.unwrap();
+        assert_eq!((event.key, event.revision), (key(number).into(), before.next()));
+    }
+    assert_eq!(watch.next().await.unwrap().after.unwrap().stamp.version, 1);
 }

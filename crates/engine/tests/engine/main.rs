@@ -14,3 +14,4 @@ mod side_by_side;
 mod stores;
 #[path = "../../../store/tests/store/support.rs"]
 mod support;
+mod sweeping;

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use synod_protocol::Revision;
-use synod_protocol::message::{Attach, Event, Keys, Place, Shown, Sight, Watch};
+use synod_protocol::command::{Heading, Rules};
+use synod_protocol::message::{Attach, Event, Keys, Place, Shown, Sight, SnapshotFetch, Watch};
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::txn::{Action, Done, Txn};
@@ -170,4 +171,48 @@ fn d18_each_change_is_told_once_and_in_order() {
         }
         assert!(parts > 0, "seed {seed}: no answer ended within a revision");
     }
+}
+
+#[test]
+fn d18_a_large_delete_is_swept_between_other_slots_and_only_its_own_watchers_wait() {
+    let mut driver = Driver::tuned(|tuning| tuning.chunk_bytes = 8_000);
+    let session = driver.open(1);
+    let keys: Vec<_> = (0..900).map(|number| format!("k{number:03}")).collect();
+    (1..).zip(&keys).for_each(|(sequence, key)| drop(put_next(&mut driver, session, sequence, key)));
+    driver.hear(C7, ToLearner::Attach(Attach::Session { session, pending: Vec::new() }));
+    driver.hear(C8, watch(1, Keys::one("k899"), place(900)));
+    driver.hear(C8, watch(2, Keys::one("other"), place(900)));
+    let operation = Operation::Txn { body: &Txn::new().then(Action::Delete(Keys::prefix("k"))).body()[..] };
+    let delete = batch(&[Command::Call(Call { session, sequence: 901, lowest: 1, operation })]);
+    let sent = driver.choose(
+        902,
+        &[Heading { time_us: 1, rules: Rules::SECOND }.before(&[delete], &mut Default::default())],
+    );
+    assert!(matches!(to_client(&sent, C7)[..], [ToClient::Counting(_)]), "{sent:?}");
+    assert!(matches!(sights(&sent, C8)[..], [(1, Sight::Busy { .. })]), "D18: silence means no change");
+    let sent = put_next(&mut driver, session, 902, "other");
+    assert!(matches!(to_client(&sent, C7)[..], [ToClient::Replies(_)]), "{sent:?}");
+    assert_eq!(changes(&sights(&sent, C8)[0].1), (vec![("other".into(), 902)], place(902)));
+    let fetch = SnapshotFetch { slot: None, least: Slot(1), cursor: Default::default() };
+    let (mut sent, mut parts) = (driver.hear(C8, ToLearner::SnapshotFetch(fetch)), 0);
+    while driver.timers.contains_key(&Timer::Removed) {
+        assert!(
+            driver.learner.last_checkpoint().is_none() && driver.learner.machine().get(b"k899").is_none()
+        );
+        sent.extend(driver.fire(Timer::Removed));
+        parts += 1;
+    }
+    assert!(parts > 20 && matches!(to_client(&sent, C8)[..], [ToClient::SnapshotChunk(_)]));
+    let [ToClient::Done { steps, .. }, ToClient::Replies(_)] = &to_client(&sent, C7)[..] else {
+        panic!("{sent:?}")
+    };
+    assert_eq!(steps[..], [Done::Deleted(900)]);
+    assert_eq!(driver.learner.last_checkpoint().unwrap().image.key_count(), 1);
+    let (mut heard, mut after) = (Vec::new(), place(900));
+    while after < place(901) {
+        let (more, upto) = changes(&sights(&driver.hear(C8, watch(3, Keys::prefix("k"), after)), C8)[0].1);
+        heard.extend(more);
+        after = upto;
+    }
+    assert!(heard.into_iter().eq(keys.into_iter().map(|key| (key, 901))));
 }

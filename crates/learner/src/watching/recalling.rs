@@ -9,7 +9,7 @@ use synod_protocol::{ClientId, Revision};
 use synod_store::past::Unread;
 use synod_store::{Need, Storage};
 
-use super::{LOOKED_THROUGH, quiet_until};
+use super::{LOOKED_THROUGH, behind, quiet_until};
 use crate::clients::answers;
 use crate::{Learner, Out};
 
@@ -53,16 +53,19 @@ impl<S: Storage> Learner<S> {
     fn versions(&self, key: &Keys, after: Revision, most_bytes: u64) -> Result<Recalled, Unread> {
         let (mut events, mut bytes) = (Vec::new(), 0);
         let quiet = quiet_until(self.past(), key, after, &self.state);
-        let upto = self.past().changes(quiet, LOOKED_THROUGH, &mut |time_us, change| {
-            if key.contains(change.key) {
+        let upto = self.past().changes_of(
+            &mut key.clone(),
+            behind(quiet),
+            LOOKED_THROUGH,
+            &mut |time_us, change, _| {
                 bytes += change.bytes();
                 if bytes > most_bytes && !events.is_empty() {
                     return ControlFlow::Break(());
                 }
                 events.push((time_us, change.to_event()));
-            }
-            ControlFlow::Continue(())
-        })?;
+                ControlFlow::Continue(())
+            },
+        )?;
         Ok(Recalled::Key { after, upto, events })
     }
 }

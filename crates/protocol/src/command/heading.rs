@@ -28,6 +28,7 @@ impl Rules {
     pub const FIRST: Rules = Rules(0);
     /// * Leases can be restored.
     /// * A transaction may have more conditions and steps, and remove any number of keys.
+    /// * Of a large range or lease that goes, the hash chain has only the first keys.
     pub const SECOND: Rules = Rules(1);
     /// The newest that this release knows.
     pub const NEWEST: Rules = Rules::SECOND;

@@ -128,7 +128,7 @@ payload!(
         | ToClient::Refused { .. }
         | ToClient::SnapshotChunk(_)
         | ToClient::NoSnapshot(_)
-        | ToClient::Recalled(_)
+        | ToClient::Recalled(_) | ToClient::Counting(_)
         | ToClient::Formed { .. }
         | ToClient::Change { .. }
         | ToClient::Seen(_)

@@ -2,7 +2,6 @@
 //!
 //! A lease that ends takes its keys with it, all at one revision.
 
-use bytes::Bytes;
 use synod_protocol::command::{Outcome, Refusal, leases_in};
 use synod_protocol::{LeaseId, Revision, Slot};
 
@@ -54,14 +53,11 @@ impl<S: Storage> State<'_, S> {
 
     /// Ends a lease. Returns the revision that removed its keys, if it had any.
     fn end(&mut self, lease: LeaseId) -> Option<Revision> {
-        let keys: Vec<Bytes> = self.leases.keys_of(lease, Bytes::new()).cloned().collect();
         let revision = self.progress.revision.next();
-        for key in &keys {
-            self.remove(key, revision);
-        }
+        let had_keys = self.remove_attached(lease, revision);
         self.leases.end(lease);
         self.witness.see_other(Entry::Ended(lease));
-        if keys.is_empty() {
+        if !had_keys {
             return None;
         }
         self.progress.revision = revision;

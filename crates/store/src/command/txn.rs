@@ -10,7 +10,7 @@ use bytes::Bytes;
 use synod_protocol::command::{Command, Operation, Outcome, Record, Refusal, Rules, check_lengths};
 use synod_protocol::message::{Found, Keys};
 use synod_protocol::txn::{Action, Condition, Done, Lists, Program};
-use synod_protocol::{LeaseId, Revision, wire};
+use synod_protocol::{LeaseId, wire};
 
 use super::State;
 use crate::storage::{RecordRef, Snapshot, Storage};
@@ -18,10 +18,6 @@ use crate::storage::{RecordRef, Snapshot, Storage};
 /// Keys that the conditions of a transaction may look at. Under the first rules, those that it
 /// removes count too.
 const MOST_KEYS: u64 = 100_000;
-/// Keys that are looked up together before they are removed.
-const SLICE: usize = 8_192;
-/// Keys whose removal leaves a stretch that is worth skipping.
-const MANY: u64 = 100;
 
 /// Something that is going to be done.
 enum Planned<'a> {
@@ -52,11 +48,8 @@ impl<'a, S: Storage> State<'a, S> {
                     Done::Put
                 }
                 Planned::Delete(keys) => {
-                    let count = self.remove_all(keys, revision);
+                    let count = self.remove_range(keys, revision, is_awaited.then_some(done.len()));
                     has_changed |= count > 0;
-                    if count >= MANY {
-                        self.storage.emptied(keys);
-                    }
                     Done::Deleted(count)
                 }
                 Planned::Read(keys) if is_awaited => Done::Read(self.read(&keys)),
@@ -73,24 +66,6 @@ impl<'a, S: Storage> State<'a, S> {
         Ok((Outcome::Txn { held, revision: has_changed.then_some(revision) }, done))
     }
 
-    /// Removes the keys of a range in their order. Returns how many there were.
-    fn remove_all(&mut self, keys: Keys<&[u8]>, revision: Revision) -> u64 {
-        let (mut count, mut last) = (0, None::<Bytes>);
-        loop {
-            let mut there = Vec::new();
-            let rest = Keys { first: last.as_deref().unwrap_or(keys.first), end: keys.end };
-            let flow = self.each(&rest, &mut |key, _| {
-                there.push(Bytes::copy_from_slice(key));
-                if there.len() < SLICE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
-            count += there.iter().filter(|key| self.remove(key, revision)).count() as u64;
-            if flow.is_continue() {
-                return count;
-            }
-            last = there.pop();
-        }
-    }
-
     fn read(&self, keys: &Keys<&[u8]>) -> Vec<Found> {
         let mut found = Vec::new();
         let _all = self.each(keys, &mut |key, record| {
@@ -102,7 +77,7 @@ impl<'a, S: Storage> State<'a, S> {
     }
 
     /// Visits the keys of a range that are there.
-    fn each(
+    pub(super) fn each(
         &self,
         keys: &Keys<&[u8]>,
         visit: &mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
@@ -123,7 +98,7 @@ impl<'a, S: Storage> State<'a, S> {
 }
 
 /// Decides what a transaction does, before it changes anything.
-struct Plan<'p, 's, 'a, S> {
+struct Plan<'p, 's, 'a, S: Storage> {
     state: &'p State<'s, S>,
     lists: &'p [Lists<'p, &'a [u8]>],
     /// Keys that may still be looked at or removed.

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use synod_protocol::Revision;
 use synod_protocol::command::Record;
-use synod_protocol::message::Keys;
+use synod_protocol::message::{Keys, Place};
 
 use super::{Past, Unread};
 
@@ -110,21 +110,30 @@ impl Search {
         };
         let Search { keys, upto, records, bytes, .. } = self;
         let is_single = keys.single().is_some();
-        *upto = past.changes(*upto, slice_bytes, &mut |_, change| {
-            if keys.contains(change.key) && !records.contains_key(change.key) {
-                let record = change.record_before();
-                *bytes += size(change.key, &record);
-                records.insert(Bytes::copy_from_slice(change.key), record);
-            }
-            while *bytes > slice_bytes
-                && records.len() > 1
-                && let Some((key, record)) = records.pop_last()
-            {
-                *bytes -= size(&key, &record);
-                keys.end = Some(key);
-            }
-            if is_single && !records.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
+        *upto = past.changes_of(
+            keys,
+            Place { revision: *upto, more: 0 },
+            slice_bytes,
+            &mut |_, change, keys| {
+                if !records.contains_key(change.key) {
+                    let record = change.record_before();
+                    *bytes += size(change.key, &record);
+                    records.insert(Bytes::copy_from_slice(change.key), record);
+                }
+                while *bytes > slice_bytes
+                    && records.len() > 1
+                    && let Some((key, record)) = records.pop_last()
+                {
+                    *bytes -= size(&key, &record);
+                    keys.end = Some(key);
+                }
+                if is_single && !records.is_empty() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            },
+        )?;
         Ok(*upto == past.present().revision || is_single && !records.is_empty())
     }
 

@@ -335,3 +335,38 @@ fn what_a_call_of_another_session_has_seen_is_not_told() {
         assert_eq!(told.seen.is_some(), session == SESSION);
     }
 }
+
+#[test]
+fn a_transaction_whose_keys_are_being_counted_holds_up_no_other_call() {
+    for is_counted in [true, false] {
+        let mut bench = Bench::open();
+        let (session, outcome) = (SESSION, Outcome::Txn { held: true, revision: Some(Revision(3)) });
+        // More than the window holds.
+        for sequence in 2..9 {
+            bench.session.call(
+                sequence as u32,
+                Operation::Txn { body: Txn::new().body() },
+                bench.now + ms(5_000),
+            );
+            bench.step();
+            let reply = Reply { session, sequence, slot: Slot(4), outcome };
+            bench.tell(
+                bench.home(),
+                if sequence == 2 { ToClient::Counting(reply) } else { ToClient::Replies(vec![reply]) },
+            );
+            assert_eq!(bench.ended().len(), usize::from(sequence > 2));
+        }
+        if is_counted {
+            bench.tell(
+                bench.home(),
+                ToClient::Done { session, sequence: 2, revision: Revision(3), steps: Vec::new() },
+            );
+        } else {
+            bench.now += ms(5_000);
+            bench.step();
+        }
+        let ended = bench.ended();
+        let [(2, Ok(At { value: Told::Committed(told), .. }))] = &ended[..] else { panic!("{ended:?}") };
+        assert_eq!((told.revision, told.seen.is_some()), (Some(Revision(3)), is_counted));
+    }
+}

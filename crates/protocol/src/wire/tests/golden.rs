@@ -78,6 +78,7 @@ fn kind(message: &Message) -> &'static str {
             ToClient::Formed { .. } => "formed",
             ToClient::Seen(_) => "seen",
             ToClient::Recalled(_) => "recalled",
+            ToClient::Counting(_) => "counting",
             ToClient::Done { .. } => "done",
             ToClient::Change { .. } => "changed",
             ToClient::Status { .. } => "status",
@@ -86,7 +87,7 @@ fn kind(message: &Message) -> &'static str {
 }
 
 /// Kinds of message.
-const KINDS: usize = 9 + 10 + 19 + 13;
+const KINDS: usize = 9 + 10 + 19 + 14;
 
 fn messages() -> Vec<Message> {
     let all = [

@@ -1,0 +1,249 @@
+//! Large deletes and leases: both engines sweep at random paces, beside a state that removes each
+//! key at once, as the first rules do. Nobody may see a difference.
+
+use std::ops::{Bound, ControlFlow};
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+use synod_engine::{Options, open};
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{BatchBuilder, Call, Command, Heading, Operation, Reply, Rules, SessionId};
+use synod_protocol::message::{Event, Keys, Place};
+use synod_protocol::txn::{Action, Done, Txn};
+use synod_protocol::{LeaseId, Revision, Slot, Value};
+use synod_store::past::Point;
+use synod_store::{
+    Change, Entry, MemoryStorage, Past, Record, Results, Snapshot, StateMachine, Storage, Witness,
+};
+
+use crate::support::{Random, seeds};
+
+const KEYS: u64 = 2_000;
+const OPTIONS: Options = Options { cache_bytes: 1 << 20, spill_bytes: 200_000, most_overlay_bytes: 1 << 20 };
+
+struct Side<S: Storage> {
+    machine: StateMachine<S>,
+    seen: Seen,
+}
+
+struct Seen {
+    past: Past,
+    /// For each sweep, whether a transaction waits for its number; and how many have counted.
+    sweeps: (Vec<bool>, usize),
+    deleted: u64,
+}
+
+impl Witness for Seen {
+    fn see(&mut self, change: Change<'_>) {
+        self.past.note(Entry::Change(change));
+    }
+
+    fn see_other(&mut self, entry: Entry<'_>) {
+        self.past.note(entry);
+    }
+
+    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
+        self.past.open_hole(keys.clone());
+        self.sweeps.0.push(step.is_some());
+        true
+    }
+
+    fn compact(&mut self, _revision: Revision) {}
+
+    fn awaits(&self, _session: SessionId) -> bool {
+        true
+    }
+
+    fn done(&mut self, results: Results) {
+        self.deleted += results
+            .steps
+            .iter()
+            .map(|step| if let Done::Deleted(count) = step { *count } else { 0 })
+            .sum::<u64>();
+    }
+}
+
+impl<S: Storage> Side<S> {
+    fn new(machine: StateMachine<S>) -> Side<S> {
+        let past = Past::new(Point::behind(Slot::ZERO, Revision::ZERO), 1 << 30);
+        Side { machine, seen: Seen { past, sweeps: Default::default(), deleted: 0 } }
+    }
+
+    fn apply(&mut self, batch: &Value, rules: Rules) -> Vec<Reply> {
+        let slot = self.machine.applied().next();
+        let value =
+            Heading { time_us: slot.0, rules }.before(std::slice::from_ref(batch), &mut BytesMut::new());
+        self.seen.past.begin(value.bytes());
+        let applied = self.machine.apply_before(slot, &value, &mut self.seen);
+        self.seen.past.end();
+        applied.replies
+    }
+
+    fn sweep(&mut self, parts: u64) {
+        let Seen { past, sweeps, deleted } = &mut self.seen;
+        for _ in 0..parts {
+            if let Some(count) = self.machine.sweep(200_000, &mut |change| past.fill_hole(change)) {
+                past.close_hole();
+                *deleted += count * u64::from(sweeps.0[sweeps.1]);
+                sweeps.1 += 1;
+            }
+        }
+    }
+
+    fn events(&self, keys: &Keys, after: Place) -> Option<Vec<Event>> {
+        let mut events = Vec::new();
+        let read = self.seen.past.changes_of(&mut keys.clone(), after, u64::MAX, &mut |_, change, _| {
+            events.push(change.to_event());
+            ControlFlow::Continue(())
+        });
+        read.ok().map(|_| events)
+    }
+
+    fn assert_like(&self, plain: &Side<MemoryStorage>, keys: &Keys, after: Place) {
+        let (ours, theirs) = (&self.machine, &plain.machine);
+        assert!(records(ours) == records(theirs), "S7: a sweep shows in the keys");
+        assert_eq!(ours.get(&keys.first), theirs.get(&keys.first));
+        assert_eq!(ours.leases().key_count(lease()), theirs.leases().key_count(lease()));
+        let events = self.events(keys, after);
+        assert!(
+            events.is_none() && !ours.storage().is_swept() || events == plain.events(keys, after),
+            "D18: a sweep shows in the past"
+        );
+    }
+
+    fn assert_ends_like(&self, plain: &Side<MemoryStorage>) {
+        assert_eq!(
+            (self.seen.deleted, self.machine.image().key_count()),
+            (plain.seen.deleted, plain.machine.image().key_count())
+        );
+        assert!(self.machine.leases() == plain.machine.leases());
+        let mut spot = (Slot::FIRST, 0);
+        while spot < plain.seen.past.present().spot {
+            let [ours, theirs] = [&self.seen, &plain.seen].map(|it| it.past.excerpt(spot, 9_000).unwrap());
+            assert!(ours == theirs, "I23: an archive depends on its learner at {spot:?}");
+            spot = ours.head.to.spot;
+        }
+    }
+}
+
+fn records<S: Storage>(machine: &StateMachine<S>) -> Vec<(Vec<u8>, Record)> {
+    let (mut all, mut first) = (Vec::new(), Bytes::new());
+    while let Some(passed) =
+        machine.storage().snapshot().slice(Bound::Excluded(&first), None, 30_000, |key, record| {
+            all.push((key.to_vec(), Record { lease: machine.leases().of(key), ..record.to_record() }));
+            ControlFlow::Continue(())
+        })
+    {
+        first = passed;
+    }
+    all
+}
+
+fn key(number: u64) -> Bytes {
+    format!("{number:04}").into()
+}
+
+fn lease() -> LeaseId {
+    LeaseId(std::num::NonZeroU64::MIN)
+}
+
+/// A range of about two thirds of the keys.
+fn range(random: &mut Random) -> Keys {
+    Keys {
+        first: key(random.below(KEYS / 2)),
+        end: random.below(KEYS / 2).checked_sub(200).map(|less| key(KEYS - less)),
+    }
+}
+
+fn operations(random: &mut Random) -> Vec<Operation<Bytes>> {
+    let txn = |steps: &[Action<Bytes>]| Operation::Txn {
+        body: steps.iter().cloned().fold(Txn::new(), Txn::then).body(),
+    };
+    match random.below(7) {
+        0 => vec![txn(&[
+            Action::Delete(range(random)),
+            Action::put("+", ""),
+            Action::Delete(Keys::prefix("1")),
+        ])],
+        1 => vec![txn(&[Action::Delete(range(random))])],
+        2 => vec![Operation::Revoke { lease: lease() }],
+        3 => (0..9).map(|_| Operation::Delete { key: key(random.below(KEYS)) }).collect(),
+        kind => {
+            let numbers = (random.below(300)..KEYS).step_by(if kind == 4 { 37 } else { 1 });
+            let put = |number| Action::Put {
+                key: key(number),
+                value: vec![7; 1_000].into(),
+                lease: (random.below(4) > 0).then(lease),
+            };
+            let puts: Vec<_> = numbers.map(put).collect();
+            [Operation::Grant { lease: lease(), ttl_ms: 9_000 }]
+                .into_iter()
+                .chain(puts.chunks(100).map(txn))
+                .collect()
+        }
+    }
+}
+
+#[test]
+fn s7_no_pace_of_sweeping_shows_in_keys_leases_or_the_past() {
+    for seed in seeds(2) {
+        println!("SYNOD_SEED={seed} replays it");
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sweeping-{}", std::process::id()));
+        let (mut random, limits) = (Random::new(seed), Limits::default());
+        let [mut plain, mut memory] =
+            [(); 2].map(|()| Side::new(StateMachine::new(limits, MemoryStorage::default())));
+        let mut disk = Side::new(open(&folder, limits, OPTIONS).unwrap());
+        let (session, mut sequences) = (SessionId { slot: Slot::FIRST, position: 1 }, 1..);
+        let (mut begun, mut afters) = (None, Vec::new());
+        for _ in 0..24 {
+            let mut batch = BatchBuilder::default();
+            batch.push(&Command::Open { nonce: 1 });
+            for (operation, sequence) in
+                (0..=random.below(3)).flat_map(|_| operations(&mut random)).zip(&mut sequences)
+            {
+                batch.push(&Command::Call(Call {
+                    session,
+                    sequence,
+                    lowest: sequence,
+                    operation: operation.borrowed(),
+                }));
+            }
+            afters.push(plain.machine.revision());
+            let batch = batch.finish().0;
+            let replies = plain.apply(&batch, Rules::FIRST);
+            assert!(
+                memory.apply(&batch, Rules::SECOND) == replies
+                    && disk.apply(&batch, Rules::SECOND) == replies,
+                "S7: a sweep shows in replies"
+            );
+            assert_eq!(memory.machine.chain(), disk.machine.chain(), "S7: a sweep shows in the chain");
+            memory.sweep(random.below(9).pow(2));
+            disk.sweep(random.below(9).pow(2));
+            // Some checkpoints find no room.
+            if let Some(image) = begun.take().filter(|_| random.below(3) > 0) {
+                disk.machine.storage().vault().keep(&image).unwrap();
+                disk.machine.storage().vault().compact().unwrap();
+                disk.machine.checkpointed();
+            }
+            begun = disk.machine.storage().is_swept().then(|| disk.machine.checkpoint());
+            let keys =
+                if random.below(2) == 0 { range(&mut random) } else { Keys::one(key(random.below(KEYS))) };
+            let after = Place { revision: afters[afters.len().saturating_sub(2)], more: random.below(1_500) };
+            memory.assert_like(&plain, &keys, after);
+            disk.assert_like(&plain, &keys, after);
+        }
+        assert!(!disk.seen.sweeps.0.is_empty(), "nothing was large");
+        memory.sweep(9_999);
+        disk.sweep(9_999);
+        memory.assert_ends_like(&plain);
+        disk.assert_ends_like(&plain);
+        let image = disk.machine.checkpoint();
+        disk.machine.storage().vault().keep(&image).unwrap();
+        drop((disk, image, begun));
+        assert!(
+            records(&open(&folder, limits, OPTIONS).unwrap()) == records(&plain.machine),
+            "S7: a sweep shows after a restart"
+        );
+        std::fs::remove_dir_all(folder).unwrap();
+    }
+}

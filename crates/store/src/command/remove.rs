@@ -1,0 +1,80 @@
+//! Removing many keys at one revision: those of a range, or of a lease.
+//!
+//! Under the second rules only the first keys are removed one by one, and go into the hash chain.
+//! The rest is [swept away](crate::sweeping) later.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use synod_protocol::command::Rules;
+use synod_protocol::message::Keys;
+use synod_protocol::{LeaseId, Revision};
+
+use super::State;
+use crate::storage::Storage;
+
+/// Keys that are removed one by one, and the bytes of a range's values. Part of the second rules.
+const FIRST_KEYS: usize = 512;
+const FIRST_BYTES: usize = 4 << 20;
+/// Keys whose removal leaves a stretch that is worth skipping.
+const MANY: u64 = 100;
+
+impl<S: Storage> State<'_, S> {
+    /// Removes the keys of a range. Returns how many there were, but for those that the witness
+    /// counts later for `step`.
+    pub(super) fn remove_range(&mut self, keys: Keys<&[u8]>, revision: Revision, step: Option<usize>) -> u64 {
+        let (mut first, mut bytes, mut rest) = (Vec::new(), 0, None);
+        let _stopped = self.each(&keys, &mut |key, record| {
+            let key = Bytes::copy_from_slice(key);
+            if self.rules >= Rules::SECOND && (first.len() == FIRST_KEYS || bytes >= FIRST_BYTES) {
+                rest = Some(Keys { first: key, end: keys.end.map(Bytes::copy_from_slice) });
+                return ControlFlow::Break(());
+            }
+            bytes += record.value.len();
+            first.push(key);
+            ControlFlow::Continue(())
+        });
+        let count = first.iter().filter(|key| self.remove(key, revision)).count() as u64;
+        let count = count + rest.map_or(0, |rest| self.remove_rest(rest, None, revision, step));
+        if count >= MANY {
+            self.storage.emptied(keys);
+        }
+        count
+    }
+
+    /// Removes the keys of a lease. Returns whether it had any.
+    pub(super) fn remove_attached(&mut self, lease: LeaseId, revision: Revision) -> bool {
+        let most = if self.rules >= Rules::SECOND { FIRST_KEYS } else { usize::MAX };
+        let mut keys = self.leases.keys_of(lease, Bytes::new());
+        let first: Vec<Bytes> = keys.by_ref().take(most).cloned().collect();
+        let rest = keys.next().map(move |next| Keys {
+            first: next.clone(),
+            end: Keys::one(keys.last().unwrap_or(next).clone()).end,
+        });
+        for key in &first {
+            self.remove(key, revision);
+        }
+        if let Some(rest) = rest {
+            self.remove_rest(rest, Some(lease), revision, None);
+        }
+        !first.is_empty()
+    }
+
+    /// Returns how many keys were swept away here, for a witness that doesn't sweep.
+    fn remove_rest(
+        &mut self,
+        keys: Keys,
+        lease: Option<LeaseId>,
+        revision: Revision,
+        step: Option<usize>,
+    ) -> u64 {
+        let (is_later, mut count) = (self.witness.sweeps(&keys, step), 0);
+        self.storage.veil(keys, lease, revision, self.leases);
+        while !is_later && !self.storage.is_swept() {
+            let counted =
+                self.storage.sweep(FIRST_BYTES as u64, self.leases, &mut |change| self.witness.see(change));
+            count = counted.unwrap_or(count);
+        }
+        count
+    }
+}
