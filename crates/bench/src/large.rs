@@ -39,7 +39,7 @@ const LEASED: usize = 100_000;
 pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, folder: &Path) -> Result<()> {
     ensure!(case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
     ensure!(
-        most_bytes(&case) >= 100_000_000 && case.keys >= 100_000,
+        most_bytes(&case) >= 200_000_000 && case.keys >= 100_000,
         "too little data: try --keys 3000000 --value-bytes 1000"
     );
     case.shape.engine = Engine::Disk;

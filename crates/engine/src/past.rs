@@ -160,7 +160,7 @@ impl<D: Disk + Clone + Send + Sync> Shelf for PastFiles<D> {
     }
 
     fn is_behind(&self) -> bool {
-        lock(&self.kept).waiting_bytes > WAITING_BYTES / 8
+        lock(&self.kept).waiting_bytes > 4 * WRITE_BYTES
     }
 
     fn clear(&self) {

@@ -11,6 +11,8 @@ const FROM_MEMORY: Duration = Duration::from_micros(60);
 /// Most threads that read beside the caller, and the reads that are worth one of them.
 const READERS: usize = 7;
 const READS_EACH: usize = 4;
+/// Bytes of stack for each of them.
+const STACK_BYTES: usize = 512 << 10;
 /// Fewer bytes are freed in no time.
 const MUCH_BYTES: u64 = 8 << 20;
 
@@ -32,7 +34,9 @@ pub(crate) fn read_together<T: Send + Sync>(keys: &[&[u8]], read: impl Fn(&[u8])
         while let Some(left) = read_next() {
             let wanted = if began.elapsed() > FROM_MEMORY { 2 * readers + 1 } else { 0 };
             while readers < wanted.min(READERS).min(left / READS_EACH) {
-                let _tried = thread::Builder::new().spawn_scoped(scope, || while read_next().is_some() {});
+                let _tried = thread::Builder::new()
+                    .stack_size(STACK_BYTES)
+                    .spawn_scoped(scope, || while read_next().is_some() {});
                 readers += 1;
             }
             began = Instant::now();

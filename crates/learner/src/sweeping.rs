@@ -17,7 +17,7 @@ use crate::{Learner, Out, Timer};
 pub(crate) const HELD_BACK_BYTES: u64 = 48 << 20;
 /// Milliseconds between two parts, and the same while the disk lags behind with the past.
 const PAUSE_MS: u64 = 1;
-const LONG_PAUSE_MS: u64 = 30;
+const LONG_PAUSE_MS: u64 = 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sweeper {
@@ -94,7 +94,8 @@ impl<S: Storage> Learner<S> {
     pub(crate) fn on_removed_timer(&mut self, effects: &mut Out) {
         self.sweeper.is_timer_set = false;
         let past = &mut self.watching.past;
-        let most_bytes = self.state.config.tuning.chunk_bytes / 2 + past.held_back_bytes() / 8;
+        let more_bytes = if past.is_ahead_of_shelf() { 0 } else { past.held_back_bytes() / 8 };
+        let most_bytes = self.state.config.tuning.chunk_bytes / 2 + more_bytes;
         if let Some(count) = self.state.machine.sweep(most_bytes, &mut |change| past.fill_hole(change)) {
             past.close_hole();
             if let Some(results) = self.sweeper.on_counted(count) {

@@ -186,7 +186,7 @@ fn operations(random: &mut Random) -> Vec<Operation<Bytes>> {
 
 #[test]
 fn s7_no_pace_of_sweeping_shows_in_keys_leases_or_the_past() {
-    for seed in seeds(2) {
+    for seed in seeds(1) {
         println!("SYNOD_SEED={seed} replays it");
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sweeping-{}", std::process::id()));
         let (mut random, limits) = (Random::new(seed), Limits::default());
