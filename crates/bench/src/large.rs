@@ -126,12 +126,16 @@ async fn remove(
 ) -> Result<()> {
     let keys = Keys::range(load::key(numbers.start), load::key(numbers.end));
     let delete = async {
-        let seen = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value.seen;
-        ensure!(
-            seen.is_some_and(|seen| seen.steps == [Done::Deleted(numbers.len() as u64)]),
-            "the delete hasn't told the number of its keys"
-        );
-        Ok(())
+        let done = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value;
+        match done.seen {
+            Some(seen) => {
+                ensure!(seen.steps == [Done::Deleted(numbers.len() as u64)], "a wrong number: {seen:?}")
+            }
+            None => println!("the client has left its learner, so it isn't told the number of keys"),
+        }
+        // It is over when a watch hears of the last key.
+        let before = Revision(done.revision.context("nothing was deleted")?.0 - 1);
+        Ok(client.watch(Keys::one(load::key(numbers.end - 1))).after(before).next().await?)
     };
     noticed(&format!("delete {}", numbers.len()), others, delete).await?;
     noticed("list of those", others, async { Ok(client.list(keys).limit(1).next().await?) }).await?;
