@@ -4,6 +4,7 @@
 //! (S9). A hash chain shows the first slot at which two learners differ. Keys are in a [`Storage`],
 //! in memory or on disk. An [`Image`] is the whole state at one slot. Its chunks go into
 //! checkpoints, snapshot transfers and backups, and a [`Builder`] builds the state from them again.
+//! The keys of a large delete are hidden at once, and freed in parts ([`Sweeping`]).
 //! The result of a command depends only on the log and on
 //! [`Limits`](synod_protocol::cluster::Limits), which are fixed at formation: not on clocks, flags
 //! or random numbers. Absent on purpose: consensus, messages, files, and the clocks that find idle

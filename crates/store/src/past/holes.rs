@@ -1,7 +1,7 @@
 //! Room in the past for removed keys that are [swept away](crate::Sweeping) later.
 //!
 //! Their entries come late, but stand in their slot, so all learners have the same past. The pages
-//! behind a hole wait in memory. Readers of other keys go past the hole; its own keys' readers wait.
+//! behind a hole wait in memory. Readers of other keys go past the hole.
 
 use std::collections::VecDeque;
 
