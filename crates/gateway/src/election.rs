@@ -64,7 +64,7 @@ impl Gateway {
         leader: Option<&LeaderKey>,
         action: impl FnOnce(&LeaderKey) -> Action<bytes::Bytes>,
     ) -> Result<(Option<ResponseHeader>, bool), Failed> {
-        let leader = leader.ok_or_else(|| Failed::invalid("\"leader\" field must be provided"))?;
+        let leader = leader.ok_or_else(|| Failed(Status::unknown("\"leader\" field must be provided")))?;
         let made = Test::Created(Is::Equal, named(leader.rev).unwrap_or_default());
         let txn = Txn::new().when(Keys::one(leader.key.clone()), made).then(action(leader));
         let Committed { held, revision, .. } = self.client.txn(txn).await?.value;

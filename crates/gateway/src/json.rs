@@ -147,7 +147,7 @@ async fn call_in_json(
     }
     let mut bytes = BytesMut::from(&body.to_bytes()[..]);
     let message = grpc::take(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
-    Ok(told(&read(&method.output(), message)?))
+    Ok(told(read(&method.output(), message)?))
 }
 
 /// Writes a long range while it is read. If that fails, the connection ends within the answer.
@@ -158,19 +158,16 @@ async fn range_in_json(
 ) -> Result<Response<Body>, Status> {
     gateway.needs_leader(request.headers())?;
     let (first, rest) = gateway.begin_range(Asked::new(request.into(), MOST_BYTES).one().await?).await?;
-    let Some(rest) = rest else { return Ok(told(&read(&kind, first.encode_to_vec().into())?)) };
+    let Some(rest) = rest else { return Ok(told(read(&kind, first.encode_to_vec().into())?)) };
     let key = MESSAGES.get_message_by_name("etcdserverpb.KeyValue").expect("it is described");
     let mut before = "{\"kvs\":[";
     let texts = stream::iter([Ok(first)]).chain(rest.stream()).map(move |piece| {
         let (mut piece, mut text): (RangeResponse, _) = (piece?, String::new());
         for kv in piece.kvs.drain(..) {
-            text.extend([
-                std::mem::replace(&mut before, ","),
-                &read(&key, kv.encode_to_vec().into())?.to_string(),
-            ]);
+            text.extend([std::mem::replace(&mut before, ","), &read(&key, kv.encode_to_vec().into())?]);
         }
         if piece.header.is_some() {
-            text += &read(&kind, piece.encode_to_vec().into())?.to_string().replacen('{', "],", 1);
+            text += &read(&kind, piece.encode_to_vec().into())?.replacen('{', "],", 1);
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
     });
@@ -194,12 +191,16 @@ fn written(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     Ok(frames.freeze())
 }
 
-fn read(kind: &MessageDescriptor, message: Bytes) -> Result<Value, Status> {
+/// A message in JSON. Its fields come in etcd's order: scripts search the text.
+fn read(kind: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
     let message = DynamicMessage::decode(kind.clone(), message);
     let message = message.map_err(|error| Status::internal(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let json = message.serialize_with_options(serde_json::value::Serializer, &options);
-    json.map_err(|error| Status::internal(error.to_string()))
+    let mut json = serde_json::Serializer::new(Vec::new());
+    message
+        .serialize_with_options(&mut json, &options)
+        .map_err(|error| Status::internal(error.to_string()))?;
+    Ok(String::from_utf8(json.into_inner()).expect("JSON is text"))
 }
 
 /// Each message on a line, as it comes.
@@ -214,8 +215,8 @@ fn stream_in_json(answer: Response<Body>, kind: MessageDescriptor) -> Response<B
             }
             if let Some(message) = grpc::take(&mut bytes) {
                 let json = match read(&kind, message) {
-                    Ok(result) => json!({"result": result}),
-                    Err(status) => json!({"error": in_stream(&status)}),
+                    Ok(result) => format!(r#"{{"result":{result}}}"#),
+                    Err(status) => json!({"error": in_stream(&status)}).to_string(),
                 };
                 return Some((line(&json), Some((body, bytes, kind, ended))));
             }
@@ -231,7 +232,7 @@ fn stream_in_json(answer: Response<Body>, kind: MessageDescriptor) -> Response<B
     respond(StatusCode::OK, "application/json", Body::new(StreamBody::new(lines)))
 }
 
-fn line(json: &Value) -> Result<Frame<Bytes>, Status> {
+fn line(json: &impl std::fmt::Display) -> Result<Frame<Bytes>, Status> {
     Ok(Frame::data(format!("{json}\n").into()))
 }
 
@@ -247,9 +248,9 @@ fn in_stream(status: &Status) -> Value {
 }
 
 pub(crate) fn failed(status: &Status) -> Response<Body> {
-    let (text, code) = (status.message(), i32::from(status.code()));
-    let json = json!({"error": text, "code": code, "message": text});
-    plain(http_code(status.code()), "application/json", json.to_string())
+    let (text, code) = (json!(status.message()), i32::from(status.code()));
+    let json = format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#);
+    plain(http_code(status.code()), "application/json", json)
 }
 
 fn http_code(code: Code) -> StatusCode {
@@ -270,8 +271,8 @@ fn http_code(code: Code) -> StatusCode {
     }
 }
 
-fn told(json: &Value) -> Response<Body> {
-    plain(StatusCode::OK, "application/json", json.to_string())
+fn told(json: String) -> Response<Body> {
+    plain(StatusCode::OK, "application/json", json)
 }
 
 pub(crate) fn plain(code: StatusCode, kind: &'static str, text: String) -> Response<Body> {

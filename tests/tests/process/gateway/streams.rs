@@ -152,6 +152,10 @@ async fn it_answers_as_the_newest_etcd_and_as_kubernetes_expects() {
     }
     let sorted = gateway.open("kv/rangestream", json!({"key": "a", "sort_order": 2})).next().unwrap();
     assert_eq!(sorted["error"]["message"], "RangeStream does not support custom sort orders");
+    let text = ureq::post(format!("http://{}/v3/kv/range", gateway.address())).send(r#"{"key":"YQ=="}"#);
+    let text = text.unwrap().body_mut().read_to_string().unwrap();
+    assert!(text.starts_with(r#"{"header":"#) && text.ends_with(r#""version":"3"}],"count":"1"}"#), "{text}");
+    assert_eq!(gateway.ask("election/resign", json!({}))["code"], 2);
     let [root, ..] = super::random::log_in(&gateway);
     for call in ["lease/leases", "lease/timetolive", "maintenance/status", "cluster/member/list"] {
         assert_eq!(gateway.ask(call, json!({}))["message"], "etcdserver: user name is empty", "{call}");
