@@ -77,7 +77,9 @@ async fn who_is_not_in_the_cluster_file_has_one_connection_and_ends_no_other() {
         drop(first);
         assert_eq!(acceptor.sees().await, Seen::Link(name, false));
         // The task that read from the connection frees its place a little later.
+        let began = std::time::Instant::now();
         while world.call(world.own(name, None), A1).await.is_err() {
+            assert!(began.elapsed() < PATIENCE, "the name {name} stays taken");
             tokio::task::yield_now().await;
         }
         assert_eq!(acceptor.sees().await, Seen::Link(name, true));

@@ -30,6 +30,7 @@ fn chunks(mut make: impl FnMut(&Cursor) -> Chunk) -> Vec<Bytes> {
     while let Some(cursor) = at {
         let Chunk { bytes, next } = make(&cursor);
         assert!(next.as_ref().is_none_or(|next| *next > cursor && next.items() > cursor.items()));
+        assert!(chunks.len() < 100_000, "I10: the chunks don't end");
         chunks.push(bytes);
         at = next;
     }

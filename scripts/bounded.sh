@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Cargo runs programs through this (.cargo/config.toml). A program of tests gets limits of time and memory, so that a
+# test which fails can't run for ever or stop the machine. SYNOD_TEST_MINUTES sets another time; 0 is no limit.
+case $1 in
+*/deps/process-* | */deps/synod_model-* | */deps/simulation-* | */deps/synod_view-*) minutes=20 gibibytes=8 ;;
+*/deps/*) minutes=5 gibibytes=4 ;;
+*) exec "$@" ;;
+esac
+minutes=${SYNOD_TEST_MINUTES:-$minutes}
+unset SYNOD_TEST_MINUTES
+# This fails only where the limit is lower already.
+ulimit -S -d $((gibibytes << 20)) 2>/dev/null
+timeout --foreground --kill-after 10 "${minutes}m" "$@"
+code=$?
+[ $code != 124 ] || echo "${1##*/} was ended after $minutes minutes: a test hangs, or needs more SYNOD_TEST_MINUTES" >&2
+exit $code
