@@ -1,6 +1,5 @@
 //! Leases.
 
-use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -84,24 +83,18 @@ impl Gateway {
         Ok(LeaseLeasesResponse { header: self.header(self.now().await?), leases })
     }
 
-    /// Renews leases. `known` has the time to live of those that were renewed before.
-    async fn renew(
-        &self,
-        asked: Vec<LeaseKeepAliveRequest>,
-        known: &mut HashMap<LeaseId, i64>,
-    ) -> Result<Vec<LeaseKeepAliveResponse>, Failed> {
+    /// Renews leases. Their times aren't remembered: a number may be granted anew with another.
+    async fn renew(&self, asked: Vec<LeaseKeepAliveRequest>) -> Result<Vec<LeaseKeepAliveResponse>, Failed> {
         let leases: Vec<LeaseId> = asked.iter().filter_map(|request| lease(request.id)).collect();
-        let gone = self.client.renew(&leases).await?;
-        known.retain(|lease, _| !gone.contains(lease));
-        let new = leases.iter().filter(|id| !known.contains_key(id) && !gone.contains(id));
-        let new = try_join_all(new.map(|id| self.client.granted(*id))).await?;
-        known.extend(new.into_iter().flatten().map(|granted| (granted.lease, seconds(granted.ttl_ms))));
-        let header = self.header(self.now().await?);
-        let answer = |LeaseKeepAliveRequest { id }| {
-            let ttl = lease(id).and_then(|lease| known.get(&lease)).copied().unwrap_or(0);
-            LeaseKeepAliveResponse { header, id, ttl }
-        };
-        Ok(asked.into_iter().map(answer).collect())
+        let gone = &self.client.renew(&leases).await?;
+        let times = try_join_all(asked.iter().map(|request| async move {
+            let Some(id) = lease(request.id).filter(|id| !gone.contains(id)) else { return Ok(0) };
+            Ok(self.client.granted(id).await?.map_or(0, |granted| seconds(granted.ttl_ms)))
+        }));
+        let (times, now) = futures::future::try_join(times, self.now()).await?;
+        let header = self.header(now);
+        let answer = |(LeaseKeepAliveRequest { id }, ttl)| LeaseKeepAliveResponse { header, id, ttl };
+        Ok(asked.into_iter().zip(times).map(answer).collect())
     }
 }
 
@@ -110,14 +103,14 @@ pub(crate) fn keep_alive(
     gateway: Arc<Gateway>,
     requests: Requests<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
-    let begun = (gateway, requests.ready_chunks(TOGETHER), HashMap::new());
-    let answers = futures::stream::unfold(begun, |(gateway, mut requests, mut known)| async {
+    let begun = (gateway, requests.ready_chunks(TOGETHER));
+    let answers = futures::stream::unfold(begun, |(gateway, mut requests)| async {
         let asked = requests.next().await?.into_iter().filter_map(Result::ok).collect();
-        let answers = match gateway.renew(asked, &mut known).await {
+        let answers = match gateway.renew(asked).await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
             Err(Failed(status)) => vec![Err(status)],
         };
-        Some((futures::stream::iter(answers), (gateway, requests, known)))
+        Some((futures::stream::iter(answers), (gateway, requests)))
     });
     answers.flatten()
 }
