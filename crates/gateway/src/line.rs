@@ -53,8 +53,12 @@ impl Gateway {
             Some(id) => id,
             None => self.client.grant(UNNAMED).await?,
         };
-        let turn = self.client.line(name).enter(id, value).await?;
-        let mut unheard = Unheard { client: self.client.clone(), key: Some(turn.key.clone()) };
+        let line = self.client.line(name);
+        // The client may go before the cluster has said that the place is made.
+        let mut unheard = Unheard { client: self.client.clone(), key: Some(line.key(id)) };
+        let entered = line.enter(id, value).await;
+        unheard.key.take_if(|_| matches!(entered, Err(CallError::Failed(_))));
+        let turn = entered?;
         turn.first().await?;
         unheard.key = None;
         Ok((turn, id))

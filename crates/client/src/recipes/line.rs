@@ -94,9 +94,14 @@ impl Line {
         Ok(Held { turn, lease })
     }
 
+    /// The key of this lease's place, whether it has one or not.
+    pub fn key(&self, lease: LeaseId) -> Bytes {
+        [&self.prefix[..], lease.to_string().as_bytes()].concat().into()
+    }
+
     /// Goes to the end of the line, unless this lease has a place in it.
     pub async fn enter(&self, lease: LeaseId, value: impl Into<Bytes>) -> Result<Turn, CallError> {
-        let key = Bytes::from([&self.prefix[..], lease.to_string().as_bytes()].concat());
+        let key = self.key(lease);
         let put = Action::Put { key: key.clone(), value: value.into(), lease: Some(lease) };
         let txn = Txn::new().when(Keys::one(key.clone()), Test::ABSENT).then(put);
         let made = match self.client.txn(txn).await?.value.revision {
