@@ -132,7 +132,7 @@ pub struct Observer {
 
 impl Observer {
     /// The leader, as soon as it is another one than was told last. Leaders that led only for a
-    /// moment may be left out.
+    /// moment may be left out. Nothing is lost if its future is dropped before.
     pub async fn next(&mut self) -> Result<Leader, CallError> {
         self.next_place().await.map(Leader::from)
     }
@@ -141,7 +141,10 @@ impl Observer {
     pub async fn next_place(&mut self) -> Result<Found, CallError> {
         loop {
             if let Some(watch) = &mut self.watch {
-                watch.next().await?;
+                let changed = watch.next().await;
+                // If this call is left or fails from here on, the next one looks at the line first.
+                self.watch = None;
+                changed?;
             }
             let (leader, revision) = self.line.leader().await?;
             self.watch = Some(self.line.client.watch(self.line.keys()).after(revision));
