@@ -233,7 +233,9 @@ impl Client {
     pub async fn leases(&self) -> Result<Vec<Granted>, CallError> {
         let mut all: Vec<Granted> = Vec::new();
         loop {
-            let first = all.last().map_or(0, |last| last.lease.0.get() + 1);
+            let Some(first) = all.last().map_or(Some(0), |last| last.lease.0.get().checked_add(1)) else {
+                return Ok(all);
+            };
             let some = self.leases_in(Keys { first: number(first), end: None }).await?;
             if some.is_empty() {
                 return Ok(all);
