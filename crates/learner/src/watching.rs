@@ -31,7 +31,7 @@ use crate::sweeping::Sweeper;
 use crate::{Learner, Out};
 use waiting::{Asked, Waiting};
 
-/// Bytes of changes that are looked through for one question. No answer has more.
+/// Most bytes of changes that are looked through for one question. No answer has more.
 const LOOKED_THROUGH: u64 = 4 << 20;
 /// Chunks in one answer. A watcher that is behind must get more in a turn than writers add.
 const CHUNKS: u64 = 4;
@@ -152,10 +152,11 @@ impl Watching {
         let quiet = quiet_until(&self.past, keys, after.revision, state);
         let from = after.max(behind(quiet));
         changes.upto = after;
-        let upto = self.past.changes_of(&mut keys.clone(), from, LOOKED_THROUGH, &mut |_, change, _| {
-            changes.take(change, &mut None);
-            if changes.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
+        let upto =
+            self.past.changes_of(&mut keys.clone(), from, looked_through(state), &mut |_, change, _| {
+                changes.take(change, &mut None);
+                if changes.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
         let is_quiet = changes.events.is_empty() && upto == state.machine.revision();
         Ok((!is_quiet).then(|| changes.sight(upto)))
     }
@@ -265,6 +266,11 @@ pub(crate) fn quiet_until<S: Storage>(
     key.map_or(after, |key| past.quiet_until(key, modified(key), after))
 }
 
+/// Bytes of changes that are looked through for one question. Tests draw it small.
+fn looked_through<S: Storage>(state: &State<S>) -> u64 {
+    (CHUNKS * state.config.tuning.chunk_bytes).min(LOOKED_THROUGH)
+}
+
 /// What a watch of these keys needs. That may change while it waits.
 fn needs(keys: &Keys) -> [Need<'_>; 1] {
     [Need::Keys(keys.borrowed(), Access::Read)]
@@ -290,7 +296,7 @@ struct Changes {
 
 impl Changes {
     fn new<S: Storage>(after: Place, state: &State<S>) -> Changes {
-        let most_bytes = (CHUNKS * state.config.tuning.chunk_bytes).min(LOOKED_THROUGH);
+        let most_bytes = looked_through(state);
         Changes {
             after,
             events: Vec::new(),

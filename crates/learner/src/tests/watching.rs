@@ -102,6 +102,32 @@ fn d21_who_has_heard_more_elsewhere_is_told_nothing_twice() {
 }
 
 #[test]
+fn d18_a_watcher_far_behind_misses_nothing_where_a_search_ends() {
+    let mut in_vain = 0;
+    for seed in 0..40 {
+        let mut random = Random::new(seed);
+        let mut driver = Driver::tuned(|tuning| tuning.chunk_bytes = 1 + random.below(200));
+        let (session, mut expected) = (driver.open(1), Vec::new());
+        for revision in 1..=100 {
+            let is_watched = revision == 100 || random.below(6) == 0;
+            put_next(&mut driver, session, revision, if is_watched { "a" } else { "b" });
+            expected.extend(is_watched.then(|| ("a".to_string(), revision)));
+        }
+        for keys in [Keys::one("a"), Keys::prefix("a")] {
+            let (mut heard, mut after) = (Vec::new(), place(0));
+            while after < place(100) {
+                let (told, upto) = changes(&sights(&driver.hear(C7, watch(1, keys.clone(), after)), C7)[0].1);
+                assert!(upto > after, "seed {seed}: it stands still");
+                (after, in_vain) = (upto, in_vain + u32::from(told.is_empty()));
+                heard.extend(told);
+            }
+            assert_eq!(heard, expected, "D18: seed {seed}");
+        }
+    }
+    assert!(in_vain > 0, "no search has reached its limit");
+}
+
+#[test]
 fn d9_what_is_forgotten_is_not_passed_over() {
     let mut driver = Driver::tuned(|tuning| tuning.history_bytes = 1);
     let session = driver.open(1);

@@ -9,7 +9,7 @@ use synod_protocol::{ClientId, Revision};
 use synod_store::past::Unread;
 use synod_store::{Need, Storage};
 
-use super::{LOOKED_THROUGH, behind, quiet_until};
+use super::{behind, looked_through, quiet_until};
 use crate::clients::answers;
 use crate::{Learner, Out};
 
@@ -56,7 +56,7 @@ impl<S: Storage> Learner<S> {
         let upto = self.past().changes_of(
             &mut key.clone(),
             behind(quiet),
-            LOOKED_THROUGH,
+            looked_through(&self.state),
             &mut |time_us, change, _| {
                 bytes += change.bytes();
                 if bytes > most_bytes && !events.is_empty() {

@@ -7,6 +7,7 @@
 mod exactly_once;
 mod image;
 mod leases;
+mod limits;
 mod memory;
 mod past;
 mod rights;
