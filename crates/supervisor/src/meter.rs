@@ -36,6 +36,56 @@ impl Size {
     }
 }
 
+/// All that one process holds of the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holdings {
+    /// Resident memory, in bytes.
+    pub memory_bytes: u64,
+    /// Size of its directory, in bytes.
+    pub disk_bytes: u64,
+    /// Files in its directory and below.
+    pub files: u64,
+    /// Descriptors that are no sockets.
+    pub open_files: u64,
+    /// Open sockets.
+    pub sockets: u64,
+    /// Threads.
+    pub threads: u64,
+}
+
+impl Holdings {
+    /// Counts them. What is gone counts as 0.
+    pub fn of(pid: u32, directory: &Path) -> Holdings {
+        let listed = |what| std::fs::read_dir(format!("/proc/{pid}/{what}")).into_iter().flatten().flatten();
+        let open = Vec::from_iter(listed("fd").filter_map(|entry| entry.path().read_link().ok()));
+        let sockets = open.iter().filter(|path| path.to_string_lossy().starts_with("socket:")).count() as u64;
+        let lengths = lengths(directory);
+        Holdings {
+            memory_bytes: resident_bytes(pid),
+            disk_bytes: lengths.iter().sum(),
+            files: lengths.len() as u64,
+            open_files: open.len() as u64 - sockets,
+            sockets,
+            threads: listed("task").count() as u64,
+        }
+    }
+
+    /// What it has too much of, such as "70 files, more than 60".
+    pub fn beyond(&self, most: &Holdings) -> impl Iterator<Item = String> {
+        let all = [
+            ("bytes in memory", self.memory_bytes, most.memory_bytes),
+            ("bytes on disk", self.disk_bytes, most.disk_bytes),
+            ("files", self.files, most.files),
+            ("open files", self.open_files, most.open_files),
+            ("sockets", self.sockets, most.sockets),
+            ("threads", self.threads, most.threads),
+        ];
+        all.into_iter()
+            .filter(|(_, has, most)| has > most)
+            .map(|(what, has, most)| format!("{has} {what}, more than {most}"))
+    }
+}
+
 /// Limits for each kind of process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
@@ -72,8 +122,10 @@ impl Meter {
         let mut largest: BTreeMap<Kind, Size> = BTreeMap::new();
         for node in fleet.nodes().collect::<Vec<_>>() {
             let memory_bytes = fleet.pid(node).map_or(0, resident_bytes);
-            let size =
-                Size { memory_bytes, disk_bytes: directory_bytes(&self.data_dir.join(node.to_string())) };
+            let size = Size {
+                memory_bytes,
+                disk_bytes: lengths(&self.data_dir.join(node.to_string())).iter().sum(),
+            };
             let peak = self.peaks.entry(node).or_default();
             *peak = peak.max(size);
             if let Some(kind) = Kind::of(node) {
@@ -121,17 +173,14 @@ fn resident_bytes(pid: u32) -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-/// Length in bytes of all files in a directory and below, without those that vanish meanwhile.
-fn directory_bytes(directory: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
-    entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-            Ok(metadata) => metadata.len(),
-            Err(_) => 0,
-        })
-        .sum()
+/// Length in bytes of each file in a directory and below, without those that vanish meanwhile.
+fn lengths(directory: &Path) -> Vec<u64> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    Vec::from_iter(entries.flat_map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => lengths(&entry.path()),
+        Ok(metadata) => vec![metadata.len()],
+        Err(_) => Vec::new(),
+    }))
 }
 
 #[cfg(test)]
@@ -159,6 +208,9 @@ mod tests {
     fn this_process_has_memory_and_one_that_is_gone_has_none() {
         assert!(resident_bytes(std::process::id()) > 100_000);
         assert_eq!(resident_bytes(u32::MAX), 0);
-        assert!(directory_bytes(Path::new(env!("CARGO_MANIFEST_DIR"))) > 10_000);
+        let _socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let own = Holdings::of(std::process::id(), Path::new(env!("CARGO_MANIFEST_DIR")));
+        assert_eq!(own.beyond(&Holdings::of(u32::MAX, Path::new(""))).count(), 6, "{own:?}");
+        assert_eq!(own.beyond(&own).count(), 0);
     }
 }

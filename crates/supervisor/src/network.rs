@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use synod_protocol::NodeId;
+use synod_protocol::{Cluster, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
@@ -100,6 +100,14 @@ impl Network {
     /// The address at which `from` dials `to`; `None` without such a link.
     pub fn address(&self, from: NodeId, to: NodeId) -> Option<SocketAddr> {
         self.0.addresses.get(&(from, to)).copied()
+    }
+
+    /// The text of the cluster's file for `from`: the others are behind their proxies.
+    pub fn view(&self, from: NodeId, cluster: &Cluster, text: &str) -> String {
+        let proxies = cluster.nodes().filter_map(|(to, address)| Some((address, self.address(from, to)?)));
+        proxies.fold(text.into(), |text, (address, proxy)| {
+            text.replace(&format!("\"{address}\""), &format!("\"{proxy}\""))
+        })
     }
 
     /// All nodes that have links.

@@ -5,6 +5,7 @@
 //! process serves and every session is answered again. All calls of a round are checked together at
 //! the end of the next round (`book`). The first error ends the torture, and leaves everything in
 //! place. Memory and disk stay limited however long it goes on: keys are deleted, and logs cut.
+//! In the end, each process must have given back what it took (`kept`).
 //!
 //! Processes dial each other through the proxies of [`crate::network`]: each has a cluster file of
 //! its own. Small tuning values make rare events frequent: checkpoints, new segments, snapshots
@@ -12,6 +13,7 @@
 
 mod book;
 mod draw;
+mod kept;
 mod kinds;
 mod load;
 mod report;
@@ -40,8 +42,14 @@ use scene::Scene;
 /// Number of hosts with clients.
 const HOSTS: u64 = 4;
 /// Small values, so that every round has checkpoints, new segments and slow transfers.
-const TUNING: [&str; 4] =
-    ["checkpoint_bytes=4194304", "pin_bytes=16777216", "segment_bytes=1048576", "join_bytes_per_s=1048576"];
+const TUNING: [&str; 6] = [
+    "checkpoint_bytes=4194304",
+    "pin_bytes=16777216",
+    "segment_bytes=1048576",
+    "join_bytes_per_s=1048576",
+    "history_bytes=4194304",
+    "session_ttl_ms=10000",
+];
 
 /// Settings of a torture.
 #[derive(Clone, Debug)]
@@ -124,13 +132,7 @@ impl View<'_> {
 
     /// The cluster file for `from`: its own address is where it listens.
     fn text(&self, from: NodeId) -> String {
-        let mut text = self.text.clone();
-        for (to, address) in self.layout.cluster.nodes() {
-            if let Some(proxy) = self.network.address(from, to) {
-                text = text.replace(&format!("\"{address}\""), &format!("\"{proxy}\""));
-            }
-        }
-        text
+        self.network.view(from, &self.layout.cluster, &self.text)
     }
 
     fn cluster(&self, from: NodeId) -> Result<Cluster> {

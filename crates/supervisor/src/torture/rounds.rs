@@ -137,7 +137,7 @@ impl Rounds {
     }
 
     /// After the last round: checks the calls of the last two rounds, and that all learners have
-    /// the same, empty state.
+    /// the same, empty state, and that nothing else is kept.
     async fn last_look(&mut self) {
         self.load.stop().await;
         let last = self.load.turn_page();
@@ -145,6 +145,9 @@ impl Rounds {
             self.check(book).await;
         }
         self.load.end().await;
+        for kept in super::kept::for_good(&self.scene).await {
+            self.fail(self.round, &format!("all clients have gone, but {kept}"));
+        }
         let Some(learners) = self.scene.session.level_learners(PATIENCE).await else {
             return self.fail(self.round, "the learners didn't reach the same slot");
         };
