@@ -10,18 +10,25 @@ use std::sync::OnceLock;
 
 /// Directory of the programs.
 pub fn bin_dir() -> &'static Path {
-    &built().0
+    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+    FOLDER.get_or_init(|| {
+        // `synod-mutants` has built them, with its switches.
+        if std::env::var_os("SYNOD_BUILT").is_none() {
+            built();
+        }
+        own_folder()
+    })
 }
 
-/// Directory of the programs, and cargo's JSON line about each thing that it has built.
-fn built() -> &'static (PathBuf, String) {
-    static BUILT: OnceLock<(PathBuf, String)> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let own = std::env::current_exe().unwrap();
-        let folder = own.ancestors().nth(2).expect("tests lie in <target>/<profile>/deps").to_path_buf();
-        let lines = build(&folder);
-        (folder, lines)
-    })
+fn own_folder() -> PathBuf {
+    let own = std::env::current_exe().unwrap();
+    own.ancestors().nth(2).expect("tests lie in <target>/<profile>/deps").into()
+}
+
+/// Cargo's JSON line about each thing that it has built.
+fn built() -> &'static str {
+    static BUILT: OnceLock<String> = OnceLock::new();
+    BUILT.get_or_init(|| build(&own_folder()))
 }
 
 fn build(folder: &Path) -> String {
@@ -51,7 +58,7 @@ pub fn compile(source: &str, dependencies: &[&str], folder: &Path) -> PathBuf {
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     rustc.arg(file).args(["--edition=2024", "-o"]).arg(&program);
     rustc.arg(format!("-Ldependency={}/deps", bin_dir().display()));
-    for line in built().1.lines() {
+    for line in built().lines() {
         let made: serde_json::Value = serde_json::from_str(line).unwrap();
         if let Some(name) = made["target"]["name"].as_str().filter(|name| dependencies.contains(name)) {
             rustc.arg(format!("--extern={name}={}", made["filenames"][0].as_str().unwrap()));
@@ -69,11 +76,11 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// A command for a program, without the variables that control these tests.
+/// A command for a program, without the variables that control these tests. A planted bug stays on.
 pub fn command(name: &str) -> Command {
     let mut command = Command::new(binary(name));
     for (variable, _) in std::env::vars_os() {
-        if variable.to_string_lossy().starts_with("SYNOD_") {
+        if variable.to_string_lossy().starts_with("SYNOD_") && variable != "SYNOD_MUTANT" {
             command.env_remove(variable);
         }
     }

@@ -49,7 +49,9 @@ impl Site {
 }
 
 async fn run(mut command: Command, stdin: Vec<u8>) -> Output {
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SYNOD_")) {
+    for (name, _) in std::env::vars_os()
+        .filter(|(name, _)| name.to_string_lossy().starts_with("SYNOD_") && name != "SYNOD_MUTANT")
+    {
         command.env_remove(name);
     }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

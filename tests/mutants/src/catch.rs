@@ -22,7 +22,7 @@ pub(crate) fn missed(bugs: &Bugs, programs: &[Program]) -> Result<Vec<String>> {
     let tests = list(programs)?;
     let duties: Vec<_> =
         bugs.iter().flat_map(|(name, bug)| bug.caught.iter().map(move |catcher| (name, catcher))).collect();
-    trial::on_all_cores(&duties, |(name, catcher)| {
+    trial::side_by_side(trial::cores(), &duties, |(name, catcher)| {
         let began = Instant::now();
         match one(name, catcher, &tests) {
             Ok(said) => println!("{name}: caught in {:.1} s: {said:.120}", began.elapsed().as_secs_f64()),
@@ -39,10 +39,9 @@ fn list(programs: &[Program]) -> Result<Tests<'_>> {
     let mut tests = Tests::new();
     for program in programs.iter().filter(|program| program.is_test) {
         let folder = program.folder.file_name().unwrap_or_default().display();
-        let listed = String::from_utf8(program.command(None).arg("--list").output()?.stdout)?;
-        for whole in listed.lines().filter_map(|line| line.strip_suffix(": test")) {
-            let name = whole.rsplit("::").next().unwrap_or(whole);
-            tests.entry(format!("{folder} {name}")).or_default().push((program, whole.into()));
+        for whole in program.tests()? {
+            let name = whole.rsplit("::").next().unwrap_or(&whole);
+            tests.entry(format!("{folder} {name}")).or_default().push((program, whole));
         }
     }
     Ok(tests)

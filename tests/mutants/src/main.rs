@@ -9,6 +9,7 @@ mod bugs;
 mod catch;
 mod find;
 mod random;
+mod results;
 mod switch;
 mod trial;
 mod workshop;

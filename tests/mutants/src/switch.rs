@@ -1,5 +1,5 @@
 //! Writes mistakes into source code, each behind a switch. `SYNOD_MUTANT` names the switch that is
-//! on in a process.
+//! on in a process. If it names a folder, none is on, and each that is reached leaves a file there.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -7,12 +7,23 @@ use std::path::PathBuf;
 /// The variable that names a switch.
 pub(crate) const VARIABLE: &str = "SYNOD_MUTANT";
 
-/// Tells whether a switch is on. Each library with switches gets this function.
+/// Tells whether a switch is on. Each crate with switches gets this function.
 pub(crate) const FUNCTION: &str = r#"
 #[inline]
-fn mutant(name: &str) -> bool {
+fn mutant(name: &'static str) -> bool {
     static ON: std::sync::LazyLock<String> =
         std::sync::LazyLock::new(|| std::env::var("SYNOD_MUTANT").unwrap_or_default());
+    #[cold]
+    fn note(name: &'static str) {
+        static NOTED: std::sync::Mutex<std::collections::BTreeSet<&str>> =
+            std::sync::Mutex::new(std::collections::BTreeSet::new());
+        if NOTED.lock().unwrap().insert(name) {
+            let _ = std::fs::write(format!("{}/{name}", *ON), "");
+        }
+    }
+    if let [b'/', ..] = ON.as_bytes() {
+        note(name);
+    }
     *ON == name
 }
 "#;

@@ -1,6 +1,7 @@
 //! Runs programs of the copy with one switch on.
 
 use std::io::Read;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,13 +9,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::switch;
 
 /// Kilobytes of memory that a test may use, so that a mistake can't stop the machine.
-const MEMORY: &str = "8000000";
+const MEMORY: &str = "4000000";
 /// Bytes of a program's error output that are kept.
 const ERRORS_BYTES: u64 = 16 << 20;
+
+/// Time between two looks whether a program has ended.
+const POLL: Duration = Duration::from_millis(10);
 
 /// A program that was built.
 #[derive(Clone, Debug)]
@@ -27,18 +32,25 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Its command, with this switch on. Other work on the machine goes first.
+    /// The whole names of its tests.
+    pub(crate) fn tests(&self) -> Result<Vec<String>> {
+        let listed = String::from_utf8(self.command(None).arg("--list").output()?.stdout)?;
+        Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
+    }
+
+    /// Its command, with this switch on. Other work goes first, but real processes have deadlines.
     pub(crate) fn command(&self, on: Option<&str>) -> Command {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", "ulimit -v \"$0\"; exec nice -n 19 \"$@\"", MEMORY]).arg(&self.path);
+        let (mut shell, nice) = (Command::new("sh"), if self.name == "process" { "0" } else { "19" });
+        shell.args(["-c", "ulimit -d \"$0\"; exec nice -n \"$@\"", MEMORY, nice]).arg(&self.path);
         shell.current_dir(&self.folder).env(switch::VARIABLE, on.unwrap_or_default());
-        shell.env("RUST_BACKTRACE", "0");
+        shell.env("RUST_BACKTRACE", "0").env("SYNOD_BUILT", "1");
         shell
     }
 }
 
 /// Whether the command succeeds, and its error output. Nothing if it doesn't end in time.
 pub(crate) fn run(command: &mut Command, patience: Duration) -> Result<Option<(bool, String)>> {
+    command.stdin(Stdio::null()).process_group(0);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let pipe = child.stderr.take().context("no pipe for errors")?;
     let reader = thread::spawn(|| {
@@ -47,18 +59,43 @@ pub(crate) fn run(command: &mut Command, patience: Duration) -> Result<Option<(b
     });
     let end = Instant::now() + patience;
     while Instant::now() < end {
-        if let Some(status) = child.try_wait()?.filter(|_| reader.is_finished()) {
-            return Ok(Some((status.success(), reader.join().expect("reading doesn't panic")?)));
+        if let Some(status) = child.try_wait()? {
+            let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
+            while !reader.is_finished() && Instant::now() < end {
+                thread::sleep(POLL);
+            }
+            let errors = reader.is_finished().then(|| reader.join().expect("reading doesn't panic"));
+            return Ok(Some((status.success(), errors.transpose()?.unwrap_or_default())));
         }
-        thread::sleep(Duration::from_millis(5));
+        thread::sleep(POLL);
     }
-    child.kill()?;
+    end_with_children(Pid::from_child(&child));
     child.wait()?;
     Ok(None)
 }
 
-/// Tries all items, one on each core at a time. Returns the complaints, sorted.
-pub(crate) fn on_all_cores<T: Sync>(
+/// Kills a process, all that it has started, and the groups that they lead.
+fn end_with_children(pid: Pid) {
+    let _gone = kill_process(pid, Signal::STOP);
+    for task in
+        std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten()
+    {
+        let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
+        children
+            .split(' ')
+            .filter_map(|child| Pid::from_raw(child.parse().ok()?))
+            .for_each(end_with_children);
+    }
+    let _gone = (kill_process_group(pid, Signal::KILL), kill_process(pid, Signal::KILL));
+}
+
+pub(crate) fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Tries all items, so many at a time. Returns the complaints, sorted.
+pub(crate) fn side_by_side<T: Sync>(
+    at_once: usize,
     items: &[T],
     complaint: impl Fn(&T) -> Result<Option<String>> + Sync,
 ) -> Result<Vec<String>> {
@@ -68,8 +105,7 @@ pub(crate) fn on_all_cores<T: Sync>(
         own.filter_map(|item| complaint(item).transpose()).collect()
     };
     thread::scope(|scope| {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let threads: Vec<_> = (0..at_once).map(|_| scope.spawn(work)).collect();
         let mut all = Vec::new();
         for thread in threads {
             all.extend(thread.join().expect("a panic was told already")?);

@@ -24,6 +24,8 @@ const WRAPPER: &str = "#!/usr/bin/env bash\nexec \"$@\" --cap-lints=allow\n";
 pub(crate) struct Workshop {
     pub(crate) project: PathBuf,
     target: PathBuf,
+    /// Holds the copy, and results.
+    pub(crate) folder: PathBuf,
     copy: PathBuf,
     wrapper: PathBuf,
 }
@@ -45,11 +47,15 @@ impl Workshop {
         let (copy, wrapper) = (target.join(name).join("copy"), target.join(name).join("wrapper"));
         fs::create_dir_all(&copy)?;
         write(&wrapper, WRAPPER.as_bytes(), PermissionsExt::from_mode(0o755))?;
-        Ok(Workshop { project, target, copy, wrapper })
+        Ok(Workshop { project, folder: target.join(name), target, copy, wrapper })
     }
 
     /// `cargo test` in the copy.
     pub(crate) fn cargo_test(&self) -> Command {
+        self.cargo("test")
+    }
+
+    fn cargo(&self, verb: &str) -> Command {
         let mut cargo = Command::new("cargo");
         // `cargo run` sets these. Some build scripts run again whenever they change.
         for (name, _) in env::vars_os() {
@@ -58,20 +64,31 @@ impl Workshop {
             }
         }
         cargo.env("CARGO_TARGET_DIR", &self.target).env("RUSTC_WORKSPACE_WRAPPER", &self.wrapper);
-        cargo.env(ORIGINAL, &self.project).current_dir(&self.copy).args(["test", "--locked"]);
+        cargo.env(ORIGINAL, &self.project).current_dir(&self.copy).args([verb, "--locked"]);
         cargo
     }
 
-    /// Brings the copy up to date, and builds the programs and tests of `packages`: cargo's flags.
+    /// Brings the copy up to date, and builds all programs and the tests of `packages`: cargo's flags.
     pub(crate) fn build(&self, switches: &[Switch], packages: &[String]) -> Result<Built> {
         self.renew(Path::new(""), switches)?;
-        let mut cargo = self.cargo_test();
-        cargo.args(["--no-run", "--timings", "--message-format", "json"]).args(packages);
-        let output = cargo.stderr(Stdio::inherit()).output().context("can't run cargo")?;
-        let (mut programs, mut names, mut errors) = (Vec::new(), BTreeSet::new(), String::new());
-        for line in output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let (mut tests, mut others) = (self.cargo_test(), self.cargo("build"));
+        tests.args(["--no-run", "--timings"]).args(packages);
+        others.args(["--keep-going", "--workspace", "--bins", "--examples", "--test", "process"]);
+        let (mut lines, mut is_built) = (Vec::new(), true);
+        for mut cargo in [tests, others] {
+            if is_built {
+                cargo.arg("--message-format=json").stderr(Stdio::inherit());
+                let output = cargo.output().context("can't run cargo")?;
+                lines.extend(output.stdout);
+                is_built = output.status.success();
+            }
+        }
+        let (mut programs, mut names, mut errors) = (Vec::<Program>::new(), BTreeSet::new(), String::new());
+        for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let told: Value = serde_json::from_slice(line)?;
-            if let Some(path) = told["executable"].as_str() {
+            if let Some(path) = told["executable"].as_str()
+                && programs.iter().all(|known| known.path != Path::new(path))
+            {
                 let folder = Path::new(told["manifest_path"].as_str().unwrap_or_default()).parent();
                 programs.push(Program {
                     path: path.into(),
@@ -87,7 +104,7 @@ impl Workshop {
                 names.extend(lines.filter_map(|line| line["text"].as_str()).flat_map(switch::names));
             }
         }
-        Ok(if output.status.success() { Built::Programs(programs) } else { Built::Errors(names, errors) })
+        Ok(if is_built { Built::Programs(programs) } else { Built::Errors(names, errors) })
     }
 
     /// Copies what has changed under `path`, with its switches, and removes what has gone.
@@ -116,7 +133,9 @@ impl Workshop {
             bytes = switch::insert(std::str::from_utf8(&bytes)?, own).into_bytes();
         }
         let has_switches = |folder| switches.iter().any(|switch| switch.path.starts_with(folder));
-        if path.ends_with("src/lib.rs") && path.parent().is_some_and(has_switches) {
+        if (path.ends_with("src/lib.rs") || path.ends_with("src/main.rs"))
+            && path.parent().is_some_and(has_switches)
+        {
             bytes.extend_from_slice(switch::FUNCTION.as_bytes());
         }
         write(&to, &bytes, from.metadata()?.permissions())

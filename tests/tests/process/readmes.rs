@@ -118,7 +118,8 @@ pub(crate) fn run(name: &str, page: &str) {
     let log = std::fs::File::create(folder.join("page.log")).unwrap();
     let mut shell = Command::new("timeout");
     shell.arg((4 * DEADLINE).as_secs().to_string()).args(["bash", "page.sh"]);
-    for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SYNOD_"))
+    for (variable, _) in std::env::vars_os()
+        .filter(|(name, _)| name.to_string_lossy().starts_with("SYNOD_") && name != "SYNOD_MUTANT")
     {
         shell.env_remove(variable);
     }
