@@ -153,6 +153,20 @@ async fn a_session_that_has_ended_is_replaced() {
     drop(client);
 }
 
+#[tokio::test]
+async fn i14_a_client_that_is_dropped_hangs_up_on_a_peer_that_says_nothing() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = Fake::start().await.cluster;
+    cluster.learners = [(LearnerId(1), listener.local_addr().unwrap().to_string())].into();
+    cluster.tuning.hello_timeout_ms = 3_600_000;
+    let client = Client::connect(cluster, Options { deadline: Duration::from_millis(200) });
+    let (_, accepted) = tokio::join!(client.get("k"), listener.accept());
+    drop(client);
+    let (mut stream, mut nowhere) = (accepted.unwrap().0, tokio::io::sink());
+    let closed = tokio::time::timeout(Duration::from_secs(30), tokio::io::copy(&mut stream, &mut nowhere));
+    assert!(closed.await.is_ok());
+}
+
 fn small() -> Config {
     Config {
         clients: 8,
@@ -210,4 +224,21 @@ async fn a_workload_notices_lost_and_foreign_writes() {
     }
     let found = finished.verify().await;
     assert_eq!(found.violations.len(), 3, "{:?}", found.violations);
+}
+
+#[tokio::test]
+async fn a_workload_notices_lost_writes_at_once_and_ends_after_its_calls() {
+    for get in [0, 50] {
+        let (fake, duration) = (Fake::start().await, Duration::from_secs(600));
+        let config =
+            Config { clients: 1, keys: 1, calls: Some(40), duration, mix: Mix { put: 50, get }, ..small() };
+        let losing = async {
+            loop {
+                fake.state().machine.keys.clear();
+                tokio::task::yield_now().await;
+            }
+        };
+        let report = workload::run(&fake.cluster, &config, |_| {}, losing).await.report;
+        assert!(report.ok == 40 && report.violations > 0, "{report:?}");
+    }
 }

@@ -17,6 +17,11 @@ fn conditions_scripts_and_mistakes_have_their_exit_codes() {
 }
 
 #[test]
+fn each_flag_of_what_reads_shows_in_what_is_printed() {
+    run("shell-reading", include_str!("shell/reading.sh"));
+}
+
+#[test]
 fn nothing_that_a_lock_has_started_outlives_it() {
     run("shell-locks", include_str!("shell/locks.sh"));
 }

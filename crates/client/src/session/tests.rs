@@ -5,6 +5,7 @@ mod busy;
 #[path = "../../tests/support/machine.rs"]
 mod machine;
 mod outcomes;
+mod patience;
 mod questions;
 mod random;
 mod routes;

@@ -269,3 +269,14 @@ fn written(event: Event, with_previous: bool) -> api::Event {
         }
     }
 }
+
+#[test]
+fn pieces_keep_to_their_size_and_divide_only_a_revision_that_is_longer() {
+    let event = |mod_revision| api::Event {
+        kv: Some(KeyValue { mod_revision, ..KeyValue::default() }),
+        ..Default::default()
+    };
+    let pieces =
+        cut([1, 2, 2, 3, 3, 4, 4, 5, 6, 6, 6, 6, 7].map(event).into_iter(), 3 * (event(1).encoded_len() + 5));
+    assert_eq!(Vec::from_iter(pieces.iter().map(Vec::len)), [3, 2, 3, 3, 2]);
+}

@@ -173,3 +173,13 @@ fn without_colours_nothing_has_one() {
     assert!(colours(&view()) > 0);
     assert_eq!(colours(&View { colours: false, ..view() }), 0);
 }
+
+#[test]
+fn each_second_and_each_span_has_its_own_column_and_style() {
+    let (scene, paint) = (scene(), Paint { colours: true });
+    assert!(lanes::work(&scene, 600).iter().all(|(letter, _)| *letter != ' '));
+    let cells = lanes::timeline(&scene, &scene.lanes[1], 300, paint);
+    assert_eq!(cells.iter().position(|(letter, _)| *letter == '✕'), Some(170));
+    let spans = lanes::text(cells.clone());
+    assert!(spans.iter().flat_map(|span| span.content.chars().map(|letter| (letter, span.style))).eq(cells));
+}
