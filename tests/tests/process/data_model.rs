@@ -1,63 +1,20 @@
-//! Watches, ranges and transactions, while processes are killed.
+//! A long range, while transactions change it.
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use synod_client::txn::{Action, Txn};
 use synod_client::{Client, Failure, Keys, Options};
-use synod_protocol::{LearnerId, Revision};
-use synod_tests::{DEADLINE, Daemons};
+use synod_protocol::Revision;
+use synod_tests::Daemons;
 
-use crate::learners::{formed, wait_until_level};
+use crate::learners::formed;
 
-/// Changes for each learner that is killed.
-const CHANGES: u64 = 3_000;
-/// Puts under way at once.
-const AT_ONCE: usize = 200;
 const ACCOUNTS: usize = 1_200;
 
 fn client(daemons: &Daemons) -> Client {
     Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(20) })
-}
-
-#[tokio::test]
-async fn d18_a_watcher_hears_each_change_once_though_every_learner_is_killed() {
-    let mut daemons = formed("watch-learners-killed").await;
-    let mut watch = client(&daemons).watch(Keys::prefix("k"));
-    let begun = watch.begin().await.unwrap();
-    // One of them is the watcher's. A learner that starts remembers no older changes, so the next
-    // one is killed only when the watcher has heard everything.
-    for (round, learner) in (0..).zip([1, 2, 3].map(LearnerId)) {
-        let (writer, numbers) = (client(&daemons), round * CHANGES..(round + 1) * CHANGES);
-        let puts = numbers.clone().map(move |number| {
-            let writer = writer.clone();
-            async move { writer.put(format!("k{}", number % 999), "v").await }
-        });
-        let writing = tokio::spawn(futures::stream::iter(puts).buffer_unordered(AT_ONCE).collect::<Vec<_>>());
-        for number in numbers {
-            let event = watch.next().await.unwrap();
-            assert_eq!(event.revision, Revision(begun.0 + number + 1), "a change is missing, or came twice");
-            if number % CHANGES == CHANGES / 4 {
-                daemons.kill(learner);
-                daemons.start(learner);
-            }
-        }
-        writing.await.unwrap().into_iter().for_each(|ended| assert!(ended.is_ok(), "{ended:?}"));
-        wait_until_level(&daemons, learner).await;
-    }
-    // Whoever waits for keys that never change must not fall behind what learners remember.
-    let client = client(&daemons);
-    let mut quiet = client.watch(Keys::one("quiet"));
-    quiet.begin().await.unwrap();
-    let put = client.put("other", "v").await.unwrap();
-    let moves_on = async {
-        while quiet.place().unwrap().revision < put.value {
-            assert_eq!(quiet.some(true).await.unwrap(), []);
-        }
-    };
-    tokio::time::timeout(DEADLINE, moves_on).await.expect("its place moves on with other keys");
 }
 
 #[tokio::test]

@@ -3,11 +3,12 @@
 //! processes are killed, `together` what mustn't come apart, and `moving` the ways from an etcd and
 //! back.
 
+mod edges;
 mod kube;
 mod moving;
 mod outages;
 mod random;
-mod servers;
+pub(crate) mod servers;
 mod streams;
 mod together;
 mod users;

@@ -17,6 +17,7 @@ mod console;
 mod data_directory;
 mod data_model;
 mod disk_engine;
+mod doors;
 mod earlier;
 mod encrypted;
 mod examples;

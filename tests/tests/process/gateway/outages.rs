@@ -1,6 +1,6 @@
 //! What etcd's clients see while a learner, the leader, the quorum or another gateway is away.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use futures::stream;
@@ -68,6 +68,9 @@ async fn a_transaction_tells_the_same_without_the_learner_that_saw_it() {
 async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
     let mut daemons = Daemons::formed("gateway-alone", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
+    // HTTP/2's preface, empty settings, and the receipt for the gateway's.
+    let mut idle = TcpStream::connect(gateway.address()).unwrap();
+    idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0").unwrap();
     let mut silent = TcpStream::connect(gateway.address()).unwrap();
     let etcd = Etcd::connect(gateway.address()).await.unwrap();
     let health: HealthCheckResponse = etcd.ask("/grpc.health.v1.Health/Check", ()).await.unwrap();
@@ -111,6 +114,8 @@ async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
 
     daemons.start_all();
     daemons.wait_for("health", async |_| page("/health")).await;
+    idle.set_nonblocking(true).unwrap();
+    assert!(idle.read_to_end(&mut Vec::new()).is_err(), "a client that has made no call yet stays");
     gateway.ask("kv/put", json!({"key": "a"}));
     assert_eq!(patient.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
 }

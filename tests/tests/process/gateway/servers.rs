@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use synod_tests::{Block, DEADLINE, command, new_folder};
 
 /// Whoever speaks etcd's protocol.
-pub(super) trait Server {
+pub(crate) trait Server {
     fn address(&self) -> &str;
 
     /// The answer to a call, without what differs from cluster to cluster.
@@ -40,8 +40,15 @@ pub(super) trait Server {
     }
 }
 
+/// Whoever listens at this address.
+impl Server for String {
+    fn address(&self) -> &str {
+        self
+    }
+}
+
 /// Answers, as they come.
-pub(super) struct Stream(Box<dyn Iterator<Item = String> + Send>);
+pub(crate) struct Stream(Box<dyn Iterator<Item = String> + Send>);
 
 impl Iterator for Stream {
     type Item = Value;
@@ -122,13 +129,13 @@ fn strip(json: &mut Value) {
 }
 
 /// A gateway.
-pub(super) struct Gateway {
+pub(crate) struct Gateway {
     process: Child,
     address: String,
 }
 
 impl Gateway {
-    pub(super) fn start(cluster: &Path) -> Gateway {
+    pub(crate) fn start(cluster: &Path) -> Gateway {
         Gateway::start_with(cluster, &[])
     }
 
@@ -178,7 +185,7 @@ impl Drop for Gateway {
 }
 
 /// A real etcd of one member.
-pub(super) struct Etcd {
+pub(crate) struct Etcd {
     command: Command,
     process: Child,
     address: String,
@@ -188,7 +195,7 @@ pub(super) struct Etcd {
 
 impl Etcd {
     /// Nothing, said loudly, if none is installed.
-    pub(super) fn start(name: &str) -> Option<Etcd> {
+    pub(crate) fn start(name: &str) -> Option<Etcd> {
         Etcd::start_in(new_folder(name))
     }
 

@@ -1,10 +1,7 @@
 //! What etcd's clients expect to happen together, whatever others do at the same time.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use synod_gateway::api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    WatchCreateRequest,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, WatchCreateRequest,
 };
 use synod_gateway::etcd::Etcd;
 use synod_tests::Daemons;
@@ -12,35 +9,6 @@ use synod_tests::Daemons;
 use super::servers::{Gateway, Server};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_put_that_keeps_the_value_brings_no_older_one_back() {
-    let daemons = Daemons::formed("gateway-kept", (1, 1, 1)).await;
-    let gateway = Gateway::start(&daemons.file);
-    let etcd = Etcd::connect(gateway.address()).await.unwrap();
-    let keeps = PutRequest { key: "k".into(), ignore_value: true, ..Default::default() };
-    let (etcd, is_over) = (&etcd, AtomicBool::new(false));
-    let put = async |number: u64| {
-        let put = PutRequest { key: "k".into(), value: number.to_string().into(), ..Default::default() };
-        etcd.ask::<_, PutResponse>(PUT, put).await.unwrap();
-    };
-    put(0).await;
-    let writer = async {
-        for number in 1..=200 {
-            put(number).await;
-            let get = RangeRequest { key: "k".into(), ..Default::default() };
-            let found: RangeResponse = etcd.ask("/etcdserverpb.KV/Range", get).await.unwrap();
-            assert_eq!(found.kvs[0].value, number.to_string());
-        }
-        is_over.store(true, Ordering::Relaxed);
-    };
-    let keeper = async {
-        while !is_over.load(Ordering::Relaxed) {
-            etcd.ask::<_, PutResponse>(PUT, keeps.clone()).await.unwrap();
-        }
-    };
-    futures::join!(writer, keeper);
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_changes_of_one_revision_come_in_one_answer() {

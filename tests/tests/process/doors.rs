@@ -1,0 +1,96 @@
+//! The same promises at every door: the client library, the `synod` command and the gateway.
+//!
+//! `calls` says what can be asked, and `library`, `command` and `gateway` ask it. `site` is a
+//! cluster with two hosts, each with all three doors. `verdict` judges the answers. Each of the
+//! other files holds one property, for all doors.
+
+mod bounded;
+mod calls;
+mod command;
+mod faults;
+mod gateway;
+mod lagging;
+mod lasting;
+mod leaving;
+mod library;
+mod racing;
+mod site;
+mod verdict;
+
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use futures::stream::LocalBoxStream;
+use synod_tests::DEADLINE;
+
+use calls::{Answer, Call, Change, Span, Unanswered};
+
+/// Time before something that has failed is tried again.
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// A way into the cluster. To drop a future or a stream is to leave it as a user would.
+trait Door {
+    fn name(&self) -> &'static str;
+
+    fn call<'a>(&'a self, call: &'a Call) -> LocalBoxFuture<'a, Result<Answer, Unanswered>>;
+
+    /// What happens after a revision. The stream ends if the watch breaks.
+    fn watch(&self, keys: Span, after: u64) -> LocalBoxStream<'_, Heard>;
+
+    /// Waits to be the first in a line, with a lease that is renewed. Nothing if that fails.
+    fn hold<'a>(&'a self, line: Line, name: &'a str, ttl_s: u64) -> LocalBoxFuture<'a, Option<Hold>>;
+}
+
+#[derive(Debug, PartialEq)]
+enum Heard {
+    Change(Change),
+    /// All changes up to this revision are told.
+    Upto(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Line {
+    Lock,
+    Election,
+}
+
+const LINES: [Line; 2] = [Line::Lock, Line::Election];
+
+/// The first place in a line.
+struct Hold {
+    token: u64,
+    end: Box<dyn FnOnce(End) -> LocalBoxFuture<'static, ()>>,
+}
+
+enum End {
+    /// If this fails, the place goes with its lease.
+    GiveUp,
+    /// Wait until the door says that the place is lost.
+    HearOfLoss,
+}
+
+async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("waited {DEADLINE:?} for {what}"))
+}
+
+/// Asks until there is an answer.
+async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+    in_time(what, async {
+        loop {
+            match ask().await {
+                Some(answer) => return answer,
+                None => tokio::time::sleep(AGAIN).await,
+            }
+        }
+    })
+    .await
+}
+
+/// How many times longer than usual the tests of `faults` and `bounded` run.
+fn times() -> usize {
+    std::env::var("SYNOD_DOORS_TIMES").map_or(1, |times| times.parse().unwrap())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into()
+}

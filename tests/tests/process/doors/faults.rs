@@ -1,0 +1,275 @@
+//! Random calls, watches and locks at all six doors, while processes are killed, paused and cut
+//! off. Sizes of parts and buffers are drawn small, and one learner always lags.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use rustix::process::Signal;
+use synod_client::{AcceptorId, Client, Keys, LearnerId, NodeId};
+use synod_supervisor::network::Conditions;
+use synod_tests::Daemons;
+use tokio::time::sleep;
+
+use super::calls::{Call, Change, RIGHTS, Span, Unanswered, span};
+use super::library::{change, places};
+use super::site::{HOSTS, Site, signal};
+use super::verdict::{Made, judge};
+use super::{AGAIN, Door, End, Heard, LINES, in_time, times, until};
+
+/// Shorter than some faults, so that calls end in all ways.
+const CALL: Duration = Duration::from_millis(1_500);
+/// The value of the last change, whose key everybody watches.
+const LAST: &str = "last";
+
+/// What has happened at one door.
+struct Visitor<'a> {
+    door: &'a dyn Door,
+    is_user: bool,
+    seed: u64,
+    is_over: &'a Cell<bool>,
+    answered: Cell<u32>,
+    /// The revisions up to which its watches were said to be complete.
+    places: RefCell<BTreeSet<u64>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill(NodeId),
+    Pause(NodeId),
+    Cut(NodeId),
+    KillLeader,
+    KillGateway(usize),
+    Resets(NodeId),
+}
+
+#[tokio::test]
+async fn i9_d18_a7_all_doors_tell_one_history_whatever_fails() {
+    let seed = synod_tests::seed();
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut tuning = "[tuning]\nsegment_bytes = 262144\n".to_string();
+    for (key, bits) in [
+        ("chunk_bytes", 9..12),
+        ("batch_commands", 0..5),
+        ("learner_tail_bytes", 8..16),
+        ("acceptor_cache_bytes", 8..16),
+        ("checkpoint_bytes", 17..20),
+    ] {
+        tuning += &format!("{key} = {}\n", 1 << random.random_range::<u32, _>(bits));
+    }
+    let mut daemons = Daemons::prepare("doors", (3, 2, 2), &tuning);
+    daemons.seed = seed;
+    daemons.encrypt();
+    let mut site = Site::open(daemons).await;
+    let (hosts, operator) = ([site.host(0, CALL).await, site.host(1, CALL).await], site.operator.clone());
+    let is_over = &Cell::new(false);
+    let doors =
+        hosts.iter().zip([false, true]).flat_map(|(host, is_user)| host.doors().map(|door| (door, is_user)));
+    let visitors = Vec::from_iter(doors.map(|(door, is_user)| {
+        let (answered, places) = Default::default();
+        Visitor { door, is_user, seed: random.random(), is_over, answered, places }
+    }));
+
+    let work = async {
+        let calls = join_all(visitors.iter().map(Visitor::call));
+        let locks = join_all(visitors.iter().map(|visitor| visitor.lock(&operator)));
+        let (calls, ..) = tokio::join!(calls, locks, trouble(&mut site, &visitors, &mut random));
+        let (call, began) = (Call::Put("k3".into(), LAST.into()), Instant::now());
+        let last =
+            Made { door: "library", answer: operator.call(&call).await, call, began, ended: Instant::now() };
+        Vec::from_iter(calls.into_iter().flatten().chain([last]))
+    };
+    let (calls, heard) = tokio::join!(work, join_all(visitors.iter().map(Visitor::watch)));
+
+    let (mut changes, mut all) = (Vec::new(), operator.watch(Keys::prefix("k")).after(Default::default()));
+    while !is_complete(&changes) {
+        changes.push(change(in_time("all changes", all.next()).await.unwrap()));
+    }
+    let count = |how| calls.iter().filter(|made| made.answer == Err(how)).count();
+    let counts = [Unanswered::Denied, Unanswered::Failed, Unanswered::Unknown].map(count);
+    println!("{} calls, {counts:?} denied, failed and unknown; {} changes", calls.len(), changes.len());
+    judge(calls, &changes).unwrap_or_else(|why| panic!("{why}"));
+    join_all(visitors.iter().zip(heard).map(|(visitor, heard)| visitor.check_watches(heard, &changes))).await;
+}
+
+fn is_complete(changes: &[Change]) -> bool {
+    changes.last().is_some_and(|last| last.after.as_deref() == Some(LAST))
+}
+
+/// Causes each kind of fault, in a random order. After each, every door must answer again.
+async fn trouble(site: &mut Site, visitors: &[Visitor<'_>], random: &mut StdRng) {
+    let (nodes, learners) = (site.daemons.nodes(), [1, 2].map(|id| NodeId::from(LearnerId(id))));
+    for _ in 0..times() {
+        let mut faults = [
+            Fault::Kill(learners[0]),
+            Fault::Kill(learners[1]),
+            Fault::Kill(AcceptorId(random.random_range(1..=3)).into()),
+            Fault::KillLeader,
+            Fault::KillGateway(random.random_range(0..2)),
+            Fault::Pause(*nodes.choose(random).unwrap()),
+            Fault::Cut(*learners.choose(random).unwrap()),
+            Fault::Cut(*HOSTS.choose(random).unwrap()),
+            Fault::Resets(*HOSTS.choose(random).unwrap()),
+        ];
+        faults.shuffle(random);
+        for fault in faults {
+            println!("{fault:?}");
+            site.hears(
+                *learners.choose(random).unwrap(),
+                Conditions { delay_ms: 30, ..Conditions::default() },
+            );
+            let before = Vec::from_iter(visitors.iter().map(|visitor| visitor.answered.get()));
+            for (visitor, before) in visitors.iter().zip(before) {
+                until(visitor.door.name(), async || (visitor.answered.get() > before + 1).then_some(()))
+                    .await;
+            }
+            suffer(site, fault, Duration::from_millis(random.random_range(200..800))).await;
+            site.network.heal();
+        }
+    }
+    visitors[0].is_over.set(true);
+}
+
+async fn suffer(site: &mut Site, fault: Fault, time: Duration) {
+    match fault {
+        Fault::Kill(node) => {
+            site.daemons.kill(node);
+            sleep(time).await;
+            site.start(node);
+        }
+        Fault::KillLeader => {
+            let leader = site.daemons.wait_for_leader().await.0;
+            Box::pin(suffer(site, Fault::Kill(leader.into()), time)).await;
+        }
+        Fault::KillGateway(host) => {
+            site.gateways[host].child.kill().await.unwrap();
+            site.gateways[host] = site.start_gateway(host).await;
+        }
+        Fault::Pause(node) => {
+            signal(site.daemons.pids()[&node], Signal::STOP);
+            sleep(time).await;
+            signal(site.daemons.pids()[&node], Signal::CONT);
+        }
+        Fault::Cut(party) => {
+            site.hears(party, Conditions::SILENT);
+            sleep(if HOSTS.contains(&party) { CALL + time } else { time }).await;
+        }
+        Fault::Resets(host) => {
+            site.hears(host, Conditions { reset_bytes: 3_000, ..Conditions::default() });
+            sleep(time).await;
+        }
+    }
+}
+
+impl Visitor<'_> {
+    /// How many times dearer a call is than in the library: a command is a new process.
+    fn cost(&self) -> u32 {
+        if self.door.name() == "command" { 8 } else { 1 }
+    }
+
+    async fn call(&self) -> Vec<Made> {
+        let (mut random, mut calls, mut known) = (StdRng::seed_from_u64(self.seed), Vec::new(), 0);
+        while !self.is_over.get() {
+            let call = Call::draw(&mut random, &format!("{:x}-{}", self.seed, calls.len()), known);
+            let (door, began) = (self.door.name(), Instant::now());
+            let answer = in_time("a call to end", self.door.call(&call)).await;
+            if matches!(answer, Ok(_) | Err(Unanswered::Denied)) {
+                assert_eq!(
+                    answer.is_ok(),
+                    !self.is_user || call.is_for_users(),
+                    "A7: {door}: {call:?}: {answer:?}"
+                );
+                self.answered.update(|count| count + 1);
+            }
+            known = answer.as_ref().ok().and_then(|answer| answer.changed).unwrap_or(known);
+            calls.push(Made { door, call, began, ended: Instant::now(), answer });
+            sleep(Duration::from_millis(random.random_range(0..40)) * self.cost()).await;
+        }
+        calls
+    }
+
+    /// Whoever is told to be first has nobody before it. That holds even if its lease has ended.
+    async fn lock(&self, operator: &Client) {
+        let mut random = StdRng::seed_from_u64(self.seed);
+        while !self.is_over.get() {
+            let line = *LINES.choose(&mut random).unwrap();
+            let hold = until("a turn", async || self.door.hold(line, "line", 3).await).await;
+            let (all, door) = (places(operator, "line").await, self.door.name());
+            assert!(
+                all.iter().all(|token| *token >= hold.token),
+                "two holders: a {door} has {} in {all:?}",
+                hold.token
+            );
+            sleep(3 * AGAIN).await;
+            in_time("a place to be given up", (hold.end)(End::GiveUp)).await;
+            sleep(2 * AGAIN * self.cost()).await;
+        }
+    }
+
+    /// Root's watches pass over most changes.
+    fn watched(&self) -> Span {
+        if self.is_user { span("k", RIGHTS.0) } else { span("k2", "k4") }
+    }
+
+    /// Leaves its watch now and then, and goes on from the last place that it was told.
+    async fn watch(&self) -> Vec<Change> {
+        let (mut random, mut heard, mut upto) = (StdRng::seed_from_u64(self.seed), Vec::<Change>::new(), 0);
+        loop {
+            heard.retain(|change| change.revision <= upto);
+            let mut watch = self.door.watch(self.watched(), upto).take(random.random_range(1..150));
+            while let Some(next) = in_time("D18: a change", watch.next()).await {
+                match next {
+                    Heard::Upto(revision) => {
+                        assert!(revision >= upto, "D18: a {} goes back from {upto}", self.door.name());
+                        upto = revision;
+                    }
+                    Heard::Change(change) => {
+                        assert!(
+                            change.revision > upto,
+                            "D18: a {} tells {change:?} after {upto}",
+                            self.door.name()
+                        );
+                        upto = change.revision - 1;
+                        heard.push(change);
+                    }
+                }
+                if is_complete(&heard) {
+                    return heard;
+                }
+                self.places.borrow_mut().insert(upto);
+            }
+            sleep(AGAIN * self.cost()).await;
+        }
+    }
+
+    async fn check_watches(&self, heard: Vec<Change>, all: &[Change]) {
+        let door = self.door.name();
+        let right = Vec::from_iter(all.iter().filter(|change| self.watched().contains(&change.key)));
+        for (heard, right) in heard.iter().zip(&right) {
+            assert_eq!(heard, *right, "D18: a {door} misses a change, or repeats one");
+        }
+        let first = async |keys, after| {
+            self.door
+                .watch(keys, after)
+                .filter(|heard| std::future::ready(matches!(heard, Heard::Change(_))))
+                .next()
+                .await
+        };
+        // Only a longer run has the time for every place.
+        let places = self.places.take();
+        let step = if times() > 1 { 1 } else { places.len().div_ceil(16 / self.cost() as usize).max(1) };
+        for place in places.into_iter().step_by(step) {
+            let next = right.iter().find(|change| change.revision > place).unwrap();
+            let told = until("a watch", async || first(self.watched(), place).await).await;
+            assert_eq!(told, Heard::Change((*next).clone()), "D18: a {door}, after {place}");
+        }
+        if self.is_user {
+            assert_eq!(in_time("a refusal", first(span("k", "l"), 0)).await, None, "A7: {door}");
+        }
+    }
+}

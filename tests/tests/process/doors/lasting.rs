@@ -1,0 +1,124 @@
+//! What is renewed lasts longer than its lease, and whoever renews hears when it ends (D24).
+
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use synod_client::Client;
+use synod_gateway::api::etcdserverpb as api;
+use synod_gateway::etcd::Etcd;
+use synod_tests::{DEADLINE, Daemons, command};
+
+use super::calls::Call;
+use super::command::Running;
+use super::gateway::{grant, renewals};
+use super::library::places;
+use super::site::Site;
+use super::{Door, End, LINES, in_time, until};
+use crate::gateway::servers::{self, Gateway, Server};
+
+const TTL_S: u64 = 4;
+
+/// Waits until all leases have ended that are renewed at most once more.
+async fn outlast(client: &Client) {
+    let (began, ttl) = (Instant::now(), Duration::from_secs(TTL_S) * 3 / 2);
+    let lease = client.grant(ttl).await.unwrap();
+    until("a lease to end", async || client.granted(lease).await.unwrap().is_none().then_some(())).await;
+    assert!(began.elapsed() >= ttl, "D24: a lease has ended early");
+}
+
+#[tokio::test]
+async fn d24_at_every_door_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
+    let site = Site::open(Daemons::prepare("lasting", (1, 1, 1), "")).await;
+    let (host, operator) = (site.host(0, DEADLINE).await, &site.operator);
+    let ways = host.doors().into_iter().flat_map(|door| LINES.map(|line| (door, line)));
+    join_all(ways.map(async |(door, line)| {
+        let name = format!("{}-{line:?}", door.name());
+        let first = in_time(&name, door.hold(line, &name, TTL_S)).await.unwrap();
+        let (mut second, mut lost) = (door.hold(line, &name, TTL_S), (first.end)(End::HearOfLoss));
+        tokio::select! {
+            _ = &mut second => panic!("D24: {name}: the second waits no more"),
+            () = &mut lost => panic!("D24: {name}: lost, though it is renewed"),
+            () = outlast(operator) => {}
+        }
+        let leader = operator.line(&name).leader().await.unwrap().0.unwrap().record;
+        assert_eq!(leader.stamp.created.0, first.token, "{name}");
+        let lease = operator.granted(leader.lease.unwrap()).await.unwrap().unwrap();
+        assert_eq!(lease.ttl_ms, 1_000 * TTL_S, "{name}");
+        operator.revoke(lease.lease).await.unwrap();
+        let (second, ()) =
+            in_time(&format!("{name} to hear of its loss"), async { tokio::join!(second, lost) }).await;
+        assert_eq!(places(operator, &name).await, [second.as_ref().unwrap().token], "{name}");
+        (second.unwrap().end)(End::GiveUp).await;
+        assert_eq!(places(operator, &name).await, [0; 0], "{name}");
+    }))
+    .await;
+}
+
+/// Leases end and are granted anew at one server, and are renewed in one stream at another.
+async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
+    let (one, other) = tokio::try_join!(Etcd::connect(one), Etcd::connect(other)).unwrap();
+    let (mut random, mut stream) = (StdRng::seed_from_u64(seed), renewals(&other));
+    let mut leases = [(1, 0), (i64::MAX, 0), (-1, 0)];
+    for _ in 0..120 {
+        let (id, ttl) = &mut leases[random.random_range(0..3)];
+        if random.random_bool(0.5) {
+            assert_eq!(stream.renew(*id).await, Some(*ttl), "D24: the time of lease {id}");
+        } else if std::mem::take(ttl) > 0 {
+            one.ask::<_, ()>("/etcdserverpb.Lease/LeaseRevoke", api::LeaseRevokeRequest { id: *id })
+                .await
+                .unwrap();
+        } else {
+            *ttl = random.random_range(100..1_000);
+            grant(&one, *id, *ttl).await.unwrap();
+            let all: api::LeaseLeasesResponse =
+                other.ask("/etcdserverpb.Lease/LeaseLeases", ()).await.unwrap();
+            assert_eq!(all.leases.len(), leases.iter().filter(|(_, ttl)| *ttl > 0).count());
+        }
+    }
+}
+
+#[tokio::test]
+async fn d24_a_stream_of_renewals_tells_each_lease_as_it_is_now_like_etcds() {
+    let daemons = Daemons::formed("renewals", (1, 1, 1)).await;
+    let gateways = [(); 2].map(|()| Gateway::start(&daemons.file));
+    in_time("gateways", renew_while_leases_end(gateways.each_ref().map(Server::address), daemons.seed)).await;
+    if let Some(etcd) = servers::Etcd::start("renewals-etcd") {
+        in_time("etcd", renew_while_leases_end([etcd.address(); 2], daemons.seed)).await;
+    }
+}
+
+/// Another cluster's gateway plays the etcd.
+#[tokio::test]
+async fn d24_an_import_keeps_copied_leases_for_as_long_as_it_runs() {
+    let (from, to) =
+        tokio::join!(Daemons::formed("imported", (1, 1, 1)), Daemons::formed("importing", (1, 1, 1)));
+    let gateway = Gateway::start(&from.file);
+    let [there, here] = [&from, &to]
+        .map(|daemons| Client::connect(daemons.cluster.clone(), Default::default()).with_deadline(DEADLINE));
+    let has = async |key: &str| !here.call(&Call::Get(key.into())).await.unwrap().found.unwrap().is_empty();
+    let (mut leases, mut import) = (Vec::new(), None);
+    for key in ["copied", "followed"] {
+        let lease = there.lease(Duration::from_secs(TTL_S)).await.unwrap();
+        there.put_leased(key, "", lease.id()).await.unwrap();
+        leases.push(lease);
+        let mut command = command("synod-gateway");
+        command.args(["--lifeline", "import", gateway.address(), "--cluster"]).arg(&to.file);
+        if import.is_none() {
+            let import = import.insert(Running::start(command));
+            for words in ["1 keys copied", "level: "] {
+                let line = in_time(words, import.line()).await.unwrap();
+                assert!(line.starts_with(words), "{line}");
+            }
+        }
+        until(key, async || has(key).await.then_some(())).await;
+    }
+    outlast(&here).await;
+    assert!(has("copied").await && has("followed").await, "D24: keys vanish during an import");
+    drop(leases);
+    until("keys to end with their leases", async || {
+        (!has("copied").await && !has("followed").await).then_some(())
+    })
+    .await;
+}

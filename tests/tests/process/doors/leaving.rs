@@ -1,0 +1,160 @@
+//! Every call and stream that waits can be left half-way, and the others go on.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use synod_client::Keys;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::{etcdserverpb as api, v3electionpb as election, v3lockpb as lock};
+use synod_supervisor::network::Conditions;
+use synod_tests::{DEADLINE, Daemons};
+use tokio::time::timeout;
+
+use super::calls::{Call, span};
+use super::gateway::grant;
+use super::library::places;
+use super::site::{HOSTS, Site};
+use super::{AGAIN, End, Heard, LINES, in_time, until};
+
+/// No lease ends during a test: a place goes only because it is left.
+const TTL_S: u64 = 3_600;
+
+/// Lets a future wait until so many stand in the line.
+async fn stand<T>(site: &Site, name: &str, count: usize, waiting: impl Future<Output = T>) {
+    tokio::select! {
+        _ = waiting => panic!("{name}: it doesn't wait"),
+        () = until(name, async || (places(&site.operator, name).await.len() == count).then_some(())) => {}
+    }
+}
+
+#[tokio::test]
+async fn whoever_leaves_a_line_at_any_door_holds_nobody_up() {
+    let site = Site::open(Daemons::prepare("leaving-lines", (1, 1, 1), "")).await;
+    let host = site.host(0, DEADLINE).await;
+    for (door, line) in host.doors().into_iter().flat_map(|door| LINES.map(|line| (door, line))) {
+        let name = format!("{}-{line:?}", door.name());
+        let first = in_time(&name, door.hold(line, &name, TTL_S)).await.unwrap();
+        let mut second = door.hold(line, &name, TTL_S);
+        stand(&site, &name, 2, &mut second).await;
+        let mut third = door.hold(line, &name, TTL_S);
+        stand(&site, &name, 3, &mut third).await;
+        drop(second);
+        stand(&site, &name, 2, &mut third).await;
+        assert!(timeout(2 * AGAIN, &mut third).await.is_err(), "{name}: two holders");
+        in_time(&name, (first.end)(End::GiveUp)).await;
+        in_time(&name, third).await.unwrap();
+    }
+
+    // The place is made, but the gateway hasn't heard so.
+    let _first = site.operator.lock("early", DEADLINE * 10).await.unwrap();
+    let lease = grant(&host.gateway, 0, TTL_S as i64).await.unwrap();
+    site.hears(HOSTS[0], Conditions { delay_ms: 250, ..Conditions::default() });
+    let request = lock::LockRequest { name: "early".into(), lease };
+    stand(&site, "early", 2, host.gateway.ask::<_, ()>("/v3lockpb.Lock/Lock", request)).await;
+    stand(&site, "early", 1, std::future::pending::<()>()).await;
+}
+
+#[tokio::test]
+async fn calls_and_streams_that_are_left_at_any_door_stop_no_others() {
+    let site = Site::open(Daemons::prepare("leaving", (1, 1, 1), "[limits]\nsession_window = 4")).await;
+    let (host, mut random) = (site.host(0, DEADLINE).await, StdRng::seed_from_u64(site.daemons.seed));
+    for (door, count) in host.doors().into_iter().zip([40, 4, 40]) {
+        let put = async |value: &str| {
+            door.call(&Call::Put("w".into(), value.into())).await.unwrap().changed.unwrap()
+        };
+        let before = put("first").await - 1;
+        let [mut stays, mut leaves] = [(); 2].map(|()| {
+            door.watch(span("w", "x"), before)
+                .filter_map(async |heard| match heard {
+                    Heard::Change(change) => change.after,
+                    Heard::Upto(_) => None,
+                })
+                .boxed_local()
+        });
+        for watch in [&mut stays, &mut leaves] {
+            assert_eq!(in_time("a change", watch.next()).await.unwrap(), "first");
+            assert!(timeout(AGAIN, watch.next()).await.is_err());
+        }
+        site.hears(HOSTS[0], Conditions::SILENT);
+        let calls = Vec::from_iter((0..count).map(|_| Call::draw(&mut random, "left", 0)));
+        let _left =
+            timeout(Duration::from_millis(200), join_all(calls.iter().map(|call| door.call(call)))).await;
+        drop(leaves);
+        site.network.heal();
+        put("second").await;
+        assert_eq!(in_time("the watch that stays", stays.next()).await.unwrap(), "second");
+    }
+
+    // Two observers on one connection, and two watches in one stream.
+    let observe = || stream::iter([election::LeaderRequest { name: "w".into() }]);
+    let observe =
+        || host.gateway.stream::<_, election::LeaderResponse>("/v3electionpb.Election/Observe", observe());
+    let (mut observer, _) = tokio::try_join!(observe(), observe()).unwrap();
+    let create =
+        RequestUnion::CreateRequest(api::WatchCreateRequest { key: "w/1".into(), ..Default::default() });
+    let asks = [create.clone(), create, RequestUnion::CancelRequest(api::WatchCancelRequest { watch_id: 0 })];
+    let asks = stream::iter(asks.map(|ask| api::WatchRequest { request_union: Some(ask) }));
+    let mut watches =
+        host.gateway.stream::<_, api::WatchResponse>("/etcdserverpb.Watch/Watch", asks).await.unwrap();
+    for right in [(0, false, 0), (1, false, 0), (0, true, 0), (1, false, 1), (1, false, 1)] {
+        if right.2 > 0 {
+            site.operator.put("w/1", "").await.unwrap();
+            in_time("the observer that stays", observer.message()).await.unwrap().unwrap();
+        }
+        let told = in_time("a watch", watches.message()).await.unwrap().unwrap();
+        assert_eq!((told.watch_id, told.canceled, told.events.len()), right);
+    }
+}
+
+/// As in a loop around `select!`: each future is dropped at its first wait, then at its second, ...
+async fn impatiently<T>(what: &str, mut ask: impl AsyncFnMut() -> T) -> T {
+    let mut polls = 0;
+    until(what, async || {
+        polls += 1;
+        let mut asked = std::pin::pin!(ask());
+        for _ in 0..polls {
+            tokio::time::sleep(AGAIN / 5).await;
+            if let Some(answer) = asked.as_mut().now_or_never() {
+                return Some(answer);
+            }
+        }
+        None
+    })
+    .await
+}
+
+#[tokio::test]
+async fn lists_watches_and_observers_lose_nothing_when_a_wait_is_left() {
+    let site = Site::open(Daemons::prepare(
+        "impatient",
+        (1, 1, 1),
+        "[tuning]\nchunk_bytes = 100\nsegment_bytes = 65536",
+    ))
+    .await;
+    let client = &site.operator;
+    let (mut watch, mut quiet, mut observer) =
+        (client.watch(Keys::all()), client.watch(Keys::one("quiet")), client.observe("line"));
+    tokio::try_join!(watch.begin(), quiet.begin()).unwrap();
+    for value in ["a", "b", "c"] {
+        assert!(
+            timeout(AGAIN, async { tokio::join!(watch.next(), quiet.next(), observer.next()) })
+                .await
+                .is_err()
+        );
+        let put = client.put("line/1", value).await.unwrap().value;
+        assert_eq!(impatiently("a change", async || watch.next().await).await.unwrap().revision, put);
+        assert_eq!(impatiently("a leader", async || observer.next().await).await.unwrap().value, value);
+        // Whoever waits for keys that never change must not fall behind what learners remember.
+        assert_eq!(impatiently("progress", async || quiet.some(true).await).await.unwrap(), []);
+        assert_eq!(quiet.place().unwrap().revision, put);
+    }
+    let keys = ["k1", "k2", "k3"];
+    join_all(keys.map(|key| client.put(key, "").map(Result::unwrap))).await;
+    let mut list = client.list(Keys::prefix("k"));
+    for key in keys {
+        assert_eq!(impatiently("a key", async || list.next().await).await.unwrap().unwrap().key, key);
+    }
+}

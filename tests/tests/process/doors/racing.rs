@@ -1,0 +1,80 @@
+//! Calls that read first and then write undo nothing that others do in between. The host hears
+//! late, so others always come in between.
+
+use futures::future::join_all;
+use synod_client::Keys;
+use synod_gateway::api::{etcdserverpb as api, v3electionpb as election};
+use synod_supervisor::network::Conditions;
+use synod_tests::{DEADLINE, Daemons};
+
+use super::gateway::grant;
+use super::site::{HOSTS, Site};
+use super::{in_time, text};
+
+#[tokio::test]
+async fn counters_and_puts_that_keep_a_value_bring_no_older_one_back() {
+    let site = Site::open(Daemons::prepare("racing", (1, 1, 1), "")).await;
+    let (host, counter) = (site.host(0, DEADLINE).await, site.operator.counter("n"));
+    let mut changes = site.operator.watch(Keys::one("n")).after(Default::default());
+    counter.add(1).await.unwrap();
+    let keeps = api::PutRequest { key: "n".into(), ignore_value: true, ..Default::default() };
+    site.hears(HOSTS[0], Conditions { delay_ms: 20, ..Conditions::default() });
+    let late = join_all((0..2).map(async |_| {
+        let (library, gateway) =
+            (host.library.counter("n"), host.gateway.ask::<_, ()>("/etcdserverpb.KV/Put", keeps.clone()));
+        let (library, command, gateway) =
+            tokio::join!(library.add(1), host.command.prints("incr n"), gateway);
+        (library.unwrap(), command.unwrap(), gateway.unwrap())
+    }));
+    let others = async {
+        for _ in 0..50 {
+            counter.add(1).await.unwrap();
+            tokio::time::sleep(super::AGAIN / 5).await;
+        }
+    };
+    in_time("all calls", async { tokio::join!(late, others) }).await;
+    let mut sums = Vec::<u32>::new();
+    while sums.len() < 57 {
+        sums.push(
+            text(&in_time("a change", changes.next()).await.unwrap().after.unwrap().value).parse().unwrap(),
+        );
+    }
+    sums.dedup();
+    assert_eq!(sums, Vec::from_iter(1..=55));
+}
+
+#[tokio::test]
+async fn a_leader_of_before_changes_nothing_of_its_successor() {
+    let site = Site::open(Daemons::prepare("successor", (1, 1, 1), "")).await;
+    let gateway = site.host(0, DEADLINE).await.gateway;
+    let lease = grant(&gateway, 0, 3_600).await.unwrap();
+    let stand = async |value: &'static str| {
+        let ask = election::CampaignRequest { name: "e".into(), lease, value: value.into() };
+        gateway
+            .ask::<_, election::CampaignResponse>("/v3electionpb.Election/Campaign", ask)
+            .await
+            .unwrap()
+            .leader
+    };
+    let resign =
+        |leader| gateway.ask::<_, ()>("/v3electionpb.Election/Resign", election::ResignRequest { leader });
+    let proclaim = |leader| {
+        gateway.ask::<_, ()>(
+            "/v3electionpb.Election/Proclaim",
+            election::ProclaimRequest { leader, value: "news".into() },
+        )
+    };
+    let leads = async |value: &str| {
+        let record = site.operator.line("e").leader().await.unwrap().0.unwrap().record;
+        assert_eq!((text(&record.value), record.lease.is_some()), (value.into(), true));
+    };
+    let old = stand("first").await;
+    resign(old.clone()).await.unwrap();
+    let new = stand("second").await;
+    assert_eq!(stand("third").await, new, "who stands again keeps its place");
+    proclaim(old.clone()).await.unwrap_err();
+    resign(old).await.unwrap();
+    leads("third").await;
+    proclaim(new).await.unwrap();
+    leads("news").await;
+}

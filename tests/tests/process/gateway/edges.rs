@@ -1,0 +1,95 @@
+//! Calls that few clients make, and the gateway as a program among others.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+use synod_tests::{Block, DEADLINE, Daemons, binary, command};
+
+use super::servers::{Gateway, Server};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
+    let daemons = Daemons::formed("gateway-edges", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let hash =
+        |revision: u32| gateway.ask("maintenance/hashkv", json!({"revision": revision}))["hash"].take();
+    let hashes = ["a", "a", "b"].map(|key| {
+        gateway.ask("kv/put", json!({"key": key}));
+        hash(0)
+    });
+    assert!(hashes[0] != hashes[1] && hashes[1] != hashes[2] && hashes == [2, 3, 4].map(hash), "{hashes:?}");
+    // A request without a body.
+    assert_eq!(gateway.ask("auth/status", json!([]))["authRevision"], "1");
+
+    let creates = [1, 0, 0, 2, 7, 0].map(|id| json!({"create_request": {"key": "a", "watch_id": id}}));
+    let numbers =
+        gateway.open("watch", json!(creates)).take(6).map(|mut told| told["result"]["watch_id"].take());
+    assert_eq!(Value::from_iter(numbers), json!(["1", null, "2", "-1", "7", "3"]));
+
+    for (filter, revision, count) in [
+        ("min_mod_revision", 4, 1),
+        ("max_mod_revision", 3, 1),
+        ("min_create_revision", 2, 2),
+        ("max_create_revision", 2, 1),
+        ("revision", 3, 1),
+    ] {
+        let range = json!({"key": "a", "range_end": "z", filter: revision});
+        let alone = gateway.ask("kv/range", range.clone())["kvs"].take();
+        assert_eq!(alone.as_array().unwrap().len(), count, "{range}");
+        let txn = gateway.ask("kv/txn", json!({"success": [{"request_range": range}]}));
+        assert_eq!(txn["responses"][0]["response_range"]["kvs"], alone, "{range}");
+    }
+    let mut future = gateway.open("kv/rangestream", json!({"key": "a", "range_end": "z", "revision": 99}));
+    assert_eq!(future.next().unwrap()["error"]["code"], 11);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_serves_with_a_stuck_log_and_more_callers_than_files() {
+    let (daemons, ports) = (Daemons::formed("gateway-crowded", (1, 1, 1)).await, Block::claim());
+    let address = ports.addresses().next().unwrap();
+    let (mut log, _unread) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(&[0; 1_024]).is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    // Each thread has files of its own.
+    let files = 200 + 16 * std::thread::available_parallelism().unwrap().get();
+    let mut gateway = Command::new("sh");
+    gateway
+        .args(["-c", &format!("ulimit -Sn 64; ulimit -Hn {files}; exec \"$0\" \"$@\"")])
+        .arg(binary("synod-gateway"));
+    gateway.args(["--lifeline", "--listen", &address, "--cluster"]).arg(&daemons.file);
+    let mut gateway =
+        gateway.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(OwnedFd::from(log)).spawn().unwrap();
+    let served = || {
+        let mut caller = TcpStream::connect(&address).ok()?;
+        caller.set_read_timeout(Some(DEADLINE)).unwrap();
+        caller.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").ok()?;
+        caller.read_exact(&mut [0]).ok().map(|()| caller)
+    };
+    daemons.wait_for("the gateway", async |_| served()).await;
+    let callers = Vec::from_iter(std::iter::from_fn(served).take(files)).len();
+    assert!((65..files).contains(&callers), "{callers} callers");
+    daemons.wait_for("room for another caller", async |_| served()).await;
+    assert_eq!(address.ask("kv/put", json!({"key": "a"}))["header"]["revision"], "2");
+    gateway.kill().unwrap();
+    gateway.wait().unwrap();
+}
+
+#[test]
+fn flags_that_start_no_gateway_are_answered() {
+    let daemons = Daemons::prepare("gateway-flags", (1, 1, 1), "");
+    // The port is taken: so nothing listens, even if the gateway tries.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let everywhere = format!("0.0.0.0:{}", taken.local_addr().unwrap().port());
+    let open =
+        command("synod-gateway").args(["--listen", &everywhere, "--cluster"]).arg(&daemons.file).output();
+    assert_eq!(open.unwrap().status.code(), Some(2), "others could reach it without TLS");
+    for (flag, words) in [("--version", "etcd Version: "), ("-h", "--data-dir")] {
+        let told = command("synod-gateway").args(["--like-etcd", "no-flag", flag]).output().unwrap();
+        assert!(String::from_utf8_lossy(&told.stdout).contains(words), "{told:?}");
+    }
+}
