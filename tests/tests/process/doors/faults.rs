@@ -129,7 +129,7 @@ async fn trouble(site: &mut Site, visitors: &[Visitor<'_>], random: &mut StdRng)
                     .await;
             }
             suffer(site, fault, Duration::from_millis(random.random_range(200..800))).await;
-            site.network.heal();
+            site.heal();
         }
     }
     visitors[0].is_over.set(true);

@@ -83,7 +83,7 @@ async fn calls_and_streams_that_are_left_at_any_door_stop_no_others() {
         let _left =
             timeout(Duration::from_millis(200), join_all(calls.iter().map(|call| door.call(call)))).await;
         drop(leaves);
-        site.network.heal();
+        site.heal();
         put("second").await;
         assert_eq!(in_time("the watch that stays", stays.next()).await.unwrap(), "second");
     }
