@@ -70,8 +70,9 @@ fn one(bug: &str, catcher: &Catcher, tests: &Tests) -> Result<String> {
     command.args([whole, "--exact", "--include-ignored", "--nocapture"]).envs(variables);
     let (passed, errors) = trial::run(&mut command, PATIENCE)?.context("the test doesn't end")?;
     ensure!(!passed, "the test passes");
-    // The last panic ends the test. Its first line names thread and place, and its text follows.
-    let (_, panic) = errors.rsplit_once("\nthread '").unwrap_or_default();
+    // The test's own last panic ends it. Its first line names thread and place; its text follows.
+    let own = errors.rsplit_once(&format!("\nthread '{whole}'"));
+    let (_, panic) = own.or_else(|| errors.rsplit_once("\nthread '")).unwrap_or_default();
     let said = panic.lines().skip(1).find(|line| line.contains(words));
     said.map(String::from).with_context(|| format!("the test fails for another reason: {errors:.1000}"))
 }

@@ -68,7 +68,7 @@ impl Workshop {
         cargo
     }
 
-    /// Brings the copy up to date, and builds all programs and the tests of `packages`: cargo's flags.
+    /// Renews the copy, and builds all programs and the tests of `packages`: cargo's flags.
     pub(crate) fn build(&self, switches: &[Switch], packages: &[String]) -> Result<Built> {
         self.renew(Path::new(""), switches)?;
         let (mut tests, mut others) = (self.cargo_test(), self.cargo("build"));
