@@ -45,7 +45,7 @@ pub enum Failure {
     Busy,
     /// The cluster holds as many sessions as it allows.
     #[error(
-        "the cluster holds as many sessions as it allows ([limits] sessions): nothing was done; close other clients, or wait \
+        "the cluster holds as many sessions as it allows ([limits] sessions), or this user its share: nothing was done; close other clients, or wait \
          until their sessions expire"
     )]
     TooManySessions,
@@ -133,7 +133,8 @@ pub struct Committed {
     pub held: bool,
     /// The revision of its changes, if it made any.
     pub revision: Option<Revision>,
-    /// What it saw. Absent if the learner that saw it happen is gone: no other can tell.
+    /// What it saw. Absent if the learner that saw it happen is gone: no other can tell. Also if it
+    /// read more than the 8 MiB of an answer.
     pub seen: Option<Results>,
 }
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use argon2::{Argon2, PasswordHasher, PasswordVerifier};
-use synod_protocol::command::Operation;
+use synod_protocol::command::{Operation, Outcome};
 use synod_protocol::message::{Consistency, Keys, Query, Want};
 use synod_protocol::rights::{Change, Rights, Secret};
 use synod_protocol::wire;
@@ -79,6 +79,20 @@ impl Client {
         let seal = || Secret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()));
         let change = if is_required { Change::RequireLogin { seal: seal() } } else { Change::RequireNoLogin };
         self.change_rights(change).await
+    }
+
+    /// Limits the bytes of all keys and values together; 0 ends the limit. Beyond it, puts fail
+    /// with [`Refusal::FULL`](crate::Refusal::FULL). Returns once all keys are counted.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// client.limit_total_bytes(8 << 30).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn limit_total_bytes(&self, total_bytes: u64) -> Result<(), CallError> {
+        while self.operate(Operation::Limit { total_bytes }).await?.value == Outcome::Renewed {}
+        Ok(())
     }
 
     /// All users and roles. A client that acts for a user is told of that one alone.

@@ -11,6 +11,7 @@ pub mod duration;
 pub mod files;
 pub mod log;
 pub mod own;
+pub mod site;
 mod stop;
 
 use std::error::Error;

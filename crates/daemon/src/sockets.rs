@@ -5,7 +5,9 @@
 //! connection, or reads so slowly that `peer_queue_bytes` are waiting. So a slow peer can't use up
 //! memory.
 
-use std::collections::BTreeMap;
+mod slow;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use synod_protocol::rights::Actor;
 use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, NodeId};
 use tokio::time::{Duration, Instant, timeout_at};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::connection::{self, Input, Inputs, Peer, Task};
 
@@ -54,12 +56,14 @@ pub(crate) struct Sockets<M> {
     pub(crate) sent_bytes: u64,
     /// Messages dropped because the peer reads too slowly.
     pub(crate) dropped: Sparse,
+    /// Clients for which much waited lately.
+    slow: BTreeSet<NodeId>,
 }
 
 impl<M: Payload + Send + 'static> Sockets<M> {
     pub(crate) fn new(node: NodeId, file: Arc<Cluster>, inputs: Inputs<M>) -> Self {
         let (open, early, touched, dropped) = Default::default();
-        Sockets { node, file, inputs, open, early, touched, sent_bytes: 0, dropped }
+        Sockets { node, file, inputs, open, early, touched, sent_bytes: 0, dropped, slow: BTreeSet::new() }
     }
 
     /// Keeps a connection on which a greeting has come. Returns what to tell the process.
@@ -142,12 +146,8 @@ impl<M: Payload + Send + 'static> Sockets<M> {
             debug!(%to, "dropped a message to a node without a connection");
             return false;
         };
-        let queued_bytes = socket.outbox.queued_bytes();
-        if queued_bytes as u64 > self.file.tuning.peer_queue_bytes {
-            if let Some(total) = self.dropped.note(now) {
-                warn!(%to, queued_bytes, total, "drops messages to a peer that reads too slowly");
-            }
-            return false;
+        if socket.outbox.queued_bytes() as u64 > self.file.tuning.peer_queue_bytes / slow::PART {
+            return self.send_to_slow(now, to, message);
         }
         socket.outbox.push(message);
         socket.touch(to, &mut self.touched);

@@ -8,11 +8,12 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use synod_console::site;
 use synod_link::Stream;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
@@ -27,13 +28,27 @@ pub(crate) async fn serve(file: &Cluster, stream: Stream, address: SocketAddr, i
     let is_trusted = stream.reader().is_encrypted()
         || address.ip().to_canonical().is_loopback()
         || file.protection == Protection::Insecure;
+    let is_local = address.ip().to_canonical().is_loopback() && !stream.reader().is_encrypted();
     let answer = service_fn(|request| async move {
-        let (code, text) = answer(request.uri().path(), is_trusted, inputs).await;
+        let (code, text) = match request.uri().path() {
+            "/metrics" if is_local && is_foreign(&request, file) => {
+                let text = "ask for an IP address, localhost, or a name in the cluster file\n";
+                (StatusCode::MISDIRECTED_REQUEST, text.into())
+            }
+            path => answer(path, is_trusted, inputs).await,
+        };
         let answer = Response::builder().status(code).header(CONTENT_TYPE, "text/plain; version=0.0.4");
         Ok::<_, Infallible>(answer.body(text).expect("these headers are right"))
     });
     // The caller may leave when it likes.
     let _left = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), answer).await;
+}
+
+/// Whether a page of another site may have sent this.
+fn is_foreign<B>(request: &Request<B>, file: &Cluster) -> bool {
+    let own = || file.nodes().chain(file.observers()).map(|(_, address)| address);
+    let hosts = request.headers().get_all(HOST).iter().map(|host| host.to_str().unwrap_or("?"));
+    hosts.chain(request.uri().host()).any(|called| !site::is_own(called, own()))
 }
 
 async fn answer(path: &str, is_trusted: bool, inputs: &Entrance) -> (StatusCode, String) {

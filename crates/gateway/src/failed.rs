@@ -111,6 +111,7 @@ impl From<Unfit> for Failed {
 impl From<Refusal> for Failed {
     fn from(refusal: Refusal) -> Failed {
         match refusal {
+            Refusal::FULL => Failed::new(Code::ResourceExhausted, "mvcc: database space exceeded"),
             Refusal::KeyTooLong { .. } | Refusal::ValueTooLong { .. } => {
                 Failed::invalid("request is too large")
             }

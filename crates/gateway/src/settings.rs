@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use hyper::Uri;
+pub(crate) use synod_console::site::host;
 
 /// Etcd's default for `--max-txn-ops`.
 const TXN_OPS: usize = 128;
@@ -77,13 +78,4 @@ pub fn url(text: &str) -> Result<String, String> {
 /// A URL without its scheme.
 pub fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
-}
-
-/// The host in a URL or an address, without brackets.
-pub(crate) fn host(url: &str) -> &str {
-    match address(url).strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => address(url).split(':').next(),
-    }
-    .unwrap_or_default()
 }

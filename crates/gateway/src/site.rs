@@ -5,10 +5,9 @@
 //! the browser itself notices that. From other hosts every name is let in, since load balancers
 //! and services have their own.
 
-use std::net::IpAddr;
-
 use hyper::header::{HOST, ORIGIN};
 use hyper::{Request, StatusCode};
+use synod_console::site;
 
 use crate::settings::{address, host};
 
@@ -26,11 +25,9 @@ pub(crate) fn refusal<B>(
     let called = request.uri().authority().map(|authority| authority.as_str());
     let called = called.or_else(|| header(HOST)).unwrap_or("localhost");
     let name = host(called).trim_end_matches('.');
-    let mut own = names.iter().map(|own| host(own.trim())).chain(["localhost"]);
-    // An address is no site's name, and nor is what `host` has blanked.
-    let is_own = name.parse::<IpAddr>().is_ok()
-        || name.bytes().all(|letter| letter == crate::host::BLANK)
-        || own.any(|own| own == "*" || own.eq_ignore_ascii_case(name));
+    // What `host` has blanked is no site's name.
+    let is_own = site::is_own(called, names.iter().map(String::as_str))
+        || name.bytes().all(|letter| letter == crate::host::BLANK);
     if is_local && !is_own {
         let text = format!(
             "{name} isn't a name of this gateway; if it should be, start it with --host-whitelist {name}\n"

@@ -31,9 +31,10 @@ impl Attachments {
         Attachments { sessions: BTreeMap::new(), nonces: BTreeMap::new(), clients: BTreeMap::new(), most }
     }
 
-    /// Whether the limit is reached.
-    pub(crate) fn is_full(&self) -> bool {
-        (self.sessions.len() + self.nonces.len()) as u64 >= self.most
+    /// Whether the limit is reached. A client's first attachment always has room: others can't
+    /// keep it out.
+    pub(crate) fn is_full(&self, client: ClientId) -> bool {
+        self.clients.contains_key(&client) && (self.sessions.len() + self.nonces.len()) as u64 >= self.most
     }
 
     /// Whether there are none.

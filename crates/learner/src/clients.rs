@@ -1,14 +1,13 @@
 //! How a learner serves clients: attachments, replies to their calls (S9), reads (S10), forwarded
 //! commands, expiry of sessions and leases.
 
+mod gets;
+
 use synod_protocol::command::{self, BatchBuilder, Command, Opened, Outcome, SessionId};
-use synod_protocol::message::{
-    Attach, AttachState, Consistency, NotTaken, Propose, Query, Read, ReadsBuilder, ToClient, ToProposer,
-};
-use synod_protocol::rights::Access;
+use synod_protocol::message::{Attach, AttachState, NotTaken, Propose, Query, ToClient, ToProposer};
 use synod_protocol::role::Delay;
-use synod_protocol::{ClientId, LeaseId, ProposerId, Slot, message};
-use synod_store::{Applied, Need, Results, Storage};
+use synod_protocol::{ClientId, LeaseId, ProposerId, Slot};
+use synod_store::{Applied, Results, Storage};
 use tracing::{debug, info, warn};
 
 use crate::acting::Acting;
@@ -19,6 +18,7 @@ use crate::forward::Forwarded;
 use crate::gateways::Gateways;
 use crate::outgoing::Outgoing;
 use crate::reads::{Asked, Rounds, Waiting};
+use crate::shares::Shares;
 use crate::state::State;
 use crate::{Config, Out, Timer};
 
@@ -29,6 +29,7 @@ pub(crate) struct Clients {
     pub(crate) audience: Audience,
     pub(crate) gateways: Gateways,
     pub(crate) reads: Rounds,
+    pub(crate) shares: Shares,
     forwarded: Forwarded,
     idle: Idle<SessionId>,
     pub(crate) idle_leases: Idle<LeaseId>,
@@ -53,6 +54,7 @@ impl Clients {
             audience: Audience::new(tuning),
             gateways: Gateways::default(),
             reads: Rounds::new(config.life, tuning.waiting_reads),
+            shares: Shares::new(tuning),
             forwarded: Forwarded::new(config.life),
             idle: Idle::new(),
             idle_leases: Idle::new(),
@@ -88,7 +90,7 @@ impl Clients {
         effects: &mut Out,
     ) {
         let session = state.machine.session_of(nonce);
-        if session.is_none() && self.attachments.is_full() {
+        if session.is_none() && self.attachments.is_full(from) {
             return self.ignore_attach_over_limit(from);
         }
         let found = if session.is_some() { AttachState::Open } else { AttachState::Behind };
@@ -118,9 +120,11 @@ impl Clients {
             AttachState::Ended
         };
         match found {
-            AttachState::Behind if self.attachments.is_full() => return self.ignore_attach_over_limit(from),
+            AttachState::Behind if self.attachments.is_full(from) => {
+                return self.ignore_attach_over_limit(from);
+            }
             AttachState::Open | AttachState::Behind => self.attachments.attach(session, from),
-            AttachState::Ended => {}
+            AttachState::Ended => pending.clear(),
         }
         effects.send(from, ToClient::Attached { session: Some(session), state: found });
         // A client can't wait for more calls than its window holds, so look up no more.
@@ -133,63 +137,6 @@ impl Clients {
     /// Each attachment takes memory until its client is gone. This client will ask again.
     fn ignore_attach_over_limit(&self, from: ClientId) {
         warn!(%from, "ignores an Attach: too many clients are attached already");
-    }
-
-    pub(crate) fn on_read<S: Storage>(&mut self, from: ClientId, reads: message::Reads, state: &State<S>) {
-        let most_key_bytes = usize::try_from(state.config.limits.key_bytes).unwrap_or(usize::MAX);
-        let waits = |read: &Read<'_>| read.consistency == Consistency::Linearizable;
-        let is_plain = |read: Read<'_>| waits(&read) && read.key.len() <= most_key_bytes;
-        if reads.len() as u64 <= self.reads.room() && reads.iter().all(is_plain) {
-            return self.wait(from, reads);
-        }
-        let room = usize::try_from(self.reads.room()).unwrap_or(usize::MAX);
-        let (stale, asked): (Vec<Read<'_>>, Vec<Read<'_>>) = reads.iter().partition(|read| !waits(read));
-        if !stale.is_empty() {
-            self.answer(from, &stale, state);
-        }
-        let mut waiting = ReadsBuilder::default();
-        for read in asked {
-            if waiting.len() < room {
-                // Cut a key that is too long to one byte over the limit: that shows that there is
-                // no such key.
-                let key = &read.key[..read.key.len().min(most_key_bytes.saturating_add(1))];
-                waiting.push(Read { key, ..read });
-            } else {
-                let retry_ms = state.config.tuning.times.busy_retry_ms;
-                self.outgoing.reads(from, 1).busy(read.id, state.as_of(), retry_ms);
-            }
-        }
-        self.wait(from, waiting.finish());
-    }
-
-    /// Copies the reads: they may lie in a large frame, which would stay in memory while they wait
-    /// (I14).
-    fn wait(&mut self, client: ClientId, reads: message::Reads) {
-        if !reads.is_empty() {
-            self.audience.reads();
-            self.reads.arrive(Waiting { client, asked: Asked::Reads(reads.detached()) });
-        }
-    }
-
-    fn answer<S: Storage>(&mut self, client: ClientId, reads: &[Read<'_>], state: &State<S>) {
-        let (as_of, retry_ms, answers) =
-            (state.as_of(), state.config.tuning.times.busy_retry_ms, answers(state));
-        let (outgoing, acting) = (self.outgoing.reads(client, reads.len()), &self.acting);
-        let keys: Vec<&[u8]> = reads.iter().map(|read| read.key).collect();
-        state.machine.storage().show(&keys, |number, record| {
-            let Read { id, key, .. } = reads[number];
-            if outgoing.is_full() || !answers {
-                return outgoing.busy(id, as_of, retry_ms);
-            }
-            if let Err(refusal) = acting.check(client, [Need::Key(key, Access::Read)], &state.machine) {
-                return outgoing.refused(id, as_of, refusal);
-            }
-            // A key over the limit was cut, so a record found for it isn't the one asked for.
-            let record = record.filter(|_| key.len() as u64 <= state.config.limits.key_bytes);
-            let leases = state.machine.leases();
-            let record = record.map(|record| (record.stamp, record.value, leases.of(key)));
-            outgoing.found(id, as_of, record);
-        });
     }
 
     /// Tells attached clients what the steps of their transactions came to, before the replies.
@@ -232,6 +179,9 @@ impl Clients {
         effects: &mut Out,
     ) {
         let answers = answers(state);
+        if !self.shares.budget.is_empty() {
+            self.shares.on_applied(&applied.replies, state);
+        }
         for (session, client) in self.attachments.opened_at(slot) {
             let is_open = self.acting.may_attach(client, session, &state.machine);
             let found = if is_open { AttachState::Open } else { AttachState::Ended };
@@ -337,6 +287,7 @@ impl Clients {
         self.attachments.forget(client);
         self.gateways.forget(client);
         self.reads.forget(client);
+        self.shares.forget(client);
     }
 
     /// Proposes to expire the sessions that were idle for too long. Each sweep proposes them again

@@ -63,6 +63,8 @@ impl<S: Storage> Learner<S> {
         let moved = self.log.next() > before;
         if moved {
             self.log.note_fetched(bytes, slots);
+            // The commands of a long time came at once: that isn't their users' doing.
+            self.clients.shares.budget.clear();
         }
         match (awaited, moved) {
             (true, true) => {
@@ -140,7 +142,7 @@ impl<S: Storage> Learner<S> {
         {
             let revision = self.state.machine.revision();
             let mut noting =
-                Noting::new(&mut self.watching.past, &mut self.sweeper, &self.clients.attachments, &value);
+                Noting::new(&mut self.watching.past, &mut self.sweeper, &mut self.clients, &value);
             let applied = self.state.machine.apply_before(slot, &value, &mut noting);
             let done = noting.done;
             self.alarm.history.note(slot, self.state.machine.chain());
@@ -150,7 +152,7 @@ impl<S: Storage> Learner<S> {
             self.giving.note_applied(bytes, self.state.config.tuning.pin_bytes);
             self.clients.tell_done(done, &self.state, effects);
             self.clients.on_applied(slot, applied, &self.state, effects);
-            self.watching.on_applied(revision, &self.clients.acting, &self.state, effects);
+            self.watching.on_applied(revision, &mut self.clients, &self.state, effects);
         }
         if self.log.next() > before {
             self.catch_up.note_learned();
@@ -226,6 +228,7 @@ impl<S: Storage> Learner<S> {
         self.clients.audience.next_round(&self.clients.attachments);
         self.clients.outage.next_round(!self.state.machine.leases().is_empty());
         self.subscribe_to_all(effects);
+        self.clients.shares.on_subscribed();
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 

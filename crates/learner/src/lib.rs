@@ -32,6 +32,7 @@ mod pace;
 mod reads;
 mod receiving;
 mod room;
+mod shares;
 mod state;
 mod status;
 mod sweeping;
@@ -267,7 +268,7 @@ impl<S: Storage> Role for Learner<S> {
             }
             (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.watching.stop_waiting((from, id)),
             (ToLearner::Recall(recall), NodeId::Client(from)) => self.on_recall(from, recall, effects),
-            (ToLearner::ActsFor(actor), NodeId::Client(from)) => self.clients.acting.begin(from, actor),
+            (ToLearner::ActsFor(actor), NodeId::Client(from)) => self.on_acts_for(from, actor)?,
             (ToLearner::Forward(propose), NodeId::Client(from)) => {
                 self.clients.on_forward(from, propose, state, effects);
             }
@@ -314,6 +315,7 @@ impl<S: Storage> Role for Learner<S> {
             Timer::Pace => self.on_pace_timer(effects),
             Timer::Give => self.giving.on_give_timer(self.state.config.tuning.snapshot_keep_ms, effects),
             Timer::Removed => self.on_removed_timer(effects),
+            Timer::Share => self.clients.shares.on_timer(),
             Timer::Room => self.checkpoints.on_room_timer(),
             Timer::Look => self.looking.on_look_timer(self.state.config.tuning.snapshot_keep_ms, effects),
         }
@@ -352,6 +354,7 @@ impl<S: Storage> Role for Learner<S> {
         if !self.state.machine.storage().is_swept() {
             self.watch_sweep(effects);
         }
+        self.clients.shares.end_of_batch(&self.state, effects);
         self.clients.flush(effects);
     }
 

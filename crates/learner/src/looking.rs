@@ -21,6 +21,7 @@ use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, Veiled, nee
 
 use crate::clients::{Clients, answers};
 use crate::expiry::{Idle, LEASE_SWEEP_MS};
+use crate::shares::shorten;
 use crate::state::State;
 use crate::watching::{quiet_until, unread};
 use crate::{Out, Timer};
@@ -63,14 +64,18 @@ impl<S: Storage> Looking<S> {
     pub(crate) fn on_look(
         &mut self,
         from: ClientId,
-        look: Query,
+        mut look: Query,
         clients: &mut Clients,
         past: &Past,
         state: &State<S>,
         effects: &mut Out,
     ) {
         let id = look.id;
-        if look.consistency == Consistency::Stale {
+        shorten(&mut look.keys, state);
+        let waits = look.want != Want::Gateways && !look.keys.is_empty();
+        if let Some(retry_ms) = clients.shares.admit(from, 1, waits) {
+            tell(from, id, Sight::Busy { retry_ms }, state, effects);
+        } else if look.consistency == Consistency::Stale {
             self.answer(from, &look, clients, past, state, effects);
         } else if !clients.wait_to_look(from, look) {
             tell(from, id, busy(state), state, effects);
@@ -82,7 +87,7 @@ impl<S: Storage> Looking<S> {
         &mut self,
         client: ClientId,
         look: &Query,
-        Clients { acting, idle_leases, gateways, .. }: &mut Clients,
+        Clients { acting, idle_leases, gateways, shares, .. }: &mut Clients,
         past: &Past,
         state: &State<S>,
         effects: &mut Out,
@@ -91,12 +96,18 @@ impl<S: Storage> Looking<S> {
         let sight = match look.want {
             _ if !answers(state) => busy(state),
             _ if let Err(refusal) = allowed => Sight::Refused(refusal),
+            _ if let Some(retry_ms) = shares.put_off(client) => Sight::Busy { retry_ms },
             Want::Rights => Sight::Rights(acting.rights(client, &state.machine).into()),
             Want::Gateways => Sight::Part(gateways.meet(client, &look.keys.first)),
             Want::Leases => leases(&look.keys, state.machine.leases(), idle_leases, acting.is_bound(client)),
             Want::Attached(lease) => attached(look, lease, state),
-            Want::Records | Want::Keys | Want::Count => self.look(look, past, state, effects),
+            Want::Records | Want::Keys | Want::Count => {
+                let older = look.revision.filter(|at| self.kept.iter().all(|moment| moment.revision != *at));
+                older.into_iter().for_each(|revision| shares.search(client, revision, state));
+                self.look(look, past, state, effects)
+            }
         };
+        shares.show(client, &sight);
         tell(client, look.id, sight, state, effects);
     }
 

@@ -30,7 +30,12 @@ impl ForReads {
     /// Whether the replies leave no room for another in this batch.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.full_bytes + self.open.bytes() as u64 >= self.most_bytes
+        self.bytes() >= self.most_bytes
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.full_bytes + self.open.bytes() as u64
     }
 
     /// The reply to a read: the key's record, if it has one.

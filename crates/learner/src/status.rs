@@ -24,6 +24,7 @@ impl<S: Storage> Learner<S> {
             in_doubt: self.state.in_doubt,
             transfer: self.receiving.status(),
             serving: self.giving.slot(),
+            total: machine.guard().total(),
         }
     }
 }

@@ -12,6 +12,7 @@ mod looks;
 mod misdirected;
 mod reads;
 mod room;
+mod shares;
 mod snapshots;
 mod tight;
 mod users;

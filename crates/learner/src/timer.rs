@@ -29,4 +29,6 @@ pub enum Timer {
     Look,
     /// Sweep the next part of very many removed keys away.
     Removed,
+    /// A tick of the budget, while several users take from it.
+    Share,
 }

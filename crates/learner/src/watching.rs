@@ -7,6 +7,7 @@
 //! A restored cluster gives revisions anew that the old one had given. So there, a watch from a
 //! revision that the cluster hasn't reached is one of another history, and ends.
 
+mod noting;
 mod recalling;
 mod waiting;
 
@@ -15,21 +16,20 @@ use std::hash::{Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use synod_protocol::command::SessionId;
+use synod_protocol::command::Refusal;
 use synod_protocol::message::{Consistency, Event, Keys, Place, Query, Sight, Want, Watch};
 use synod_protocol::rights::Access;
-use synod_protocol::{ClientId, Revision, Value};
+use synod_protocol::{ClientId, Revision};
 use synod_store::past::{Bookmark, Point, Shelf, Unread};
-use synod_store::{Change, Entry, Need, Past, Results, StateMachine, Storage, Witness};
+use synod_store::{Change, Need, Past, StateMachine, Storage};
 
-use crate::acting::Acting;
-use crate::attach::Attachments;
 use crate::clients::{Clients, answers};
 use crate::looking::{busy, tell};
+use crate::shares::shorten;
 use crate::state::State;
-use crate::sweeping::Sweeper;
 use crate::{Learner, Out};
-use waiting::{Asked, Waiting};
+pub(crate) use noting::Noting;
+use waiting::{Asked, Held, Waiting};
 
 /// Most bytes of changes that are looked through for one question. No answer has more.
 const LOOKED_THROUGH: u64 = 4 << 20;
@@ -87,7 +87,9 @@ impl Watching {
         state: &State<S>,
         effects: &mut Out,
     ) {
-        let Watch { id, keys, after, at_once } = watch;
+        let Watch { id, mut keys, after, at_once } = watch;
+        let held = Held::new(clients.shares.holder(from), &keys);
+        shorten(&mut keys, state);
         // It may have been sent twice.
         self.stop_waiting((from, id));
         // Whoever has heard more than is applied here waits until it is.
@@ -98,6 +100,12 @@ impl Watching {
             Some(busy(state))
         } else if let Err(refusal) = clients.acting.check(from, needs(&keys), &state.machine) {
             Some(Sight::Refused(refusal))
+        } else if !self.waiting.has_room(held, state.config.tuning.held_bytes) {
+            Some(Sight::Refused(Refusal::TOO_MUCH_HELD))
+        } else if let Some(retry_ms) =
+            clients.shares.put_off(from).or_else(|| clients.shares.admit(from, 1, false))
+        {
+            Some(Sight::Busy { retry_ms })
         } else if after.revision > newest && self.past.is_restored() {
             let (consistency, keys, want) = (Consistency::Linearizable, Keys::none(), Want::Count);
             let waits =
@@ -107,14 +115,15 @@ impl Watching {
         } else if after.revision >= newest {
             quiet()
         } else {
+            clients.shares.search(from, after.revision, state);
             match self.changes(&keys, after, state) {
                 Ok(found) => found.or_else(quiet),
                 Err(why) => Some(unread(why, &self.past, state)),
             }
         };
-        match sight {
+        match sight.inspect(|sight| clients.shares.show(from, sight)) {
             Some(sight) => tell(from, id, sight, state, effects),
-            None => self.waiting.insert((from, id), keys, upto),
+            None => self.waiting.insert((from, id), keys, upto, held),
         }
     }
 
@@ -166,7 +175,7 @@ impl Watching {
     pub(crate) fn on_applied<S: Storage>(
         &mut self,
         before: Revision,
-        acting: &Acting,
+        Clients { acting, shares, .. }: &mut Clients,
         state: &State<S>,
         effects: &mut Out,
     ) {
@@ -199,7 +208,14 @@ impl Watching {
             let mut shared = None;
             for asked in self.waiting.for_key(change.key) {
                 let new = || Changes::new(self.waiting.get(asked).1, state);
-                concerned.entry(asked).or_insert_with(new).take(change, &mut shared);
+                let changes = concerned.entry(asked).or_insert_with(new);
+                if !changes.is_full {
+                    changes.retry_ms = shares.put_off(asked.0);
+                    changes.is_full = changes.retry_ms.is_some();
+                    let before = changes.bytes;
+                    changes.take(change, &mut shared);
+                    shares.answer(asked.0, changes.bytes - before);
+                }
             }
             ControlFlow::Continue(())
         });
@@ -207,7 +223,7 @@ impl Watching {
             return self.end_waiting(|_| true, &busy(state), state, effects);
         }
         // Some have heard of these changes elsewhere.
-        for (asked, changes) in concerned.into_iter().filter(|(_, changes)| !changes.events.is_empty()) {
+        for (asked, changes) in concerned.into_iter().filter(|(_, it)| it.is_full || !it.events.is_empty()) {
             let allowed = acting.check(asked.0, needs(&self.waiting.get(asked).0), &state.machine);
             let sight = changes.sight(newest);
             let sight = allowed.map_or_else(Sight::Refused, |()| sight);
@@ -292,6 +308,8 @@ struct Changes {
     upto: Place,
     /// Whether a change found no room.
     is_full: bool,
+    /// When to ask again, if that was for the user's budget.
+    retry_ms: Option<u64>,
 }
 
 impl Changes {
@@ -304,6 +322,7 @@ impl Changes {
             most_bytes,
             upto: behind(after.revision),
             is_full: false,
+            retry_ms: None,
         }
     }
 
@@ -329,58 +348,9 @@ impl Changes {
 
     /// The answer, after all changes up to `offered` were offered.
     fn sight(self, offered: Revision) -> Sight {
+        if let Some(retry_ms) = self.retry_ms.filter(|_| self.events.is_empty()) {
+            return Sight::Busy { retry_ms };
+        }
         Sight::Changes { events: self.events, upto: if self.is_full { self.upto } else { behind(offered) } }
-    }
-}
-
-/// Notes the past while a slot is applied, and what transactions of attached clients read.
-pub(crate) struct Noting<'a> {
-    past: &'a mut Past,
-    sweeper: &'a mut Sweeper,
-    attachments: &'a Attachments,
-    pub(crate) done: Vec<Results>,
-}
-
-impl<'a> Noting<'a> {
-    pub(crate) fn new(
-        past: &'a mut Past,
-        sweeper: &'a mut Sweeper,
-        attachments: &'a Attachments,
-        batch: &Value,
-    ) -> Noting<'a> {
-        past.begin(batch.bytes());
-        Noting { past, sweeper, attachments, done: Vec::new() }
-    }
-}
-
-impl Witness for Noting<'_> {
-    fn see(&mut self, change: Change<'_>) {
-        self.past.note(Entry::Change(change));
-    }
-
-    fn see_other(&mut self, entry: Entry<'_>) {
-        self.past.note(entry);
-    }
-
-    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
-        self.past.open_hole(keys.clone());
-        self.sweeper.begin(step);
-        true
-    }
-
-    fn restored(&mut self, revision: Revision) {
-        self.past.restored(revision);
-    }
-
-    fn compact(&mut self, revision: Revision) {
-        self.past.compact(revision);
-    }
-
-    fn awaits(&self, session: SessionId) -> bool {
-        self.attachments.client(session).is_some()
-    }
-
-    fn done(&mut self, results: Results) {
-        self.done.extend(self.sweeper.on_done(results));
     }
 }

@@ -159,12 +159,17 @@ pub async fn restore_as(
         // If the file was exchanged since, this is noticed below, and the restore never ends.
         send(client, checksum, records, &mut progress, &mut report).await?;
     }
-    let rights = reading.rights().clone();
+    let (rights, total_bytes) = (reading.rights().clone(), reading.total_bytes());
     if reading.finish().map_err(changed)? != verified {
         return Err(RestoreError::Changed("it isn't the file that was checked".into()));
     }
     while rights != Rights::default()
         && let Err(error) = client.change_rights(Change::Restore(rights.clone())).await
+    {
+        progress.may_try_again(error).await?;
+    }
+    while let Some(bytes) = total_bytes
+        && let Err(error) = client.limit_total_bytes(bytes).await
     {
         progress.may_try_again(error).await?;
     }

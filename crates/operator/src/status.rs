@@ -11,12 +11,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Serialize;
 use synod_protocol::events::AskEvents;
-use synod_protocol::message::{Formation, LearnerStatus, PhaseName, Status, Transfer};
+use synod_protocol::message::{Formation, LearnerStatus, PhaseName, Status, Total, Transfer};
 use synod_protocol::{Cluster, ClusterId, NodeId, Slot};
 
 use crate::ask::{self, AskError};
 use crate::members;
 pub use health::Health;
+pub use table::how_full;
 pub(crate) use tolerance::ABOUT_NOW;
 pub use tolerance::{Acceptors, Behind, Learners, grouped};
 use tolerance::{Holder, Unopened, Voter};
@@ -46,6 +47,9 @@ pub struct ClusterStatus {
     pub processes: Vec<Process>,
     /// When each certificate in the `tls` directory ends, in seconds since 1970.
     pub certificates: BTreeMap<String, u64>,
+    /// How full it is, if it has a limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total: Option<Total>,
 }
 
 /// The leader.
@@ -255,7 +259,15 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
         learners,
         processes,
         certificates: BTreeMap::new(),
+        total: total(statuses().map(|(_, status)| status)),
     }
+}
+
+/// As the learner tells it that has applied most.
+fn total<'a>(statuses: impl Iterator<Item = &'a Status>) -> Option<Total> {
+    let learners =
+        statuses.filter_map(|status| if let Status::Learner(it) = status { Some(it) } else { None });
+    learners.max_by_key(|learner| learner.applied)?.total
 }
 
 fn state(cluster: &Cluster, node: NodeId, status: &Status, chosen: u64) -> State {

@@ -18,6 +18,7 @@ pub mod pipeline;
 pub mod probing;
 mod requests;
 pub mod safe_value;
+mod slowed;
 pub mod subscribers;
 pub mod thrifty;
 
@@ -84,6 +85,7 @@ pub struct Proposer {
     leader_alive: bool,
     /// Learners that are connected and have subscribed.
     subscribers: Subscribers,
+    slowed: slowed::Slowed,
     /// What learners have synced and pinned.
     reports: Reports,
     /// The rosters that it knows, while it neither prepares nor leads.
@@ -106,6 +108,7 @@ impl Proposer {
             highest_ballot: Ballot::NONE,
             leader_alive: false,
             subscribers: Subscribers::default(),
+            slowed: slowed::Slowed::default(),
             rosters: Rosters::default(),
             positions: Positions::default(),
             time_us: None,
@@ -257,6 +260,7 @@ impl Role for Proposer {
                 self.on_subscribe(from, subscribe, effects);
             }
             (ToProposer::Settle { slot }, NodeId::Learner(_)) => self.on_settle(slot),
+            (ToProposer::Slow(users), NodeId::Learner(from)) => self.slowed.set(from, users),
             (ToProposer::Change { request, wish }, NodeId::Client(from)) => {
                 self.on_change(from, request, *wish, effects);
             }
@@ -270,6 +274,7 @@ impl Role for Proposer {
                 | ToProposer::Propose(_)
                 | ToProposer::Subscribe(_)
                 | ToProposer::Settle { .. }
+                | ToProposer::Slow(_)
                 | ToProposer::Change { .. }
                 | ToProposer::Status { .. },
                 from,
@@ -324,6 +329,7 @@ impl Role for Proposer {
             (NodeId::Learner(learner), false) => {
                 self.subscribers.remove(learner);
                 self.reports.unpin(learner);
+                self.slowed.forget(learner);
             }
             (NodeId::Acceptor(acceptor), up) => match &mut self.phase {
                 Phase::Probing(probing) => probing.on_link(acceptor, up),

@@ -21,6 +21,9 @@ impl Proposer {
             Phase::Leading(leading) if !leading.has_room() || self.subscribers.are_full(&leading.rosters) => {
                 Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms })
             }
+            Phase::Leading(_) if self.slowed.has(&propose.commands) => {
+                Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms })
+            }
             Phase::Leading(leading) => leading.pipeline.enqueue(from, propose.tag, &propose.commands, tuning),
             Phase::Probing(_) | Phase::Preparing(_) => Err(NotTaken::NotLeader { leader: self.leader() }),
         };
@@ -46,6 +49,7 @@ impl Proposer {
         self.subscribers.note_rules(from, rules, used, &self.rosters().clone());
         self.subscribers.note_full(from, is_full);
         self.reports.note(from, synced, pinned);
+        self.slowed.forget(from);
         if let Phase::Leading(leading) = &mut self.phase {
             leading.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             let withheld_bytes = self.subscribers.withheld_bytes(from);

@@ -18,6 +18,7 @@ mod headings;
 mod late;
 mod leading;
 mod positions;
+mod slowed;
 mod standing;
 mod thrifty;
 mod truncation;

@@ -162,6 +162,8 @@ impl Briefed for ToProposer {
             ToProposer::Settle { slot } => Brief::Settle { slot: *slot },
             ToProposer::Change { wish, .. } => Brief::Change { number: wish.heir.number },
             ToProposer::Status { .. } => Brief::AskStatus,
+            // Viewers see the refusals that follow.
+            ToProposer::Slow(_) => return,
         });
     }
 }

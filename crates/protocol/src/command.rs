@@ -10,6 +10,7 @@
 mod batch;
 mod heading;
 mod operation;
+mod refusal;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,8 @@ use crate::rights::Actor;
 use crate::wire;
 pub use batch::{BatchBuilder, commands, count, join, pieces, signed};
 pub use heading::{Heading, Rules};
-pub use operation::{Operation, Outcome, Refusal, check_lengths, lease_bytes, leases_in};
+pub use operation::{Operation, Outcome, check_lengths, lease_bytes, leases_in};
+pub use refusal::Refusal;
 
 /// A session: the place in the log of the command that opened it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

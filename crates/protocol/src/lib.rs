@@ -22,6 +22,7 @@
 //! Absent on purpose: the roles' logic, and sockets.
 
 pub mod brief;
+pub mod budget;
 pub mod cluster;
 pub mod command;
 pub mod durations;

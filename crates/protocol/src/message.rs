@@ -4,7 +4,7 @@
 //! | to | messages |
 //! |---|---|
 //! | acceptor | Prepare, Accept, Probe, QuorumRead, Fetch, Rosters, Reached, Form, Status |
-//! | proposer | Promise, Nack, Accepted, ProbeReply, Fetched, Propose, Subscribe, Settle, Change, Status |
+//! | proposer | Promise, Nack, Accepted, ProbeReply, Fetched, Propose, Subscribe, Settle, Change, Status, Slow |
 //! | learner | Chosen, Fetched, QuorumReadReply, Rosters, Refused, Fetch, SnapshotFetch, SnapshotChunk, NoSnapshot, Chains, Attach, Read, Look, Watch, Unwatch, Recall, ActsFor, Forward, Status |
 //! | client | Opened, Attached, Replies, ReadReplies, Seen, Done, Recalled, Refused, SnapshotChunk, NoSnapshot, Formed, Change, Status |
 //!
@@ -25,6 +25,7 @@ mod votes;
 
 use serde::{Deserialize, Serialize};
 
+use crate::budget::Who;
 use crate::command::{Opened, Reply, SessionId};
 use crate::ids::{Ballot, DiskId, ProposerId, Revision, Slot};
 use crate::positions::{DiskAt, Positions};
@@ -44,7 +45,7 @@ pub use reads::{
 };
 pub use recall::{Recall, Recalled};
 pub use snapshot::{Chains, NoSnapshot, SnapshotChunk, SnapshotFetch};
-pub use status::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status, Transfer};
+pub use status::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status, Total, Transfer};
 pub use subscribe::{Subscribe, Wants};
 pub use votes::{Accepted, Promise, Vote};
 
@@ -193,6 +194,9 @@ pub enum ToProposer {
         /// Comes back in the answer.
         request: u64,
     },
+    /// These users are beyond their budget at a learner: their commands are told Busy, until that
+    /// learner names others or subscribes again.
+    Slow(Vec<Who>),
 }
 
 /// Commands to be chosen.

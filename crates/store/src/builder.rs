@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{SessionId, check_lengths};
-use synod_protocol::rights::Rights;
 use synod_protocol::wire;
 use synod_protocol::{LeaseId, Slot};
 
@@ -150,8 +149,8 @@ impl<S: Storage> Builder<S> {
     }
 
     /// Every user and role that has come so far.
-    pub(crate) fn rights(&self) -> &Rights {
-        self.guard.rights()
+    pub(crate) fn guard(&self) -> &Guard {
+        &self.guard
     }
 
     /// The storage in which the state is built.
@@ -225,6 +224,15 @@ impl<S: Storage> Builder<S> {
                 Ok(())
             }
             Item::Lease(id, lease) => self.lease(id, lease),
+            Item::Maker(who) => {
+                let lease = self.leases.last().filter(|lease| self.leases.maker(*lease).is_none());
+                lease.into_iter().for_each(|lease| self.leases.set_maker(lease, who));
+                self.check(lease.is_some(), "a maker without its lease")
+            }
+            Item::Count(count) => {
+                self.guard.count = Some(count);
+                self.check(matches!(self.stage, Stage::Sessions(_, None)), "a limit in the wrong place")
+            }
             Item::Attached(key, lease) => self.attached(key, lease),
             Item::Key(key, record) => {
                 self.key_in_order(key)?;

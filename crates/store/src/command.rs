@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use synod_protocol::budget::{CALL_BYTES, Who};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Command, Operation, Outcome, Refusal, Rules, SessionId, Stamp};
 use synod_protocol::rights::Actor;
@@ -20,9 +21,12 @@ use crate::storage::{RecordRef, Storage};
 use crate::sweeping::Sweeping;
 use crate::witness::{Change, Results, Witness};
 
+mod answer;
 mod delete;
 mod expire;
+mod holders;
 mod lease;
+pub(crate) mod limit;
 mod open;
 pub(crate) mod outcome;
 mod put;
@@ -44,6 +48,7 @@ pub(crate) mod kind {
     pub(crate) const LAPSE: u8 = 9;
     pub(crate) const ATTACH: u8 = 10;
     pub(crate) const RIGHTS: u8 = 11;
+    pub(crate) const COUNT: u8 = 16;
 }
 
 /// The state that an operation may change: everything but the sessions.
@@ -70,14 +75,20 @@ impl<S: Storage> State<'_, S> {
         operation.check(self.limits)?;
         if let Some(actor) = actor {
             self.guard.check(actor, needs(operation), self.leases)?;
+            self.check_holder(actor, operation)?;
         }
         match operation {
             Operation::Put { key, value } => self.put(key, value),
             Operation::Delete { key } => self.delete(key),
             Operation::Txn { body } => {
-                let is_awaited = self.witness.awaits(session);
-                let (outcome, steps) = self.txn(body, is_awaited)?;
-                if is_awaited {
+                let mut answer = answer::Answer::new(self.witness.room_bytes(session));
+                let done = self.txn(body, &mut answer);
+                self.witness.read(session, answer.bytes);
+                if let Some(who) = actor.and_then(|actor| Who::of(actor.borrowed())) {
+                    self.witness.took(who, answer.work_bytes(), true);
+                }
+                let (outcome, steps) = done?;
+                if answer.fits() {
                     let revision = self.progress.revision;
                     self.witness.done(Results { session, sequence, revision, steps });
                 }
@@ -89,7 +100,9 @@ impl<S: Storage> State<'_, S> {
             Operation::RestoreEnd { revision, backup } => self.restore_end(revision, backup),
             Operation::RestoreLease { lease, ttl_ms, backup } => self.restore_lease(lease, ttl_ms, backup),
             Operation::RestoreAttached { key, lease, backup } => self.restore_attached(key, lease, backup),
-            Operation::Grant { lease, ttl_ms } => self.grant(lease, ttl_ms),
+            Operation::Grant { lease, ttl_ms } => {
+                self.grant(lease, ttl_ms).inspect(|_| self.note_maker(lease, actor))
+            }
             Operation::Renew { leases } => Ok(self.renew(leases)),
             Operation::Revoke { lease } => self.revoke(lease),
             // No state changes: each learner has a past of its own.
@@ -101,6 +114,7 @@ impl<S: Storage> State<'_, S> {
                 Ok(Outcome::Compacted)
             }
             Operation::Rights { change } => self.change_rights(actor, change),
+            Operation::Limit { total_bytes } => Ok(self.limit(total_bytes)),
             // The state machine itself renews and ends sessions.
             Operation::KeepAlive => Ok(Outcome::Renewed),
             Operation::Close => Ok(Outcome::Closed),
@@ -132,12 +146,15 @@ impl<S: Storage> State<'_, S> {
     /// Removes a key at a revision, if it is there.
     pub(super) fn remove(&mut self, key: &[u8], revision: Revision) -> bool {
         let (witness, leases) = (&mut *self.witness, [self.leases.of(key), None]);
+        let mut value_bytes = 0;
         let see = |before: RecordRef<'_>| {
+            value_bytes = before.value.len();
             witness.see(Change { revision, key, before: Some(before), after: None, leases });
         };
         let was_there = self.storage.delete(key, see);
         if was_there {
             self.hash.delete(key, revision);
+            self.count_removed(key, value_bytes);
             self.leases.attach(key, None);
         }
         was_there
@@ -153,4 +170,13 @@ pub(crate) fn touches<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
             None
         }
     }
+}
+
+/// Tells the witness what a user's call costs, whether it is done, repeated or refused.
+#[cold]
+pub(crate) fn bill(actor: Actor<&str>, operation: Operation<&[u8]>, witness: &mut dyn Witness) {
+    let Some(who) = Who::of(actor) else { return };
+    let bytes = operation.content().map_or(0, |(key, value)| key.len() + value.len());
+    let is_upkeep = matches!(operation, Operation::KeepAlive | Operation::Renew { .. });
+    witness.took(who, CALL_BYTES + bytes as u64, !is_upkeep);
 }

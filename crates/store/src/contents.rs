@@ -53,7 +53,12 @@ impl Contents {
 
     /// Every user and role; known once the first key has come.
     pub fn rights(&self) -> &Rights {
-        self.0.rights()
+        self.0.guard().rights()
+    }
+
+    /// The limit of all bytes; known once the first key has come.
+    pub fn total_bytes(&self) -> Option<u64> {
+        self.0.guard().total().map(|total| total.most_bytes)
     }
 
     /// The slot of the state. Absent before the first chunk.

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use synod_protocol::command::{Operation, Refusal};
-use synod_protocol::message::{Keys, Want};
+use synod_protocol::message::{Keys, Total, Want};
 use synod_protocol::rights::{Access, Actor, Change, Grants, ROOT, Rights, Unfit, User};
 use synod_protocol::txn::{Action, Program};
 use synod_protocol::{LeaseId, wire};
 
+use crate::command::limit::Count;
 use crate::lease::Leases;
 
 /// Bytes that all users and roles may take.
@@ -47,6 +48,7 @@ pub(crate) fn needs<'a>(operation: Operation<&'a [u8]>) -> Vec<Need<'a>> {
         | Operation::RestoreEnd { .. }
         | Operation::RestoreLease { .. }
         | Operation::RestoreAttached { .. }
+        | Operation::Limit { .. }
         | Operation::Rights { .. } => {
             vec![Need::Root]
         }
@@ -97,17 +99,28 @@ pub struct Guard {
     rights: Rights,
     /// What each role may read, and what it may write.
     spans: BTreeMap<String, [Spans; 2]>,
+    /// The limit of all bytes, if there is one.
+    pub(crate) count: Option<Count>,
 }
 
 impl Guard {
     pub(crate) fn new(rights: Rights) -> Guard {
-        let spans = rights.roles.iter().map(|(role, grants)| (role.clone(), both(grants)));
-        Guard { spans: spans.collect(), rights }
+        Guard { spans: spans(&rights), rights, count: None }
     }
 
     /// Every user and role.
     pub fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// How full the cluster is, if it has a limit.
+    pub fn total(&self) -> Option<Total> {
+        self.count.as_ref().map(Count::total)
+    }
+
+    /// Whether somebody may do everything.
+    pub fn is_operator(&self, actor: &Actor) -> bool {
+        self.check(actor, [Need::Root], &Leases::default()).is_ok()
     }
 
     /// Makes a change. One that is refused has changed nothing.
@@ -117,7 +130,7 @@ impl Guard {
         if wire::encode_place(&rights).len() > MOST_BYTES {
             return Err(Unfit::TooMuch);
         }
-        *self = Guard::new(rights);
+        (self.spans, self.rights) = (spans(&rights), rights);
         Ok(())
     }
 
@@ -207,6 +220,10 @@ impl Guard {
             }
         }
     }
+}
+
+fn spans(rights: &Rights) -> BTreeMap<String, [Spans; 2]> {
+    rights.roles.iter().map(|(role, grants)| (role.clone(), both(grants))).collect()
 }
 
 /// What a role may read, and what it may write.

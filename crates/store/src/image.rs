@@ -237,7 +237,8 @@ impl<T: Snapshot> Image<T> {
     /// Writes users and roles, if there are any. Returns whether they fitted.
     fn fill_rights(&self, writer: &mut Writer) -> bool {
         let rights = self.beside.guard.rights();
-        *rights == Rights::default() || writer.rights(rights)
+        (*rights == Rights::default() || writer.rights(rights))
+            && self.beside.guard.count.iter().all(|count| writer.count(count))
     }
 
     fn fill_sessions(
@@ -265,6 +266,9 @@ impl<T: Snapshot> Image<T> {
         for (id, lease) in self.beside.leases.after(after) {
             if !writer.lease(id, lease) {
                 return ControlFlow::Break(Section::Leases(after));
+            }
+            if let Some(maker) = self.beside.leases.maker(id) {
+                writer.maker(maker);
             }
             after = Some(id);
         }

@@ -4,26 +4,30 @@
 //! kind. The digest is xxh3-64 of an item's bytes, seeded with the digest of the items before it. A
 //! decoder trusts no length: it takes memory only for bytes that are there (I14).
 
-use std::num::NonZeroU64;
-use std::sync::Arc;
+mod reader;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use synod_protocol::budget::Who;
 use synod_protocol::command::{SessionId, Stamp};
-use synod_protocol::rights::{Actor, Rights};
-use synod_protocol::{LeaseId, Revision, Slot, wire};
+use synod_protocol::rights::Rights;
+use synod_protocol::{LeaseId, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::command::limit::Count;
 use crate::command::outcome;
 use crate::command::restore::Restoring;
 use crate::image::Progress;
 use crate::lease::Lease;
-use crate::session::{KeptReply, Replies, Session};
+use crate::session::{KeptReply, Session};
 use crate::storage::RecordRef;
+pub(crate) use reader::Reader;
 
 /// The version of this format.
 const FORM: u32 = 1;
+/// The maker of a lease is written as the end of a session above this slot, which no log reaches.
+/// The first release passes over such an item, and would refuse one of a new kind.
+const MAKERS: u64 = 1 << 63;
 
 /// Kinds of items.
 mod kind {
@@ -38,6 +42,8 @@ mod kind {
     pub(super) const RIGHTS: u8 = 9;
     /// A session that was opened for somebody.
     pub(super) const ITS_SESSION: u8 = 10;
+    /// The limit of all bytes. Only images of a cluster that has one have it.
+    pub(super) const COUNT: u8 = 11;
 }
 
 /// The first item of an image.
@@ -67,6 +73,9 @@ pub(crate) struct Base {
 pub(crate) enum Item<'a> {
     Opening(Opening),
     Rights(Box<Rights>),
+    Count(Count),
+    /// Who made the lease before this item.
+    Maker(Who),
     Session(SessionId, Session),
     SessionEnded(SessionId),
     /// A lease; its keys aren't counted yet.
@@ -125,6 +134,18 @@ impl Writer {
 
     pub(crate) fn rights(&mut self, rights: &Rights) -> bool {
         self.item(kind::RIGHTS, |writer| writer.encoded(rights))
+    }
+
+    /// Follows the rights in their chunk, even if that is full.
+    pub(crate) fn count(&mut self, count: &Count) -> bool {
+        self.first = true;
+        self.item(kind::COUNT, |writer| writer.encoded(count))
+    }
+
+    /// Follows a lease in its chunk, even if that is full.
+    pub(crate) fn maker(&mut self, Who(position): Who) -> bool {
+        self.first = true;
+        self.session_ended(SessionId { slot: Slot(MAKERS | self.items), position })
     }
 
     pub(crate) fn session(&mut self, id: SessionId, session: &Session) -> bool {
@@ -232,144 +253,5 @@ impl Writer {
     fn session_id(&mut self, id: SessionId) {
         self.number(id.slot.0);
         self.out.extend_from_slice(&id.position.to_le_bytes());
-    }
-}
-
-/// Reads one chunk. Its methods return nothing if the bytes are malformed.
-pub(crate) struct Reader<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Reader<'a> {
-    /// A reader for the chunk's items, the number of items before them, and their digest.
-    pub(crate) fn new(chunk: &'a [u8]) -> Option<(Reader<'a>, u64, u64)> {
-        let mut reader = Reader { rest: chunk };
-        let (items, digest) = (reader.number()?, reader.number()?);
-        Some((reader, items, digest))
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.rest.is_empty()
-    }
-
-    /// The next item, and its bytes.
-    pub(crate) fn item(&mut self) -> Option<(Item<'a>, &'a [u8])> {
-        let whole = self.rest;
-        let item = match self.byte()? {
-            kind::OPENING => Item::Opening(self.opening()?),
-            kind::RIGHTS => Item::Rights(Box::new(self.encoded()?)),
-            kind::SESSION => {
-                let id = self.session_id()?;
-                Item::Session(id, self.session(None)?)
-            }
-            kind::ITS_SESSION => {
-                let (id, actor) = (self.session_id()?, self.encoded()?);
-                Item::Session(id, self.session(Some(Arc::new(actor)))?)
-            }
-            kind::SESSION_ENDED => Item::SessionEnded(self.session_id()?),
-            kind::KEY => {
-                let (key, value) = (self.length()?, self.length()?);
-                let (created, modified) = (Revision(self.number()?), Revision(self.number()?));
-                let stamp = Stamp { created, modified, version: self.number()? };
-                let key = self.bytes(key)?;
-                Item::Key(key, RecordRef { stamp, value: self.bytes(value)? })
-            }
-            kind::KEY_GONE => {
-                let key = self.length()?;
-                Item::KeyGone(self.bytes(key)?)
-            }
-            kind::END => Item::End(self.number()?, self.number()?),
-            kind::LEASE => {
-                let (id, ttl_ms, renewed) = (self.lease_id()?, self.number()?, Slot(self.number()?));
-                Item::Lease(id, Lease { ttl_ms, renewed, keys: 0 })
-            }
-            kind::ATTACHED => {
-                let (lease, key) = (self.lease_id()?, self.length()?);
-                Item::Attached(self.bytes(key)?, lease)
-            }
-            _ => return None,
-        };
-        Some((item, &whole[..whole.len() - self.rest.len()]))
-    }
-
-    fn opening(&mut self) -> Option<Opening> {
-        if u32::from_le_bytes(self.array()?) != FORM {
-            return None;
-        }
-        let limits = u128::from_le_bytes(self.array()?);
-        let (applied, chain) = (Slot(self.number()?), self.number()?);
-        let revision = Revision(self.number()?);
-        let restoring = self.optional()?;
-        let restoring = restoring.map(|[backup, highest]| Restoring { backup, highest: Revision(highest) });
-        let base = self.optional()?.map(|[applied, chain]| Base { applied: Slot(applied), chain });
-        let progress = Progress { applied, chain, revision, restoring };
-        Some(Opening { limits, progress, base, sessions: self.number()?, keys: self.number()? })
-    }
-
-    fn session(&mut self, actor: Option<Arc<Actor>>) -> Option<Session> {
-        let nonce = u128::from_le_bytes(self.array()?);
-        let (renewed, lowest, count) = (Slot(self.number()?), self.number()?, self.number()?);
-        let mut session = Session { nonce, actor, renewed, lowest, replies: Replies::default() };
-        for _ in 0..count {
-            let (sequence, slot) = (self.number()?, Slot(self.number()?));
-            let outcome = outcome::from_parts(self.byte()?, self.number()?)?;
-            let in_order = session.replies.last().is_none_or(|last| last < sequence);
-            if sequence < lowest || !in_order {
-                return None;
-            }
-            session.replies.insert(sequence, KeptReply { slot, outcome });
-        }
-        Some(session)
-    }
-
-    fn encoded<T: DeserializeOwned>(&mut self) -> Option<T> {
-        let length = self.length()?;
-        wire::decode_place(self.bytes(length)?).ok()
-    }
-
-    fn lease_id(&mut self) -> Option<LeaseId> {
-        NonZeroU64::new(self.number()?).map(LeaseId)
-    }
-
-    fn session_id(&mut self) -> Option<SessionId> {
-        Some(SessionId { slot: Slot(self.number()?), position: u32::from_le_bytes(self.array()?) })
-    }
-
-    fn optional<const N: usize>(&mut self) -> Option<Option<[u64; N]>> {
-        match self.byte()? {
-            0 => Some(None),
-            1 => {
-                let mut numbers = [0; N];
-                for number in &mut numbers {
-                    *number = self.number()?;
-                }
-                Some(Some(numbers))
-            }
-            _ => None,
-        }
-    }
-
-    fn byte(&mut self) -> Option<u8> {
-        self.array().map(|[byte]| byte)
-    }
-
-    fn number(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn length(&mut self) -> Option<usize> {
-        self.array().map(|length| u32::from_le_bytes(length) as usize)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (array, rest) = self.rest.split_first_chunk()?;
-        self.rest = rest;
-        Some(*array)
-    }
-
-    fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(length)?;
-        self.rest = rest;
-        Some(bytes)
     }
 }

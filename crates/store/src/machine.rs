@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{
-    Call, Command, Heading, Opened, Outcome, Record, Refusal, Reply, Rules, SessionId, commands,
+    Call, Command, Heading, Opened, Operation, Outcome, Record, Refusal, Reply, Rules, SessionId, commands,
 };
 use synod_protocol::rights::Actor;
 use synod_protocol::{Revision, Slot, Value};
 
 use crate::chain::SlotHash;
 use crate::command::txn::touched_by_txn;
-use crate::command::{State, touches};
+use crate::command::{State, bill, touches};
 use crate::guard::Guard;
 use crate::image::{Beside, Image, Progress};
 use crate::lease::Leases;
@@ -91,6 +91,9 @@ impl<S: Storage> StateMachine<S> {
         let mut hash = SlotHash::begin(self.progress.chain, slot, value.bytes());
         let mut applied = Applied::default();
         let rules = Heading::of(value.bytes()).unwrap_or_default().rules;
+        if rules < Rules::SECOND && !value.is_noop() {
+            self.leases.forget_makers();
+        }
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let (actor, command) = command.and_then(Command::unsigned).unzip();
             let actor = actor.flatten();
@@ -102,7 +105,8 @@ impl<S: Storage> StateMachine<S> {
                 }
                 Some(Command::Open { nonce }) => {
                     let id = SessionId { slot, position };
-                    let opened = self.sessions.open(nonce, id, actor, self.limits.sessions);
+                    let most = self.most_sessions(actor, rules, witness);
+                    let opened = self.sessions.open(nonce, id, actor, most);
                     hash.opened(&opened);
                     applied.opened.push(opened);
                 }
@@ -127,6 +131,14 @@ impl<S: Storage> StateMachine<S> {
         applied
     }
 
+    /// Somebody asks for a session. With how many open ones is that refused?
+    fn most_sessions(&self, actor: Option<Actor<&str>>, rules: Rules, witness: &mut dyn Witness) -> u64 {
+        let most = self.limits.sessions;
+        let Some(actor) = actor else { return most };
+        bill(actor, Operation::KeepAlive, witness);
+        if rules >= Rules::SECOND && self.sessions.has_share(actor, &self.guard, most) { 0 } else { most }
+    }
+
     /// Does a call once. One that was signed for somebody counts only in that one's session.
     fn call(
         &mut self,
@@ -142,8 +154,12 @@ impl<S: Storage> StateMachine<S> {
         let is_theirs =
             signed.is_none() || self.sessions.get(id).is_some_and(|session| session.is_of(signed));
         let Some(session) = self.sessions.get_mut(id).filter(|_| is_theirs) else {
+            signed.into_iter().for_each(|actor| bill(actor, operation, witness));
             return reply(slot, Outcome::Refused(Refusal::NoSession));
         };
+        if let Some(actor) = &session.actor {
+            bill(actor.borrowed(), operation, witness);
+        }
         match session.admit(slot, sequence, lowest, self.limits.session_window) {
             Admission::Outside => return reply(slot, Outcome::Refused(Refusal::OutsideWindow)),
             Admission::Repeated(kept) => return reply(kept.slot, kept.outcome),
@@ -259,6 +275,11 @@ impl<S: Storage> StateMachine<S> {
     /// Whether `session` is open, and was opened for this actor.
     pub fn is_open_for(&self, actor: &Actor, session: SessionId) -> bool {
         self.sessions.get(session).is_some_and(|found| found.is_of(Some(actor.borrowed())))
+    }
+
+    /// Whether `session` is open, and was opened for no user.
+    pub fn is_of_no_user(&self, session: SessionId) -> bool {
+        self.sessions.get(session).is_some_and(|found| found.is_of(None) || found.is_of(Some(Actor::Nobody)))
     }
 
     /// The open session that `nonce` opened.

@@ -12,8 +12,11 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use synod_protocol::Slot;
+use synod_protocol::budget::Who;
 use synod_protocol::command::{Outcome, SessionId};
 use synod_protocol::rights::Actor;
+
+use crate::places::Places;
 
 /// A kept reply, without its session and sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -142,12 +145,15 @@ impl Session {
 pub(crate) struct Sessions {
     open: OrdMap<SessionId, Arc<Session>>,
     nonces: OrdMap<u128, SessionId>,
+    /// How many were opened for each user.
+    pub(crate) places: Places,
 }
 
 impl Sessions {
     /// Sets a session. Returns false if another session has the same nonce.
     pub(crate) fn set(&mut self, id: SessionId, session: Session) -> bool {
         let before = self.nonces.insert(session.nonce, id);
+        session.actor.iter().for_each(|actor| self.places.take(Who::of(actor.borrowed())));
         self.open.insert(id, Arc::new(session));
         before.is_none_or(|before| before == id)
     }
@@ -156,6 +162,7 @@ impl Sessions {
     pub(crate) fn end(&mut self, id: SessionId) {
         if let Some(session) = self.open.remove(&id) {
             self.nonces.remove(&session.nonce);
+            session.actor.iter().for_each(|actor| self.places.leave(Who::of(actor.borrowed())));
         }
     }
 

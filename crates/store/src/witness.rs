@@ -2,6 +2,7 @@
 //! transactions read. None of it is part of the state.
 
 use bytes::Bytes;
+use synod_protocol::budget::Who;
 use synod_protocol::command::{Record, SessionId};
 use synod_protocol::message::{Event, Keys};
 use synod_protocol::txn::Done;
@@ -95,6 +96,17 @@ pub trait Witness {
 
     /// Whether somebody waits for what transactions of this session read. Only then it is read.
     fn awaits(&self, session: SessionId) -> bool;
+
+    /// Most bytes that the next transaction of this session may read.
+    fn room_bytes(&self, session: SessionId) -> u64 {
+        if self.awaits(session) { u64::MAX } else { 0 }
+    }
+
+    /// A transaction has read so many bytes.
+    fn read(&mut self, _session: SessionId, _bytes: u64) {}
+
+    /// Work for a user, as a budget counts it, and whether the user waits for it.
+    fn took(&mut self, _who: Who, _bytes: u64, _waits: bool) {}
 
     /// What the steps of a transaction came to.
     fn done(&mut self, results: Results);

@@ -154,6 +154,7 @@ mod tests {
             in_doubt: false,
             transfer: None,
             serving: None,
+            total: None,
         };
         let fetching = Transfer { from: None, slot: None, bytes: 0 };
         for (status, expected) in [

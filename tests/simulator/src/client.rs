@@ -302,7 +302,8 @@ impl<T: Teller> World<T> {
         let tick = self.tick();
         if let Some(probe) = &mut client.probe {
             probe.answered += 1;
-            check(ended.is_ok(), "I15", || format!("a call that began after the faults ended as {ended:?}"))?;
+            let is_ok = ended.is_ok() || ended == Err(Failure::Refused(Refusal::FULL).into());
+            check(is_ok, "I15", || format!("a call that began after the faults ended as {ended:?}"))?;
         }
         let number = if let What::Single(_, number) = call.what { number } else { None };
         match ended {

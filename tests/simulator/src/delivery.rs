@@ -135,6 +135,7 @@ impl<T: Teller> World<T> {
             }
             Message::Proposer(ToProposer::Nack { .. }) => Happening::Preempted,
             Message::Proposer(ToProposer::Settle { .. }) => Happening::Settled,
+            Message::Proposer(ToProposer::Slow(users)) if !users.is_empty() => Happening::UserSlowed,
             Message::Proposer(ToProposer::Fetched(fetched)) => {
                 return self.count_fetched(Happening::FetchedByLeader, fetched);
             }

@@ -290,8 +290,7 @@ impl Ledger {
             self.stores.note_state(self.reference.clone());
             self.check_expiry(&value, &applied)?;
             let mut replies = applied.replies.into_iter();
-            let commands = command::commands(value.bytes()).flatten();
-            for (actor, command) in commands.filter_map(Command::unsigned) {
+            for (actor, command) in rights::commands(&value) {
                 let slot = self.reference.applied();
                 let call = match command {
                     Command::Call(call) => call,
@@ -310,6 +309,7 @@ impl Ledger {
                 if self.check_once(reply, seen)? {
                     self.rights.note(slot, &call, took_effect)?;
                     self.records.note(slot, &call, took_effect)?;
+                    self.records.check_limit(call.operation, took_effect)?;
                 }
             }
             for opened in &applied.opened {
@@ -328,8 +328,7 @@ impl Ledger {
     fn check_expiry(&mut self, value: &Value, applied: &Applied) -> Check {
         let slot = self.reference.applied();
         let mut idle = BTreeSet::new();
-        let commands = command::commands(value.bytes()).flatten();
-        for (_, command) in commands.filter_map(Command::unsigned) {
+        for (_, command) in rights::commands(value) {
             match command {
                 Command::Call(call) => {
                     self.renewed.insert(call.session, slot);

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod hosts;
+mod shares;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -211,6 +212,7 @@ impl Plan {
         };
         stores::draw(&mut Random::new(seed, stream::STORES), &mut plan);
         hosts::stretch(&mut plan);
+        shares::draw(seed, &mut plan);
         plan.faults = fault::draw(&mut Random::new(seed, stream::FAULTS), &plan);
         if plan.stores.checkpoints {
             plan.faults.extend(fault::draw_of_stores(&mut Random::new(seed, stream::STORE_FAULTS), &plan));

@@ -2,6 +2,7 @@
 //! effect, independently of the real state machine.
 
 mod leases;
+mod limit;
 mod txn;
 
 use std::collections::{BTreeMap, HashMap};
@@ -25,6 +26,8 @@ pub(crate) struct Records {
     /// What the steps of each transaction came to, and the revision after it.
     done: HashMap<(SessionId, u64), (Revision, Vec<Done>)>,
     leases: Leases,
+    /// The limit of all bytes; 0 for none.
+    most_bytes: u64,
 }
 
 impl Records {

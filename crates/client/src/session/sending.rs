@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use synod_protocol::NodeId;
-use synod_protocol::command::{BatchBuilder, Command, SessionId, signed};
+use synod_protocol::command::{BatchBuilder, Command, SessionId};
 use synod_protocol::message::{Attach, Message, Propose, ToLearner, ToProposer};
+use synod_protocol::rights::Actor;
 use synod_protocol::{Value, wire};
 
 use super::calls::CallId;
@@ -53,11 +54,11 @@ impl<T> Session<T> {
     fn propose_open(&mut self, to: NodeId, now: Duration) {
         let Life::Opening(Opening { nonce, attempts, .. }) = self.life else { return };
         let mut batch = BatchBuilder::default();
-        batch.push(&Command::Open { nonce });
-        let open = batch.finish().0;
-        // A batch of ours can be cut into its commands.
-        let signed = self.actor.as_ref().and_then(|actor| signed(&open, actor.borrowed()));
-        let tag = self.propose(to, signed.unwrap_or(open));
+        match &self.actor {
+            Some(actor) => batch.push_signed(&Command::Open { nonce }, actor.borrowed()),
+            None => batch.push(&Command::Open { nonce }),
+        }
+        let tag = self.propose(to, batch.finish().0);
         let due = now + self.resend_delay(attempts);
         self.life = Life::Opening(Opening { nonce, asked: Some((tag, to)), due, attempts });
     }
@@ -69,7 +70,13 @@ impl<T> Session<T> {
             && let Some(id) = self.calls.next_ready()
         {
             if let Some(command) = self.calls.command(id, session) {
-                batch.push(&command);
+                match &self.actor {
+                    // By the first command, the leader sees whose budget a proposal takes.
+                    Some(user @ (Actor::User(_) | Actor::Login { .. })) if batch.is_empty() => {
+                        batch.push_signed(&command, user.borrowed())
+                    }
+                    Some(_) | None => batch.push(&command),
+                }
             }
             attempts = attempts.max(self.calls.launch(id, self.tag + 1, now));
             carried.push(id);

@@ -111,3 +111,35 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
         assert!(matches!(next, Input::Message { .. }));
     }
 }
+
+#[tokio::test]
+async fn d18_a_watcher_that_would_miss_an_answer_is_told_to_ask_again() {
+    use synod_protocol::message::{Shown, Sight};
+    let mut world = World::new(1, "peer_queue_bytes = 1000000").await;
+    let flood_and_show = |from, message: &ToAcceptor, effects: &mut Orders| {
+        flood(from, message, effects)?;
+        effects.send(CLIENT, ToClient::Seen(Shown { id: 1, slot: Slot(1), sight: Sight::Future }));
+        Ok(())
+    };
+    let plan = ToyPlan { on_message: Box::new(flood_and_show), ..ToyPlan::default() };
+    let _acceptor = world.run(A1, plan, Disk::default());
+    let mut client = world.call(world.own(CLIENT, None), A1).await.unwrap();
+    send(&mut client, [status(1)]);
+    while !matches!(
+        receive(&mut client).await,
+        ToClient::Seen(Shown { id: 1, sight: Sight::Busy { .. }, .. })
+    ) {}
+}
+
+#[tokio::test]
+async fn i14_slow_clients_have_a_limit_together() {
+    let mut world = World::new(1, "peer_queue_bytes = 20000000").await;
+    let plan = ToyPlan { on_message: Box::new(flood), ..ToyPlan::default() };
+    let (mut acceptor, mut clients) = (world.run(A1, plan, Disk::default()), Vec::new());
+    for id in 1..=8 {
+        let mut client = world.call(world.own(ClientId(id), None), A1).await.unwrap();
+        send(&mut client, [status(1)]);
+        clients.push(client);
+    }
+    while !matches!(acceptor.sees().await, Seen::Link(_, false)) {}
+}

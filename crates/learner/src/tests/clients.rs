@@ -118,6 +118,7 @@ fn a_client_is_told_if_the_cluster_has_no_room_for_its_session() {
     for (position, answers) in [(0, 1), (1, 1), (2, 0)] {
         assert_eq!(driver.hear(C7, attach(far(position), &[])).len(), answers, "{position}");
     }
+    assert_eq!(driver.hear(C8, ToLearner::Attach(Attach::Nonce(8))).len(), 1, "A8: its first has room");
     assert_eq!(driver.hear(C8, ToLearner::Attach(Attach::Nonce(7))), []);
     assert_eq!(driver.hear(C8, ToLearner::Attach(Attach::Nonce(5))).len(), 2, "its session is open");
 }

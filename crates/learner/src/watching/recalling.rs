@@ -14,7 +14,11 @@ use crate::clients::answers;
 use crate::{Learner, Out};
 
 impl<S: Storage> Learner<S> {
-    pub(crate) fn on_recall(&self, from: ClientId, recall: Recall, effects: &mut Out) {
+    pub(crate) fn on_recall(&mut self, from: ClientId, recall: Recall, effects: &mut Out) {
+        if self.clients.shares.put_off(from).is_some() {
+            return effects.send(from, ToClient::Recalled(Recalled::Later));
+        }
+        self.clients.shares.answer(from, self.state.config.tuning.chunk_bytes);
         let need = match &recall {
             Recall::Page { .. } | Recall::Hold { .. } => Need::Root,
             Recall::Key { key, .. } => Need::Key(key, Access::Read),

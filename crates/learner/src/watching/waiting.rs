@@ -10,15 +10,31 @@ use bytes::Bytes;
 use synod_protocol::ClientId;
 use synod_protocol::message::{Keys, Place};
 
+use crate::shares::Holder;
+
 /// Who asked, and the number of the question.
 pub(crate) type Asked = (ClientId, u64);
+/// Bytes that a question takes beside its keys.
+const WATCH_BYTES: usize = 512;
 const FIRST: Asked = (ClientId(0), 0);
 const LAST: Asked = (ClientId(u64::MAX), u64::MAX);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Waiting {
-    questions: BTreeMap<Asked, (Keys, Place)>,
+    questions: BTreeMap<Asked, (Keys, Place, Held)>,
     by_stem: BTreeSet<(Bytes, Asked)>,
+    /// Bytes of each holder's questions.
+    bytes: BTreeMap<Holder, u64>,
+}
+
+/// Whose a question is, and how many bytes it counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Held(Holder, u64);
+
+impl Held {
+    pub(crate) fn new(holder: Holder, keys: &Keys) -> Held {
+        Held(holder, (WATCH_BYTES + 2 * (keys.first.len() + keys.end.as_ref().map_or(0, Bytes::len))) as u64)
+    }
 }
 
 impl Waiting {
@@ -26,19 +42,28 @@ impl Waiting {
         self.questions.is_empty()
     }
 
-    pub(crate) fn insert(&mut self, asked: Asked, keys: Keys, after: Place) {
+    pub(crate) fn has_room(&self, Held(holder, bytes): Held, most_bytes: u64) -> bool {
+        self.bytes.get(&holder).unwrap_or(&0) + bytes <= most_bytes
+    }
+
+    pub(crate) fn insert(&mut self, asked: Asked, keys: Keys, after: Place, held: Held) {
+        *self.bytes.entry(held.0).or_default() += held.1;
         self.by_stem.insert((keys.stem(), asked));
-        self.questions.insert(asked, (keys, after));
+        self.questions.insert(asked, (keys, after, held));
     }
 
     /// Removes a question. Returns from where on it asked.
     pub(crate) fn remove(&mut self, asked: Asked) -> Option<Place> {
-        let (keys, after) = self.questions.remove(&asked)?;
+        let (keys, after, Held(holder, bytes)) = self.questions.remove(&asked)?;
+        match self.bytes[&holder] - bytes {
+            0 => self.bytes.remove(&holder),
+            rest => self.bytes.insert(holder, rest),
+        };
         self.by_stem.remove(&(keys.stem(), asked));
         Some(after)
     }
 
-    pub(crate) fn get(&self, asked: Asked) -> &(Keys, Place) {
+    pub(crate) fn get(&self, asked: Asked) -> &(Keys, Place, Held) {
         &self.questions[&asked]
     }
 
@@ -47,7 +72,7 @@ impl Waiting {
         let whose = client.map_or((Bound::Unbounded, Bound::Unbounded), |client| {
             (Bound::Included((client, 0)), Bound::Included((client, u64::MAX)))
         });
-        self.questions.range(whose).map(|(asked, (_, after))| (*asked, *after))
+        self.questions.range(whose).map(|(asked, (_, after, _))| (*asked, *after))
     }
 
     /// The questions for this key.
@@ -88,7 +113,12 @@ mod tests {
         let (all, mut waiting) = ((0..).zip(ranges).collect::<Vec<_>>(), Waiting::default());
         let place = Place { revision: synod_protocol::Revision(1), more: 0 };
         for (id, keys) in &all {
-            waiting.insert((ClientId(id % 3), *id), keys.clone(), place);
+            waiting.insert(
+                (ClientId(id % 3), *id),
+                keys.clone(),
+                place,
+                Held::new(Holder::Client(ClientId(id % 3)), keys),
+            );
         }
         let others = [b"aab".as_slice(), b"abbb", b"c", b"b\xff", b"a\0\0", b"\xff\xff"];
         for key in letters.into_iter().chain(others) {

@@ -107,6 +107,11 @@ impl<R: Read> Reading<R> {
         Ok(Some(records))
     }
 
+    /// The limit of all bytes, as the backup has it. It comes before the first record.
+    pub fn total_bytes(&self) -> Option<u64> {
+        self.contents.total_bytes()
+    }
+
     /// Users and roles. They come before the first record.
     pub fn rights(&self) -> &Rights {
         self.replay.as_ref().map_or(self.contents.rights(), |replay| &replay.rights)

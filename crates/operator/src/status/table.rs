@@ -1,5 +1,7 @@
 //! The status of a cluster, as text.
 
+use synod_protocol::message::Total;
+
 use super::health::Summary;
 use super::{ClusterStatus, Leader, Process};
 
@@ -28,6 +30,9 @@ impl std::fmt::Display for ClusterStatus {
         writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
         writeln!(f, "may lose   {}", self.spare_disks())?;
+        if let Some(total) = self.total {
+            writeln!(f, "limit      {}", how_full(total))?;
+        }
         write!(f, "{}", Summary(self))?;
         self.rows(f)
     }
@@ -49,4 +54,11 @@ impl ClusterStatus {
         }
         Ok(())
     }
+}
+
+/// How full a cluster with a limit is, in words.
+pub fn how_full(Total { most_bytes, bytes, is_counted }: Total) -> String {
+    let percent = u128::from(bytes) * 100 / u128::from(most_bytes.max(1));
+    let rest = if is_counted { "" } else { "; not all are counted yet" };
+    format!("{percent} % full: keys and values take {bytes} of {most_bytes} bytes{rest}")
 }

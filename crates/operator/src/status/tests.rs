@@ -105,6 +105,7 @@ fn assessed(formations: Vec<Formation>) -> ClusterStatus {
         in_doubt: false,
         transfer: None,
         serving: None,
+        total: None,
     };
     let mut answers: BTreeMap<NodeId, Status> =
         (1..).zip(formations).map(|(id, formation)| (AcceptorId(id).into(), acceptor(formation))).collect();

@@ -78,6 +78,7 @@ impl Play {
                 in_doubt: false,
                 transfer: None,
                 serving: None,
+                total: None,
             }),
         }
     }

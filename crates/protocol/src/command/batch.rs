@@ -34,6 +34,13 @@ impl BatchBuilder {
         self.count += 1;
     }
 
+    /// Appends a command, signed for `actor`.
+    pub fn push_signed(&mut self, command: &Command<'_>, actor: Actor<&str>) {
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        wire::encode_command(command, &mut bytes);
+        self.push(&Command::Signed { actor, command: &bytes });
+    }
+
     /// Bytes so far.
     pub fn len(&self) -> usize {
         self.bytes.len()

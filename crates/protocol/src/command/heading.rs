@@ -26,6 +26,8 @@ pub struct Rules(pub u32);
 impl Rules {
     /// Those of the first release, and of every batch without a heading.
     pub const FIRST: Rules = Rules(0);
+    /// * Users get a share of sessions and leases, and keep only their own leases.
+    /// * The bytes of all keys and values can be limited.
     /// * Leases can be restored.
     /// * A transaction may have more conditions and steps, and remove any number of keys.
     /// * Of a large range or lease that goes, the hash chain has only the first keys.

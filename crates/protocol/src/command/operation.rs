@@ -9,10 +9,9 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Rules, Stamp};
+use super::{Refusal, Rules, Stamp};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
-use crate::rights::Unfit;
 
 /// The operation of a call. `B` holds keys and values: `Bytes` in a client, which may send them
 /// again; `&[u8]` in a batch.
@@ -114,6 +113,12 @@ pub enum Operation<B> {
         /// The backup's checksum.
         backup: u64,
     },
+    /// Limits the bytes of all keys and values, and counts a part of those that are there. Ends as
+    /// [`Outcome::Renewed`] while some aren't counted, then as [`Outcome::RightsChanged`].
+    Limit {
+        /// The limit; 0 for none.
+        total_bytes: u64,
+    },
 }
 
 /// The bytes of leases that are to be renewed: 8 for each, little-endian.
@@ -143,6 +148,7 @@ impl<B: AsRef<[u8]>> Operation<B> {
             Operation::Delete { key } => Operation::Delete { key: key.as_ref() },
             Operation::KeepAlive => Operation::KeepAlive,
             Operation::Close => Operation::Close,
+            &Operation::Limit { total_bytes } => Operation::Limit { total_bytes },
             Operation::Restore { key, value, stamp, backup } => {
                 let (key, value) = (key.as_ref(), value.as_ref());
                 Operation::Restore { key, value, stamp: *stamp, backup: *backup }
@@ -183,6 +189,7 @@ impl<'a> Operation<&'a [u8]> {
             | Operation::RestoreLease { .. }
             | Operation::Grant { .. }
             | Operation::Revoke { .. }
+            | Operation::Limit { .. }
             | Operation::Compact { .. } => None,
         }
     }
@@ -191,7 +198,10 @@ impl<'a> Operation<&'a [u8]> {
     #[inline]
     pub fn is_in(&self, rules: Rules) -> bool {
         rules >= Rules::SECOND
-            || !matches!(self, Operation::RestoreLease { .. } | Operation::RestoreAttached { .. })
+            || !matches!(
+                self,
+                Operation::RestoreLease { .. } | Operation::RestoreAttached { .. } | Operation::Limit { .. }
+            )
     }
 
     /// Refuses keys and values over the limits. Clients check this before they send, and the state
@@ -225,6 +235,7 @@ impl<'a> Operation<&'a [u8]> {
             Operation::Renew { .. } => matches!(outcome, Outcome::LeasesRenewed { .. }),
             Operation::Compact { .. } => outcome == Outcome::Compacted,
             Operation::Rights { .. } => outcome == Outcome::RightsChanged,
+            Operation::Limit { .. } => matches!(outcome, Outcome::Renewed | Outcome::RightsChanged),
         }
     }
 }
@@ -280,117 +291,4 @@ pub enum Outcome {
     Compacted,
     /// Users or roles are changed.
     RightsChanged,
-}
-
-/// Why a call was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// The key is longer than the cluster allows.
-    #[error("the key is longer than this cluster's limit of {limit} bytes")]
-    KeyTooLong {
-        /// Bytes allowed.
-        limit: u64,
-    },
-    /// The value is longer than the cluster allows.
-    #[error("the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes")]
-    ValueTooLong {
-        /// Bytes allowed.
-        limit: u64,
-    },
-    /// The session has expired or was closed.
-    #[error("the session has expired or was closed")]
-    NoSession,
-    /// The sequence is below the lowest unacknowledged one, or too far above it.
-    #[error("the call's sequence is outside its session's window")]
-    OutsideWindow,
-    /// An ordinary write while a backup is being restored.
-    #[error(
-        "a backup is being restored into this cluster: it takes no writes until `synod restore` has ended; if that was broken \
-         off, run it again with the same file"
-    )]
-    Restoring,
-    /// A restore into a cluster that has taken writes, or has been restored.
-    #[error(
-        "this cluster has taken writes or was restored already (revision {revision}): a backup can be restored only into a \
-         new, empty cluster"
-    )]
-    NotEmpty {
-        /// The cluster's revision.
-        revision: Revision,
-    },
-    /// A restored record or the end of a restore has impossible revisions.
-    #[error("the backup has impossible revisions: it is damaged, or not from a Synod cluster")]
-    BadRevision,
-    /// Another backup is being restored.
-    #[error(
-        "another backup (checksum {backup:016x}) is being restored into this cluster: finish that restore, or restore this file into \
-         another new cluster"
-    )]
-    OtherBackup {
-        /// The checksum of the backup that is being restored.
-        backup: u64,
-    },
-    /// An impossible transaction: its lists don't fit together, or it has too much of something.
-    #[error(
-        "this can't be one transaction: it has more than {} conditions or steps, or is nested too deeply; until all learners are updated, it may have {} in a list, and {} in all",
-        crate::txn::MOST_LATER,
-        crate::txn::MOST_IN_LIST,
-        crate::txn::MOST
-    )]
-    Unsound,
-    /// A transaction that changes a key twice.
-    #[error("a transaction may change a key only once")]
-    DuplicateKey,
-    /// A transaction that looks at, or removes, more keys than one may.
-    #[error(
-        "a transaction may look at {limit} keys at most, and until all learners are updated remove as many: do it in parts"
-    )]
-    TooManyKeys {
-        /// How many.
-        limit: u64,
-    },
-    /// There is no such lease.
-    #[error("there is no such lease: it has ended, or never was")]
-    NoLease,
-    /// The lease was granted already.
-    #[error("there is such a lease already: draw another number")]
-    LeaseExists,
-    /// The cluster has too many leases.
-    #[error("the cluster has {limit} leases already: end some, or attach more keys to each")]
-    TooManyLeases {
-        /// How many.
-        limit: u64,
-    },
-    /// The lease has too many keys.
-    #[error("the lease has {limit} keys already: attach more keys to another")]
-    LeaseFull {
-        /// How many.
-        limit: u64,
-    },
-    /// There is no such revision yet.
-    #[error("the cluster is only at revision {revision}")]
-    Future {
-        /// The cluster's revision.
-        revision: Revision,
-    },
-    /// The user has no right to do that.
-    #[error("this user may not do that; `synod user list` tells what a user may do")]
-    Denied,
-    /// Clients of gateways must log in.
-    #[error("log in first: this cluster requires a user and a password")]
-    NotLoggedIn,
-    /// The password was changed since, or the user is gone.
-    #[error("log in again: the password was changed, or the user removed")]
-    LoginOver,
-    /// Users or roles can't be changed so.
-    #[error(transparent)]
-    Unfit(#[from] Unfit),
-}
-
-impl Refusal {
-    /// Whether the refusal is kept as the call's reply, so that every copy of the call is refused.
-    /// Otherwise another copy may take effect.
-    pub fn is_kept(self) -> bool {
-        !matches!(self, Refusal::NoSession | Refusal::OutsideWindow)
-    }
 }

@@ -39,6 +39,7 @@ impl ToProposer {
             | ToProposer::Fetched(_)
             | ToProposer::Subscribe(_)
             | ToProposer::Settle { .. }
+            | ToProposer::Slow(_)
             | ToProposer::Change { .. } => None,
         }
     }

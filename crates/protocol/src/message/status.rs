@@ -105,6 +105,19 @@ pub struct LearnerStatus {
     pub transfer: Option<Transfer>,
     /// The slot of the snapshot that others fetch from it, if any.
     pub serving: Option<Slot>,
+    /// How full the cluster is, if it has a limit.
+    pub total: Option<Total>,
+}
+
+/// The bytes of all keys and values, and their limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Total {
+    /// The limit.
+    pub most_bytes: u64,
+    /// Bytes of the keys and values that are counted.
+    pub bytes: u64,
+    /// Whether all are counted.
+    pub is_counted: bool,
 }
 
 /// A snapshot on its way to a learner.

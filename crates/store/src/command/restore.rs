@@ -35,6 +35,7 @@ impl<S: Storage> State<'_, S> {
         if !is_possible(record.stamp) {
             return Err(Refusal::BadRevision);
         }
+        self.count_puts([(key, record.value)])?;
         self.storage.put(key, record.value, |_| record.stamp);
         self.hash.record(kind::RESTORE, key, record);
         let before = self.progress.restoring.map_or(Revision::ZERO, |restoring| restoring.highest);

@@ -13,6 +13,7 @@ use synod_protocol::txn::{Action, Condition, Done, Lists, Program};
 use synod_protocol::{LeaseId, wire};
 
 use super::State;
+use super::answer::Answer;
 use crate::storage::{RecordRef, Snapshot, Storage};
 
 /// Keys that the conditions of a transaction may look at. Under the first rules, those that it
@@ -28,15 +29,21 @@ enum Planned<'a> {
 }
 
 impl<'a, S: Storage> State<'a, S> {
-    /// Does a transaction. What its steps came to is told if `is_awaited`.
-    pub(super) fn txn(&mut self, body: &[u8], is_awaited: bool) -> Result<(Outcome, Vec<Done>), Refusal> {
+    /// Does a transaction. What its steps came to is told if the answer has room.
+    pub(super) fn txn(&mut self, body: &[u8], answer: &mut Answer) -> Result<(Outcome, Vec<Done>), Refusal> {
         self.check_no_restore()?;
         let program: Program<&[u8]> = wire::decode_command(body).map_err(|_| Refusal::Unsound)?;
         let lists = program.lists_under(self.rules).ok_or(Refusal::Unsound)?;
         let mut plan = Plan::new(self, &lists);
-        let held = plan.block(0)?;
-        let steps = plan.steps;
+        let held = plan.block(0);
+        answer.keys += MOST_KEYS - plan.budget;
+        answer.add_steps(plan.steps.len());
+        let (held, steps) = (held?, plan.steps);
         check_changed_once(&steps)?;
+        self.count_puts(steps.iter().filter_map(|step| match step {
+            Planned::Put(key, value, _) => Some((*key, *value)),
+            Planned::Delete(_) | Planned::Read(_) | Planned::Txn(_) => None,
+        }))?;
         let revision = self.progress.revision.next();
         let mut done = Vec::new();
         let mut has_changed = false;
@@ -48,15 +55,15 @@ impl<'a, S: Storage> State<'a, S> {
                     Done::Put
                 }
                 Planned::Delete(keys) => {
-                    let count = self.remove_range(keys, revision, is_awaited.then_some(done.len()));
+                    let count = self.remove_range(keys, revision, answer.fits().then_some(done.len()));
                     has_changed |= count > 0;
                     Done::Deleted(count)
                 }
-                Planned::Read(keys) if is_awaited => Done::Read(self.read(&keys)),
+                Planned::Read(keys) if answer.fits() => Done::Read(self.read(&keys, answer)),
                 Planned::Read(_) => Done::Read(Vec::new()),
                 Planned::Txn(held) => Done::Txn(held),
             };
-            if is_awaited {
+            if answer.fits() {
                 done.push(came);
             }
         }
@@ -66,9 +73,13 @@ impl<'a, S: Storage> State<'a, S> {
         Ok((Outcome::Txn { held, revision: has_changed.then_some(revision) }, done))
     }
 
-    fn read(&self, keys: &Keys<&[u8]>) -> Vec<Found> {
+    fn read(&self, keys: &Keys<&[u8]>, answer: &mut Answer) -> Vec<Found> {
         let mut found = Vec::new();
         let _all = self.each(keys, &mut |key, record| {
+            answer.add_record(key, record.value);
+            if !answer.fits() {
+                return ControlFlow::Break(());
+            }
             let record = Record { lease: self.leases.of(key), ..record.to_record() };
             found.push(Found { key: Bytes::copy_from_slice(key), record });
             ControlFlow::Continue(())

@@ -83,6 +83,7 @@ impl Model {
             | Operation::RestoreEnd { .. }
             | Operation::RestoreLease { .. }
             | Operation::RestoreAttached { .. }
+            | Operation::Limit { .. }
             | Operation::Txn { .. }
             | Operation::Grant { .. }
             | Operation::Revoke { .. }

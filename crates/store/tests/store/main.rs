@@ -11,5 +11,6 @@ mod limits;
 mod memory;
 mod past;
 mod rights;
+mod shares;
 mod support;
 mod transactions;

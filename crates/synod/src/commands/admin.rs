@@ -1,9 +1,10 @@
-//! admin form, admin members, admin change, admin certificates.
+//! admin form, admin members, admin change, admin limit, admin certificates.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
+use synod_client::CallError;
 use synod_console::{eprintln, println};
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::members::{self, Edit, Place, node_of};
@@ -13,7 +14,7 @@ use synod_protocol::{AcceptorId, Cluster, NodeId};
 
 use super::{Exit, Invocation};
 
-/// Form a cluster, change its members, make certificates.
+/// Form a cluster, change its members, limit its size, make certificates.
 #[derive(Debug, Args)]
 pub(super) struct Admin {
     #[command(subcommand)]
@@ -43,6 +44,14 @@ enum Step {
     /// When it has ended, removed processes stop, and their directories may be deleted. It gives
     /// up when nothing has moved for --deadline-ms; with new processes, for at least 30 seconds.
     Change(Change),
+    /// Limit the bytes of all keys and values, or show how full the cluster is
+    ///
+    /// Beyond the limit puts are refused; deletes and reads go on. A new cluster has no limit.
+    Limit {
+        /// The limit, such as 5000000, 500MB or 8GiB; 0 or `off` for none
+        #[arg(long, value_name = "BYTES", value_parser = size)]
+        total_bytes: Option<u64>,
+    },
     /// Make certificates for all processes and clients, so that connections between hosts are
     /// encrypted
     ///
@@ -116,7 +125,7 @@ impl Admin {
     pub(super) fn makes_certificates(&self) -> Option<PathBuf> {
         match &self.step {
             Step::Certificates { directory, .. } => Some(directory.clone()),
-            Step::Form | Step::Members { .. } | Step::Change(_) => None,
+            Step::Form | Step::Members { .. } | Step::Limit { .. } | Step::Change(_) => None,
         }
     }
 
@@ -143,6 +152,7 @@ impl Admin {
                 println!("{}", members::describe(&present, heir));
                 Ok(Exit::Ok)
             }
+            Step::Limit { total_bytes } => limit(invocation, total_bytes).await,
             Step::Change(change) => {
                 let report = |line: &str| eprintln!("{line}");
                 // New processes may need a while to start and to catch up.
@@ -195,4 +205,35 @@ async fn tell_spare_disks(cluster: &Cluster, has_data: bool) {
         false => SpareDisks::new(&cluster.quorums, acceptors, acceptors, learners).among(learners),
     };
     eprintln!("may lose {spare}");
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase().replace('_', "");
+    let (number, unit) = lower.split_at(lower.find(|it: char| !it.is_ascii_digit()).unwrap_or(lower.len()));
+    let power =
+        |units: [&str; 5], base: u64| Some(base.pow(units.iter().position(|it| *it == unit.trim())? as u32));
+    let factor =
+        power(["", "kb", "mb", "gb", "tb"], 1_000).or(power(["b", "kib", "mib", "gib", "tib"], 1_024));
+    let bytes = factor.and_then(|factor| number.parse::<u64>().ok()?.checked_mul(factor));
+    bytes
+        .or((lower == "off").then_some(0))
+        .ok_or_else(|| "write a whole number like 5000000, 500MB or 8GiB, or `off`".into())
+}
+
+async fn limit(invocation: &Invocation, total_bytes: Option<u64>) -> anyhow::Result<Exit> {
+    let client = invocation.client();
+    let done = match total_bytes {
+        Some(bytes) => client.limit_total_bytes(bytes).await,
+        // A learner that has answered a read knows the newest limit.
+        None => client.rights().await.map(drop),
+    };
+    if done == Err(CallError::Unknown) {
+        eprintln!("a limit can be set only once the leader and all learners are of this release");
+    }
+    done?;
+    println!(
+        "{}",
+        status::status(&invocation.cluster).await.total.map_or("no limit".into(), status::how_full)
+    );
+    Ok(Exit::Ok)
 }

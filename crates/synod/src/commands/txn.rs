@@ -58,7 +58,9 @@ impl Transact {
                 print_json(&json!({"held": held, "revision": revision, "steps": steps}));
             }
             Some(steps) => steps.iter().for_each(|done| print(done, self.output)),
-            None => eprintln!("what was read is lost: the learner that knew it has stopped; read it again"),
+            None => eprintln!(
+                "what was read is lost: it is more than the 8 MiB of an answer, or the learner that knew it has stopped; read it with `synod list`"
+            ),
         }
         let held_words = if held { "the conditions held" } else { "a condition didn't hold" };
         match revision {

@@ -88,6 +88,11 @@ impl<T: Teller> World<T> {
             client.watcher.is_denied = true;
             return self.denied(client, Slot::ZERO);
         }
+        if ended == Err(Failure::Refused(Refusal::TOO_MUCH_HELD).into()) {
+            client.watcher.is_denied = true;
+            self.see(Happening::WatchBeyondLimit);
+            return Ok(());
+        }
         ended.iter().try_for_each(|answer| self.may_know(client, answer.slot))?;
         let Watcher { keys, since, after, .. } = &mut client.watcher;
         self.story.ended(self.now, self.nodes[place].id, &keys.first, &ended);
@@ -142,6 +147,10 @@ impl<T: Teller> World<T> {
             Failure::Compacted { .. } => {
                 self.see(Happening::ListForgotten);
                 matches!(what, What::List(listing) if listing.parts > 0)
+            }
+            Failure::Refused(Refusal::FULL) => {
+                self.see(Happening::PutBeyondLimit);
+                true
             }
             Failure::Refused(Refusal::NoLease) => matches!(what, What::Lease(_)),
             Failure::Refused(Refusal::Unfit(_)) => matches!(what, What::Rights),

@@ -18,10 +18,12 @@ use crate::world::World;
 
 const USER: &str = "u";
 
-/// Adds the user, or changes whether it may do everything or nothing.
+/// Adds the user, or changes whether it may do everything or nothing, or limits all bytes.
 pub(super) fn change(random: &mut Random) -> Operation<Bytes> {
     let (user, role) = (USER.to_string(), ROOT.to_string());
-    let change = match random.below(5) {
+    let change = match random.below(7) {
+        5 => return Operation::Limit { total_bytes: random.magnitude(20, 500) },
+        6 => return Operation::Limit { total_bytes: 0 },
         0 => Change::AddUser { user, password: None },
         1 | 2 => Change::Take { user, role },
         _ => Change::Give { user, role },

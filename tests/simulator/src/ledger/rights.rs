@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use synod_protocol::command::{Call, Operation, Outcome, Refusal, SessionId};
-use synod_protocol::rights::Change;
-use synod_protocol::{Slot, wire};
+use synod_protocol::command::{self, Call, Command, Heading, Operation, Outcome, Refusal, SessionId};
+use synod_protocol::rights::{Actor, Change};
+use synod_protocol::{Slot, Value, wire};
 
 use super::Ledger;
 use crate::violation::{Check, check};
@@ -57,4 +57,11 @@ impl Ledger {
         let mut later = self.rights.changes.iter().filter(|(at, _)| *at > slot);
         !self.has_rights(slot) || later.any(|(_, has_rights)| !has_rights)
     }
+}
+
+/// The commands of a slot that its rules have, each with whom it was signed for.
+pub(super) fn commands(value: &Value) -> impl Iterator<Item = (Option<Actor<&str>>, Command<'_>)> {
+    let rules = Heading::of(value.bytes()).unwrap_or_default().rules;
+    let all = command::commands(value.bytes()).flatten().filter_map(Command::unsigned);
+    all.filter(move |(_, command)| !matches!(command, Command::Call(call) if !call.operation.is_in(rules)))
 }

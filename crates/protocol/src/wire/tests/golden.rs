@@ -43,6 +43,7 @@ fn kind(message: &Message) -> &'static str {
             ToProposer::Propose(_) => "propose",
             ToProposer::Subscribe(_) => "subscribe",
             ToProposer::Settle { .. } => "settle",
+            ToProposer::Slow(_) => "slow",
             ToProposer::Change { .. } => "change",
             ToProposer::Status { .. } => "status-of-proposer",
         },
@@ -87,7 +88,7 @@ fn kind(message: &Message) -> &'static str {
 }
 
 /// Kinds of message.
-const KINDS: usize = 9 + 10 + 19 + 14;
+const KINDS: usize = 9 + 11 + 19 + 14;
 
 fn messages() -> Vec<Message> {
     let all = [

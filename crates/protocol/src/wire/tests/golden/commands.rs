@@ -82,7 +82,7 @@ fn changes() -> [Change; 12] {
 
 pub(super) fn commands(see: &mut dyn FnMut(&Command<'_>)) {
     let stamp = Stamp { created: Revision(1), modified: Revision(2), version: 3 };
-    let operations: [Operation<&[u8]>; 13] = [
+    let operations: [Operation<&[u8]>; 14] = [
         Operation::Put { key: b"k", value: b"vw" },
         Operation::Delete { key: b"k" },
         Operation::KeepAlive,
@@ -96,6 +96,7 @@ pub(super) fn commands(see: &mut dyn FnMut(&Command<'_>)) {
         Operation::Compact { revision: Revision(2) },
         Operation::RestoreLease { lease: LEASE, ttl_ms: 7, backup: 6 },
         Operation::RestoreAttached { key: b"k", lease: LEASE, backup: 6 },
+        Operation::Limit { total_bytes: 7 },
     ];
     let changes = changes().map(|change| encode_place(&change));
     let call = |operation| Command::Call(Call { session: session(), sequence: 5, lowest: 2, operation });

@@ -120,6 +120,7 @@ pub(super) fn to_proposers() -> Vec<ToProposer> {
         subscribe(None, Wants::AtOnce),
         subscribe(Some(Slot(1)), Wants::Late),
         subscribe(None, Wants::Nothing),
+        ToProposer::Slow(Vec::from_iter(crate::budget::Who::of(Actor::User("u")))),
         ToProposer::Settle { slot: Slot(1) },
         ToProposer::Change {
             request: 1,
@@ -247,6 +248,7 @@ fn statuses() -> Vec<Status> {
         in_doubt: true,
         transfer: Some(Transfer { from: Some(LearnerId(1)), slot: Some(Slot(8)), bytes: 9 }),
         serving: Some(Slot(10)),
+        total: Some(Total { most_bytes: 9, bytes: 7, is_counted: true }),
     };
     let phases = [PhaseName::Probing, PhaseName::Preparing, PhaseName::Leading];
     let proposers = phases.map(|phase| Status::Proposer(proposer(phase)));

@@ -1,0 +1,133 @@
+//! Client 7 acts for a greedy user, client 8 for another one.
+
+use synod_protocol::budget::{WAITING_TICKS, Who};
+use synod_protocol::command::{Refusal, signed};
+use synod_protocol::message::{Attach, Keys, Place, Query, Sight, Want, Watch};
+use synod_protocol::rights::{Actor, Change, ROOT};
+use synod_protocol::txn::{Action, Txn};
+use synod_protocol::wire;
+
+use super::*;
+
+const GREEDY: Actor<&str> = Actor::User("greedy");
+const OPERATORS: SessionId = SessionId { slot: Slot(1), position: 0 };
+/// A user's credit is for four of them.
+static VALUE: [u8; 30_000] = [0; 30_000];
+
+/// Key k has that value. The answers of a batch have room for 20.
+fn scene() -> Driver {
+    let mut driver = Driver::tuned(|it| {
+        (it.share_bytes_per_s, it.peer_queue_bytes, it.held_bytes, it.connections) =
+            (1_000_000, 1_200_000, 52_000, 20);
+    });
+    driver.open(1);
+    call(&mut driver, OPERATORS, Operation::Put { key: b"k", value: &VALUE }, 1);
+    for (client, name) in [(C7, "greedy"), (C8, "modest")] {
+        let add = Change::AddUser { user: name.into(), password: None };
+        for change in [add, Change::Give { user: name.into(), role: ROOT.into() }] {
+            call(&mut driver, OPERATORS, Operation::Rights { change: &wire::encode_place(&change) }, 1);
+        }
+        driver.hear(client, ToLearner::ActsFor(Actor::User(name.into())));
+    }
+    rest(&mut driver);
+    driver
+}
+
+/// Nobody calls for a moment.
+fn rest(driver: &mut Driver) -> Sent {
+    let ticks = (0..=WAITING_TICKS)
+        .map_while(|_| driver.timers.contains_key(&Timer::Share).then(|| driver.fire(Timer::Share)));
+    ticks.flatten().collect()
+}
+
+fn call(driver: &mut Driver, session: SessionId, operation: Operation<&[u8]>, times: u64) -> Sent {
+    let lowest = 1_000 * driver.applied();
+    let calls =
+        (lowest..lowest + times).map(|sequence| Command::Call(Call { session, sequence, lowest, operation }));
+    driver.choose(driver.applied() + 1, &[batch(&calls.collect::<Vec<_>>())])
+}
+
+/// How many of so many reads are answered.
+fn gets(driver: &mut Driver, client: ClientId, count: u64) -> usize {
+    let sent =
+        driver.hear(client, ToLearner::Read((0..count).map(|id| read(id, Consistency::Stale)).collect()));
+    let [ToClient::ReadReplies(replies)] = &to_client(&sent, client)[..] else { panic!("{sent:?}") };
+    assert_eq!(replies.len() as u64, count);
+    replies.iter().filter(|reply| matches!(reply.outcome, ReadOutcome::Value(Some(_)))).count()
+}
+
+fn sights(sent: &Sent, client: ClientId) -> Vec<Sight> {
+    let all = to_client(sent, client).into_iter();
+    all.filter_map(|message| if let ToClient::Seen(it) = message { Some(it.sight) } else { None }).collect()
+}
+
+fn watch(driver: &mut Driver, client: ClientId, id: u64) -> Vec<Sight> {
+    let after = Place { revision: driver.learner.machine().revision(), more: 0 };
+    sights(
+        &driver.hear(client, ToLearner::Watch(Watch { id, keys: Keys::one("k"), after, at_once: false })),
+        client,
+    )
+}
+
+#[test]
+fn a8_a_user_reads_at_full_speed_unless_another_waits() {
+    let driver = &mut scene();
+    assert_eq!([(); 9].map(|()| gets(driver, C7, 15)), [15; 9], "A8: a lone user is slowed");
+    assert!(!driver.timers.contains_key(&Timer::Share));
+    let answered =
+        [(C8, 1), (C7, 15), (C7, 1), (C8, 1), (ClientId(9), 15)].map(|(who, count)| gets(driver, who, count));
+    assert_eq!(answered, [1, 4, 0, 1, 15], "A8: only the greedy user waits");
+    let (consistency, want) = (Consistency::Linearizable, Want::Records);
+    let look = Query { id: 1, consistency, revision: None, keys: Keys::all(), limit: 9, want };
+    let sent = driver.hear(C7, ToLearner::Look(look));
+    assert!(sent.len() == 1 && matches!(sights(&sent, C7)[..], [Sight::Busy { .. }]), "{sent:?}");
+    assert!(matches!(watch(driver, C7, 2)[..], [Sight::Busy { .. }]));
+    rest(driver);
+    assert_eq!(gets(driver, C7, 15), 15, "A8: the others have left");
+}
+
+#[test]
+fn a8_the_leader_hears_whose_commands_keep_a_reader_waiting() {
+    let driver = &mut scene();
+    let session = SessionId { slot: Slot(driver.applied() + 1), position: 0 };
+    driver.choose(session.slot.0, &[signed(&batch(&[Command::Open { nonce: 2 }]), GREEDY).unwrap()]);
+    driver.hear(C7, ToLearner::Attach(Attach::Nonce(2)));
+    let named = |sent: Sent| {
+        sent.into_iter().find_map(|(_, it)| {
+            if let Message::Proposer(ToProposer::Slow(all)) = it { Some(all) } else { None }
+        })
+    };
+    let body = &Txn::new().then(Action::Read(Keys::all())).body();
+    let sent = call(driver, session, Operation::Txn { body }, 100);
+    let told = to_client(&sent, C7).iter().filter(|it| matches!(it, ToClient::Done { .. })).count();
+    assert_eq!((told, named(sent)), (40, None), "I14: the answers of a batch have a limit");
+    gets(driver, C8, 1);
+    let greedy = Some(Vec::from_iter(Who::of(GREEDY)));
+    assert_eq!(named(call(driver, session, Operation::Txn { body }, 9)), greedy, "A8: what is read counts");
+    assert_eq!(named(driver.fire(Timer::Subscribe)), greedy);
+    assert_eq!(named(rest(driver)), Some(Vec::new()));
+}
+
+#[test]
+fn a8_the_watches_of_a_user_end_at_a_limit() {
+    let driver = &mut scene();
+    for _ in 0..2 {
+        let refused: Vec<_> = (0..101).flat_map(|id| watch(driver, C7, id)).collect();
+        assert_eq!(refused, [Sight::Refused(Refusal::TOO_MUCH_HELD)], "A8: a hundred have room");
+        assert_eq!(watch(driver, C8, 1), []);
+        let sent = call(driver, OPERATORS, Operation::Put { key: b"k", value: &VALUE }, 1);
+        let busy = sights(&sent, C7).iter().filter(|sight| matches!(sight, Sight::Busy { .. })).count();
+        assert_eq!((sights(&sent, C7).len(), busy), (100, 97), "D18: each hears the change, or asks again");
+        assert!(matches!(sights(&sent, C8)[..], [Sight::Changes { .. }]));
+        rest(driver);
+    }
+}
+
+#[test]
+fn a8_a_user_leaves_connections_for_others() {
+    let mut driver = scene();
+    let mut connects =
+        |id, user: &str| driver.learner.on_acts_for(ClientId(id), Actor::User(user.into())).is_ok();
+    assert_eq!((100..200).take_while(|id| connects(*id, "many")).count(), 12);
+    assert!(connects(200, "other"));
+}

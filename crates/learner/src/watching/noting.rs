@@ -1,0 +1,76 @@
+//! The witness of a slot that is applied.
+
+use synod_protocol::budget::Who;
+use synod_protocol::command::SessionId;
+use synod_protocol::message::Keys;
+use synod_protocol::{Revision, Value};
+use synod_store::{Change, Entry, Past, Results, Witness};
+
+use crate::clients::Clients;
+use crate::sweeping::Sweeper;
+
+/// Notes the past while a slot is applied, and what transactions of attached clients read.
+pub(crate) struct Noting<'a> {
+    past: &'a mut Past,
+    sweeper: &'a mut Sweeper,
+    clients: &'a mut Clients,
+    pub(crate) done: Vec<Results>,
+}
+
+impl<'a> Noting<'a> {
+    pub(crate) fn new(
+        past: &'a mut Past,
+        sweeper: &'a mut Sweeper,
+        clients: &'a mut Clients,
+        batch: &Value,
+    ) -> Noting<'a> {
+        past.begin(batch.bytes());
+        Noting { past, sweeper, clients, done: Vec::new() }
+    }
+}
+
+impl Witness for Noting<'_> {
+    fn see(&mut self, change: Change<'_>) {
+        self.past.note(Entry::Change(change));
+    }
+
+    fn see_other(&mut self, entry: Entry<'_>) {
+        self.past.note(entry);
+    }
+
+    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
+        self.past.open_hole(keys.clone());
+        self.sweeper.begin(step);
+        true
+    }
+
+    fn restored(&mut self, revision: Revision) {
+        self.past.restored(revision);
+    }
+
+    fn compact(&mut self, revision: Revision) {
+        self.past.compact(revision);
+    }
+
+    fn awaits(&self, session: SessionId) -> bool {
+        self.clients.attachments.client(session).is_some()
+    }
+
+    fn room_bytes(&self, session: SessionId) -> u64 {
+        self.clients.attachments.client(session).map_or(0, |client| self.clients.shares.room_bytes(client))
+    }
+
+    fn read(&mut self, session: SessionId, bytes: u64) {
+        if let Some(client) = self.clients.attachments.client(session) {
+            self.clients.shares.hold(client, bytes);
+        }
+    }
+
+    fn took(&mut self, who: Who, bytes: u64, waits: bool) {
+        self.clients.shares.took(who, bytes, waits);
+    }
+
+    fn done(&mut self, results: Results) {
+        self.done.extend(self.sweeper.on_done(results));
+    }
+}

@@ -1,0 +1,143 @@
+//! Why a call is refused.
+//!
+//! Clients of earlier releases know only these variants. So a new reason is a constant: a variant
+//! with a limit that it can't have otherwise.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Revision;
+use crate::rights::Unfit;
+
+/// Why a call was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// The key is longer than the cluster allows.
+    #[error("the key is longer than this cluster's limit of {limit} bytes")]
+    KeyTooLong {
+        /// Bytes allowed.
+        limit: u64,
+    },
+    /// The value is longer than the cluster allows.
+    #[error("{}", too_long(*.limit))]
+    ValueTooLong {
+        /// Bytes allowed.
+        limit: u64,
+    },
+    /// The session has expired or was closed.
+    #[error("the session has expired or was closed")]
+    NoSession,
+    /// The sequence is below the lowest unacknowledged one, or too far above it.
+    #[error("the call's sequence is outside its session's window")]
+    OutsideWindow,
+    /// An ordinary write while a backup is being restored.
+    #[error(
+        "a backup is being restored into this cluster: it takes no writes until `synod restore` has ended; if that was broken \
+         off, run it again with the same file"
+    )]
+    Restoring,
+    /// A restore into a cluster that has taken writes, or has been restored.
+    #[error(
+        "this cluster has taken writes or was restored already (revision {revision}): a backup can be restored only into a \
+         new, empty cluster"
+    )]
+    NotEmpty {
+        /// The cluster's revision.
+        revision: Revision,
+    },
+    /// A restored record or the end of a restore has impossible revisions.
+    #[error("the backup has impossible revisions: it is damaged, or not from a Synod cluster")]
+    BadRevision,
+    /// Another backup is being restored.
+    #[error(
+        "another backup (checksum {backup:016x}) is being restored into this cluster: finish that restore, or restore this file into \
+         another new cluster"
+    )]
+    OtherBackup {
+        /// The checksum of the backup that is being restored.
+        backup: u64,
+    },
+    /// An impossible transaction: its lists don't fit together, or it has too much of something.
+    #[error(
+        "this can't be one transaction: it has more than {} conditions or steps, or is nested too deeply; until all learners are updated, it may have {} in a list, and {} in all",
+        crate::txn::MOST_LATER,
+        crate::txn::MOST_IN_LIST,
+        crate::txn::MOST
+    )]
+    Unsound,
+    /// A transaction that changes a key twice.
+    #[error("a transaction may change a key only once")]
+    DuplicateKey,
+    /// A transaction that looks at, or removes, more keys than one may.
+    #[error("{}", too_many(*.limit))]
+    TooManyKeys {
+        /// How many.
+        limit: u64,
+    },
+    /// There is no such lease.
+    #[error("there is no such lease: it has ended, or never was")]
+    NoLease,
+    /// The lease was granted already.
+    #[error("there is such a lease already: draw another number")]
+    LeaseExists,
+    /// The cluster has too many leases.
+    #[error("the cluster, or this user, has {limit} leases already: end some, or attach more keys to each")]
+    TooManyLeases {
+        /// How many.
+        limit: u64,
+    },
+    /// The lease has too many keys.
+    #[error("the lease has {limit} keys already: attach more keys to another")]
+    LeaseFull {
+        /// How many.
+        limit: u64,
+    },
+    /// There is no such revision yet.
+    #[error("the cluster is only at revision {revision}")]
+    Future {
+        /// The cluster's revision.
+        revision: Revision,
+    },
+    /// The user has no right to do that.
+    #[error("this user may not do that; `synod user list` tells what a user may do")]
+    Denied,
+    /// Clients of gateways must log in.
+    #[error("log in first: this cluster requires a user and a password")]
+    NotLoggedIn,
+    /// The password was changed since, or the user is gone.
+    #[error("log in again: the password was changed, or the user removed")]
+    LoginOver,
+    /// Users or roles can't be changed so.
+    #[error(transparent)]
+    Unfit(#[from] Unfit),
+}
+
+impl Refusal {
+    /// The keys and values would take more bytes than `synod admin limit` allows.
+    pub const FULL: Refusal = Refusal::ValueTooLong { limit: 0 };
+    /// The watches of this user take all the memory that they may.
+    pub const TOO_MUCH_HELD: Refusal = Refusal::TooManyKeys { limit: 0 };
+
+    /// Whether the refusal is kept as the call's reply, so that every copy of the call is refused.
+    /// Otherwise another copy may take effect.
+    pub fn is_kept(self) -> bool {
+        !matches!(self, Refusal::NoSession | Refusal::OutsideWindow)
+    }
+}
+
+fn too_long(limit: u64) -> String {
+    match limit {
+        0 => "the cluster is full: delete keys, or raise `synod admin limit --total-bytes`".into(),
+        _ => format!(
+            "the value, or the whole transaction, is longer than this cluster's limit of {limit} bytes"
+        ),
+    }
+}
+
+fn too_many(limit: u64) -> String {
+    match limit {
+        0 => "this user's watches take too much memory: end some, or raise `held_bytes`".into(),
+        _ => format!(
+            "a transaction may look at {limit} keys at most, and until all learners are updated remove as many: do it in parts"
+        ),
+    }
+}
