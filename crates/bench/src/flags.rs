@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Parser};
+use synod_bench::greedy::Greed;
 use synod_bench::growth::Condition;
 use synod_bench::rounds::Rival;
 use synod_bench::shape::{Calls, Case, Engine, Shape};
@@ -11,7 +12,7 @@ use synod_console::duration;
 /// Measures a Synod cluster on this host: speed, latency, and what a call costs
 #[derive(Debug, Parser)]
 #[command(name = "synod-bench", version, after_help = AFTER)]
-#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large"]))]
+#[command(group = ArgGroup::new("question").args(["everything", "join", "growth", "overload", "gap", "members", "count", "large", "greedy"]))]
 pub(crate) struct Flags {
     /// Kinds of calls; several give several cases
     #[arg(long = "case", value_enum, value_delimiter = ',', default_value = "puts")]
@@ -77,6 +78,10 @@ pub(crate) struct Flags {
     /// fresh cluster's; all conditions unless some are named
     #[arg(long, value_enum, value_name = "CONDITIONS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "cases"])]
     pub(crate) growth: Option<Vec<Condition>>,
+    /// Instead: measure what an ordinary caller notices of a greedy one; all kinds unless some are
+    /// named
+    #[arg(long, value_enum, value_name = "KINDS", value_delimiter = ',', num_args = 0.., conflicts_with_all = ["against", "json", "cases", "rounds", "gateway"])]
+    pub(crate) greedy: Option<Vec<Greed>>,
     /// How many in --growth sessions, watchers or leases
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) others: u32,

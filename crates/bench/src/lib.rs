@@ -8,7 +8,7 @@
 //! leader is killed), [`growth`] (the cluster is old, or has lost something), [`overload`] (more
 //! calls than it can answer), [`join`] (a learner comes back or joins), [`members`] (they change),
 //! [`builds`] (is this build as fast as another one), [`count`] (instructions and allocations).
-//! [`large`] has more data than memory.
+//! [`large`] has more data than memory, [`greedy`] a caller that takes all it can get.
 //! Absent on purpose: any time that isn't measured in the run.
 
 pub mod builds;
@@ -16,6 +16,7 @@ pub mod calls;
 pub mod count;
 pub mod etcd;
 pub mod gap;
+pub mod greedy;
 pub mod growth;
 pub mod idle;
 pub mod join;

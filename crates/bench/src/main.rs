@@ -19,7 +19,7 @@ use synod_bench::members::{self, Noticed};
 use synod_bench::overload::{self, Overload};
 use synod_bench::result::{Outcome, ratios};
 use synod_bench::rounds::{Rival, Rounds, cleared};
-use synod_bench::{gap, idle, large};
+use synod_bench::{gap, greedy, idle, large};
 use synod_console::{Stop, fail, println};
 
 use crate::flags::{Flags, Peer};
@@ -91,6 +91,10 @@ async fn measure(flags: &Flags, places: (&Path, PathBuf)) -> Result<()> {
             cleared(large::run(case, window, places.0, &places.1).await, &places.1)?;
         }
         return Ok(());
+    }
+    if let Some(kinds) = &flags.greedy {
+        let window = Duration::from_secs(flags.seconds.unwrap_or(SECONDS));
+        return greedy::run(kinds, &flags.cases()[0].shape, window, places.0, &places.1).await;
     }
     if flags.join {
         return run_join(flags, places).await;
