@@ -1,6 +1,7 @@
 //! Etcd's auth service: users, roles and their rights, which the cluster itself keeps.
 
-use synod_client::rights::{Access, Change, ROOT, Rights};
+use synod_client::rights::{Access, Change, ROOT, Rights, Secret};
+use synod_client::{CallError, Failure, Refusal};
 use tonic::Code;
 
 use crate::Gateway;
@@ -16,6 +17,17 @@ impl Gateway {
     async fn change_rights(&self, change: Change) -> Result<Option<ResponseHeader>, Failed> {
         self.client.change_rights(change).await?;
         Ok(self.header(self.now().await?))
+    }
+
+    /// Hashes a new password. That takes long, so the caller's right is checked first: by a change
+    /// that only root is told to be unfit.
+    async fn hashed(&self, password: String) -> Result<Secret, Failed> {
+        match self.client.change_rights(Change::AddRole { role: String::new() }).await {
+            Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Unfit(_)))) => {
+                with_password(password, |password| password.hash()).await
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Whether this client may perhaps not see everything.
@@ -74,7 +86,7 @@ impl Gateway {
         let user = rights.users.remove(&request.name).unwrap_or_default();
         let (hash, shown) = (user.password.clone(), request.password.clone());
         let fits = with_password(request.password, move |password| password.fits(user.password.as_ref()));
-        if !fits.await? {
+        if !self.logins.guesses.judge(&self.share, &request.name, fits).await? {
             return Err(Failed::invalid("authentication failed, invalid user ID or password"));
         }
         self.logins.for_etcd.note(&request.name, hash, shown).await;
@@ -90,7 +102,7 @@ impl Gateway {
         let shown = password.clone();
         let password = match options.is_some_and(|options| options.no_password) {
             true => None,
-            false => Some(with_password(password, |password| password.hash()).await?),
+            false => Some(self.hashed(password).await?),
         };
         let header =
             self.change_rights(Change::AddUser { user: user.clone(), password: password.clone() }).await?;
@@ -131,7 +143,7 @@ impl Gateway {
         request: api::AuthUserChangePasswordRequest,
     ) -> Result<api::AuthUserChangePasswordResponse, Failed> {
         let (user, shown) = (request.name.clone(), request.password.clone());
-        let password = Some(with_password(request.password, |password| password.hash()).await?);
+        let password = Some(self.hashed(request.password).await?);
         let header = self.change_rights(Change::SetPassword { user, password: password.clone() }).await?;
         self.logins.for_etcd.note(&request.name, password, shown).await;
         Ok(api::AuthUserChangePasswordResponse { header })

@@ -12,6 +12,7 @@ use tonic::body::Body;
 
 use crate::failed::Failed;
 use crate::grpc::{self, Asked};
+use crate::share::SMALL_BYTES;
 use crate::snapshot::snapshot;
 use crate::{Gateway, election, health, lease, watch};
 
@@ -31,7 +32,16 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, request: Box<Request<Body>>) -
         Err(Failed(status)) => return status.into_http(),
     };
     let most_bytes = REQUEST_BYTES.max(gateway.members.cluster.limits.value_bytes as usize) + SPARE_BYTES;
-    route(gateway, Asked::new(request, most_bytes), needs_leader).await.unwrap_or_else(Status::into_http)
+    let held = match gateway.share.hold(SMALL_BYTES) {
+        Ok(held) => held,
+        Err(Failed(status)) => return status.into_http(),
+    };
+    let lasts =
+        ["/Watch", "/LeaseKeepAlive", "/Observe"].iter().any(|end| request.uri().path().ends_with(end));
+    let asked = Asked::new(&gateway.share, Some(Arc::clone(&gateway)), request, most_bytes);
+    let mut answer = route(Arc::clone(&gateway), asked, needs_leader);
+    let answer = std::future::poll_fn(|context| gateway.share.timed(|| answer.poll_unpin(context))).await;
+    answer.map_or_else(Status::into_http, |answer| if lasts { held.along(answer) } else { answer })
 }
 
 impl Gateway {
@@ -98,7 +108,7 @@ fn route_plain(gateway: Arc<Gateway>, asked: Asked) -> Answer {
     macro_rules! calls {
         ($($path:literal => $call:ident,)*) => {
             match asked.path() {
-                $($path => async move { grpc::one(&gateway.$call(asked.one().await?).await?) }.boxed(),)*
+                $($path => async move { gateway.share.answer(&gateway.$call(asked.one().await?).await?) }.boxed(),)*
                 _ => absent("this call isn't served here"),
             }
         };

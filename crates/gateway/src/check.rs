@@ -1,6 +1,6 @@
 //! What a transaction is refused for before any key is looked at.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use synod_client::Keys;
@@ -54,17 +54,17 @@ fn check_lists(request: &TxnRequest, most: usize) -> Result<(), Failed> {
 
 /// What a list of operations may put, and what it may delete. Refuses a list that may change a key
 /// twice.
-fn changed(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Vec<Keys>), Failed> {
+fn changed(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Deleted), Failed> {
     let twice = || Failed::invalid("duplicate key given in txn request");
-    let (mut put, mut deleted) = (BTreeSet::new(), Vec::new());
+    let (mut put, mut deleted) = (BTreeSet::new(), Deleted::default());
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     for request in requests() {
         if let Request::RequestDeleteRange(delete) = request {
-            deleted.push(keys(&delete.key, &delete.range_end));
+            deleted.add(keys(&delete.key, &delete.range_end));
         }
     }
-    let is_free = |put: &BTreeSet<&Bytes>, deleted: &[Keys], key: &Bytes| {
-        !put.contains(key) && !deleted.iter().any(|keys| keys.contains(key))
+    let is_free = |put: &BTreeSet<&Bytes>, deleted: &Deleted, key: &Bytes| {
+        !put.contains(key) && deleted.around(key).is_none()
     };
     for request in requests() {
         let Request::RequestTxn(inner) = request else { continue };
@@ -73,8 +73,14 @@ fn changed(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Vec<Keys>), Fa
         if !then.0.iter().chain(&otherwise.0).all(|key| is_free(&put, &deleted, key)) {
             return Err(twice());
         }
-        put.extend(then.0.into_iter().chain(otherwise.0));
-        deleted.extend(then.1.into_iter().chain(otherwise.1));
+        // The smaller joins the larger: otherwise each level would sort all keys again.
+        for mut more in [then, otherwise] {
+            if more.0.len() + more.1.0.len() > put.len() + deleted.0.len() {
+                (more, (put, deleted)) = ((put, deleted), more);
+            }
+            put.extend(more.0);
+            more.1.0.into_values().for_each(|keys| deleted.add(keys));
+        }
     }
     for request in requests() {
         if let Request::RequestPut(PutRequest { key, .. }) = request {
@@ -85,4 +91,52 @@ fn changed(operations: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Vec<Keys>), Fa
         }
     }
     Ok((put, deleted))
+}
+
+/// Ranges that don't overlap, by their first keys.
+#[derive(Default)]
+struct Deleted(BTreeMap<Bytes, Keys>);
+
+impl Deleted {
+    fn around(&self, key: &Bytes) -> Option<&Keys> {
+        self.0.range::<Bytes, _>(..=key).next_back().map(|(_, keys)| keys).filter(|keys| keys.contains(key))
+    }
+
+    fn add(&mut self, mut keys: Keys) {
+        if keys.is_empty() {
+            return;
+        }
+        keys.first = self.around(&keys.first).unwrap_or(&keys).first.clone();
+        while let Some((_, next)) =
+            self.0.range::<Bytes, _>(&keys.first..).next().filter(|(first, _)| keys.contains(first))
+        {
+            let Keys { first, end } = next.clone();
+            keys.end = keys.end.zip(end).map(|(one, other)| one.max(other));
+            self.0.remove(&first);
+        }
+        self.0.insert(keys.first.clone(), keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_ranges_have_the_keys_of_their_parts() {
+        let key = |number: u32| Bytes::from(vec![number as u8]);
+        for choice in 0..20 * 20 * 20 {
+            let range = |it: u32| Keys { first: key(it % 4), end: (it / 4 > 0).then(|| key(it / 4)) };
+            let (parts, mut all) =
+                ([choice % 20, choice / 20 % 20, choice / 400].map(range), Deleted::default());
+            parts.iter().for_each(|keys| all.add(keys.clone()));
+            for key in (0..5).map(key) {
+                assert_eq!(
+                    all.around(&key).is_some(),
+                    parts.iter().any(|keys| keys.contains(&key)),
+                    "{parts:?}"
+                );
+            }
+        }
+    }
 }

@@ -24,7 +24,7 @@ use crate::desk::Desk;
 use crate::failed::Failed;
 use crate::host::Hosts;
 use crate::serve::Port;
-use crate::{calls, health, json, site};
+use crate::{Gateway, calls, health, json, site};
 
 /// How long a caller may take to agree on encryption.
 const HELLO: Duration = Duration::from_secs(5);
@@ -44,6 +44,7 @@ struct Connection {
     desk: Arc<Desk>,
     /// Whom the certificate names.
     caller: Option<Actor>,
+    unnamed: Arc<Gateway>,
     /// Whether it has come over loopback, without TLS.
     is_local: bool,
     only_health: bool,
@@ -55,12 +56,13 @@ pub(crate) async fn serve(
     port: &Port,
     stream: std::net::TcpStream,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let unnamed = desk.unnamed(stream.peer_addr()?.ip());
     let is_loopback = stream.local_addr()?.ip().to_canonical().is_loopback();
     let (stream, caller) =
         within(HELLO, synod_link::serve(&port.cluster, TcpStream::from_std(stream)?)).await?;
     let (reader, writer) = stream.into_inner();
     let is_local = is_loopback && !reader.is_encrypted();
-    let connection = Arc::new(Connection { desk, caller, is_local, only_health: port.only_health });
+    let connection = Arc::new(Connection { desk, caller, unnamed, is_local, only_health: port.only_health });
     let has_spoken = Arc::new(AtomicBool::new(false));
     let answer = service_fn(|request: Request<Incoming>| {
         has_spoken.store(true, Ordering::Relaxed);
@@ -119,7 +121,7 @@ impl Connection {
         if self.only_health {
             return Ok(json::not_found());
         }
-        Ok(match self.desk.gateway(uri, headers, self.caller.as_ref()).await {
+        Ok(match self.desk.gateway(uri, headers, self.caller.as_ref(), &self.unnamed).await {
             Ok(gateway) if is_grpc => Call::begin(uri.path()).answer(calls::answer(gateway, request).await),
             Ok(gateway) => Box::pin(async move { json::answer(gateway, *request).await }).await,
             Err(Failed(status)) if is_grpc => Call::begin(uri.path()).answer(status.into_http()),

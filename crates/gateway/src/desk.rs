@@ -5,6 +5,7 @@
 //! logins are required.
 
 use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hyper::header::{AUTHORIZATION, HeaderName};
@@ -15,6 +16,7 @@ use synod_protocol::Cluster;
 
 use crate::failed::Failed;
 use crate::login::Logins;
+use crate::share::Caller;
 use crate::{Gateway, Members};
 
 /// Users whose clients are kept, though nobody may need them any more.
@@ -41,8 +43,15 @@ impl Desk {
     ) -> Desk {
         let own = Client::connect(cluster.clone(), options);
         let client = Client::acting_for(Some(Actor::Nobody), cluster.clone(), options);
-        let anybody = Arc::new(Gateway { client, own, user: None, members, logins });
+        let share = members.shares.of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
+        let anybody = Arc::new(Gateway { client, own, user: None, members, logins, share });
         Desk { cluster, options, anybody, users: Mutex::default() }
+    }
+
+    /// The gateway for those at this address who have no name.
+    pub(crate) fn unnamed(&self, address: IpAddr) -> Arc<Gateway> {
+        let share = self.anybody.members.shares.of(Caller::Address(address.to_canonical()));
+        Arc::new(Gateway { share, ..Gateway::clone(&self.anybody) })
     }
 
     /// The gateway for a call. `caller` is whom the certificate names.
@@ -51,6 +60,7 @@ impl Desk {
         uri: &Uri,
         headers: &HeaderMap,
         caller: Option<&Actor>,
+        unnamed: &Arc<Gateway>,
     ) -> Result<Arc<Gateway>, Failed> {
         let token = TOKEN.iter().find_map(|name| headers.get(name)?.to_str().ok());
         let token = token.map(|token| match token.split_once(' ') {
@@ -58,15 +68,16 @@ impl Desk {
             Some(_) | None => token,
         });
         // A client that logs in anew may still show the login that is over.
-        let token =
-            token.filter(|_| !["/Authenticate", "/authenticate"].iter().any(|end| uri.path().ends_with(end)));
+        if ["/Authenticate", "/authenticate"].iter().any(|end| uri.path().ends_with(end)) {
+            return Ok(Arc::clone(unnamed));
+        }
         let ttl_s = self.anybody.members.settings.auth_token_ttl;
         let login = match token {
             Some(token) => Box::pin(self.anybody.logins.actor(token, ttl_s, &self.anybody.own)).await?,
             None => None,
         };
         let actor = login.or_else(|| caller.cloned());
-        Ok(actor.map_or_else(|| Arc::clone(&self.anybody), |actor| self.gateway_of(actor)))
+        Ok(actor.map_or_else(|| Arc::clone(unnamed), |actor| self.gateway_of(actor)))
     }
 
     fn gateway_of(&self, actor: Actor) -> Arc<Gateway> {
@@ -81,9 +92,8 @@ impl Desk {
                 Actor::User(user) | Actor::Login { user, .. } => Some(user.clone()),
                 Actor::Nobody => None,
             };
-            let Gateway { own, members, logins, .. } = &*self.anybody;
-            let (members, logins) = (Arc::clone(members), Arc::clone(logins));
-            Arc::new(Gateway { client, own: own.clone(), user, members, logins })
+            let share = self.anybody.members.shares.of(Caller::User(user.clone().unwrap_or_default()));
+            Arc::new(Gateway { client, user, share, ..Gateway::clone(&self.anybody) })
         });
         Arc::clone(gateway)
     }

@@ -27,6 +27,10 @@ impl Failed {
         Failed::new(Code::OutOfRange, "mvcc: required revision is a future revision")
     }
 
+    pub(crate) fn busy() -> Failed {
+        Failed::new(Code::ResourceExhausted, "too many requests")
+    }
+
     pub(crate) fn no_leader() -> Failed {
         Failed::new(Code::Unavailable, "no leader")
     }
@@ -78,9 +82,7 @@ impl From<Failure> for Failed {
             Failure::NoQuorum { .. } => Failed::no_leader(),
             Failure::Closed => Failed::new(Code::Unavailable, "server stopped"),
             Failure::Mismatch { .. } => Failed(Status::failed_precondition(failure.to_string())),
-            Failure::Busy | Failure::TooManySessions => {
-                Failed::new(Code::ResourceExhausted, "too many requests")
-            }
+            Failure::Busy | Failure::TooManySessions => Failed::busy(),
             Failure::Compacted { .. } => Failed::compacted(),
             Failure::Future => Failed::future(),
             Failure::Refused(refusal) => Failed::from(refusal),

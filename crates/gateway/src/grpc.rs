@@ -2,6 +2,7 @@
 //! and its length. The outcome of a call follows its last answer. Answers are never packed.
 
 use std::io::Read;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flate2::read::MultiGzDecoder;
@@ -15,6 +16,10 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::Gateway;
+use crate::guard::{LARGE_BYTES, measure_txn};
+use crate::share::{Held, SMALL_BYTES, Share};
+
 /// Bytes before each message.
 pub(crate) const HEAD: usize = 5;
 pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -24,17 +29,27 @@ pub(crate) type Requests<Q> = BoxStream<'static, Result<Q, Status>>;
 
 /// What a client sends in one call.
 pub(crate) struct Asked {
+    share: Arc<Share>,
+    /// Checks the caller of a large request. Absent if that was done.
+    guard: Option<Arc<Gateway>>,
     /// Boxed, since each future on its way would copy it.
     request: Box<Request<Body>>,
     /// Bytes that have come and aren't decoded.
     bytes: BytesMut,
+    /// Counts them, if they are many.
+    held: Option<Held>,
     /// Most bytes of a message, packed or not.
     most_bytes: usize,
 }
 
 impl Asked {
-    pub(crate) fn new(request: Box<Request<Body>>, most_bytes: usize) -> Asked {
-        Asked { request, bytes: BytesMut::new(), most_bytes }
+    pub(crate) fn new(
+        share: &Arc<Share>,
+        guard: Option<Arc<Gateway>>,
+        request: Box<Request<Body>>,
+        most_bytes: usize,
+    ) -> Asked {
+        Asked { share: Arc::clone(share), guard, held: None, request, bytes: BytesMut::new(), most_bytes }
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -43,29 +58,63 @@ impl Asked {
 
     /// The only message.
     pub(crate) async fn one<Q: Message + Default>(mut self) -> Result<Q, Status> {
-        match (self.next().await?, self.next::<()>().await?) {
-            (Some(one), None) => Ok(one),
+        match (self.next().await?, self.next().await?) {
+            (Some(one), None) => {
+                self.share.admit(one.len()).await?;
+                self.decode(one)
+            }
             _ => Err(Status::internal("this call takes exactly one message")),
         }
     }
 
     pub(crate) fn many<Q: Message + Default + 'static>(self) -> Requests<Q> {
-        stream::try_unfold(self, |mut asked| async { Ok(asked.next().await?.map(|next| (next, asked))) })
-            .boxed()
+        stream::try_unfold(self, |mut asked| async {
+            let Some(next) = asked.next().await? else { return Ok(None) };
+            // A stream doesn't wait here: it may renew leases.
+            asked.share.charge(next.len());
+            Ok(Some((asked.decode(next)?, asked)))
+        })
+        .boxed()
     }
 
-    async fn next<Q: Message + Default>(&mut self) -> Result<Option<Q>, Status> {
+    /// A long message counts for as long as any of its keys or values is in use.
+    fn decode<Q: Message + Default>(&mut self, mut message: Bytes) -> Result<Q, Status> {
+        if message.split_to(HEAD)[0] != 0 {
+            message = unpack(self.request.headers().get("grpc-encoding"), &message, self.most_bytes)?;
+        }
+        self.held.take_if(|_| self.bytes.is_empty() || message.len() > SMALL_BYTES);
+        if message.len() > SMALL_BYTES {
+            let more = if self.path().ends_with("/Txn") { measure_txn(&message)? } else { 0 };
+            message = self.share.hold(message.len() + more)?.with(message);
+        }
+        Q::decode(message).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn add(&mut self, data: &[u8]) -> Result<(), Status> {
+        let length = length(if self.bytes.is_empty() { data } else { &self.bytes }).unwrap_or(0);
+        check_length(length, self.most_bytes)?;
+        if length > LARGE_BYTES
+            && let Some(gateway) = self.guard.take()
+        {
+            Box::pin(gateway.check_caller()).await?;
+        }
+        if length > SMALL_BYTES || data.len() > LARGE_BYTES {
+            self.held.get_or_insert_with(|| self.share.nothing()).grow(data.len())?;
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// The next message, with its head.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            check_length(length(&self.bytes).unwrap_or(0), self.most_bytes)?;
-            let is_packed = self.bytes.first().is_some_and(|flag| *flag != 0);
-            if let Some(mut message) = take(&mut self.bytes) {
-                if is_packed {
-                    message = unpack(self.request.headers().get("grpc-encoding"), &message, self.most_bytes)?;
-                }
-                return Q::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()));
+            let length = length(&self.bytes).unwrap_or(0);
+            check_length(length, self.most_bytes)?;
+            if self.bytes.len() >= HEAD + length {
+                return Ok(Some(self.bytes.split_to(HEAD + length).freeze()));
             }
             match self.request.body_mut().frame().await {
-                Some(frame) => self.bytes.extend_from_slice(&frame?.into_data().unwrap_or_default()),
+                Some(frame) => self.add(&frame?.into_data().unwrap_or_default()).await?,
                 None if self.bytes.is_empty() => return Ok(None),
                 None => return Err(Status::internal("the request ends within a message")),
             }
@@ -168,7 +217,8 @@ mod tests {
         let frames = Vec::from_iter(bytes.iter().map(|byte| Frame::data(Bytes::from(vec![*byte]))));
         let body = respond(stream::iter(frames)).into_body();
         let request = Request::post("/").header("grpc-encoding", encoding).body(body).unwrap();
-        Asked::new(request.into(), 100).one().await.map_err(|status| status.code())
+        let share = crate::share::Shares::new(&Default::default()).of(crate::share::Caller::User("u".into()));
+        Asked::new(&share, None, request.into(), 100).one().await.map_err(|status| status.code())
     }
 
     fn packed(text: &str) -> Vec<u8> {

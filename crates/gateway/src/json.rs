@@ -3,25 +3,26 @@
 //! A request in JSON becomes the same call in gRPC, and its answers become JSON again. So both get
 //! the same.
 
+mod request;
+
 use std::sync::{Arc, LazyLock};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, stream};
-use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
-use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use prost::Message as _;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::RangeResponse;
 use crate::counts::Call;
-use crate::grpc::{self, Asked, HEAD};
+use crate::failed::Failed;
+use crate::grpc::{self, Asked};
 use crate::{Gateway, api, calls};
 
 /// Bytes of a request, at most.
@@ -117,24 +118,19 @@ async fn call_in_json(
     let service = MESSAGES.get_service_by_name(service).expect("it is described");
     let method = service.methods().find(|method| method.name() == name).expect("it is described");
     let (mut head, body) = request.into_parts();
-    let body = Limited::new(body, MOST_BYTES).collect().await;
-    let mut body =
-        body.map_err(|_| Status::invalid_argument("the request can't be read, or is too large"))?.to_bytes();
-    if let Some(encoding) = head.headers.get(CONTENT_ENCODING).filter(|encoding| *encoding == "gzip") {
-        body = grpc::unpack(Some(encoding), &body, MOST_BYTES)?;
-    }
+    let body = request::read(&gateway, &head.headers, body, &method.input()).await?;
     if let Some(needs) = head.headers.remove("grpc-metadata-hasleader") {
         head.headers.insert(&calls::HAS_LEADER, needs);
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");
-    let request = Request::from_parts(head, Body::new(Full::new(written(&method.input(), &body)?)));
+    let request = Request::from_parts(head, Body::new(Full::new(body)));
     let call = Call::begin(request.uri().path());
     if name == "Range" {
         let answer = range_in_json(&gateway, request, method.output()).await;
         call.end(answer.as_ref().map_or_else(Status::code, |_| Code::Ok));
         return answer;
     }
-    let answer = call.answer(calls::answer(gateway, request.into()).await);
+    let answer = call.answer(calls::answer(Arc::clone(&gateway), request.into()).await);
     if method.is_server_streaming() {
         return Ok(stream_in_json(answer, method.output()));
     }
@@ -147,7 +143,8 @@ async fn call_in_json(
     }
     let mut bytes = BytesMut::from(&body.to_bytes()[..]);
     let message = grpc::take(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
-    Ok(told(read(&method.output(), message)?))
+    let held = gateway.share.hold(message.len()).map_err(|_| Failed::lost())?;
+    Ok(held.along(told(read(&method.output(), message)?)))
 }
 
 /// Writes a long range while it is read. If that fails, the connection ends within the answer.
@@ -157,8 +154,10 @@ async fn range_in_json(
     kind: MessageDescriptor,
 ) -> Result<Response<Body>, Status> {
     gateway.needs_leader(request.headers())?;
-    let (first, rest) = gateway.begin_range(Asked::new(request.into(), MOST_BYTES).one().await?).await?;
-    let Some(rest) = rest else { return Ok(told(read(&kind, first.encode_to_vec().into())?)) };
+    let (first, rest, held) = gateway
+        .begin_range(Asked::new(&gateway.share, None, request.into(), MOST_BYTES).one().await?)
+        .await?;
+    let Some(rest) = rest else { return Ok(held.along(told(read(&kind, first.encode_to_vec().into())?))) };
     let key = MESSAGES.get_message_by_name("etcdserverpb.KeyValue").expect("it is described");
     let mut before = "{\"kvs\":[";
     let texts = stream::iter([Ok(first)]).chain(rest.stream()).map(move |piece| {
@@ -171,24 +170,7 @@ async fn range_in_json(
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
     });
-    Ok(respond(StatusCode::OK, "application/json", Body::new(StreamBody::new(texts))))
-}
-
-/// Messages of gRPC out of JSON: one, or several after another.
-fn written(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    let mistake = |error: serde_json::Error| Status::invalid_argument(error.to_string());
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut frames = BytesMut::new();
-    for value in serde_json::Deserializer::from_slice(json).into_iter::<Value>() {
-        let message =
-            DynamicMessage::deserialize_with_options(kind.clone(), value.map_err(mistake)?, &options);
-        frames.extend_from_slice(&grpc::framed(&message.map_err(mistake)?, 0)?);
-    }
-    if frames.is_empty() {
-        // Nothing asks for what an empty message does.
-        frames.put_bytes(0, HEAD);
-    }
-    Ok(frames.freeze())
+    Ok(held.along(respond(StatusCode::OK, "application/json", Body::new(StreamBody::new(texts)))))
 }
 
 /// A message in JSON. Its fields come in etcd's order: scripts search the text.

@@ -19,6 +19,8 @@ mod election;
 pub mod etcd;
 mod failed;
 mod grpc;
+mod guard;
+mod guesses;
 mod health;
 mod host;
 pub mod import;
@@ -32,6 +34,7 @@ mod range;
 mod replay;
 mod serve;
 pub mod settings;
+mod share;
 mod site;
 mod snapshot;
 mod sorted;
@@ -60,8 +63,8 @@ pub fn ready(addresses: &[String]) -> String {
     format!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","))
 }
 
-/// What the calls of one user share, on one thread.
-#[derive(Debug)]
+/// What the calls of one user share on one thread, or those without a user on one connection.
+#[derive(Clone, Debug)]
 pub(crate) struct Gateway {
     /// Does what the user may.
     pub(crate) client: Client,
@@ -71,6 +74,7 @@ pub(crate) struct Gateway {
     pub(crate) user: Option<String>,
     pub(crate) members: Arc<Members>,
     pub(crate) logins: Arc<Logins>,
+    pub(crate) share: Arc<share::Share>,
 }
 
 impl Gateway {

@@ -15,6 +15,7 @@ use synod_client::{Client, Password};
 use tokio::sync::Semaphore;
 
 use crate::failed::Failed;
+use crate::guesses::Guesses;
 use crate::snapshot::EtcdHashes;
 
 /// Logins whose last use is remembered before those that are over are looked for.
@@ -26,12 +27,13 @@ static HASHING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     pub(crate) for_etcd: EtcdHashes,
+    pub(crate) guesses: Guesses,
     seal: Mutex<Option<Secret>>,
     /// When each login was used last.
     used: Mutex<HashMap<String, Instant>>,
 }
 
-fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
     what.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -40,8 +42,13 @@ pub(crate) async fn with_password<T: Send + 'static>(
     password: String,
     work: impl FnOnce(Password) -> T + Send + 'static,
 ) -> Result<T, Failed> {
-    let _turn = HASHING.acquire().await.map_err(|_| Failed::lost())?;
-    let done = tokio::task::spawn_blocking(move || work(Password::new(password))).await;
+    let turn = HASHING.acquire().await.map_err(|_| Failed::lost())?;
+    let done = tokio::task::spawn_blocking(move || {
+        // The work goes on if its caller leaves.
+        let _turn = turn;
+        work(Password::new(password))
+    })
+    .await;
     done.map_err(|_| Failed::lost())
 }
 

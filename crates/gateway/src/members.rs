@@ -19,6 +19,7 @@ use crate::Gateway;
 use crate::api::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 use crate::failed::Failed;
 use crate::settings::{Settings, address, host};
+use crate::share::Shares;
 use crate::survey::Survey;
 
 /// What clients are told as the leader's term. It never falls, and nobody needs it to rise.
@@ -37,6 +38,7 @@ pub(crate) struct Members {
     /// Hosts, addresses and URLs under which clients know this gateway.
     pub(crate) names: Vec<String>,
     pub(crate) survey: Survey,
+    pub(crate) shares: std::sync::Arc<Shares>,
     card: Member,
 }
 
@@ -109,8 +111,8 @@ impl Members {
         if !settings.peer_urls.is_empty() && settings.peer_urls.iter().all(|url| is_definite(url)) {
             card.peer_ur_ls.clone_from(&settings.peer_urls);
         }
-        let (cluster_id, survey) = (id(cluster, ""), Survey::new());
-        Members { cluster: cluster.clone(), cluster_id, settings, own: card.id, names, survey, card }
+        let (cluster_id, survey, shares) = (id(cluster, ""), Survey::new(), Shares::new(&cluster.tuning));
+        Members { cluster: cluster.clone(), cluster_id, settings, own: card.id, names, survey, shares, card }
     }
 
     /// Stays in touch with the cluster and the other gateways.

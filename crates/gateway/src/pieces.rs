@@ -14,6 +14,7 @@ use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse, RangeStrea
 use crate::convert::{key_value, keys, named, told};
 use crate::failed::Failed;
 use crate::range::{check, consistency, is_filtered, is_in_order, is_wanted, number};
+use crate::share::{Held, SMALL_BYTES};
 use crate::sorted::Sorted;
 use crate::{Gateway, grpc, now};
 
@@ -23,6 +24,8 @@ pub(crate) const PIECE_BYTES: usize = 1 << 20;
 const KEY_BYTES: usize = 96;
 /// Pieces that are gathered before an answer counts as long.
 const GATHERED: usize = 8;
+/// So many keys are sorted without waiting for a turn.
+const SORTED_KEYS: i64 = 16;
 
 /// Bytes that a key takes in memory.
 pub(crate) fn size(kv: &KeyValue) -> usize {
@@ -163,36 +166,68 @@ impl Gateway {
     pub(crate) async fn begin_range(
         &self,
         request: RangeRequest,
-    ) -> Result<(RangeResponse, Option<Pieces>), Failed> {
+    ) -> Result<(RangeResponse, Option<Pieces>, Held), Failed> {
+        let mut held = self.share.nothing();
+        // Sorting takes its memory before the first piece.
+        let mut waits = !is_in_order(&request) && !(1..=SORTED_KEYS).contains(&request.limit);
+        loop {
+            if std::mem::replace(&mut waits, true) {
+                held.wait_for_turn().await?;
+            }
+            if let Some((first, rest)) = self.gather(request.clone(), &mut held).await? {
+                return Ok((first, rest, held));
+            }
+        }
+    }
+
+    /// Nothing if the caller has no room for it.
+    async fn gather(
+        &self,
+        request: RangeRequest,
+        held: &mut Held,
+    ) -> Result<Option<(RangeResponse, Option<Pieces>)>, Failed> {
+        let mut has_room = |piece: &RangeResponse| {
+            held.grow_or_take_turn(2 * piece.encoded_len() + KEY_BYTES * piece.kvs.len())
+        };
         if request.range_end.is_empty() {
-            return Ok((self.range(request).await?, None));
+            return Ok(Some((self.range(request).await?, None)).filter(|(all, _)| has_room(all)));
         }
         let (mut pieces, mut kvs) = (self.pieces(request).await?, Vec::new());
         for _ in 0..GATHERED {
             let piece = pieces.next().await?;
+            if !has_room(&piece) {
+                return Ok(None);
+            }
             kvs.extend(piece.kvs);
             if piece.header.is_some() {
-                return Ok((RangeResponse { kvs, ..piece }, None));
+                return Ok(Some((RangeResponse { kvs, ..piece }, None)));
             }
         }
-        Ok((RangeResponse { kvs, ..RangeResponse::default() }, Some(pieces)))
+        Ok(Some((RangeResponse { kvs, ..RangeResponse::default() }, Some(pieces))))
     }
 
     /// Answers in one message. Its length comes first, so the rest of a long one is read twice.
     pub(crate) async fn range_in_one(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
         if request.range_end.is_empty() {
-            return grpc::one(&self.range(request).await?);
+            let answer = self.range(request.clone()).await?;
+            let bytes @ SMALL_BYTES.. = answer.encoded_len() else { return grpc::one(&answer) };
+            let mut held = self.share.nothing();
+            if held.grow_or_take_turn(bytes) {
+                return Ok(held.along(grpc::one(&answer)?));
+            }
         }
         Box::pin(async {
-            let (first, rest) = self.begin_range(request).await?;
-            let Some(rest) = rest else { return grpc::one(&first) };
+            let (first, rest, held) = self.begin_range(request).await?;
+            let Some(rest) = rest else { return Ok(held.along(grpc::one(&first)?)) };
             let again = rest.again().stream();
-            let more_bytes =
-                rest.stream().try_fold(0, |sum, piece| async move { Ok(sum + piece.encoded_len()) });
+            let more_bytes = rest.stream().try_fold(0, |sum, piece| async move {
+                self.share.pace(PIECE_BYTES).await;
+                Ok(sum + piece.encoded_len())
+            });
             let first = grpc::framed(&first, more_bytes.await?)?;
-            Ok(grpc::raw(
+            Ok(held.along(grpc::raw(
                 stream::iter([Ok(first)]).chain(again.map_ok(|piece| piece.encode_to_vec().into())).boxed(),
-            ))
+            )))
         })
         .await
     }
@@ -206,7 +241,11 @@ impl Gateway {
         if is_filtered(&request) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
+        let mut held = self.share.nothing();
+        if !held.grow_or_take_turn(2 * PIECE_BYTES) {
+            held.wait_for_turn().await?;
+        }
         let pieces = self.pieces(request).await?.stream();
-        Ok(grpc::many(pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) })))
+        Ok(held.along(grpc::many(pieces.map_ok(|piece| RangeStreamResponse { range_response: Some(piece) }))))
     }
 }

@@ -1,4 +1,4 @@
-//! Works out what a transaction saw, when the learner that would have told it is gone.
+//! Works out what a transaction saw, if that was too much for one answer, or its learner is gone.
 //!
 //! Every learner knows the outcome: whether the conditions held, and the revision of the changes.
 //! The rest follows from the keys at the revision before, which any learner can tell. A transaction
@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use synod_client::txn::{Action, Condition, Done, Step, Txn};
 use synod_client::{
-    CallError, Client, Committed, Consistency, Found, Keys, LeaseId, List, Record, Results, Revision, Stamp,
+    CallError, Client, Committed, Consistency, Failure, Found, Keys, LeaseId, List, Record, Refusal, Results,
+    Revision, Stamp,
 };
 
+use crate::share::Held;
 use crate::{Gateway, now};
 
 /// All that came of a transaction.
@@ -34,13 +36,15 @@ impl Gateway {
             }
             if let Some(revision) = revision {
                 // With the gateway's own rights: a user may delete keys without a right to read.
-                let came = Replay::at(&self.own, Revision(revision.0 - 1)).run(txn, Some(held)).await;
+                let came = Replay::at(self, &self.own, Revision(revision.0 - 1)).run(txn, Some(held)).await;
                 return came.map_err(|_| CallError::Unknown);
             }
             // If it would still change nothing, reading will do. The user's rights count for that.
             let now = now(&self.client, Consistency::Linearizable).await?;
-            let came = Replay::at(&self.client, now).run(txn, None).await;
-            if came.as_ref().is_ok_and(|came| came.results.revision == now) {
+            let came = Replay::at(self, &self.client, now).run(txn, None).await;
+            let is_too_large =
+                came.as_ref().is_err_and(|error| *error == Failure::from(Refusal::TOO_MUCH_HELD).into());
+            if is_too_large || came.as_ref().is_ok_and(|came| came.results.revision == now) {
                 return came;
             }
         }
@@ -53,11 +57,13 @@ struct Replay<'a> {
     before: Revision,
     put: BTreeMap<&'a Bytes, (&'a Bytes, Option<LeaseId>)>,
     deleted: Vec<&'a Keys>,
+    /// Counts what was read.
+    held: Held,
 }
 
 impl<'a> Replay<'a> {
-    fn at(client: &'a Client, before: Revision) -> Replay<'a> {
-        Replay { client, before, put: BTreeMap::new(), deleted: Vec::new() }
+    fn at(gateway: &Gateway, client: &'a Client, before: Revision) -> Replay<'a> {
+        Replay { client, before, put: BTreeMap::new(), deleted: Vec::new(), held: gateway.share.nothing() }
     }
 
     async fn run(mut self, txn: &'a Txn, held: Option<bool>) -> Result<Came, CallError> {
@@ -121,13 +127,15 @@ impl<'a> Replay<'a> {
         Ok(count)
     }
 
-    async fn read(&self, keys: &Keys) -> Result<Vec<Found>, CallError> {
+    async fn read(&mut self, keys: &Keys) -> Result<Vec<Found>, CallError> {
         let (mut list, mut all) = (self.list(keys), BTreeMap::new());
         while let Some(Found { key, record }) = list.next().await? {
+            self.held.gather(size_of::<Found>() + key.len() + record.value.len()).map_err(Failure::from)?;
             all.extend((!self.is_deleted(&key)).then_some((key, record)));
         }
         let modified = self.before.next();
         for (&key, &(value, lease)) in self.put.iter().filter(|(key, _)| keys.contains(key)) {
+            self.held.gather(size_of::<Found>() + key.len() + value.len()).map_err(Failure::from)?;
             let (created, version) =
                 all.get(key).map_or((modified, 1), |old| (old.stamp.created, old.stamp.version + 1));
             all.insert(

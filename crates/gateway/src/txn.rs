@@ -109,7 +109,7 @@ impl Gateway {
             return Ok(TxnResponse { header: self.header(now), succeeded: held, responses });
         }
         // Nothing was done.
-        Err(Failed::new(Code::ResourceExhausted, "too many requests"))
+        Err(Failed::busy())
     }
 
     /// Why the branches that would be done can't be. Etcd looks at all puts first.
@@ -138,14 +138,16 @@ impl Gateway {
     /// transaction is done, with their revisions.
     async fn learn(&self, request: &TxnRequest) -> Result<(Vec<Needed>, Vec<(Bytes, Revision)>), Failed> {
         let (mut known, mut unchanged) = (Vec::new(), Vec::new());
+        let (mut held, mut changed) = (self.share.nothing(), None);
         for operation in all(request) {
             match operation {
                 Request::RequestRange(range) if named(range.revision).is_some() => {
                     known.push(match self.range(range.clone()).await {
                         Ok(past) => Needed::Past(past),
-                        Err(failed) if failed.0.code() == Code::OutOfRange => {
-                            Needed::Refused(failed, changed_key(request))
-                        }
+                        Err(failed) if failed.0.code() == Code::OutOfRange => Needed::Refused(
+                            failed,
+                            changed.get_or_insert_with(|| changed_key(request)).clone(),
+                        ),
                         Err(failed) => return Err(failed),
                     });
                 }
@@ -156,8 +158,15 @@ impl Gateway {
                     let missing = || Needed::Refused(Failed::invalid("key not found"), Some(put.key.clone()));
                     known.push(found.value.record.map_or_else(missing, Needed::Kept));
                 }
-                _ => {}
+                _ => continue,
             }
+            let bytes = match known.last() {
+                Some(Needed::Past(past)) => prost::Message::encoded_len(past),
+                Some(Needed::Kept(record)) => record.value.len(),
+                Some(Needed::Refused(..)) | None => 0,
+            };
+            held.gather(bytes)?;
+            self.share.pace(bytes).await;
         }
         Ok((known, unchanged))
     }

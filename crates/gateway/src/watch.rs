@@ -23,6 +23,7 @@ use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::convert::keys;
 use crate::failed::Failed;
 use crate::grpc::Requests;
+use crate::share::SMALL_BYTES;
 use crate::{Gateway, now};
 use one::Watch;
 
@@ -49,6 +50,8 @@ enum Order {
 struct Conversation {
     gateway: Arc<Gateway>,
     out: Out,
+    /// Had by the one watch that may keep changes for which the caller has no room.
+    turn: Arc<tokio::sync::Mutex<()>>,
     watches: HashMap<i64, mpsc::Sender<Order>>,
     /// They end with the stream. Each returns the number of its watch.
     tasks: JoinSet<i64>,
@@ -63,8 +66,8 @@ pub(crate) fn watch(
     requests: Requests<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> {
     let (out, mut answers) = mpsc::channel(WAITING);
-    let (watches, tasks, next, now) = Default::default();
-    let mut conversation = Conversation { gateway, out: out.clone(), watches, tasks, next, now };
+    let (watches, tasks, next, now, turn) = Default::default();
+    let mut conversation = Conversation { gateway, out: out.clone(), turn, watches, tasks, next, now };
     tokio::spawn(async move {
         // A client that asks for nothing more still listens.
         tokio::select! {
@@ -140,6 +143,13 @@ impl Conversation {
             self.next += 1;
         }
         let id = if create.watch_id == 0 { self.next } else { create.watch_id };
+        // Its keys are in its request, its range and its question.
+        let bytes = SMALL_BYTES + 3 * (create.key.len() + create.range_end.len());
+        let mut held = self.gateway.share.nothing();
+        if !held.grow_for_long(bytes) {
+            return self.refuse(reason(synod_client::Refusal::TOO_MUCH_HELD.into())).await;
+        }
+        self.gateway.share.pace(bytes).await;
         if let Some(mistake) = self.mistake(id, &create, &keys, is_bound).await {
             return self.refuse(mistake).await;
         }
@@ -148,7 +158,10 @@ impl Conversation {
         let (orders, heard) = mpsc::channel(1);
         self.watches.insert(id, orders);
         let watch = Watch::new(id, create, keys, self.now, self).run(self.now, heard);
-        self.tasks.spawn(futures::FutureExt::map(watch, move |()| id));
+        self.tasks.spawn(futures::FutureExt::map(watch, move |()| {
+            drop(held);
+            id
+        }));
     }
 
     /// Why a watch can't begin.

@@ -9,6 +9,7 @@ mod moving;
 mod outages;
 mod random;
 pub(crate) mod servers;
+mod shares;
 mod streams;
 mod together;
 mod users;

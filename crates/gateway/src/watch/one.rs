@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use prost::Message;
 use synod_client::{CallError, Consistency, Event, Failure, Found, Keys, Revision};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Conversation, Order, Out, reason};
@@ -14,6 +14,7 @@ use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::convert::{key_value, named, told};
 use crate::counts::WATCHES;
+use crate::share::Held;
 use crate::{Gateway, now};
 
 /// Most bytes of changes in an answer, for clients that ask for fragments.
@@ -28,6 +29,8 @@ pub(super) struct Watch {
     id: i64,
     gateway: Arc<Gateway>,
     out: Out,
+    turn: Arc<Mutex<()>>,
+    keys: Keys,
     wants: WatchCreateRequest,
     changes: synod_client::Watch,
     /// Changes that have come and aren't told.
@@ -59,12 +62,14 @@ impl Watch {
     ) -> Watch {
         let after = named(wants.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
         let (gateway, out) = (Arc::clone(&stream.gateway), stream.out.clone());
-        let changes = gateway.client.watch(keys).after(after);
+        let changes = gateway.client.watch(keys.clone()).after(after);
         WATCHES.fetch_add(1, Ordering::Relaxed);
         Watch {
             id,
             gateway,
             out,
+            turn: Arc::clone(&stream.turn),
+            keys,
             wants,
             changes,
             events: Vec::new(),
@@ -123,7 +128,8 @@ impl Watch {
             self.add(first.map(|_| Vec::new())).await?;
         }
         for _ in 0..PARTS {
-            if self.known < now {
+            let mut held = self.gateway.share.nothing();
+            if self.known < now && held.grow_if_spare(self.bytes()) {
                 let changes = self.changes.some(true).await;
                 self.add(changes).await?;
             }
@@ -195,18 +201,52 @@ impl Watch {
         self.fetch(now).await?;
         let is_quiet = self.events.is_empty();
         self.tell(self.known).await?;
+        self.tell_all().await?;
         if is_quiet { self.answer(self.empty()).await } else { Ok(()) }
     }
 
     /// Tells all that has come. A watch from the future knows nothing of the present.
     async fn tell_all(&mut self) -> Result<(), Over> {
-        if self.known > self.after { self.tell(self.known).await } else { Ok(()) }
+        // More may come while changes are fetched again.
+        while self.known > self.after {
+            self.tell(self.known).await?;
+            if self.told >= self.known {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Bytes of the changes that aren't told.
+    fn bytes(&self) -> usize {
+        let values =
+            |event: &Event| event.before.iter().chain(&event.after).map(|it| it.value.len()).sum::<usize>();
+        self.events.iter().map(|event| size_of::<Event>() + event.key.len() + values(event)).sum()
+    }
+
+    /// Counts changes until the stream takes them. Without room for them, the watches of a stream
+    /// take turns: one that has to wait drops its changes, and fetches them again.
+    async fn room(&mut self, upto: Revision) -> Result<Option<(Held, Option<OwnedMutexGuard<()>>)>, Over> {
+        let Some(first) = self.events.first().filter(|first| first.revision <= upto) else { return Ok(None) };
+        let (mut held, mut turn) = (self.gateway.share.nothing(), None);
+        if !held.grow_if_spare(self.bytes()) {
+            turn = Arc::clone(&self.turn).try_lock_owned().ok();
+            if turn.is_none() {
+                (self.known, self.events) = (Revision(first.revision.0 - 1), Vec::new());
+                self.changes = self.gateway.client.watch(self.keys.clone()).after(self.known);
+                turn = Some(Arc::clone(&self.turn).lock_owned().await);
+                Box::pin(self.fetch(upto)).await?;
+            }
+        }
+        self.gateway.share.pace(0).await;
+        Ok(Some((held, turn)))
     }
 
     /// Tells what has come, up to this revision.
     async fn tell(&mut self, upto: Revision) -> Result<(), Over> {
         // The changes of one revision go together.
         let upto = upto.min(self.known);
+        let _room = self.room(upto).await?;
         let count = self.events.partition_point(|event| event.revision <= upto);
         self.told = self.told.max(upto);
         let WatchCreateRequest { prev_kv, fragment, .. } = self.wants;

@@ -114,7 +114,7 @@ pub enum Refusal {
 impl Refusal {
     /// The keys and values would take more bytes than `synod admin limit` allows.
     pub const FULL: Refusal = Refusal::ValueTooLong { limit: 0 };
-    /// The watches of this user take all the memory that they may.
+    /// The watches and answers of this user take all the memory that they may.
     pub const TOO_MUCH_HELD: Refusal = Refusal::TooManyKeys { limit: 0 };
 
     /// Whether the refusal is kept as the call's reply, so that every copy of the call is refused.
@@ -135,7 +135,7 @@ fn too_long(limit: u64) -> String {
 
 fn too_many(limit: u64) -> String {
     match limit {
-        0 => "this user's watches take too much memory: end some, or raise `held_bytes`".into(),
+        0 => "this user's watches and answers would take too much memory: end watches, ask for less, or raise `held_bytes`".into(),
         _ => format!(
             "a transaction may look at {limit} keys at most, and until all learners are updated remove as many: do it in parts"
         ),

@@ -24,14 +24,14 @@ fn text(output: &Output) -> String {
 }
 
 /// Runs `synod` as the cluster's operator. It must work.
-async fn operate(daemons: &Daemons, arguments: &[&str], input: &str) -> String {
+pub(super) async fn operate(daemons: &Daemons, arguments: &[&str], input: &str) -> String {
     let output = synod(&daemons.file, arguments, input.as_bytes()).await;
     assert!(output.status.success(), "{arguments:?}: {}", text(&output));
     text(&output)
 }
 
 /// User app may read `config/`, and read and write `own/`.
-async fn with_a_user(daemons: &Daemons) {
+pub(super) async fn with_a_user(daemons: &Daemons) {
     for arguments in [
         &["put", "config/a", "1"][..],
         &["put", "other", "a secret value"],

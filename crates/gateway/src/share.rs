@@ -1,0 +1,193 @@
+//! What each caller takes of this gateway. A caller is a user, or else an address.
+//!
+//! Time: calls, their bytes and the time that a thread spends on them count in one [`Budget`] for
+//! all threads. Whoever is beyond it waits in a line of its own. Memory: see [`Held`].
+
+mod held;
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use synod_protocol::budget::{self, Budget, TICK_MS, WAITING_TICKS};
+use synod_protocol::tuning::Tuning;
+use tokio::sync::Semaphore;
+
+use crate::failed::Failed;
+use crate::login::lock;
+pub(crate) use held::{Held, SMALL_BYTES};
+
+/// Bytes that a call counts here: HTTP makes it dearer than in a learner.
+const CALL_BYTES: u64 = 4 * budget::CALL_BYTES;
+const TICK: Duration = Duration::from_millis(TICK_MS);
+/// How long a call waits in its line before it is refused.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Nanoseconds of a thread that count as one byte.
+const BYTE_NS: u128 = 4;
+/// Answers of one caller that may be larger than its memory has room for.
+const TURNS: usize = 4;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Caller {
+    User(String),
+    Address(IpAddr),
+}
+
+/// The shares of all callers.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    /// With the time of its last tick.
+    budget: Mutex<(Budget<u64>, Instant)>,
+    /// Whether the budget had several callers when it was last used.
+    is_shared: AtomicBool,
+    callers: Mutex<HashMap<Caller, Weak<Share>>>,
+    held_bytes: usize,
+}
+
+/// The share of one caller, on all its connections.
+#[derive(Debug)]
+pub(crate) struct Share {
+    pub(crate) caller: Caller,
+    all: Arc<Shares>,
+    account: u64,
+    line: Semaphore,
+    held_bytes: AtomicUsize,
+    turns: Arc<Semaphore>,
+    /// Its passwords that wait to be compared: so others' wait for no more than these.
+    pub(crate) passwords: Semaphore,
+    /// When the cluster last said that it may do something.
+    pub(crate) trusted: Mutex<Option<Instant>>,
+}
+
+impl Shares {
+    pub(crate) fn new(tuning: &Tuning) -> Arc<Shares> {
+        let budget = Mutex::new((Budget::new(tuning.share_bytes_per_s), Instant::now()));
+        let held_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
+        Arc::new(Shares { budget, is_shared: false.into(), callers: Mutex::default(), held_bytes })
+    }
+
+    pub(crate) fn of(self: &Arc<Self>, caller: Caller) -> Arc<Share> {
+        let mut callers = lock(&self.callers);
+        if let Some(share) = callers.get(&caller).and_then(Weak::upgrade) {
+            return share;
+        }
+        if callers.len() == callers.capacity() {
+            callers.retain(|_, share| share.strong_count() > 0);
+        }
+        let share = Arc::new(Share {
+            account: callers.hasher().hash_one(&caller),
+            caller: caller.clone(),
+            all: Arc::clone(self),
+            line: Semaphore::new(1),
+            held_bytes: 0.into(),
+            turns: Semaphore::new(TURNS).into(),
+            passwords: Semaphore::new(2),
+            trusted: None.into(),
+        });
+        callers.insert(caller, Arc::downgrade(&share));
+        share
+    }
+
+    /// Uses the budget, after the ticks that are due. A lone caller needs no clock.
+    fn with<T>(&self, work: impl FnOnce(&mut Budget<u64>) -> T) -> T {
+        let (budget, ticked) = &mut *lock(&self.budget);
+        if budget.is_shared() {
+            let ticks = ticked.elapsed().as_millis() as u64 / TICK_MS;
+            *ticked += Duration::from_millis(ticks * TICK_MS);
+            (0..ticks.min(WAITING_TICKS + 1)).for_each(|_| budget.tick());
+        }
+        let (was_shared, done) = (budget.is_shared(), work(budget));
+        if budget.is_shared() && !was_shared {
+            *ticked = Instant::now();
+        }
+        self.is_shared.store(budget.is_shared(), Ordering::Relaxed);
+        done
+    }
+}
+
+impl Share {
+    /// Counts a call of so many bytes, once its caller is within the budget.
+    pub(crate) async fn admit(&self, bytes: usize) -> Result<(), Failed> {
+        let count = |budget: &mut Budget<u64>| budget.call(self.account, CALL_BYTES + bytes as u64);
+        if self.line.available_permits() > 0 && self.take(count) {
+            return Ok(());
+        }
+        Box::pin(tokio::time::timeout(PATIENCE, self.wait(count))).await.map_err(|_| Failed::busy())
+    }
+
+    /// The same for the next part of something that has begun. It is never refused.
+    pub(crate) async fn pace(&self, bytes: usize) {
+        let count = |budget: &mut Budget<u64>| budget.charge(self.account, CALL_BYTES + bytes as u64);
+        if !self.take(count) {
+            Box::pin(self.wait(count)).await;
+        }
+    }
+
+    /// Counts work that must not wait, or is done already.
+    pub(crate) fn charge(&self, bytes: usize) {
+        self.all.with(|budget| budget.charge(self.account, bytes as u64));
+    }
+
+    fn take(&self, count: impl Fn(&mut Budget<u64>)) -> bool {
+        self.all.with(|budget| (!budget.is_beyond(self.account)).then(|| count(budget)).is_some())
+    }
+
+    async fn wait(&self, count: impl Fn(&mut Budget<u64>) + Copy) {
+        let _first = self.line.acquire().await;
+        while !self.take(count) {
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// Counts the time that `work` takes of this thread, if there are other callers.
+    pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = self.all.is_shared.load(Ordering::Relaxed).then(Instant::now);
+        let done = work();
+        if let Some(began) = began {
+            self.charge((began.elapsed().as_nanos() / BYTE_NS) as usize);
+        }
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn callers() -> [Arc<Share>; 3] {
+        let all = Shares::new(&Tuning { held_bytes: 100_000, ..Tuning::default() });
+        [1, 1, 2].map(|last| all.of(Caller::Address([127, 0, 0, last].into())))
+    }
+
+    #[tokio::test]
+    async fn a8_an_address_waits_only_while_another_does() {
+        let [greedy, same, modest] = callers();
+        let is_admitted = |share: &Share, bytes| share.admit(bytes).now_or_never().is_some();
+        assert!((0..9).all(|_| is_admitted(&greedy, 1 << 30)) && is_admitted(&modest, 0));
+        // No tick comes.
+        lock(&greedy.all.budget).1 += Duration::from_secs(3_600);
+        assert!(is_admitted(&greedy, 1 << 30));
+        assert!(!is_admitted(&same, 0) && is_admitted(&modest, 0), "A8: only the greedy address waits");
+        lock(&greedy.all.budget).1 = Instant::now();
+        same.pace(0).await;
+    }
+
+    #[test]
+    fn a8_memory_ends_at_a_limit_and_comes_back() {
+        let [greedy, same, modest] = callers();
+        let bytes = greedy.hold(60_000).unwrap().with("unread".into());
+        assert!(same.hold(60_000).is_err() && modest.hold(60_000).is_ok());
+        let mut answers = [(); 5].map(|()| same.nothing());
+        assert_eq!(
+            answers.each_mut().map(|held| held.grow_or_take_turn(9_999)),
+            [true, true, true, true, false]
+        );
+        drop((bytes, answers));
+        assert!(same.hold(100_000).is_ok());
+    }
+}
