@@ -48,6 +48,12 @@ impl Sweeper {
         None
     }
 
+    /// A transaction has read too much to be told: nobody waits for its numbers.
+    pub(crate) fn on_untold(&mut self) {
+        let awaited = self.steps.iter_mut().rev().filter(|step| step.is_some());
+        awaited.take(std::mem::take(&mut self.lacking)).for_each(|step| *step = None);
+    }
+
     /// The oldest sweep has counted its keys. Returns results that are whole with that.
     fn on_counted(&mut self, count: u64) -> Option<Results> {
         let step = self.steps.pop_front()??;

@@ -83,7 +83,7 @@ impl<S: Storage> State<'_, S> {
             Operation::Txn { body } => {
                 let mut answer = answer::Answer::new(self.witness.room_bytes(session));
                 let done = self.txn(body, &mut answer);
-                self.witness.read(session, answer.bytes);
+                self.witness.read(session, answer.bytes, answer.fits());
                 if let Some(who) = actor.and_then(|actor| Who::of(actor.borrowed())) {
                     self.witness.took(who, answer.work_bytes(), true);
                 }

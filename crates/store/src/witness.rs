@@ -102,8 +102,8 @@ pub trait Witness {
         if self.awaits(session) { u64::MAX } else { 0 }
     }
 
-    /// A transaction has read so many bytes.
-    fn read(&mut self, _session: SessionId, _bytes: u64) {}
+    /// A transaction has read so many bytes. If that `is_told`, [`Witness::done`] follows.
+    fn read(&mut self, _session: SessionId, _bytes: u64, _is_told: bool) {}
 
     /// Work for a user, as a budget counts it, and whether the user waits for it.
     fn took(&mut self, _who: Who, _bytes: u64, _waits: bool) {}

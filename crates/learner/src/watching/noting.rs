@@ -60,7 +60,10 @@ impl Witness for Noting<'_> {
         self.clients.attachments.client(session).map_or(0, |client| self.clients.shares.room_bytes(client))
     }
 
-    fn read(&mut self, session: SessionId, bytes: u64) {
+    fn read(&mut self, session: SessionId, bytes: u64, is_told: bool) {
+        if !is_told {
+            self.sweeper.on_untold();
+        }
         if let Some(client) = self.clients.attachments.client(session) {
             self.clients.shares.hold(client, bytes);
         }

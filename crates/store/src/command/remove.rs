@@ -26,7 +26,7 @@ impl<S: Storage> State<'_, S> {
         let (mut first, mut bytes, mut rest) = (Vec::new(), 0, None);
         let _stopped = self.each(&keys, &mut |key, record| {
             let key = Bytes::copy_from_slice(key);
-            if self.rules >= Rules::SECOND && (first.len() == FIRST_KEYS || bytes >= FIRST_BYTES) {
+            if self.may_sweep() && (first.len() == FIRST_KEYS || bytes >= FIRST_BYTES) {
                 rest = Some(Keys { first: key, end: keys.end.map(Bytes::copy_from_slice) });
                 return ControlFlow::Break(());
             }
@@ -44,7 +44,7 @@ impl<S: Storage> State<'_, S> {
 
     /// Removes the keys of a lease. Returns whether it had any.
     pub(super) fn remove_attached(&mut self, lease: LeaseId, revision: Revision) -> bool {
-        let most = if self.rules >= Rules::SECOND { FIRST_KEYS } else { usize::MAX };
+        let most = if self.may_sweep() { FIRST_KEYS } else { usize::MAX };
         let mut keys = self.leases.keys_of(lease, Bytes::new());
         let first: Vec<Bytes> = keys.by_ref().take(most).cloned().collect();
         let rest = keys.next().map(move |next| Keys {
@@ -58,6 +58,11 @@ impl<S: Storage> State<'_, S> {
             self.remove_rest(rest, Some(lease), revision, None);
         }
         !first.is_empty()
+    }
+
+    /// Not under a limit of all bytes: the next put must know how many this has freed.
+    fn may_sweep(&self) -> bool {
+        self.rules >= Rules::SECOND && self.guard.count.is_none()
     }
 
     /// Returns how many keys were swept away here, for a witness that doesn't sweep.
