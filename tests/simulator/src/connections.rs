@@ -105,23 +105,27 @@ impl<T: Teller> World<T> {
     /// A process has ended, and its ends of all connections with it. If its host lost power, the
     /// other ends aren't told. Those that have no pulse learn it from the kernel's keep-alive.
     pub(crate) fn drop_connections(&mut self, place: usize, power: bool) {
-        let own = self.nodes[place].id;
         for Socket { peer, connection, .. } in self.network.sockets[place].clone() {
             if !power {
                 self.close(place, peer, connection);
                 continue;
             }
             self.network.disconnect(place, connection);
-            let Some(other) = self.nodes[peer].network() else { continue };
-            let has_pulse =
-                self.network.has(peer, place, connection) && other.cluster().address(own).is_some();
-            if !has_pulse
-                && !matches!(own, NodeId::Client(_))
-                && self.network.socket(peer, connection).is_some()
-            {
-                self.held_until = self.held_until.max(self.now + KEEP_ALIVE_US);
-                self.after(KEEP_ALIVE_US, Event::Down { place: peer, peer: place, connection });
+            if !matches!(self.nodes[place].id, NodeId::Client(_)) {
+                self.keep_alive(peer, place, connection);
             }
+        }
+    }
+
+    /// The kernel ends a dead connection, unless a pulse is to notice it. A peer loses its pulse
+    /// when it is removed, so this is looked at again and again.
+    pub(crate) fn keep_alive(&mut self, place: usize, peer: usize, connection: u64) {
+        let Some(own) = self.network.socket(place, connection).and(self.nodes[place].network()) else { return };
+        if self.network.has(place, peer, connection) && own.cluster().address(self.nodes[peer].id).is_some() {
+            self.after(KEEP_ALIVE_US / 10, Event::KeepAlive { place, peer, connection });
+        } else {
+            self.held_until = self.held_until.max(self.now + KEEP_ALIVE_US);
+            self.after(KEEP_ALIVE_US, Event::Down { place, peer, connection });
         }
     }
 

@@ -52,6 +52,8 @@ pub(crate) enum Event {
     Reply { place: usize, peer: usize, connection: u64, greeting: Box<Greeting> },
     /// One end of a connection is told that the connection is gone.
     Down { place: usize, peer: usize, connection: u64 },
+    /// One end still has a connection whose other end lost power.
+    KeepAlive { place: usize, peer: usize, connection: u64 },
     /// A question whether a process still runs arrives after a delay.
     Question { place: usize, peer: usize, connection: u64 },
     /// A peer has answered that it is there.
@@ -277,6 +279,7 @@ impl<T: Teller> World<T> {
                 self.on_reply(place, peer, connection, greeting)
             }
             Event::Down { place, peer, connection } => self.on_down(place, peer, connection),
+            Event::KeepAlive { place, peer, connection } => self.keep_alive(place, peer, connection),
             Event::Question { place, peer, connection } => {
                 if self.network.has(place, peer, connection) {
                     self.ask_whether_there(place, peer);
