@@ -120,7 +120,9 @@ impl<T: Teller> World<T> {
     /// The kernel ends a dead connection, unless a pulse is to notice it. A peer loses its pulse
     /// when it is removed, so this is looked at again and again.
     pub(crate) fn keep_alive(&mut self, place: usize, peer: usize, connection: u64) {
-        let Some(own) = self.network.socket(place, connection).and(self.nodes[place].network()) else { return };
+        let Some(own) = self.network.socket(place, connection).and(self.nodes[place].network()) else {
+            return;
+        };
         if self.network.has(place, peer, connection) && own.cluster().address(self.nodes[peer].id).is_some() {
             self.after(KEEP_ALIVE_US / 10, Event::KeepAlive { place, peer, connection });
         } else {

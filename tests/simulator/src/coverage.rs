@@ -40,6 +40,8 @@ counters! {
     DiskError: "failed writes and syncs";
     FullDisk: "votes refused, and processes ended, for lack of disk space";
     FullDiskRecovery: "restarts refused for a full disk";
+    Ambushed: "processes hit at a chosen moment";
+    ChangeOutlastsFaults: "changes of members under way when the faults ended";
     SlowDisk: "slow disks";
     RotRefused: "rotten journals refused";
     RotHarmless: "bit flips without harm";

@@ -31,6 +31,8 @@ impl<T: Teller> World<T> {
             return self.check_health(from, &message);
         }
         let (place, target) = (self.place(from), self.place(to));
+        self.steps.on_sent(&self.nodes[place], to, &message, &self.plan.cluster.tuning)?;
+        self.spring_ambush(place, &message);
         // A process that isn't there has no connection, nor has one whose id has changed.
         let Some(End { connection, .. }) = self.network.end(place, target).filter(|end| end.peer == to)
         else {

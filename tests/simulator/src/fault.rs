@@ -1,6 +1,7 @@
 //! Everything that can go wrong, as one enum. Faults are drawn from the seed before a run, with all
 //! that is needed to print and repeat them.
 
+mod ambush;
 mod draw;
 mod fires;
 
@@ -9,6 +10,8 @@ use std::fmt;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 
 use crate::plan::Us;
+pub use ambush::Ambush;
+pub(crate) use ambush::draw_ambushes;
 pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_reads, draw_stops};
 pub(crate) use fires::draw_fires;
 
@@ -224,6 +227,8 @@ pub enum Fault {
         /// How long.
         us: Us,
     },
+    /// A fault waits for a short moment of the protocol.
+    Ambush(Ambush),
     /// A connection is reset.
     Reset {
         /// One end of the connection.
@@ -300,6 +305,7 @@ impl fmt::Display for Fault {
                 write!(f, "partition ({shape:?}) of {} directed pairs for {:.1} ms", pairs.len(), ms(us))
             }
             Fault::Depose { blow, us } => write!(f, "the leader is hit ({blow:?}) for {:.1} ms", ms(us)),
+            Fault::Ambush(ambush) => ambush.fmt(f),
             Fault::Reset { one, other } => write!(f, "connection between {one} and {other} is reset"),
             Fault::Pause { node, us } => write!(f, "{node} is paused for {:.1} ms", ms(us)),
             Fault::Drift { node, per_mille } => write!(f, "clock of {node} runs at {per_mille} per mille"),

@@ -54,6 +54,7 @@ impl<T: Teller> World<T> {
             }
             Fault::Cut { shape, pairs, us } => self.cut(shape, &pairs, us),
             Fault::Depose { blow, us } => return self.depose(blow, us),
+            Fault::Ambush(ambush) => self.ambushes.push(ambush),
             Fault::Reset { one, other } => self.reset(self.place(one), self.place(other)),
             Fault::RestartAll { addresses, down_us } => return self.restart_all(addresses, down_us),
             Fault::Move { node } => self.begin_move(node),

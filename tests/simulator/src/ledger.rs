@@ -33,7 +33,7 @@ use crate::records::Records;
 use crate::recovered;
 use crate::violation::{Check, Violation, check};
 use leases::Held;
-use members::is_quorum;
+pub(crate) use members::is_quorum;
 use pins::Pins;
 use rights::Rights;
 use stores::Stores;

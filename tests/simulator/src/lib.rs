@@ -35,6 +35,7 @@ mod recovered;
 pub mod reduce;
 mod restored;
 mod seating;
+mod steps;
 mod story;
 mod surroundings;
 mod transfers;

@@ -45,6 +45,7 @@ pub(crate) mod stream {
     pub(crate) const CHANGES: u64 = 13;
     pub(crate) const COPIES: u64 = 14;
     pub(crate) const AROUND: u64 = 15;
+    pub(crate) const AMBUSHES: u64 = 16;
     pub(crate) const READS: u64 = 20;
     pub(crate) const FIRES: u64 = 42;
 }
@@ -222,6 +223,7 @@ impl Plan {
         plan.faults.extend(fault::draw_copies(&mut Random::new(seed, stream::COPIES), &plan));
         plan.faults.extend(fault::draw_around(&mut Random::new(seed, stream::AROUND), &plan));
         plan.faults.extend(fault::draw_reads(&mut Random::new(seed, stream::READS), &plan));
+        plan.faults.extend(fault::draw_ambushes(&mut Random::new(seed, stream::AMBUSHES), &plan));
         plan.faults.extend(fault::draw_fires(&mut Random::new(seed, stream::FIRES), &plan));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan

@@ -96,6 +96,7 @@ fn drop_clients(plan: &mut Plan) {
         | Fault::Join { .. }
         | Fault::ReplaceDisk { .. }
         | Fault::RestoreDisk { .. }
+        | Fault::Ambush(_)
         | Fault::ChangeMembers { .. } => true,
     });
 }

@@ -114,6 +114,8 @@ fn end_faults<T: Teller>(world: &mut World<T>) -> Check {
     world.story.note(world.now, || "the faults end".to_string());
     world.is_calm = true;
     world.is_calling = false;
+    world.ambushes.clear();
+    world.coverage.add(Happening::ChangeOutlastsFaults, u64::from(world.edit.is_some()));
     world.network.heal();
     world.let_through();
     world.weather = Weather { ordered: world.weather.ordered, ..Weather::FAIR };

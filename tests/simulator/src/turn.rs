@@ -98,6 +98,7 @@ impl<T: Teller> World<T> {
             Input::Message { from, message, on } => {
                 if on.is_none_or(|connection| process.network.peer_of(connection) == Some(from)) {
                     self.ledger.on_heard(id, from, &message);
+                    self.steps.on_heard(id, from, &message, &self.ledger);
                     // All processes here are our own: a misdirected message is a violation.
                     process.role.on_message(from, R::unwrap(message), batch)?;
                 }
@@ -138,6 +139,7 @@ impl<T: Teller> World<T> {
         self.nodes[place].fails_to_read &= !has_failed_to_read;
         self.coverage.add(Happening::ReadFailed, u64::from(has_failed_to_read));
         if error.is_none() && !records.is_empty() {
+            self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
             self.ledger.on_persisted(id, &records, &mut self.coverage)?;
             self.coverage.add(Happening::LeaseLapsed, self.ledger.check_lapsed(self.now)?);
             self.coverage.add(Happening::GroupSync, u64::from(messages > 1));
@@ -200,8 +202,9 @@ impl<T: Teller> World<T> {
     }
 
     fn look_at_proposer(&mut self, _place: usize, role: &mut Proposer) -> Check {
-        role.leads()
-            .map_or(Ok(()), |(ballot, rosters)| self.ledger.on_leads(ballot, rosters, &mut self.coverage))
+        let Some((ballot, rosters)) = role.leads() else { return Ok(()) };
+        self.steps.on_leads(ballot, rosters)?;
+        self.ledger.on_leads(ballot, rosters, &mut self.coverage)
     }
 
     /// Wakes a server, and tells and counts what was due.

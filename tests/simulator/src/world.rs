@@ -18,6 +18,7 @@ use synod_protocol::message::Message;
 use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, NodeId, Slot};
 
 use crate::coverage::{Coverage, Happening};
+use crate::fault::Ambush;
 use crate::ledger::Ledger;
 use crate::network::Network;
 use crate::node::{Node, Running, Timer};
@@ -27,6 +28,7 @@ use crate::plan::{Plan, SEATS, Us, Weather, stream};
 use crate::random::Random;
 use crate::restored::DiskCopy;
 use crate::seating::Seating;
+use crate::steps::Steps;
 use crate::story::Teller;
 use crate::transfers::Transfers;
 use crate::violation::{Check, Violation, check};
@@ -124,6 +126,9 @@ pub(crate) struct World<T> {
     pub(crate) weather: Weather,
     pub(crate) random: Streams,
     pub(crate) ledger: Ledger,
+    pub(crate) steps: Steps,
+    /// Faults that wait for their moment.
+    pub(crate) ambushes: Vec<Ambush>,
     /// The change of members that the operator wants.
     pub(crate) edit: Option<Edit>,
     /// The member that this change moves, and its new address.
@@ -174,6 +179,8 @@ impl<T: Teller> World<T> {
             weather: plan.weather.clone(),
             random,
             ledger: Ledger::new(&plan.cluster, plan.first()),
+            steps: Steps::new(plan.first()),
+            ambushes: Vec::new(),
             edit: None,
             moving: None,
             transfers: Transfers::default(),

@@ -50,7 +50,7 @@ impl Ledger {
 
 /// Whether a Phase-2 quorum of each roster has voted. Counted here, and not by the protocol's own
 /// code, in which a bug may be planted.
-pub(super) fn is_quorum(rosters: &Rosters, voters: &[Voter]) -> bool {
+pub(crate) fn is_quorum(rosters: &Rosters, voters: &[Voter]) -> bool {
     rosters.all().all(|roster| {
         let members = voters.iter().filter(|(id, disk)| roster.disks.get(id) == Some(disk));
         members.count() >= roster.quorums.phase2()
