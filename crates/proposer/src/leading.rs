@@ -23,7 +23,7 @@ use crate::healing::{Healing, Remedy, Supply};
 use crate::phase::Phase1Result;
 use crate::pipeline::Pipeline;
 use crate::subscribers::Subscribers;
-use crate::thrifty::{Deferred, LATE_BATCHES, Thrifty};
+use crate::thrifty::{Deferred, Thrifty};
 use crate::{Out, Timer, ignore_stale};
 use backers::Backers;
 pub use backers::Unfit;
@@ -291,7 +291,7 @@ impl Leading {
             effects.send(learner, ToLearner::Chosen(chosen.clone()));
         }
         self.late_bytes += bytes;
-        let is_due = tuning.thrifty_ms == 0 || self.late_bytes >= LATE_BATCHES * tuning.batch_bytes;
+        let is_due = tuning.thrifty_ms == 0 || self.late_bytes >= tuning.late_bytes();
         if is_due || subscribers.late().next().is_none() {
             self.stream_late(subscribers, effects);
         } else {

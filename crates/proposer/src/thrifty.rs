@@ -15,10 +15,6 @@ use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, Rosters, Slot};
 
-/// Values kept back from spares and late learners go out once they fill this many batches. Larger
-/// bursts would make all others wait.
-pub(crate) const LATE_BATCHES: u64 = 2;
-
 /// Which acceptors are asked at once, and what the spares haven't been sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Thrifty {
@@ -118,7 +114,7 @@ impl Thrifty {
 
     /// Whether the kept entries fill a message.
     pub fn is_full(&self, tuning: &Tuning) -> bool {
-        self.deferred_bytes >= LATE_BATCHES * tuning.batch_bytes
+        self.deferred_bytes >= tuning.late_bytes()
     }
 
     /// An acceptor has voted on a slot.

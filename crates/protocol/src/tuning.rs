@@ -54,7 +54,8 @@ tuning! {
     /// longer with long round trips. All other waits follow from this one and from the round trips.
     election_timeout_ms = 250, 5;
     /// New slots go to one Phase-2 quorum at once, and to the other acceptors after so many
-    /// milliseconds. So do chosen values to learners for which no client waits. 0: all at once.
+    /// milliseconds. So do chosen values to learners for which no client waits, and, while nobody
+    /// writes, the questions of reads. 0: all at once.
     thrifty_ms = 10, 0;
     /// Most bytes of missed values that a leader sends to one acceptor in one round of healing.
     heal_bytes = 1 << 20, 1;
@@ -77,7 +78,7 @@ tuning! {
     /// Most bytes of chosen values that a learner buffers while an earlier slot is missing.
     learner_buffer_bytes = 64 << 20, 1;
     /// Bytes of applied values that a learner keeps for its peers.
-    learner_tail_bytes = 32 << 20, 1;
+    learner_tail_bytes = 8 << 20, 1;
     /// Bytes of applied values after which a learner makes a checkpoint. Each value counts rounded
     /// up to 4 KiB.
     checkpoint_bytes = 256 << 20, 1;
@@ -126,12 +127,19 @@ tuning! {
     /// Bytes of one journal segment.
     segment_bytes = 16 << 20, 1 << 16;
     /// Bytes of values that an acceptor keeps in memory. Older ones are read from its journal.
-    acceptor_cache_bytes = 16 << 20, 1;
+    acceptor_cache_bytes = 2 << 20, 1;
     /// Milliseconds without a write after which an acceptor seals its journal.
     seal_ms = 200, 1;
 }
 
 impl Tuning {
+    /// Values that wait for `thrifty_ms` go out once they have so many bytes. Larger bursts would
+    /// make all others wait.
+    #[inline]
+    pub fn late_bytes(&self) -> u64 {
+        self.batch_bytes.saturating_mul(2)
+    }
+
     /// Slots that a leader keeps in flight. More with long round trips.
     pub fn slots_in_flight(&self) -> u64 {
         self.window_slots.saturating_mul(self.times.stretch())
