@@ -44,6 +44,7 @@ struct Round {
     p50_us: f64,
     p99_us: f64,
     cpu_us_per_op: f64,
+    rss_mib: f64,
 }
 
 /// One measured number of all three builds.
@@ -59,6 +60,8 @@ pub struct Compared {
     pub other: f64,
     /// This build's number divided by the other build's in the same round: the median.
     pub ratio: f64,
+    /// The lowest and the highest ratio of a round.
+    pub ratio_range: (f64, f64),
     /// The average factor by which the two copies differ in a round.
     pub chance: f64,
     /// Whether the ratio differs from 1 by more than that.
@@ -148,6 +151,7 @@ impl Builds {
             of("p50 us", |round| round.p50_us),
             of("p99 us", |round| round.p99_us),
             of("cpu us/op", |round| round.cpu_us_per_op),
+            of("rss MiB", |round| round.rss_mib),
         ];
         Ok(Comparison { case, rounds: turns.rounds, numbers })
     }
@@ -187,11 +191,21 @@ impl Compared {
         let column = |build: usize| median(rounds.iter().map(|round| round[build]).collect());
         // Use the mean of both copies, so that chance counts less.
         let ratios = rounds.iter().map(|[this, copy, other]| (this * copy).sqrt() / other);
+        let ratio_range = (ratios.clone().fold(f64::MAX, f64::min), ratios.clone().fold(0.0, f64::max));
         let ratio = median(ratios.collect());
         let apart: f64 = rounds.iter().map(|[this, copy, _]| (this / copy).ln().abs()).sum();
         let chance = (apart / rounds.len() as f64).exp();
         let differs = ratio.ln().abs() > chance.ln();
-        Compared { number, this: column(0), copy: column(1), other: column(2), ratio, chance, differs }
+        Compared {
+            number,
+            this: column(0),
+            copy: column(1),
+            other: column(2),
+            ratio,
+            ratio_range,
+            chance,
+            differs,
+        }
     }
 }
 
@@ -200,14 +214,25 @@ impl Comparison {
     pub fn table(&self) -> String {
         let Case { case, in_flight, value_bytes, shape, .. } = self.case;
         let mut text = format!(
-            "{case:?}, {in_flight} in flight, {value_bytes} bytes, {} acceptors: medians of {} rounds each\n{:<10} {:>10} {:>10} {:>10} {:>11} {:>9}",
-            shape.acceptors, self.rounds, "", "this", "its copy", "other", "this/other", "by chance"
+            "{case:?}, {in_flight} in flight, {value_bytes} bytes, {} acceptors: medians of {} rounds each\n{:<10} {:>10} {:>10} {:>10} {:>11} {:>12} {:>9}",
+            shape.acceptors,
+            self.rounds,
+            "",
+            "this",
+            "its copy",
+            "other",
+            "this/other",
+            "(range)",
+            "by chance"
         );
-        for Compared { number, this, copy, other, ratio, chance, differs } in &self.numbers {
+        for Compared { number, this, copy, other, ratio, ratio_range: (least, most), chance, differs } in
+            &self.numbers
+        {
             let verdict = if *differs { "DIFFERS" } else { "no difference beyond chance" };
             text += &format!(
-                "\n{number:<10} {this:>10.1} {copy:>10.1} {other:>10.1} {:>11} {:>9}  {verdict}",
+                "\n{number:<10} {this:>10.1} {copy:>10.1} {other:>10.1} {:>11} {:>12} {:>9}  {verdict}",
                 format!("x{ratio:.3}"),
+                format!("({least:.2}-{most:.2})"),
                 format!("x{chance:.3}")
             );
         }

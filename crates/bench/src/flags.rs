@@ -55,9 +55,10 @@ pub(crate) struct Flags {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: Option<u32>,
     /// Compare in turns with `etcd` (from PATH, with as many members as acceptors), with encrypted
-    /// connections (`tls`), or with another build of Synod: a checkout (built first) or a directory
-    /// of executables. A second copy of this build then shows how much is chance
-    #[arg(long, value_name = "etcd|tls|DIR", value_parser = parse_peer)]
+    /// connections (`tls`), with a pipeline that only sends and syncs (`bare`), or with another
+    /// build of Synod: a checkout (built first) or a directory of executables. A second copy of
+    /// this build then shows how much is chance
+    #[arg(long, value_name = "etcd|tls|bare|DIR", value_parser = parse_peer)]
     pub(crate) against: Option<Peer>,
     /// Add one round per case that counts system calls and syncs, with perf or else strace
     #[arg(long)]
@@ -117,6 +118,9 @@ pub(crate) struct Flags {
     /// directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// Be one process of a bare pipeline; this program starts itself like that
+    #[arg(long, hide = true)]
+    pub(crate) bare: Option<String>,
     /// Keep so many sessions open until standard input ends; this program starts itself like that
     #[arg(long, hide = true, requires = "cluster")]
     pub(crate) hold_sessions: Option<usize>,
@@ -139,8 +143,9 @@ fn parse_peer(text: &str) -> Result<Peer, String> {
     match text {
         "etcd" => Ok(Peer::Beside(Rival::Etcd)),
         "tls" => Ok(Peer::Beside(Rival::Encrypted)),
+        "bare" => Ok(Peer::Beside(Rival::Bare)),
         folder if Path::new(folder).is_dir() => Ok(Peer::Build(folder.into())),
-        other => Err(format!("`{other}` is neither `etcd`, `tls` nor a directory")),
+        other => Err(format!("`{other}` is neither `etcd`, `tls`, `bare` nor a directory")),
     }
 }
 

@@ -21,6 +21,7 @@ use synod_client::{Client, Keys};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::bare::Bare;
 use crate::etcd::Connection;
 use crate::shape::{Calls, Case};
 
@@ -38,6 +39,8 @@ pub enum Service {
     Synod(Client),
     /// A connection to an etcd member.
     Etcd(Connection),
+    /// The end of a bare pipeline.
+    Bare(Bare),
 }
 
 impl Service {
@@ -45,6 +48,7 @@ impl Service {
         match self {
             Service::Synod(client) => client.put(key, value).await.map(|_| ()).map_err(Into::into),
             Service::Etcd(connection) => connection.put(key, value).await,
+            Service::Bare(bare) => bare.put(key, value).await,
         }
     }
 
@@ -67,6 +71,7 @@ impl Service {
         match self {
             Service::Synod(client) => Ok(client.get(key).await?.value),
             Service::Etcd(connection) => connection.get(key).await,
+            Service::Bare(_) => bail!("a bare pipeline has only puts"),
         }
     }
 }

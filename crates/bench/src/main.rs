@@ -54,6 +54,9 @@ fn main() -> ExitCode {
 }
 
 async fn run(flags: &Flags) -> Result<()> {
+    if let Some(description) = &flags.bare {
+        return synod_bench::bare::serve(description).await;
+    }
     let own = std::env::current_exe()
         .context("cannot find this executable; name the daemons' directory with --bin-dir")?;
     let beside = own.parent().context("this executable is in no directory")?;

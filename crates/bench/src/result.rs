@@ -160,7 +160,7 @@ impl Outcome {
     /// One line of a table.
     pub fn row(&self) -> String {
         let Case { case, in_flight, value_bytes, shape, .. } = self.case;
-        let processes = if self.system.starts_with("synod") {
+        let processes = if !self.system.starts_with("etcd") {
             format!("{}a {}p {}l", shape.acceptors, shape.proposers, shape.learners)
         } else {
             format!("{} members", shape.acceptors)
@@ -185,7 +185,7 @@ impl Outcome {
 /// Compares our result with another, as text: by what factor ours differs.
 pub fn ratios(ours: &Outcome, theirs: &Outcome) -> String {
     format!(
-        "{:<12} ops/s x{:.1}, p50 x{:.2}, p99 x{:.2}, cpu/op x{:.3}, memory x{:.2}",
+        "{:<12} ops/s x{:.2}, p50 x{:.2}, p99 x{:.2}, cpu/op x{:.3}, memory x{:.2}",
         "  ratio",
         ours.ops_per_s / theirs.ops_per_s,
         ours.p50_us / theirs.p50_us,

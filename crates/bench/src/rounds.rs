@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 
+use crate::bare::Bare;
 use crate::calls::{Counted, Counter};
 use crate::etcd::{Connection, Etcd};
 use crate::load::{self, Service};
@@ -23,6 +24,8 @@ pub enum Rival {
     Etcd,
     /// Synod with encrypted connections.
     Encrypted,
+    /// The same messages and syncs, without any other work.
+    Bare,
 }
 
 /// Settings for the measurement of a case.
@@ -60,35 +63,44 @@ impl Rounds {
         for round in 0..self.count {
             let is_first = round % 2 == 1;
             if let Some(rival) = self.against.filter(|_| is_first) {
-                theirs.push(self.rival(rival, case).await?);
+                theirs.push(self.rival(rival, case, false).await?.0);
             }
             ours.push(self.synod(case, false).await?.0);
             if let Some(rival) = self.against.filter(|_| !is_first) {
-                theirs.push(self.rival(rival, case).await?);
+                theirs.push(self.rival(rival, case, false).await?.0);
             }
         }
         let mut all: Vec<Outcome> =
             [ours, theirs].iter().filter_map(|rounds| Outcome::median(rounds)).collect();
         if self.system_calls {
-            for outcome in &mut all {
-                let ours = !outcome.system.starts_with("etcd");
-                let (of, counted) =
-                    if ours { self.synod(case, true).await? } else { self.etcd(case, true).await? };
+            for (outcome, rival) in all.iter_mut().zip([None, self.against]) {
+                let (of, counted) = match rival {
+                    None => self.synod(case, true).await?,
+                    Some(rival) => self.rival(rival, case, true).await?,
+                };
                 outcome.count(counted, of.ops_per_s * self.duration.as_secs_f64());
             }
         }
         Ok(all)
     }
 
-    async fn rival(&self, rival: Rival, case: Case) -> Result<Outcome> {
-        let measured = match rival {
-            Rival::Etcd => self.etcd(case, false).await?,
+    async fn rival(&self, rival: Rival, case: Case, counting: bool) -> Result<(Outcome, Counted)> {
+        match rival {
+            Rival::Etcd => self.etcd(case, counting).await,
             Rival::Encrypted => {
                 let shape = Shape { encrypted: true, ..case.shape };
-                self.synod(Case { shape, ..case }, false).await?
+                self.synod(Case { shape, ..case }, counting).await
             }
-        };
-        Ok(measured.0)
+            Rival::Bare => {
+                let case = Case { shape: Shape { proposers: 1, ..case.shape }, ..case };
+                let (bare, processes) = Bare::start(&case, &self.folder).await?;
+                let services = [Service::Bare(bare)];
+                let outcome =
+                    self.measure("bare", case, &services, (&processes, &self.folder), counting).await;
+                drop(processes);
+                cleared(outcome, &self.folder)
+            }
+        }
     }
 
     async fn synod(&self, case: Case, counting: bool) -> Result<(Outcome, Counted)> {
