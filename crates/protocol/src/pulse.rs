@@ -12,6 +12,10 @@ use crate::ids::NodeId;
 
 /// Time between an answer and the next question.
 const PAUSE: Duration = Duration::from_millis(250);
+/// The same between servers, while their latest answers differ by less than `STEADY`. Servers have
+/// many connections, and each question wakes two processes.
+const STEADY_PAUSE: Duration = Duration::from_secs(1);
+const STEADY: Duration = Duration::from_millis(10);
 /// A client calls a server silent after this time, plus the usual time for an answer.
 const CLIENT_PATIENCE: Duration = Duration::from_millis(400);
 /// The same between servers.
@@ -22,7 +26,7 @@ const DISK_PATIENCE: Duration = Duration::from_secs(10);
 const MOST_PATIENCE: Duration = Duration::from_secs(20);
 /// The expected time for an answer before the first one comes.
 const UNKNOWN: Duration = Duration::from_millis(500);
-/// After so many answers in a row, an earlier silence no longer counts: about a minute.
+/// After so many answers in a row, an earlier silence no longer counts: a minute or a few.
 const FORGIVING_ANSWERS: u32 = 240;
 
 /// What to do about a peer.
@@ -112,7 +116,6 @@ impl Pulse {
     /// An answer came.
     pub fn answered(&mut self, now: Duration) {
         let Some(asked) = self.asked.take() else { return };
-        self.next = now + PAUSE;
         self.answers_in_a_row += 1;
         if self.answers_in_a_row == FORGIVING_ANSWERS {
             self.patience = self.first_patience;
@@ -123,6 +126,9 @@ impl Pulse {
         // Absent ones come first.
         times.sort_unstable();
         self.usual = times[2].or(times[3]);
+        let is_steady = times[0].zip(times[3]).is_some_and(|(least, most)| most - least < STEADY);
+        self.next =
+            now + if is_steady && self.first_patience > CLIENT_PATIENCE { STEADY_PAUSE } else { PAUSE };
     }
 
     /// How long an answer usually takes: the second longest of the latest times, so that a single
@@ -163,6 +169,18 @@ mod tests {
         }
         let answer_time = pulse.answer_time().unwrap();
         assert!((ms(100)..ms(101)).contains(&answer_time), "{answer_time:?}");
+    }
+
+    #[test]
+    fn servers_ask_seldom_until_the_round_trip_changes() {
+        let mut pulse = Pulse::new(ProposerId(1).into(), AcceptorId(1).into());
+        let pauses = [1, 1, 2, 1, 1, 80, 80, 81, 80].map(|took| {
+            let now = pulse.next_beat();
+            assert_eq!(pulse.beat(now), Beat::Ask);
+            pulse.answered(now + ms(took));
+            (pulse.next_beat() - now - ms(took)).as_millis()
+        });
+        assert_eq!(pauses, [250, 250, 250, 1_000, 1_000, 250, 250, 250, 1_000]);
     }
 
     #[test]
