@@ -169,6 +169,10 @@ impl<D: Disk> VoteLog<D> {
         }
         let Options { segment_bytes, prepare_step_bytes, .. } = self.options;
         let half_step_bytes = prepare_step_bytes.min(segment_bytes / 2).div_ceil(2);
+        // With the next segment ready, a step mostly just asks the disk for its free space.
+        if self.journal.prepared_bytes() >= segment_bytes && self.since_step_bytes < segment_bytes / 16 {
+            return Ok(());
+        }
         while !self.full && self.since_step_bytes >= half_step_bytes {
             let more = self.step()?;
             self.since_step_bytes = if more { self.since_step_bytes - half_step_bytes } else { 0 };
