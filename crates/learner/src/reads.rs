@@ -7,6 +7,9 @@
 //! needs no clock and no lease. If a round hears of other members, it begins anew, and needs a
 //! quorum of an heir too (M8). A new round may begin while earlier reads wait for their slot and,
 //! if round trips are long, while earlier rounds wait for answers.
+//!
+//! While nobody writes, no acceptor is busy with its disk. Then a round asks only the quorum that
+//! answered the last one. After `thrifty_ms`, all are asked again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -93,6 +96,19 @@ pub(crate) struct Rounds {
     /// The highest slot in `unsettled` when the settle timer was set. Absent while that timer isn't
     /// set.
     watched_slot: Option<Slot>,
+    /// Absent if all acceptors are always asked.
+    thrift: Option<Thrift>,
+}
+
+/// What is known to spare some acceptors their questions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Thrift {
+    /// The slot that the last round found.
+    found: Option<Slot>,
+    /// Who answered it, if the round before found the same slot.
+    quorum: Vec<Voter>,
+    /// Whether somebody wasn't asked since the round timer last rang.
+    has_spared: bool,
 }
 
 impl Rounds {
@@ -108,6 +124,7 @@ impl Rounds {
             most,
             watched_round: None,
             watched_slot: None,
+            thrift: None,
         }
     }
 
@@ -135,7 +152,28 @@ impl Rounds {
         self.round = self.round.wrapping_add(1);
         let reads = std::mem::take(&mut self.arrived);
         self.in_flight.push_back(Round { number: self.round, reads, answers: BTreeMap::new() });
-        ask(self.round, &state.rosters, effects);
+        if !self.ask_few(state, effects) {
+            ask(self.round, &state.rosters, effects);
+        }
+    }
+
+    /// Asks only a quorum for the last round, if that is likely to be as quick. Returns whether.
+    fn ask_few<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) -> bool {
+        let (tuning, quorums) = (&state.config.tuning, &state.rosters.now.quorums);
+        if tuning.thrifty_ms == 0 || tuning.times.stretch() > 1 || quorums.phase1() == quorums.count() {
+            return false;
+        }
+        let thrift = self.thrift.get_or_insert_default();
+        if !state.rosters.is_phase1(&thrift.quorum) {
+            return false;
+        }
+        let (round, known) = (self.round, state.rosters.known());
+        thrift.quorum.iter().for_each(|(id, _)| effects.send(*id, ToAcceptor::QuorumRead { round, known }));
+        if !std::mem::replace(&mut thrift.has_spared, true) {
+            self.watched_round = Some(round);
+            effects.set_timer(Timer::Round, Delay::exactly(tuning.thrifty_ms));
+        }
+        true
     }
 
     /// The members have changed, or may soon: rounds in flight begin again, under new numbers.
@@ -165,10 +203,11 @@ impl Rounds {
         }
     }
 
-    /// If the oldest round still waits since the timer was set, asks again the acceptors that
-    /// didn't answer.
+    /// If the oldest round still waits since the timer was set, or not all were asked: asks the
+    /// acceptors that didn't answer.
     pub(crate) fn on_round_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
-        if self.watched_round.take() == self.oldest_round() {
+        let has_spared = self.thrift.take().is_some_and(|thrift| thrift.has_spared);
+        if self.watched_round.take() == self.oldest_round() || has_spared {
             for acceptor in state.rosters.acceptors() {
                 self.ask_again(acceptor, &state.rosters, effects);
             }
@@ -232,6 +271,9 @@ impl Rounds {
         if rosters.is_phase1(&voters) {
             let round = self.in_flight.remove(at).expect("it was found there");
             let slot = round.answers.values().map(|(_, highest)| *highest).max().unwrap_or_default();
+            if let Some(thrift) = &mut self.thrift {
+                thrift.quorum = if thrift.found.replace(slot) == Some(slot) { voters } else { Vec::new() };
+            }
             if !round.reads.is_empty() {
                 self.unsettled.entry(slot).or_default().extend(round.reads);
             }

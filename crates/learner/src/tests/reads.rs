@@ -368,3 +368,17 @@ fn s10_where_round_trips_are_long_each_read_has_a_round_of_its_own_at_once() {
     }
     assert_eq!(answers(&answer(&mut driver, 3, LIFE + 1, 2), C7), [(1, 2, some("old"))]);
 }
+
+#[test]
+fn while_nobody_writes_a_round_asks_a_quorum_and_the_others_if_that_is_silent() {
+    let (mut driver, _) = with_old();
+    for round in 1..=2 {
+        assert_eq!(rounds(&driver.hear(C7, reads(&[round]))).len(), 5);
+        (2..=4).for_each(|acceptor| drop(answer(&mut driver, acceptor, LIFE + round, 2)));
+    }
+    assert_eq!(rounds(&driver.hear(C7, reads(&[3]))), to_acceptors(&[2, 3, 4], LIFE + 3));
+    (2..=3).for_each(|acceptor| assert!(answers(&answer(&mut driver, acceptor, LIFE + 3, 2), C7).is_empty()));
+    assert_eq!(rounds(&driver.fire(Timer::Round)), to_acceptors(&[1, 4, 5], LIFE + 3));
+    assert_eq!(answers(&answer(&mut driver, 5, LIFE + 3, 2), C7).len(), 1);
+    assert_eq!(rounds(&driver.hear(C7, reads(&[4]))).len(), 5);
+}
