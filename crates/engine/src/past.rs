@@ -59,6 +59,9 @@ struct Kept {
     waiting_bytes: u64,
     /// Files to remove.
     dropped: Vec<u64>,
+    /// The file that was dropped last for lack of room. The next file is written over it: new
+    /// pages of the kernel's cache cost several times as much. So a file may end with old bytes.
+    spare: Option<u64>,
     holds: Holds,
     /// The time up to which pages had to make room for others, and that of the newest page.
     times_us: (u64, u64),
@@ -135,12 +138,15 @@ impl<D: Disk + Clone> PastFiles<D> {
         let index = &mut indexes[0].1;
         while index.last().is_none_or(|(_, head)| start.is_behind(head.to)) {
             let offset = index.last().map_or(0, |(offset, head)| offset + head.bytes);
-            let Some(head) = head_at(&file, offset)? else { return Ok(None) };
+            let follows = |head: &Head| index.last().is_none_or(|(_, last)| last.to.spot == head.from.spot);
+            let Some(head) = head_at(&file, offset)?.filter(follows) else { return Ok(None) };
             index.push((offset, head));
         }
         let (offset, head) = index[index.partition_point(|(_, head)| start.is_behind(head.to))];
         let mut bytes = vec![0; head.bytes as usize];
-        Ok(if_there(file.read_at(offset, &mut bytes))?.and_then(|()| Page::read(&bytes.into())))
+        let page = if_there(file.read_at(offset, &mut bytes))?.and_then(|()| Page::read(&bytes.into()));
+        // The file may have become the spare meanwhile.
+        Ok(page.filter(|page| page.head == head && start.is_behind(head.from)))
     }
 }
 
@@ -223,6 +229,7 @@ impl Kept {
     /// Drops the files up to this number. Returns whether there were any.
     fn drop_files(&mut self, last: u64) -> bool {
         let count = self.files.partition_point(|file| file.number <= last);
+        self.dropped.extend(self.spare.take());
         self.dropped.extend(self.files.drain(..count).map(|file| file.number));
         count > 0
     }

@@ -41,6 +41,10 @@ impl<D: Disk + Clone> PastFiles<D> {
                 *next += 1;
                 PastFile { number: *next - 1, from: page.head.from, bytes: 0, is_open: true, synced_bytes: 0 }
             });
+            let spare = lock(&self.kept).spare.take_if(|_| file.bytes == 0);
+            if spare.is_some_and(|spare| disk.rename(&name(spare), &name(file.number)).is_err()) {
+                lock(&self.kept).dropped.extend(spare);
+            }
             let written = append(&mut disk, &mut open, file, &page);
             let mut kept = lock(&self.kept);
             if written.is_err() || !kept.note_written(file, &page) {
@@ -59,11 +63,11 @@ impl<D: Disk + Clone> PastFiles<D> {
     pub fn sync(&self, now_s: u64) -> Result<()> {
         self.write(now_s)?;
         let unsynced: Vec<PastFile> = {
-            let Kept { files, holds, times_us: (oldest_us, newest_us), .. } = &*lock(&self.kept);
-            if *oldest_us > 0 && *newest_us < oldest_us + SHORT_LIVED_US && holds.lowest().is_none() {
+            let kept = lock(&self.kept);
+            if kept.is_short_lived() {
                 return Ok(());
             }
-            files.iter().filter(|file| file.synced_bytes < file.bytes).copied().collect()
+            kept.files.iter().filter(|file| file.synced_bytes < file.bytes).copied().collect()
         };
         let mut disk = self.disk.clone();
         for PastFile { number, bytes, .. } in &unsynced {
@@ -86,6 +90,11 @@ fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: PastFile, pag
 }
 
 impl Kept {
+    fn is_short_lived(&self) -> bool {
+        let (oldest_us, newest_us) = self.times_us;
+        oldest_us > 0 && newest_us < oldest_us + SHORT_LIVED_US && self.holds.lowest().is_none()
+    }
+
     /// Drops the oldest pages beyond the budget. Those that an archive lacks stay, as long as the
     /// past takes less than is free on the disk. Returns the bytes that are left.
     fn trim(&mut self, most_bytes: u64, capacity: Capacity) -> u64 {
@@ -99,7 +108,12 @@ impl Kept {
                 break;
             }
             match self.files.pop_front() {
-                Some(oldest) => self.dropped.push(oldest.number),
+                Some(oldest) => {
+                    self.dropped.extend(self.spare.replace(oldest.number));
+                    // A long file would stay long for ever.
+                    let is_useful = self.is_short_lived() && oldest.bytes <= most_bytes / 6;
+                    self.dropped.extend(self.spare.take_if(|_| !is_useful));
+                }
                 None => self.take_waiting(),
             }
             (bytes, self.times_us.0) = (bytes - oldest_bytes, next.time_us);

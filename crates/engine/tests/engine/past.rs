@@ -1,15 +1,18 @@
 //! The files of the past: their budget, what archives hold, and errors that pass.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use synod_engine::past::{PAST, PastFiles};
 use synod_journal::Directory;
 use synod_journal::directory::folder::Folder;
+use synod_protocol::command::{Heading, Rules};
 use synod_protocol::{Revision, Slot};
-use synod_store::past::{Past, Point, Unread};
+use synod_store::past::{Head, Past, Point, Unread};
 use synod_store::{Change, Entry, RecordRef, Stamp};
 
 const BUDGET: u64 = 100_000;
@@ -102,5 +105,31 @@ fn i22_the_past_keeps_its_budget_but_for_an_archive_and_outlives_errors() {
         Err(Unread::Forgotten),
         "another state's past"
     );
+    fs::remove_dir_all(&path).unwrap();
+}
+
+#[test]
+fn i22_a_short_lived_past_reuses_its_files_and_never_tells_their_old_pages() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("reused-{}", std::process::id()));
+    let (_locked, folder) = (Directory::open(&path).unwrap(), path.join(PAST));
+    let files = || folder.read_dir().unwrap().map(|file| file.unwrap().path()).collect::<BTreeSet<_>>();
+    let mut life = Life::begin(&folder, 0, 0);
+    life.0.begin(Heading { time_us: 1, rules: Rules::NEWEST }.before(&[], &mut Default::default()).bytes());
+    (0..300).for_each(|_| life.apply(1, 0).unwrap());
+    let early = fs::File::open(files().last().unwrap()).unwrap();
+    let old = fs::read(files().iter().nth(3).unwrap()).unwrap();
+    (0..305).for_each(|_| life.apply(1, 0).unwrap());
+    assert_eq!(early.metadata().unwrap().nlink(), 1, "the file is still in use");
+    assert!(files().len() <= 10, "{:?}", files());
+    assert_eq!(Life::begin(&folder, 605, CHAIN).read(540), Ok(605));
+
+    // After a power loss, any page may be the one that lay there before. All have one length.
+    let (file, bytes) = (files().into_iter().nth(4).unwrap(), Head::read(&old).unwrap().bytes as usize);
+    let mut mixed = fs::read(&file).unwrap();
+    let first = Head::read(&mixed).unwrap().from.revision.0;
+    mixed[bytes..2 * bytes].copy_from_slice(&old[bytes..2 * bytes]);
+    fs::write(&file, mixed).unwrap();
+    life = Life::begin(&folder, 605, CHAIN);
+    assert_eq!((life.read(first), life.read(first + 15)), (Err(Unread::Forgotten), Ok(605)));
     fs::remove_dir_all(&path).unwrap();
 }
