@@ -59,7 +59,8 @@ fn is_judged_alike(ask: &Value) -> bool {
         ask["range_end"].as_str().is_some_and(|end| end != "\0" && Some(end) <= ask["key"].as_str());
     let mut inner =
         ask.as_array().into_iter().flatten().chain(ask.as_object().into_iter().flat_map(|all| all.values()));
-    !is_empty && ask["request_txn"].is_null() && ask["lease"].is_null() && inner.all(is_judged_alike)
+    let has_lease = !ask["lease"].is_null() || ask["ignore_lease"] == true;
+    !is_empty && ask["request_txn"].is_null() && !has_lease && inner.all(is_judged_alike)
 }
 
 /// Switches logins on. Returns the tokens of root, of a user, and of nobody.
