@@ -33,6 +33,9 @@ struct Flags {
     /// Try the bugs of bugs.toml instead of random mistakes: all, or those named
     #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with = "random")]
     bugs: Option<Vec<String>>,
+    /// With --bugs: instead of their catchers, try so many seeds of the simulator on each bug
+    #[arg(long, value_name = "SEEDS", requires = "bugs")]
+    simulate: Option<u64>,
     /// Run `cargo test` in the copy with the bugs of bugs.toml, all switched off
     #[arg(long, conflicts_with = "random")]
     test: bool,
@@ -75,6 +78,11 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
     let tests = flags.test.then(|| cargo.spawn()).transpose()?;
     let missed = flags.bugs.as_ref().map(|names| {
         bugs.retain(|name, _| names.is_empty() || names.contains(name));
+        for bug in bugs.values_mut().filter(|bug| !bug.caught.is_empty()) {
+            if let Some(seeds) = flags.simulate {
+                bug.caught = vec![bugs::Catcher::Simulator { seeds, first: None }];
+            }
+        }
         catch::missed(&bugs, &programs)
     });
     let passed = tests.map(|mut tests| tests.wait()).transpose()?.is_none_or(|status| status.success());
