@@ -33,8 +33,8 @@ pub struct Head {
     pub limits: u64,
     /// The roster in force, and the latest vote for its heir.
     pub rosters: Rosters,
-    /// Number of the roster that was in force when this disk joined. A later one without this disk
-    /// means that it was removed.
+    /// Number of the last roster in force that this disk knows from before it became a member, or
+    /// of the first roster. A later one without this disk means that it was removed.
     pub joined: u64,
     /// How far other acceptors' disks have come (S12).
     pub positions: Positions,
