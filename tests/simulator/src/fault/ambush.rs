@@ -1,8 +1,8 @@
 //! Ambushes: faults that wait for a certain message, and hit its sender.
 //!
 //! An election or a vote for new members takes a millisecond of a run's seconds. Faults at random
-//! times hardly ever fall into one. An ambush lets the first messages of such a step pass, and holds
-//! the rest back.
+//! times hardly ever fall into one. An ambush lets the first messages of such a step pass, and
+//! holds the rest back.
 
 use std::fmt;
 
