@@ -207,6 +207,11 @@ impl DiskFile for RealFile {
         self.sync()
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&mut self, bytes: u64) -> bool {
+        rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes).is_ok()
+    }
+
     fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()
     }

@@ -64,6 +64,12 @@ pub trait DiskFile {
     /// is needed to read them back. Earlier writes to the file don't become durable by this.
     fn write_synced_at(&mut self, offset: u64, parts: &mut [IoSlice<'_>]) -> Result<()>;
 
+    /// Takes space for a file of so many bytes, without writing them. The new bytes read as zeros,
+    /// and are durable after a sync. False if that can't be done; the file may have grown a little.
+    fn allocate(&mut self, _bytes: u64) -> bool {
+        false
+    }
+
     /// Makes everything written to this file durable, with whatever is needed to read it back
     /// (fdatasync).
     fn sync(&mut self) -> Result<()>;

@@ -308,6 +308,10 @@ impl<F: DiskFile> DiskFile for HarshFile<F> {
         self.file.write_synced_at(offset, parts)
     }
 
+    fn allocate(&mut self, bytes: u64) -> bool {
+        self.held.is_none() && self.file.allocate(bytes)
+    }
+
     fn sync(&mut self) -> Result<()> {
         if let Some((writes, orders)) = &self.held {
             let Manners { lies, slow_ms, .. } = orders();

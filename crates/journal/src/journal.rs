@@ -15,6 +15,9 @@ use crate::segment::{self, Active, Plan};
 use crate::staged::Staged;
 use crate::{Disk, DiskFile, Error, Options};
 
+/// From this size on, a batch is written sooner to new blocks than zeros first and the batch then.
+const LARGE_BATCH_BYTES: u64 = 64 << 10;
+
 /// How far the next segment is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Preparation {
@@ -320,7 +323,15 @@ impl<D: Disk> Journal<D> {
         let unneeded = self.unneeded_before();
         // Close the file: a removed file keeps its space while it is open.
         self.reading = self.reading.take().filter(|opened| opened.head.segment >= unneeded);
-        self.next_files.step(&mut self.disk, &Options { prepare_step_bytes, ..self.options }, unneeded)
+        let (options, is_large) = (Options { prepare_step_bytes, ..self.options }, self.has_large_batches());
+        self.next_files.step(&mut self.disk, &options, unneeded, is_large)
+    }
+
+    /// Whether batches keep coming, and those of the segment in use are large on average.
+    fn has_large_batches(&self) -> bool {
+        let Active { head, offset, .. } = &self.active;
+        let batches = (self.position + 1).saturating_sub(head.first_batch);
+        self.sealed_through < self.position && *offset >= batches * LARGE_BATCH_BYTES
     }
 
     fn prepare_batch(&mut self, entry_bytes: u64) -> Result<Preparation, Error> {

@@ -10,7 +10,7 @@
 //! may have voted on what is lost.
 //!
 //! ```text
-//! segment-<16 hex digits>: written with zeros and synced first; entries at multiples of the block
+//! segment-<16 hex digits>: all zeros and synced at first; entries at multiples of the block
 //!   head    magic, format, block size, segment, prepared size, first batch, sealed through,
 //!           oldest segment, recycled, length of the caller's blob, checksum, blob
 //!   batch   magic, kind, number, sealed through, records, payload bytes, payload checksum,

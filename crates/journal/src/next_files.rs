@@ -31,6 +31,7 @@ impl<F: DiskFile> NextFiles<F> {
         disk: &mut D,
         options: &Options,
         oldest: u64,
+        has_large_batches: bool,
     ) -> Result<Preparation, Error> {
         if self.recycle_oldest(disk, options, oldest)? {
             return Ok(Preparation::Unfinished);
@@ -41,7 +42,8 @@ impl<F: DiskFile> NextFiles<F> {
             return Ok(Preparation::Unfinished);
         }
         let reserved = self.reserve.step(disk, self.reserve_bytes, options.prepare_step_bytes);
-        let prepared = self.spare.step(disk, options.segment_bytes, options.prepare_step_bytes)?;
+        let prepared = self.spare.step(disk, options.segment_bytes, options.prepare_step_bytes)?
+            || has_large_batches && self.spare.allocate(options.segment_bytes)?;
         match reserved {
             Ok(true) if prepared => Ok(Preparation::Ready),
             Ok(_) => Ok(Preparation::Unfinished),

@@ -1,7 +1,8 @@
 //! The spare: the next segment while it is being prepared. It is filled with zeros and synced, in
 //! bounded steps.
 //!
-//! Appends then overwrite existing blocks, so that their fdatasync writes no metadata. The file is
+//! Appends then overwrite existing blocks, so that their fdatasync writes no metadata. For large
+//! batches the metadata costs less than the zeros: then the file only takes its space. The file is
 //! named `spare` until it becomes a segment. Its content never matters: a spare left by an earlier
 //! process is filled with zeros again. A dropped segment is reused as it is, since its old bytes
 //! never pass a checksum. When a file takes another's name, that name is synced at once: of two
@@ -99,6 +100,19 @@ impl<F: DiskFile> Spare<F> {
         write_zeros(file, self.ready_bytes, end).map_err(failed("write zeros to"))?;
         self.ready_bytes = end;
         Ok(end == target_bytes)
+    }
+
+    /// Makes `target_bytes` ready without writing them, if the disk can. True if it did.
+    pub(crate) fn allocate(&mut self, target_bytes: u64) -> Result<bool, Error> {
+        // What an earlier process left in the file must be overwritten.
+        let is_clean = |file: &&mut F| file.size().is_ok_and(|bytes| bytes == self.ready_bytes);
+        let Some(file) = self.file.as_mut().filter(is_clean) else { return Ok(false) };
+        if !file.allocate(target_bytes) {
+            return Ok(false);
+        }
+        file.sync().map_err(|source| space_or_io("sync", self.name, target_bytes, source))?;
+        self.ready_bytes = target_bytes;
+        Ok(true)
     }
 
     /// After a restart: prepares again the file that an earlier process left under this name. The

@@ -124,3 +124,44 @@ fn damage_in_a_real_file_stops_with_a_remedy() {
     let text = error.to_string();
     assert!(text.contains("segment-0000000000000001 at offset 8192") && text.contains("--replace"), "{text}");
 }
+
+/// Bytes that this thread has written.
+#[cfg(target_os = "linux")]
+fn written_bytes() -> u64 {
+    let told = fs::read_to_string("/proc/thread-self/io").unwrap();
+    told.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn only_a_clean_spare_for_large_batches_is_prepared_without_writing() {
+    use synod_journal::{Disk, DiskFile};
+
+    for (case, batch_bytes) in [("large", 100_000), ("small", 40_000), ("idle", 100_000), ("dirty", 100_000)]
+    {
+        let place = Place::new(case);
+        let probe = Directory::open(&place.0.join("probe")).unwrap().create("file").unwrap().allocate(1);
+        if !probe || !Path::new("/proc/thread-self/io").exists() {
+            return println!("SKIPPED: this system allocates no space, or counts no writes");
+        }
+        let (path, record) = (place.0.join("journal"), Bytes::from(vec![7; batch_bytes]));
+        let mut journal = open(&path).2;
+        let commit = |journal: &mut Journal<Directory>| {
+            journal.append(&record, []);
+            journal.commit(|| b"head").unwrap()
+        };
+        commit(&mut journal);
+        match case {
+            "idle" => journal.seal().unwrap(),
+            "dirty" => fs::write(path.join("spare"), vec![9; 1 << 20]).unwrap(),
+            _ => {}
+        }
+        let before = written_bytes();
+        while journal.prepare_step_of(64 << 10).unwrap() == Preparation::Unfinished {}
+        assert_eq!(written_bytes() - before, if case == "large" { 64 << 10 } else { 1 << 20 }, "{case}");
+        assert!(fs::read(path.join("spare")).unwrap() == vec![0; 1 << 20], "{case}");
+        while commit(&mut journal) < 30 {}
+        drop(journal);
+        assert!(open(&path).0 == vec![record; 30], "{case}");
+    }
+}
