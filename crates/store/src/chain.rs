@@ -8,20 +8,26 @@
 
 use synod_protocol::Slot;
 use synod_protocol::command::{Reply, SessionId, Stamp};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::command::{kind, outcome};
 use crate::storage::RecordRef;
 
+/// Small parts are gathered up to so many bytes. The hash is the same as one by one, but quicker.
+const GATHERED_BYTES: usize = 2 << 10;
+
 /// The hash of one slot, while the slot is applied.
 pub(crate) struct SlotHash {
-    hash: Xxh3,
+    hash: Xxh3Default,
+    gathered: [u8; GATHERED_BYTES],
+    length: usize,
 }
 
 impl SlotHash {
     /// Begins the hash of `slot`, after the hash `previous`. `commands` is the chosen batch.
+    #[inline]
     pub(crate) fn begin(previous: u64, slot: Slot, commands: &[u8]) -> SlotHash {
-        let mut slot_hash = SlotHash { hash: Xxh3::new() };
+        let mut slot_hash = SlotHash { hash: Xxh3Default::new(), gathered: [0; GATHERED_BYTES], length: 0 };
         slot_hash.number(previous);
         slot_hash.number(slot.0);
         slot_hash.bytes(commands);
@@ -32,7 +38,7 @@ impl SlotHash {
     pub(crate) fn record(&mut self, kind: u8, key: &[u8], record: RecordRef<'_>) {
         let RecordRef { stamp: Stamp { created, modified, version }, value } = record;
         self.parts([&[kind], &(key.len() as u64).to_le_bytes()]);
-        self.hash.update(key);
+        self.add(key);
         self.bytes(value);
         self.parts(
             [created.0, modified.0, version].map(u64::to_le_bytes).each_ref().map(|part| part.as_slice()),
@@ -55,36 +61,55 @@ impl SlotHash {
 
     /// An entry of the batch isn't a command.
     pub(crate) fn skipped(&mut self) {
-        self.hash.update(&[kind::SKIPPED]);
+        self.add(&[kind::SKIPPED]);
     }
 
     /// The chain at the end of the slot.
-    pub(crate) fn end(self) -> u64 {
+    pub(crate) fn end(&mut self) -> u64 {
+        self.hash.update(&self.gathered[..std::mem::take(&mut self.length)]);
         self.hash.digest()
     }
 
-    /// Hashes several small parts at once. The result is the same as one by one, but quicker.
+    #[inline(always)]
+    fn add(&mut self, bytes: &[u8]) {
+        let Some(room) = self.gathered[self.length..].get_mut(..bytes.len()) else {
+            return self.spill(bytes);
+        };
+        room.copy_from_slice(bytes);
+        self.length += bytes.len();
+    }
+
+    fn spill(&mut self, bytes: &[u8]) {
+        self.hash.update(&self.gathered[..std::mem::take(&mut self.length)]);
+        self.hash.update(bytes);
+    }
+
+    /// Hashes several parts, of 64 bytes at most in all.
+    #[inline(always)]
     pub(crate) fn parts<const COUNT: usize>(&mut self, parts: [&[u8]; COUNT]) {
-        let (mut bytes, mut length) = ([0; 64], 0);
+        if self.length > GATHERED_BYTES - 64 {
+            self.spill(&[]);
+        }
+        let (room, mut length) = (&mut self.gathered[self.length..][..64], 0);
         for part in parts {
-            bytes[length..length + part.len()].copy_from_slice(part);
+            room[length..length + part.len()].copy_from_slice(part);
             length += part.len();
         }
-        self.hash.update(&bytes[..length]);
+        self.length += length;
     }
 
     pub(crate) fn session(&mut self, session: SessionId) {
         self.number(session.slot.0);
-        self.hash.update(&session.position.to_le_bytes());
+        self.add(&session.position.to_le_bytes());
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
-        self.hash.update(bytes);
+        self.add(bytes);
     }
 
     pub(crate) fn number(&mut self, number: u64) {
-        self.hash.update(&number.to_le_bytes());
+        self.add(&number.to_le_bytes());
     }
 }
 
@@ -152,6 +177,20 @@ mod tests {
         let replies = outcomes.map(|outcome| chain(|hash| hash.reply(&reply(outcome))));
         let distinct: std::collections::BTreeSet<_> = all.iter().chain(&replies).collect();
         assert_eq!(distinct.len(), all.len() + replies.len());
+    }
+
+    #[test]
+    fn s7_the_chain_is_the_same_wherever_gathered_parts_are_cut() {
+        for length in 0..GATHERED_BYTES + 100 {
+            let value: Vec<u8> = (0..length).map(|at| (at / 3) as u8).collect();
+            let (mut hash, mut all) = (SlotHash::begin(0, Slot(0), b""), vec![0; 24]);
+            for _ in 0..2 {
+                hash.bytes(&value);
+                hash.parts([&[1; 60], &[2; 4]]);
+                all.extend([&(length as u64).to_le_bytes(), &value[..], &[1; 60], &[2; 4]].concat());
+            }
+            assert_eq!(hash.end(), xxhash_rust::xxh3::xxh3_64(&all), "{length} bytes");
+        }
     }
 
     #[test]
