@@ -116,8 +116,14 @@ impl MemoryStorage {
             *cell = entry.map(|entry| entry.cell);
         }
         let places = cells.map(|cell| cell.map_or(At::NOWHERE, |cell| self.cells.get(cell as usize).at));
-        let there = places.iter().filter(|at| **at != At::NOWHERE);
-        black_box(there.fold(0, |sum, at| sum ^ self.arena.packed(*at).touch()));
+        let (mut starts, mut count) = ([&[][..]; TOGETHER], 0);
+        for at in places[..keys.len()].iter().filter(|at| **at != At::NOWHERE) {
+            starts[count] = self.arena.bytes_from(*at);
+            count += 1;
+        }
+        // The shorter a loop is, the more of its reads wait together.
+        black_box(starts[..count].iter().fold(0, |sum, bytes| sum ^ bytes[0]));
+        black_box(starts[..count].iter().fold(0, |sum, bytes| sum ^ Packed::at(bytes).touch()));
         (hashes, places)
     }
 

@@ -212,8 +212,14 @@ impl Arena {
     /// The record at this place.
     #[inline(always)]
     pub(super) fn packed(&self, at: At) -> Packed<'_> {
+        Packed::at(self.bytes_from(at))
+    }
+
+    /// The rest of a block, from this place on.
+    #[inline(always)]
+    pub(super) fn bytes_from(&self, at: At) -> &[u8] {
         let block = if self.is_open(at) { &self.open } else { full(&self.full, at.block) };
-        Packed::at(&block[at.offset as usize..])
+        &block[at.offset as usize..]
     }
 
     /// A part of a record, without a copy. Nothing if its block is still open.

@@ -114,8 +114,11 @@ impl<'a> Packed<'a> {
 
     /// Reads a byte of each cache line, so that the record is in the cache when it is needed.
     pub(super) fn touch(self) -> u8 {
-        let near = &self.rest[..self.rest.len().min(NEAR)];
-        near.iter().step_by(LINE).fold(self.head[0], |sum, byte| sum ^ byte)
+        let (mut sum, mut near) = (self.head[KEY - 1], &self.rest[..self.rest.len().min(NEAR)]);
+        while let Some((before, line)) = near.split_last_chunk::<LINE>() {
+            (sum, near) = (sum ^ line[LINE - 1], before);
+        }
+        sum ^ near.last().unwrap_or(&0)
     }
 }
 
