@@ -61,7 +61,7 @@ struct Kept {
     dropped: Vec<u64>,
     /// The file that was dropped last for lack of room. The next file is written over it: new
     /// pages of the kernel's cache cost several times as much. So a file may end with old bytes.
-    spare: Option<u64>,
+    spare: Option<PastFile>,
     holds: Holds,
     /// The time up to which pages had to make room for others, and that of the newest page.
     times_us: (u64, u64),
@@ -77,6 +77,8 @@ struct PastFile {
     /// Whether pages may be appended: not to a file of an earlier life.
     is_open: bool,
     synced_bytes: u64,
+    /// When the file was made, under whichever name, in seconds since 1970; 0 in an earlier life.
+    made_s: u64,
 }
 
 impl<D: Disk + Clone> PastFiles<D> {
@@ -114,6 +116,7 @@ impl<D: Disk + Clone> PastFiles<D> {
                     bytes,
                     is_open: false,
                     synced_bytes: bytes,
+                    made_s: 0,
                 }),
                 None => kept.dropped.push(number),
             }
@@ -229,8 +232,8 @@ impl Kept {
     /// Drops the files up to this number. Returns whether there were any.
     fn drop_files(&mut self, last: u64) -> bool {
         let count = self.files.partition_point(|file| file.number <= last);
-        self.dropped.extend(self.spare.take());
-        self.dropped.extend(self.files.drain(..count).map(|file| file.number));
+        self.dropped
+            .extend(self.spare.take().into_iter().chain(self.files.drain(..count)).map(|file| file.number));
         count > 0
     }
 

@@ -9,9 +9,14 @@ use super::{Kept, PastFile, PastFiles, if_there, lock, name};
 
 /// Bytes after which a new file begins, at most.
 const FILE_BYTES: u64 = 16 << 20;
+/// Bytes of one write. The kernel keeps a long one in fewer and larger pages of its cache.
+const RUN_BYTES: u64 = 1 << 20;
 /// A past that is all replaced in less time isn't synced: that would slow the disk down under the
 /// highest load, and save only seconds of history from a power loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
+/// An older file isn't reused. By default Linux writes a file out 30 s after its first change, and
+/// votes would wait behind the whole past. A file that is removed earlier never reaches the disk.
+const REUSED_S: u64 = 15;
 
 impl<D: Disk + Clone> PastFiles<D> {
     /// Writes the pages that wait, and removes old files. `now_s` is the time in seconds since
@@ -21,11 +26,11 @@ impl<D: Disk + Clone> PastFiles<D> {
         let capacity = disk.capacity();
         // Votes and checkpoints need a small disk more than the past does.
         let most_bytes = self.most_bytes.min(capacity.total_bytes / 8);
-        let (holds, bytes, dropped, pages) = {
+        let (holds, bytes, dropped, mut pages) = {
             let mut kept = lock(&self.kept);
             (
                 kept.holds.unsaved(now_s),
-                kept.trim(most_bytes, capacity),
+                kept.trim(most_bytes, capacity, now_s),
                 kept.dropped.clone(),
                 kept.waiting.clone(),
             )
@@ -35,19 +40,33 @@ impl<D: Disk + Clone> PastFiles<D> {
             lock(&self.kept).dropped.retain(|other| *other != number);
         }
         let (file_bytes, mut open) = ((most_bytes.max(bytes) / 8).min(FILE_BYTES), None);
-        for page in pages {
+        let mut pages = &*pages.make_contiguous();
+        while let Some(page) = pages.first() {
             let last = lock(&self.kept).files.back().copied();
-            let file = last.filter(|last| last.is_open && last.bytes < file_bytes).unwrap_or_else(|| {
+            let mut file = last.filter(|last| last.is_open && last.bytes < file_bytes).unwrap_or_else(|| {
                 *next += 1;
-                PastFile { number: *next - 1, from: page.head.from, bytes: 0, is_open: true, synced_bytes: 0 }
+                PastFile {
+                    number: *next - 1,
+                    from: page.head.from,
+                    bytes: 0,
+                    is_open: true,
+                    synced_bytes: 0,
+                    made_s: now_s,
+                }
             });
             let spare = lock(&self.kept).spare.take_if(|_| file.bytes == 0);
-            if spare.is_some_and(|spare| disk.rename(&name(spare), &name(file.number)).is_err()) {
-                lock(&self.kept).dropped.extend(spare);
+            if let Some(spare) = spare {
+                match disk.rename(&name(spare.number), &name(file.number)) {
+                    Ok(()) => file.made_s = spare.made_s,
+                    Err(_) => lock(&self.kept).dropped.push(spare.number),
+                }
             }
-            let written = append(&mut disk, &mut open, file, &page);
+            let (run, rest) =
+                pages.split_at(fitting(pages, file_bytes.saturating_sub(file.bytes).min(RUN_BYTES)));
+            pages = rest;
+            let written = append(&mut disk, &mut open, file, run);
             let mut kept = lock(&self.kept);
-            if written.is_err() || !kept.note_written(file, &page) {
+            if written.is_err() || !kept.note_written(file, run) {
                 kept.dropped.extend((file.bytes == 0).then_some(file.number));
                 return written;
             }
@@ -82,11 +101,19 @@ impl<D: Disk + Clone> PastFiles<D> {
     }
 }
 
-/// Writes a page at the end of `file`. `open` is the file of the page before, if there was one.
-fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: PastFile, page: &Page) -> Result<()> {
+/// How many pages begin within so many bytes; one at least.
+fn fitting(pages: &[Page], most_bytes: u64) -> usize {
+    let starts = pages.iter().scan(0, |bytes, page| Some(std::mem::replace(bytes, *bytes + page.head.bytes)));
+    starts.take_while(|start| *start < most_bytes).count().max(1)
+}
+
+/// Writes pages at the end of `file`. `open` is the file of the page before, if there was one.
+fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: PastFile, run: &[Page]) -> Result<()> {
     let known = open.take().filter(|_| file.bytes > 0);
     let open = open.insert(known.map_or_else(|| disk.create(&name(file.number)), Ok)?);
-    open.write_at(file.bytes, &mut [IoSlice::new(&page.head_bytes()), IoSlice::new(&page.body)])
+    let heads: Vec<_> = run.iter().map(Page::head_bytes).collect();
+    let parts = heads.iter().zip(run).flat_map(|(head, page)| [IoSlice::new(head), IoSlice::new(&page.body)]);
+    open.write_at(file.bytes, &mut parts.collect::<Vec<_>>())
 }
 
 impl Kept {
@@ -97,7 +124,7 @@ impl Kept {
 
     /// Drops the oldest pages beyond the budget. Those that an archive lacks stay, as long as the
     /// past takes less than is free on the disk. Returns the bytes that are left.
-    fn trim(&mut self, most_bytes: u64, capacity: Capacity) -> u64 {
+    fn trim(&mut self, most_bytes: u64, capacity: Capacity, now_s: u64) -> u64 {
         let mut bytes = self.waiting_bytes + self.files.iter().map(|file| file.bytes).sum::<u64>();
         while bytes > most_bytes {
             let files = self.files.iter().map(|file| (file.from, file.bytes));
@@ -109,10 +136,12 @@ impl Kept {
             }
             match self.files.pop_front() {
                 Some(oldest) => {
-                    self.dropped.extend(self.spare.replace(oldest.number));
                     // A long file would stay long for ever.
-                    let is_useful = self.is_short_lived() && oldest.bytes <= most_bytes / 6;
-                    self.dropped.extend(self.spare.take_if(|_| !is_useful));
+                    let is_useful = self.is_short_lived()
+                        && oldest.bytes <= most_bytes / 6
+                        && now_s < oldest.made_s + REUSED_S;
+                    let unused = [self.spare.replace(oldest), self.spare.take_if(|_| !is_useful)];
+                    self.dropped.extend(unused.into_iter().flatten().map(|file| file.number));
                 }
                 None => self.take_waiting(),
             }
@@ -121,15 +150,15 @@ impl Kept {
         bytes
     }
 
-    /// A page lies at the end of `file`. False if one of the two was dropped meanwhile.
-    fn note_written(&mut self, file: PastFile, page: &Page) -> bool {
-        if self.waiting.front().is_none_or(|first| first.head != page.head) {
+    /// Pages lie at the end of `file`. False if they or the file were dropped meanwhile.
+    fn note_written(&mut self, file: PastFile, run: &[Page]) -> bool {
+        if self.waiting.front().is_none_or(|first| first.head != run[0].head) {
             return false;
         }
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
-        last.bytes += page.head.bytes;
-        self.take_waiting();
+        last.bytes += run.iter().map(|page| page.head.bytes).sum::<u64>();
+        run.iter().for_each(|_| self.take_waiting());
         true
     }
 }

@@ -118,8 +118,10 @@ fn i22_a_short_lived_past_reuses_its_files_and_never_tells_their_old_pages() {
     (0..300).for_each(|_| life.apply(1, 0).unwrap());
     let early = fs::File::open(files().last().unwrap()).unwrap();
     let old = fs::read(files().iter().nth(3).unwrap()).unwrap();
-    (0..305).for_each(|_| life.apply(1, 0).unwrap());
+    (0..150).for_each(|_| life.apply(1, 10).unwrap());
     assert_eq!(early.metadata().unwrap().nlink(), 1, "the file is still in use");
+    (0..155).for_each(|_| life.apply(1, 20).unwrap());
+    assert_eq!(early.metadata().unwrap().nlink(), 0, "it is removed before the kernel writes it out");
     assert!(files().len() <= 10, "{:?}", files());
     assert_eq!(Life::begin(&folder, 605, CHAIN).read(540), Ok(605));
 
