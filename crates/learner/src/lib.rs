@@ -221,6 +221,9 @@ impl<S: Storage> Role for Learner<S> {
     }
 
     fn on_message(&mut self, from: NodeId, message: ToLearner, effects: &mut Out) -> Result<(), Misdirected> {
+        if !matches!(message, ToLearner::Watch(_)) {
+            self.answer_watches(effects);
+        }
         if !self.state.heeds(from, &message)? {
             debug!(%from, "ignores what it told while it was a member");
             return Ok(());
@@ -263,9 +266,7 @@ impl<S: Storage> Role for Learner<S> {
                 let past = &self.watching.past;
                 self.looking.on_look(from, look, &mut self.clients, past, state, effects);
             }
-            (ToLearner::Watch(watch), NodeId::Client(from)) => {
-                self.watching.on_watch(from, watch, &mut self.clients, state, effects);
-            }
+            (ToLearner::Watch(watch), NodeId::Client(from)) => self.watching.arrived.push((from, watch)),
             (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.watching.stop_waiting((from, id)),
             (ToLearner::Recall(recall), NodeId::Client(from)) => self.on_recall(from, recall, effects),
             (ToLearner::ActsFor(actor), NodeId::Client(from)) => self.on_acts_for(from, actor)?,
@@ -342,6 +343,7 @@ impl<S: Storage> Role for Learner<S> {
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {
+        self.answer_watches(effects);
         self.watch_gap(effects);
         self.checkpoints.watch_room(effects);
         self.answer_ready(effects);

@@ -7,6 +7,7 @@
 //! A restored cluster gives revisions anew that the old one had given. So there, a watch from a
 //! revision that the cluster hasn't reached is one of another history, and ends.
 
+mod crowd;
 mod noting;
 mod recalling;
 mod waiting;
@@ -28,6 +29,7 @@ use crate::looking::{busy, tell};
 use crate::shares::shorten;
 use crate::state::State;
 use crate::{Learner, Out};
+use crowd::Stretch;
 pub(crate) use noting::Noting;
 use waiting::{Asked, Held, Waiting};
 
@@ -40,6 +42,8 @@ const CHUNKS: u64 = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Watching {
     pub(crate) past: Past,
+    /// Watches of this batch that aren't looked at yet.
+    pub(crate) arrived: Vec<(ClientId, Watch)>,
     waiting: Waiting,
     /// Watches that are ahead of this learner, until a read has shown whether it is only behind.
     ahead: BTreeSet<Asked>,
@@ -75,14 +79,14 @@ impl<S: Storage> Learner<S> {
 impl Watching {
     pub(crate) fn new<S: Storage>(machine: &StateMachine<S>, history_bytes: u64) -> Watching {
         let past = Past::new(Point::behind(machine.applied(), machine.revision()), history_bytes);
-        Watching { past, waiting: Waiting::default(), ahead: BTreeSet::new() }
+        Watching { past, arrived: Vec::new(), waiting: Waiting::default(), ahead: BTreeSet::new() }
     }
 
-    /// A client asks for the next changes.
-    pub(crate) fn on_watch<S: Storage>(
+    /// A client asks for the next changes. In a crowd, it shares a stretch of the past.
+    fn on_watch<S: Storage>(
         &mut self,
-        from: ClientId,
-        watch: Watch,
+        (from, watch): (ClientId, Watch),
+        crowd: Option<&mut Option<Stretch>>,
         clients: &mut Clients,
         state: &State<S>,
         effects: &mut Out,
@@ -116,7 +120,7 @@ impl Watching {
             quiet()
         } else {
             clients.shares.search(from, after.revision, state);
-            match self.changes(&keys, after, state) {
+            match self.changes(&keys, after, crowd, state) {
                 Ok(found) => found.or_else(quiet),
                 Err(why) => Some(unread(why, &self.past, state)),
             }
@@ -152,20 +156,29 @@ impl Watching {
         &self,
         keys: &Keys,
         after: Place,
+        crowd: Option<&mut Option<Stretch>>,
         state: &State<S>,
     ) -> Result<Option<Sight>, Unread> {
         if after.revision < self.past.told_after() {
             return Err(Unread::Forgotten);
         }
         let mut changes = Changes::new(after, state);
-        let quiet = quiet_until(&self.past, keys, after.revision, state);
-        let from = after.max(behind(quiet));
-        changes.upto = after;
-        let upto =
+        let upto = if let Some(stretch) =
+            crowd.and_then(|last| Stretch::at(last, after.revision, &self.past, state))
+        {
+            stretch.offer(keys, &mut changes)
+        } else {
+            let quiet = quiet_until(&self.past, keys, after.revision, state);
+            if quiet == state.machine.revision() {
+                return Ok(None);
+            }
+            let from = after.max(behind(quiet));
+            changes.upto = after;
             self.past.changes_of(&mut keys.clone(), from, looked_through(state), &mut |_, change, _| {
                 changes.take(change, &mut None);
                 if changes.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
+            })?
+        };
         let is_quiet = changes.events.is_empty() && upto == state.machine.revision();
         Ok((!is_quiet).then(|| changes.sight(upto)))
     }
@@ -256,6 +269,7 @@ impl Watching {
     }
 
     pub(crate) fn on_client_gone(&mut self, client: ClientId) {
+        self.arrived.retain(|(asker, _)| *asker != client);
         self.ahead.retain(|(asker, _)| *asker != client);
         let its: Vec<_> = self.waiting.of(Some(client)).collect();
         its.into_iter().for_each(|(asked, _)| self.stop_waiting(asked));

@@ -11,6 +11,8 @@ use synod_protocol::txn::{Action, Done, Txn};
 
 use super::*;
 
+mod crowd;
+
 fn place(revision: u64) -> Place {
     Place { revision: Revision(revision), more: 0 }
 }
