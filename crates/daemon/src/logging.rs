@@ -27,7 +27,10 @@ pub enum LogFormat {
 
 /// Parses a filter; fails with what is wrong.
 pub(crate) fn filter(text: &str) -> Result<EnvFilter, ConfigError> {
-    EnvFilter::try_new(text)
+    // The disk engine's tree tells of each of its files. Whoever wants that names it.
+    let is_flooded =
+        !text.contains("lsm_tree") && text.split(',').any(|part| part.eq_ignore_ascii_case("info"));
+    EnvFilter::try_new(if is_flooded { format!("lsm_tree=warn,{text}") } else { text.into() })
         .map_err(|error| ConfigError::Filter { filter: text.to_string(), error: error.to_string() })
 }
 
