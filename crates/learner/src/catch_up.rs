@@ -74,8 +74,10 @@ impl CatchUp {
         next: Slot,
         linked: &BTreeSet<NodeId>,
     ) -> Option<Slot> {
-        // Until a source tells a floor above it, the slot may only be late.
-        if floor <= next && self.lacking.is_empty() {
+        // Until an acceptor tells a floor above it, the slot may only be late. A peer keeps only a
+        // short tail, while acceptors that are slow or not connected yet may have everything.
+        let is_dropped = floor > next && matches!(source, NodeId::Acceptor(_));
+        if !is_dropped && self.lacking.is_empty() {
             return None;
         }
         self.lacking.insert(source, floor);
@@ -152,6 +154,17 @@ mod tests {
         assert_eq!(catch_up.note_lacking(a2, Slot(7), NEXT, &linked), Some(Slot(7)));
         catch_up.note_learned();
         assert_eq!(catch_up.note_lacking(a2, Slot(7), NEXT, &linked), None, "a1 may have the one after it");
+    }
+
+    #[test]
+    fn a_peers_short_tail_and_slow_acceptors_begin_no_transfer() {
+        let ((mut catch_up, [a1, a2]), peer) = (catch_up(), LearnerId(2).into());
+        assert_eq!(catch_up.note_lacking(peer, Slot(9), NEXT, &[peer].into()), None, "just started");
+        let linked = [a1, a2, peer].into();
+        for _ in 0..6 {
+            assert!(catch_up.ask(NEXT, &linked).is_some() && catch_up.is_stuck(NEXT));
+            assert_eq!(catch_up.note_lacking(peer, Slot(9), NEXT, &linked), None);
+        }
     }
 
     #[test]

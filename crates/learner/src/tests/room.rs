@@ -1,7 +1,7 @@
 //! I10, I14: the disk has no room for a peer's state.
 
 use bytes::Bytes;
-use synod_protocol::message::{Fetch, SnapshotFetch};
+use synod_protocol::message::SnapshotFetch;
 use synod_store::{MemorySnapshot, Snapshot as _};
 
 use super::tight::{HAS_ROOM, Tight};
@@ -31,19 +31,19 @@ impl World {
         world.run(|learner, effects| {
             learner.on_rosters(&Rosters::formed(roster()), effects);
             learner.on_link(LearnerId(2).into(), true, effects);
+            learner.on_link(AcceptorId(2).into(), true, effects);
             let heartbeat = chosen(5, 2, 41, 42, &[]);
             learner.on_link(ProposerId(2).into(), true, effects);
             learner.on_message(ProposerId(2).into(), heartbeat, effects).unwrap();
         });
-        let asked = world.run(|learner, effects| learner.on_timer(Timer::CatchUp, effects));
-        let [(source, Message::Learner(ToLearner::Fetch(Fetch { first, .. })))] = &asked[..] else {
-            panic!("{asked:?}")
-        };
-        let lacking = Fetched { first: *first, values: Vec::new(), held: Slot(41), floor: Slot(40) };
-        let source = *source;
-        world.run(|learner, effects| {
-            learner.on_message(source, ToLearner::Fetched(lacking), effects).unwrap()
-        });
+        for source in [NodeId::from(AcceptorId(2)), LearnerId(2).into()] {
+            let asked = world.run(|learner, effects| learner.on_timer(Timer::CatchUp, effects));
+            assert_eq!(sent_to(&asked, source).len(), 1, "{asked:?}");
+            let lacking = Fetched { first: Slot(1), values: Vec::new(), held: Slot(41), floor: Slot(40) };
+            world.run(|learner, effects| {
+                learner.on_message(source, ToLearner::Fetched(lacking), effects).unwrap()
+            });
+        }
         world
     }
 
