@@ -30,7 +30,9 @@ pub const PAST: &str = "past";
 const WRITE_BYTES: u64 = 1 << 20;
 /// Bytes of pages that may wait for the disk. Beyond that, the past begins with them.
 const WAITING_BYTES: u64 = 64 << 20;
-/// Files whose heads of pages stay in memory once they were read.
+/// Bytes between two marks. From a mark on, a page is found by reading one head after the other.
+const MARK_BYTES: u64 = 512 << 10;
+/// Marks whose heads of pages stay in memory once they were read.
 const INDEXED: usize = 16;
 
 /// The files of the past.
@@ -43,17 +45,21 @@ pub struct PastFiles<D> {
     kept: Mutex<Kept>,
     /// The number of the next file. Locked by whoever writes.
     next: Mutex<u64>,
-    /// The files that were read last, by their numbers.
-    indexes: Mutex<VecDeque<(u64, Index)>>,
+    /// The marks behind which pages were read last.
+    indexes: Mutex<VecDeque<(Mark, Index)>>,
 }
 
-/// The first pages of a file: where each lies, and its head.
+/// Where a page begins: its file's number, and the offset.
+type Mark = (u64, u64);
+/// The pages from a mark on: where each lies, and its head.
 type Index = Vec<(u64, Head)>;
 
 #[derive(Default)]
 struct Kept {
     /// The oldest first. Each is read up to where the next begins.
     files: VecDeque<PastFile>,
+    /// Some of the pages in them that this life has written, in order.
+    marks: VecDeque<(Mark, Point)>,
     /// The pages behind them.
     waiting: VecDeque<Page>,
     waiting_bytes: u64,
@@ -132,15 +138,15 @@ impl<D: Disk + Clone> PastFiles<D> {
     }
 
     /// Reads from a file the page in which `start` lies. Nothing if that is damaged or missing.
-    fn read(&self, number: u64, start: Start) -> io::Result<Option<Page>> {
+    fn read(&self, mark @ (number, first): Mark, start: Start) -> io::Result<Option<Page>> {
         let Some(file) = if_there(self.disk.clone().open(&name(number)))? else { return Ok(None) };
         let mut indexes = lock(&self.indexes);
-        let known = indexes.iter().position(|(known, _)| *known == number).and_then(|at| indexes.remove(at));
-        indexes.push_front(known.unwrap_or((number, Index::new())));
+        let known = indexes.iter().position(|(known, _)| *known == mark).and_then(|at| indexes.remove(at));
+        indexes.push_front(known.unwrap_or((mark, Index::new())));
         indexes.truncate(INDEXED);
         let index = &mut indexes[0].1;
         while index.last().is_none_or(|(_, head)| start.is_behind(head.to)) {
-            let offset = index.last().map_or(0, |(offset, head)| offset + head.bytes);
+            let offset = index.last().map_or(first, |(offset, head)| offset + head.bytes);
             let follows = |head: &Head| index.last().is_none_or(|(_, last)| last.to.spot == head.from.spot);
             let Some(head) = head_at(&file, offset)?.filter(follows) else { return Ok(None) };
             index.push((offset, head));
@@ -184,16 +190,19 @@ impl<D: Disk + Clone + Send + Sync> Shelf for PastFiles<D> {
     }
 
     fn find(&self, start: Start) -> Result<Page, Unread> {
-        let number = {
-            let Kept { files, waiting, .. } = &*lock(&self.kept);
+        let mark @ (number, _) = {
+            let Kept { files, marks, waiting, .. } = &*lock(&self.kept);
             let page = waiting.get(waiting.partition_point(|page| start.is_behind(page.head.to)));
             if let Some(page) = page.filter(|page| start.is_behind(page.head.from)) {
                 return Ok(page.clone());
             }
             let before = files.partition_point(|file| start.is_behind(file.from));
-            files[before.checked_sub(1).ok_or(Unread::Forgotten)?].number
+            let number = files[before.checked_sub(1).ok_or(Unread::Forgotten)?].number;
+            let its = marks.range(marks.partition_point(|((file, _), _)| *file < number)..);
+            let earlier = its.take_while(|((file, _), from)| *file == number && start.is_behind(*from));
+            earlier.last().map_or((number, 0), |(mark, _)| *mark)
         };
-        let read = self.read(number, start);
+        let read = self.read(mark, start);
         let mut kept = lock(&self.kept);
         let was_failing = std::mem::replace(&mut kept.is_failing, read.is_err());
         match read {

@@ -5,7 +5,7 @@ use std::io::{IoSlice, Result};
 use synod_journal::{Capacity, Disk, DiskFile};
 use synod_store::past::Page;
 
-use super::{Kept, PastFile, PastFiles, if_there, lock, name};
+use super::{Kept, MARK_BYTES, PastFile, PastFiles, if_there, lock, name};
 
 /// Bytes after which a new file begins, at most.
 const FILE_BYTES: u64 = 16 << 20;
@@ -157,7 +157,13 @@ impl Kept {
         }
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
-        last.bytes += run.iter().map(|page| page.head.bytes).sum::<u64>();
+        for page in run {
+            if (last.bytes + page.head.bytes) / MARK_BYTES > last.bytes / MARK_BYTES {
+                self.marks.push_back(((file.number, last.bytes), page.head.from));
+            }
+            last.bytes += page.head.bytes;
+        }
+        self.marks.drain(..self.marks.partition_point(|((number, _), _)| *number < self.files[0].number));
         run.iter().for_each(|_| self.take_waiting());
         true
     }

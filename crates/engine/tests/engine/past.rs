@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::ControlFlow;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -133,5 +133,19 @@ fn i22_a_short_lived_past_reuses_its_files_and_never_tells_their_old_pages() {
     fs::write(&file, mixed).unwrap();
     life = Life::begin(&folder, 605, CHAIN);
     assert_eq!((life.read(first), life.read(first + 15)), (Err(Unread::Forgotten), Ok(605)));
+    fs::remove_dir_all(&path).unwrap();
+}
+
+#[test]
+fn a_page_is_found_without_reading_all_before_it_in_its_file() {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("marks-{}", std::process::id()));
+    let (_locked, folder) = (Directory::open(&path).unwrap(), path.join(PAST));
+    let mut life = Life::begin(&folder, 0, 0);
+    life.0.hold(1, Slot(1));
+    life.apply(6_000, 0).unwrap();
+    let first = fs::File::options().write(true).open(folder.join("pages-000000000001")).unwrap();
+    assert!(first.metadata().unwrap().len() > 700_000);
+    first.write_all_at(&[0; Head::BYTES], 0).unwrap();
+    assert_eq!([600, 900, 9].map(|after| life.read(after)), [Ok(6_000), Ok(6_000), Err(Unread::Forgotten)]);
     fs::remove_dir_all(&path).unwrap();
 }
