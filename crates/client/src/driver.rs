@@ -47,6 +47,7 @@ pub(crate) enum Request {
     Forget,
     /// Watches of these keys want an answer soon.
     Hurry(Keys),
+    WaitForCounts(Duration),
     Close(Ticket, Duration),
 }
 
@@ -211,6 +212,7 @@ impl Driver {
                 self.session.read(ticket, key, consistency, now + deadline);
             }
             Request::Ask(ticket, question, deadline) => self.session.ask(ticket, question, now + deadline),
+            Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::Forget => self.forget = true,
             Request::Hurry(keys) => _ = self.hurried.insert(keys),
             Request::Close(ticket, deadline) => self.session.close(ticket, now + deadline),

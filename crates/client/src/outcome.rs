@@ -133,8 +133,9 @@ pub struct Committed {
     pub held: bool,
     /// The revision of its changes, if it made any.
     pub revision: Option<Revision>,
-    /// What it saw. Absent if the learner that saw it happen is gone: no other can tell. Also if it
-    /// read more than the 8 MiB of an answer.
+    /// What it saw. Absent if the learner that saw it happen is gone: others can tell only of large
+    /// deletes. Also if it read more than the 8 MiB of an answer, or if the deadline came while its
+    /// removed keys were counted.
     pub seen: Option<Results>,
 }
 

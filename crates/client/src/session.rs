@@ -107,6 +107,8 @@ pub struct Session<T> {
     life: Life,
     calls: Calls<T>,
     counting: Vec<counting::Counting<T>>,
+    /// How long beyond its deadline a transaction waits until its keys are counted.
+    counting_time: Duration,
     reads: Reads<T>,
     questions: Questions<T>,
     flights: Flights,
@@ -155,6 +157,7 @@ impl<T> Session<T> {
             life: Life::None,
             calls: Calls::new(cluster.limits.session_window),
             counting: Vec::new(),
+            counting_time: Duration::ZERO,
             reads: Reads::new(),
             questions: Questions::new(),
             flights: Flights::default(),
@@ -209,7 +212,7 @@ impl<T> Session<T> {
     pub fn ask(&mut self, ticket: T, question: Question, deadline: Duration) {
         match self.refuse_early(Ok(())) {
             Some(failure) => self.end(ticket, Err(failure.into())),
-            None => self.questions.begin(Some(ticket), question, deadline),
+            None => _ = self.questions.begin(Some(ticket), question, deadline),
         }
     }
 
@@ -280,7 +283,6 @@ impl<T> Session<T> {
         let beat = busy.then(|| self.links.next_beat()).flatten();
         let certain = [
             self.calls.next_deadline(),
-            self.counting.iter().map(|call| call.deadline).min(),
             self.flights.next_due(),
             self.reads.next_wake(),
             self.questions.next_wake(now),
@@ -332,6 +334,8 @@ impl<T> Session<T> {
     fn end_question(&mut self, question: Pending<T>, ended: Ended) {
         if let Some(ticket) = question.ticket {
             self.end(ticket, ended);
+        } else if let Question::Look(look) = question.question {
+            self.end_counting(|it| it.question == look.id, None);
         }
     }
 
@@ -362,7 +366,7 @@ impl<T> Session<T> {
 
     fn close_when_idle(&mut self, now: Duration) {
         let Some(Closing::After(_, deadline)) = &self.closing else { return };
-        let users = self.calls.values().any(calls::Call::is_users) || !self.counting.is_empty();
+        let users = self.calls.values().any(calls::Call::is_users);
         if (users || self.is_reading()) && now < *deadline {
             return;
         }

@@ -37,7 +37,7 @@ pub struct DiskStorage {
     live: Layer,
     /// Writes that the checkpoint under way stores in the tree. Absent once it is durable.
     frozen: Option<Layer>,
-    /// Records that the present slot will need. Forgotten when an overlay goes.
+    /// Records that the next slots will need. Forgotten when an overlay goes.
     expected: RefCell<Ahead>,
     gaps: Gaps,
     /// Whether abandoned records are left. Their sweep must find them, even in gaps.
@@ -91,9 +91,13 @@ impl DiskStorage {
         self.live.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
-    /// Reads from the tree, together, those of the keys that the overlay doesn't have.
-    fn read_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Ahead {
-        let mut keys: Vec<&[u8]> = keys.filter(|key| self.in_overlay(key).is_none()).take(AHEAD).collect();
+    /// The first of these keys that the overlay doesn't have.
+    fn on_disk<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
+        keys.filter(|key| self.in_overlay(key).is_none()).take(AHEAD).collect()
+    }
+
+    /// Reads keys from the tree, together.
+    fn read_ahead(&self, mut keys: Vec<&[u8]>) -> Ahead {
         keys.dedup();
         let tables = self.base.tables();
         // A failed read is done again when its record is needed, and is dealt with then.
@@ -156,7 +160,7 @@ impl Storage for DiskStorage {
 
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
         for (part, some) in keys.chunks(AHEAD).enumerate() {
-            let ahead = self.read_ahead(some.iter().copied());
+            let ahead = self.read_ahead(self.on_disk(some.iter().copied()));
             for (number, key) in (part * AHEAD..).zip(some) {
                 see(number, self.find(key, &ahead).as_ref().map(RecordRef::of));
             }
@@ -164,7 +168,11 @@ impl Storage for DiskStorage {
     }
 
     fn expect<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.expected.replace(self.read_ahead(keys));
+        let keys = self.on_disk(keys);
+        // They may have been read with those of earlier slots.
+        if !keys.iter().all(|key| self.expected.borrow().contains_key(*key)) {
+            self.expected.replace(self.read_ahead(keys));
+        }
     }
 
     fn emptied(&mut self, Keys { first, end }: Keys<&[u8]>) {
@@ -282,13 +290,6 @@ impl Snapshot for DiskSnapshot {
             Some(known) => known.cloned(),
             None => read(&self.tables, key).unwrap_or_else(|error| self.base.stop(error)),
         }
-    }
-
-    fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
-    where
-        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
-    {
-        self.slice(first, None, u64::MAX, visit);
     }
 
     fn slice<V>(

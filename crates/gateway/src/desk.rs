@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use hyper::header::{AUTHORIZATION, HeaderName};
 use hyper::{HeaderMap, Uri};
@@ -21,6 +22,8 @@ use crate::{Gateway, Members};
 
 /// Users whose clients are kept, though nobody may need them any more.
 const KEPT: usize = 256;
+/// How long a delete that is done waits for the number of its keys: etcd's answer must have it.
+const COUNTING: Duration = Duration::from_secs(3_600);
 /// Where clients put what they got for their password: in gRPC, and in JSON.
 static TOKEN: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 
@@ -43,6 +46,7 @@ impl Desk {
     ) -> Desk {
         let own = Client::connect(cluster.clone(), options);
         let client = Client::acting_for(Some(Actor::Nobody), cluster.clone(), options);
+        client.wait_for_counts(COUNTING);
         let share = members.shares.of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let anybody = Arc::new(Gateway { client, own, user: None, members, logins, share });
         Desk { cluster, options, anybody, users: Mutex::default() }
@@ -88,6 +92,7 @@ impl Desk {
         }
         let gateway = users.entry(actor).or_insert_with_key(|actor| {
             let client = Client::acting_for(Some(actor.clone()), self.cluster.clone(), self.options);
+            client.wait_for_counts(COUNTING);
             let user = match actor {
                 Actor::User(user) | Actor::Login { user, .. } => Some(user.clone()),
                 Actor::Nobody => None,

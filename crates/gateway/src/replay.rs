@@ -36,8 +36,13 @@ impl Gateway {
             }
             if let Some(revision) = revision {
                 // With the gateway's own rights: a user may delete keys without a right to read.
-                let came = Replay::at(self, &self.own, Revision(revision.0 - 1)).run(txn, Some(held)).await;
-                return came.map_err(|_| CallError::Unknown);
+                loop {
+                    match Replay::at(self, &self.own, Revision(revision.0 - 1)).run(txn, Some(held)).await {
+                        // The past lacks the keys of a large delete until they are counted.
+                        Err(CallError::Failed(Failure::Busy)) => {}
+                        came => return came.map_err(|_| CallError::Unknown),
+                    }
+                }
             }
             // If it would still change nothing, reading will do. The user's rights count for that.
             let now = now(&self.client, Consistency::Linearizable).await?;

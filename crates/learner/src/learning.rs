@@ -3,7 +3,9 @@
 //! learner work together.
 
 use synod_protocol::command::{Heading, Rules};
-use synod_protocol::message::{Chains, Chosen, Fetch, Fetched, Subscribe, ToLearner, ToProposer, Wants};
+use synod_protocol::message::{
+    Chains, Chosen, Fetch, Fetched, Subscribe, ToLearner, ToProposer, Want, Wants,
+};
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::{Ballot, LearnerId, NodeId, ProposerId, Slot, Value};
 use synod_store::{StateMachine, Storage};
@@ -120,7 +122,12 @@ impl<S: Storage> Learner<S> {
         if first < Slot::FIRST && !values.is_empty() {
             return Err(Misdirected::new(from, "slots count from 1"));
         }
-        for (offset, value) in (0..).zip(values) {
+        let (mut values, mut expected) = (values.into_iter(), 0);
+        for offset in 0.. {
+            if S::IS_SLOW && offset >= expected && values.len() > 1 && first.plus(offset) == self.log.next() {
+                expected = offset + self.state.machine.expect(values.as_slice());
+            }
+            let Some(value) = values.next() else { break };
             if let Err(Contradiction(slot)) = self.log.learn(first.plus(offset), value) {
                 error!(%from, %slot, "S7: was told another value for a slot that it has learned; keeps the first");
                 return Err(Misdirected::new(
@@ -136,7 +143,8 @@ impl<S: Storage> Learner<S> {
     /// Applies all slots up to the next missing one, as far as the storage has room.
     pub(crate) fn learn_waiting(&mut self, effects: &mut Out) {
         let before = self.log.next();
-        while self.checkpoints.may_apply(&self.state.machine)
+        while self.sweeper.may_apply()
+            && self.checkpoints.may_apply(&self.state.machine)
             && self.watching.past.held_back_bytes() < HELD_BACK_BYTES
             && let Some((slot, value)) = self.log.take_next()
         {
@@ -149,6 +157,9 @@ impl<S: Storage> Learner<S> {
             let bytes = value.len() as u64;
             self.state.rules = self.state.rules.max(Heading::of(value.bytes()).unwrap_or_default().rules);
             self.checkpoints.note_applied(bytes);
+            if !self.state.machine.storage().is_swept() {
+                self.sweeper.note_applied(bytes);
+            }
             self.giving.note_applied(bytes, self.state.config.tuning.pin_bytes);
             self.clients.tell_done(done, &self.state, effects);
             self.clients.on_applied(slot, applied, &self.state, effects);
@@ -235,7 +246,9 @@ impl<S: Storage> Learner<S> {
     /// Answers the reads and looks that have waited for a round, and for slots.
     pub(crate) fn answer_ready(&mut self, effects: &mut Out) {
         for (client, look) in self.clients.answer_ready_reads(&self.state) {
-            if !self.watching.on_level((client, look.id), &self.state, effects) {
+            if look.want == Want::Steps {
+                self.tell_steps(client, &look, effects);
+            } else if !self.watching.on_level((client, look.id), &self.state, effects) {
                 self.looking.answer(
                     client,
                     &look,

@@ -231,6 +231,7 @@ impl<S: Storage> Role for Learner<S> {
         if let (ToLearner::QuorumReadReply { news: Some(news), .. }, NodeId::Acceptor(_)) = (&message, from) {
             self.on_rosters(news, effects);
         }
+        self.receiving.warn_client(from, &message, effects);
         let state = &self.state;
         match (message, from) {
             (ToLearner::Chosen(chosen), NodeId::Proposer(from)) => self.on_chosen(from, chosen, effects)?,
@@ -260,6 +261,7 @@ impl<S: Storage> Role for Learner<S> {
             (ToLearner::Chains(chains), NodeId::Learner(from)) => self.on_chains(from, chains, effects),
             (ToLearner::Attach(attach), NodeId::Client(from)) => {
                 self.clients.on_attach(from, attach, state, effects);
+                self.announce_counts(Some(from), effects);
             }
             (ToLearner::Read(reads), NodeId::Client(from)) => self.clients.on_read(from, reads, state),
             (ToLearner::Look(look), NodeId::Client(from)) => {

@@ -99,6 +99,7 @@ impl<S: Storage> Looking<S> {
             _ if let Some(retry_ms) = shares.put_off(client) => Sight::Busy { retry_ms },
             Want::Rights => Sight::Rights(acting.rights(client, &state.machine).into()),
             Want::Gateways => Sight::Part(gateways.meet(client, &look.keys.first)),
+            Want::Steps => Sight::Elsewhere { oldest: state.machine.revision() },
             Want::Leases => leases(&look.keys, state.machine.leases(), idle_leases, acting.is_bound(client)),
             Want::Attached(lease) => attached(look, lease, state),
             Want::Records | Want::Keys | Want::Count => {

@@ -89,10 +89,15 @@ impl Outgoing {
     }
 
     /// Takes such replies out again.
-    pub(crate) fn take_replies(&mut self, is_such: impl Fn(&Reply) -> bool) -> Vec<(ClientId, Reply)> {
+    pub(crate) fn take_replies(
+        &mut self,
+        is_such: impl Fn(ClientId, &Reply) -> bool,
+    ) -> Vec<(ClientId, Reply)> {
         let mut taken = Vec::new();
         self.replies.retain(|client, replies| {
-            taken.extend(replies.extract_if(.., |reply| is_such(reply)).map(|reply| (*client, reply)));
+            taken.extend(
+                replies.extract_if(.., |reply| is_such(*client, reply)).map(|reply| (*client, reply)),
+            );
             !replies.is_empty()
         });
         taken

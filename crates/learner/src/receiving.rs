@@ -16,9 +16,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToLearner, Transfer};
+use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToClient, ToLearner, Transfer};
 use synod_protocol::role::Delay;
-use synod_protocol::{LearnerId, Slot};
+use synod_protocol::{LearnerId, NodeId, Slot};
 use synod_store::{Builder, StateMachine, Storage};
 use tracing::{debug, error, info, warn};
 
@@ -102,6 +102,17 @@ impl<S: Storage> Receiving<S> {
     /// Whether the learner needs a snapshot, even if no peer can give one yet.
     pub(crate) fn has_begun(&self) -> bool {
         self.under_way.is_some()
+    }
+
+    /// Tells a client that would wait for this learner to try another.
+    #[inline]
+    pub(crate) fn warn_client(&self, from: NodeId, message: &ToLearner, effects: &mut Out) {
+        if (self.has_begun() || self.joining.is_under_way())
+            && let NodeId::Client(client) = from
+            && matches!(message, ToLearner::Attach(_) | ToLearner::Read(_) | ToLearner::Look(_))
+        {
+            effects.send(client, ToClient::Joining);
+        }
     }
 
     /// Whether a transfer waits for room on disk.

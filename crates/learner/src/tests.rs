@@ -4,6 +4,7 @@
 mod audience;
 mod checkpoints;
 mod clients;
+mod counts;
 mod divergence;
 mod joining;
 mod learning;

@@ -248,9 +248,11 @@ fn to_client(message: &ToClient) -> Brief {
         ToClient::SnapshotChunk(chunk) => Brief::SnapshotChunk { slot: chunk.slot },
         ToClient::NoSnapshot(_) => Brief::NoSnapshot,
         ToClient::Formed { .. } => Brief::Formed,
-        ToClient::Seen(_) | ToClient::Recalled(_) | ToClient::Counting(_) | ToClient::Done { .. } => {
-            Brief::Seen
-        }
+        ToClient::Seen(_)
+        | ToClient::Recalled(_)
+        | ToClient::Counting(_)
+        | ToClient::Joining
+        | ToClient::Done { .. } => Brief::Seen,
         ToClient::Change { .. } => Brief::Changes,
         ToClient::Status { .. } => Brief::Status,
     }

@@ -378,4 +378,6 @@ pub enum ToClient {
     Recalled(Recalled),
     /// A transaction has removed very many keys. `Done` follows when they are counted.
     Counting(Reply),
+    /// This learner fetches a state, or the log after it. Another one will answer sooner.
+    Joining,
 }

@@ -82,7 +82,7 @@ impl<S: Storage> State<'_, S> {
             Operation::Delete { key } => self.delete(key),
             Operation::Txn { body } => {
                 let mut answer = answer::Answer::new(self.witness.room_bytes(session));
-                let done = self.txn(body, &mut answer);
+                let done = self.txn(session, body, &mut answer);
                 self.witness.read(session, answer.bytes, answer.fits());
                 if let Some(who) = actor.and_then(|actor| Who::of(actor.borrowed())) {
                     self.witness.took(who, answer.work_bytes(), true);

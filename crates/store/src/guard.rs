@@ -86,6 +86,8 @@ pub fn needs_to_look<'a>(want: Want, keys: &'a Keys) -> Option<Need<'a>> {
         Want::Rights => Some(Need::User),
         // Everybody is told which leases there are, but users aren't told how many keys they have.
         Want::Leases => None,
+        // Only the session's own user is told.
+        Want::Steps => None,
         Want::Gateways => Some(Need::Root),
     }
 }

@@ -22,10 +22,11 @@ use crate::command::{State, bill, touches};
 use crate::guard::Guard;
 use crate::image::{Beside, Image, Progress};
 use crate::lease::Leases;
+use crate::past::Past;
 use crate::session::{Admission, KeptReply, Sessions};
-use crate::storage::Storage;
+use crate::storage::{READ_TOGETHER, Storage};
 use crate::sweeping::Sweeping;
-use crate::witness::{Change, Witness};
+use crate::witness::Witness;
 
 /// The results of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -131,6 +132,23 @@ impl<S: Storage> StateMachine<S> {
         applied
     }
 
+    /// These slots will be applied next. Reads the keys of the first few together, and returns for
+    /// how many slots that was.
+    pub fn expect(&self, values: &[Value]) -> u64 {
+        let (mut keys, mut slots) = (Vec::new(), 0);
+        for value in values {
+            for command in commands(value.bytes()).flatten() {
+                keys.extend(touches(&command).into_iter().chain(touched_by_txn(command)));
+            }
+            slots += 1;
+            if keys.len() >= READ_TOGETHER {
+                break;
+            }
+        }
+        self.storage.expect(keys.into_iter());
+        slots
+    }
+
     /// Somebody asks for a session. With how many open ones is that refused?
     fn most_sessions(&self, actor: Option<Actor<&str>>, rules: Rules, witness: &mut dyn Witness) -> u64 {
         let most = self.limits.sessions;
@@ -177,10 +195,10 @@ impl<S: Storage> StateMachine<S> {
         reply(slot, outcome)
     }
 
-    /// Sweeps about `most_bytes` of removed keys away, and shows each of them once. Returns their
-    /// number when all of one [`Witness::sweeps`] were shown.
-    pub fn sweep(&mut self, most_bytes: u64, see: &mut dyn FnMut(Change<'_>)) -> Option<u64> {
-        self.storage.sweep(most_bytes, &mut self.leases, see)
+    /// Sweeps about `most_bytes` of removed keys away, and notes them in the past. Returns their
+    /// number when all of one [`Witness::sweeps`] are noted.
+    pub fn sweep(&mut self, most_bytes: u64, past: &mut Past) -> Option<u64> {
+        self.storage.sweep(most_bytes, &mut self.leases, &mut self.guard, past)
     }
 
     /// Every slot up to here is applied.

@@ -14,6 +14,9 @@ use bytes::Bytes;
 pub use synod_protocol::command::{Record, Stamp};
 use synod_protocol::message::Keys;
 
+/// Keys that are worth one [`Storage::expect`].
+pub(crate) const READ_TOGETHER: usize = 128;
+
 /// A record that borrows its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RecordRef<'a> {
@@ -160,10 +163,14 @@ pub trait Snapshot: Clone + Send + 'static {
         found
     }
 
-    /// Visits keys in order, from `first` on, until the visitor breaks.
+    /// Visits keys in order, from `first` on, until the visitor breaks. An engine implements either
+    /// this or [`Snapshot::slice`].
     fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
     where
-        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>;
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        self.slice(first, None, u64::MAX, visit);
+    }
 
     /// Visits keys in the same way, up to `end`. An engine on disk gives up after it has read about
     /// `most_bytes`, even if it has met only deleted keys. Then it returns the last key that it has

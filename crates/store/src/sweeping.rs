@@ -21,9 +21,11 @@ use bytes::Bytes;
 use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Revision};
 
+use crate::command::limit::Count;
+use crate::guard::Guard;
 use crate::lease::Leases;
 use crate::storage::{Record, RecordRef, Stamp, Storage};
-use crate::witness::Change;
+use crate::witness::{Change, Witness};
 pub use veil::Veiled;
 use veil::{Veil, shown};
 
@@ -47,6 +49,8 @@ struct Sweep<S: Storage> {
     next: Bytes,
     /// Keys that were counted.
     count: u64,
+    /// Tells which of the keys are in the count of all bytes. Absent once none is.
+    total: Option<Count>,
 }
 
 impl<S: Storage> Sweeping<S> {
@@ -67,8 +71,14 @@ impl<S: Storage> Sweeping<S> {
         lease: Option<LeaseId>,
         revision: Revision,
         leases: &mut Leases,
+        total: Option<Count>,
     ) {
-        self.sweeps.push_back(Sweep { before: Some(self.snapshot()), next: keys.first.clone(), count: 0 });
+        self.sweeps.push_back(Sweep {
+            before: Some(self.snapshot()),
+            next: keys.first.clone(),
+            count: 0,
+            total,
+        });
         if lease.is_none() {
             self.engine.abandon(&keys);
         }
@@ -76,18 +86,37 @@ impl<S: Storage> Sweeping<S> {
         leases.loosen(keys, lease);
     }
 
+    /// Whether the count of all bytes may still have keys that are gone.
+    pub(crate) fn frees_bytes(&self) -> bool {
+        self.sweeps.iter().any(|sweep| sweep.total.is_some())
+    }
+
+    /// The count of all bytes has ended. A later one won't have the keys that are gone.
+    pub(crate) fn forget_total(&mut self) {
+        self.sweeps.iter_mut().for_each(|sweep| sweep.total = None);
+    }
+
     /// See [`StateMachine::sweep`](crate::StateMachine::sweep).
     pub(crate) fn sweep(
         &mut self,
         most_bytes: u64,
         leases: &mut Leases,
-        see: &mut dyn FnMut(Change<'_>),
+        guard: &mut Arc<Guard>,
+        witness: &mut dyn Witness,
     ) -> Option<u64> {
         for (veil, sweep) in self.veils.iter().zip(&mut self.sweeps) {
             let Some(before) = &sweep.before else { continue };
             let next = veil.walk(before, &sweep.next, most_bytes, &mut |key, record| {
                 let (revision, lease) = (veil.revision, veil.leases.of(key));
-                see(Change { revision, key, before: Some(record), after: None, leases: [lease, None] });
+                let change =
+                    Change { revision, key, before: Some(record), after: None, leases: [lease, None] };
+                match witness.past() {
+                    Some(past) => past.fill_hole(change),
+                    None => witness.see(change),
+                }
+                if let Some(total) = &sweep.total {
+                    Count::free(guard, total.of(key, record.value.len()));
+                }
                 leases.release(key);
                 sweep.count += 1;
             });
@@ -97,7 +126,8 @@ impl<S: Storage> Sweeping<S> {
             }
             leases.all_released();
             self.len -= sweep.count;
-            (sweep.before, sweep.next) = (None, veil.keys.first.clone());
+            witness.past().into_iter().for_each(|past| past.close_hole());
+            (sweep.before, sweep.total, sweep.next) = (None, None, veil.keys.first.clone());
             return Some(sweep.count);
         }
         self.erase(most_bytes);

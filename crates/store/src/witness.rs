@@ -4,10 +4,11 @@
 use bytes::Bytes;
 use synod_protocol::budget::Who;
 use synod_protocol::command::{Record, SessionId};
-use synod_protocol::message::{Event, Keys};
+use synod_protocol::message::Event;
 use synod_protocol::txn::Done;
 use synod_protocol::{LeaseId, Revision};
 
+use crate::past::Past;
 use crate::storage::RecordRef;
 
 /// A key that changes.
@@ -75,27 +76,45 @@ pub struct Results {
 
 /// Is shown what happens while a slot is applied.
 pub trait Witness {
-    /// A key changes.
-    fn see(&mut self, change: Change<'_>);
-
-    /// A lease, a user or a role changes.
-    fn see_other(&mut self, _entry: Entry<'_>) {}
-
-    /// More keys of this range are gone than were shown. True if the witness will call
-    /// [`StateMachine::sweep`](crate::StateMachine::sweep) for them, and add their number to this
-    /// step of the next [`Results`]. Otherwise they are shown at once.
-    fn sweeps(&mut self, _keys: &Keys, _step: Option<usize>) -> bool {
-        false
+    /// Where changes are noted. Whoever has a past must call
+    /// [`StateMachine::sweep`](crate::StateMachine::sweep). Others see all removed keys at once.
+    fn past(&mut self) -> Option<&mut Past> {
+        None
     }
 
+    /// A key changes.
+    fn see(&mut self, change: Change<'_>) {
+        if let Some(past) = self.past() {
+            past.note(Entry::Change(change));
+        }
+    }
+
+    /// A lease, a user or a role changes.
+    fn see_other(&mut self, entry: Entry<'_>) {
+        self.past().into_iter().for_each(|past| past.note(entry));
+    }
+
+    /// A sweep begins: more keys go at this revision than were shown. This step of the next
+    /// [`Results`] lacks their number.
+    fn sweeps(&mut self, _revision: Revision, _step: Option<usize>) {}
+
+    /// The oldest sweep has counted its keys, since a put needed their room.
+    fn counted(&mut self, _count: u64) {}
+
     /// A restore has ended at this revision.
-    fn restored(&mut self, _revision: Revision) {}
+    fn restored(&mut self, revision: Revision) {
+        self.past().into_iter().for_each(|past| past.restored(revision));
+    }
 
     /// How keys were before this revision is to be forgotten.
-    fn compact(&mut self, revision: Revision);
+    fn compact(&mut self, revision: Revision) {
+        self.past().into_iter().for_each(|past| past.compact(revision));
+    }
 
     /// Whether somebody waits for what transactions of this session read. Only then it is read.
-    fn awaits(&self, session: SessionId) -> bool;
+    fn awaits(&self, _session: SessionId) -> bool {
+        false
+    }
 
     /// Most bytes that the next transaction of this session may read.
     fn room_bytes(&self, session: SessionId) -> u64 {
@@ -109,18 +128,14 @@ pub trait Witness {
     fn took(&mut self, _who: Who, _bytes: u64, _waits: bool) {}
 
     /// What the steps of a transaction came to.
-    fn done(&mut self, results: Results);
+    fn done(&mut self, _results: Results) {}
 }
 
 /// Nobody looks.
-impl Witness for () {
-    fn see(&mut self, _change: Change<'_>) {}
+impl Witness for () {}
 
-    fn compact(&mut self, _revision: Revision) {}
-
-    fn awaits(&self, _session: SessionId) -> bool {
-        false
+impl Witness for Past {
+    fn past(&mut self) -> Option<&mut Past> {
+        Some(self)
     }
-
-    fn done(&mut self, _results: Results) {}
 }

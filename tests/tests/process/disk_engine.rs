@@ -153,8 +153,7 @@ async fn s7_a_large_delete_is_one_change_with_both_engines_and_outlives_a_kill()
     wait_until_level(&daemons, L3).await;
     let (many, before) = (Keys::prefix("many/"), client.put("other", "").await.unwrap().value);
     let done = client.txn(Txn::new().then(Action::Delete(many.clone()))).await.unwrap().value;
-    // A client that has changed its learner isn't told the number.
-    assert!(done.seen.is_none_or(|seen| seen.steps == [Done::Deleted(8_000)]));
+    assert_eq!(done.seen.unwrap().steps, [Done::Deleted(8_000)]);
     daemons.kill(L3);
     client.put(key(7_000), "again").await.unwrap();
     daemons.start_with(L3, DISK);

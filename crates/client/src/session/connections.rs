@@ -48,7 +48,6 @@ impl<T> Session<T> {
         self.links.down(node, why, now, &mut self.random);
         if self.home.is(node) {
             self.home.lost();
-            self.end_counting(|_| true, None);
             self.reads.send_all_again();
             self.questions.send_all_again();
         }
@@ -110,7 +109,6 @@ impl<T> Session<T> {
         self.reads.send_all_again();
         // The only learner isn't left: it still has all questions.
         if left.is_some() {
-            self.end_counting(|_| true, None);
             self.questions.send_all_again();
         }
     }

@@ -30,7 +30,6 @@ impl<T> Session<T> {
         while let Some(call) = self.calls.expire(until) {
             self.end_unanswered(call, now);
         }
-        self.end_counting(|call| call.deadline <= until, None);
         for read in self.reads.expire(until) {
             let failure = if read.busy { Failure::Busy } else { self.nobody() };
             self.end(read.ticket, Err(failure.into()));

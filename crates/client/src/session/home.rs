@@ -18,6 +18,8 @@ use super::links::{Links, Usable};
 const PATIENCE: Duration = Duration::from_millis(300);
 /// Longest wait for a silent learner.
 const PATIENCE_MOST: Duration = Duration::from_millis(2_400);
+/// How many times shorter the wait is for a learner that says that it joins.
+const JOINING: u32 = 32;
 
 /// What the session has attached at its home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub(crate) struct Home {
     waiting_since: Option<Duration>,
     /// How many learners in a row were left because they were silent.
     fruitless: u32,
+    /// Whether the home has said that it joins, and answered nothing since.
+    is_joining: bool,
     /// These learners. They have another turn after the others: one that is near, but far behind,
     /// would always be the first to be reached.
     left: BTreeSet<LearnerId>,
@@ -44,7 +48,15 @@ impl Home {
     /// Begins with the learner at `start`, so that clients spread.
     pub(crate) fn new(learners: Vec<LearnerId>, start: usize) -> Home {
         let at = start % learners.len().max(1);
-        Home { learners, at, attached: None, waiting_since: None, fruitless: 0, left: BTreeSet::new() }
+        Home {
+            learners,
+            at,
+            attached: None,
+            waiting_since: None,
+            fruitless: 0,
+            is_joining: false,
+            left: BTreeSet::new(),
+        }
     }
 
     /// These are the learners from here on.
@@ -86,9 +98,14 @@ impl Home {
         None
     }
 
+    /// A learner says that it joins.
+    pub(crate) fn note_joining(&mut self, from: NodeId) {
+        self.is_joining |= self.is(from) && self.learners.len() > 1;
+    }
+
     /// The home has answered.
     pub(crate) fn praise(&mut self, now: Duration) {
-        self.fruitless = 0;
+        (self.fruitless, self.is_joining) = (0, false);
         // Clearing costs time even if it is empty, and each answer comes here.
         if !self.left.is_empty() {
             self.left.clear();
@@ -115,7 +132,7 @@ impl Home {
     /// When the session leaves a silent home. `usual` is how long a reply may take.
     pub(crate) fn patience_ends(&self, usual: Duration) -> Option<Duration> {
         let patience = PATIENCE.saturating_mul(1 << self.fruitless.min(16)).min(PATIENCE_MOST);
-        Some(self.waiting_since? + patience.max(usual))
+        Some(self.waiting_since? + if self.is_joining { patience / JOINING } else { patience.max(usual) })
     }
 
     /// Leaves a silent learner. Returns it if there is another.
@@ -135,7 +152,7 @@ impl Home {
 
     fn turn(&mut self) {
         self.at = (self.at + 1) % self.learners.len().max(1);
-        self.attached = None;
+        (self.attached, self.is_joining) = (None, false);
     }
 }
 

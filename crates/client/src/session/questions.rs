@@ -39,7 +39,7 @@ pub enum Question {
 pub(crate) struct Pending<T> {
     /// Absent if the session itself asks.
     pub(crate) ticket: Option<T>,
-    question: Question,
+    pub(super) question: Question,
     deadline: Duration,
     /// When it is sent, or sent again.
     due: Duration,
@@ -86,7 +86,7 @@ impl<T> Questions<T> {
     }
 
     /// Gives a question its number. A watch has no deadline.
-    pub(crate) fn begin(&mut self, ticket: Option<T>, mut question: Question, deadline: Duration) {
+    pub(crate) fn begin(&mut self, ticket: Option<T>, mut question: Question, deadline: Duration) -> u64 {
         let id = self.next;
         self.next += 1;
         let deadline = match &mut question {
@@ -102,6 +102,7 @@ impl<T> Questions<T> {
         };
         let (due, busy, elsewhere) = (Duration::ZERO, false, (0, None));
         self.insert(id, Pending { ticket, question, deadline, due, busy, elsewhere });
+        id
     }
 
     fn insert(&mut self, id: u64, pending: Pending<T>) {

@@ -1,5 +1,6 @@
 //! Large deletes and leases: both engines sweep at random paces, beside a state that removes each
-//! key at once, as the first rules do. Nobody may see a difference.
+//! key at once, as the first rules do. Nobody may see a difference. The last rounds have a limit of
+//! all bytes, which needs the second rules: there that state sweeps everything after each slot.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
@@ -12,9 +13,7 @@ use synod_protocol::message::{Event, Keys, Place};
 use synod_protocol::txn::{Action, Done, Txn};
 use synod_protocol::{LeaseId, Revision, Slot, Value};
 use synod_store::past::Point;
-use synod_store::{
-    Change, Entry, MemoryStorage, Past, Record, Results, Snapshot, StateMachine, Storage, Witness,
-};
+use synod_store::{MemoryStorage, Past, Record, Results, Snapshot, StateMachine, Storage, Witness};
 
 use crate::support::{Random, seeds};
 
@@ -34,21 +33,18 @@ struct Seen {
 }
 
 impl Witness for Seen {
-    fn see(&mut self, change: Change<'_>) {
-        self.past.note(Entry::Change(change));
+    fn past(&mut self) -> Option<&mut Past> {
+        Some(&mut self.past)
     }
 
-    fn see_other(&mut self, entry: Entry<'_>) {
-        self.past.note(entry);
+    fn counted(&mut self, count: u64) {
+        self.deleted += count * u64::from(self.sweeps.0[self.sweeps.1]);
+        self.sweeps.1 += 1;
     }
 
-    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
-        self.past.open_hole(keys.clone());
+    fn sweeps(&mut self, _revision: Revision, step: Option<usize>) {
         self.sweeps.0.push(step.is_some());
-        true
     }
-
-    fn compact(&mut self, _revision: Revision) {}
 
     fn awaits(&self, _session: SessionId) -> bool {
         true
@@ -80,12 +76,9 @@ impl<S: Storage> Side<S> {
     }
 
     fn sweep(&mut self, parts: u64) {
-        let Seen { past, sweeps, deleted } = &mut self.seen;
         for _ in 0..parts {
-            if let Some(count) = self.machine.sweep(200_000, &mut |change| past.fill_hole(change)) {
-                past.close_hole();
-                *deleted += count * u64::from(sweeps.0[sweeps.1]);
-                sweeps.1 += 1;
+            if let Some(count) = self.machine.sweep(200_000, &mut self.seen.past) {
+                self.seen.counted(count);
             }
         }
     }
@@ -117,6 +110,12 @@ impl<S: Storage> Side<S> {
             (plain.seen.deleted, plain.machine.image().key_count())
         );
         assert!(self.machine.leases() == plain.machine.leases());
+        let bytes = records(&self.machine).iter().map(|(key, it)| (key.len() + it.value.len()) as u64).sum();
+        assert_eq!(
+            self.machine.guard().total().map(|it| it.bytes),
+            Some(bytes),
+            "S7: a sweep shows in the total"
+        );
         let mut spot = (Slot::FIRST, 0);
         while spot < plain.seen.past.present().spot {
             let [ours, theirs] = [&self.seen, &plain.seen].map(|it| it.past.excerpt(spot, 9_000).unwrap());
@@ -184,6 +183,12 @@ fn operations(random: &mut Random) -> Vec<Operation<Bytes>> {
     }
 }
 
+/// Counts all bytes anew, twice.
+fn limits_in(round: u64) -> impl Iterator<Item = Operation<Bytes>> {
+    let limits = [0, 1_500_000].into_iter().filter(move |_| round == 24 || round == 30);
+    limits.map(|total_bytes| Operation::Limit { total_bytes })
+}
+
 #[test]
 fn s7_no_pace_of_sweeping_shows_in_keys_leases_or_the_past() {
     for seed in seeds(1) {
@@ -195,11 +200,13 @@ fn s7_no_pace_of_sweeping_shows_in_keys_leases_or_the_past() {
         let mut disk = Side::new(open(&folder, limits, OPTIONS).unwrap());
         let (session, mut sequences) = (SessionId { slot: Slot::FIRST, position: 1 }, 1..);
         let (mut begun, mut afters) = (None, Vec::new());
-        for _ in 0..24 {
+        for round in 0..34 {
             let mut batch = BatchBuilder::default();
             batch.push(&Command::Open { nonce: 1 });
-            for (operation, sequence) in
-                (0..=random.below(3)).flat_map(|_| operations(&mut random)).zip(&mut sequences)
+            for (operation, sequence) in (0..=random.below(3))
+                .flat_map(|_| operations(&mut random))
+                .chain(limits_in(round))
+                .zip(&mut sequences)
             {
                 batch.push(&Command::Call(Call {
                     session,
@@ -210,7 +217,8 @@ fn s7_no_pace_of_sweeping_shows_in_keys_leases_or_the_past() {
             }
             afters.push(plain.machine.revision());
             let batch = batch.finish().0;
-            let replies = plain.apply(&batch, Rules::FIRST);
+            let replies = plain.apply(&batch, if round < 24 { Rules::FIRST } else { Rules::SECOND });
+            plain.sweep(9_999);
             assert!(
                 memory.apply(&batch, Rules::SECOND) == replies
                     && disk.apply(&batch, Rules::SECOND) == replies,

@@ -378,3 +378,11 @@ fn when_nobody_can_help_it_says_so_once_and_goes_on_when_somebody_comes() {
     driver.choose(1, &fillers(1..=42));
     assert_eq!(driver.learner.status().transfer, None);
 }
+
+#[test]
+fn a_learner_that_joins_says_so_to_clients() {
+    for (mut driver, joins) in [(behind().0, true), (giver(1).0, false)] {
+        let sent = driver.hear(C7, ToLearner::Attach(Attach::Nonce(1)));
+        assert_eq!(to_client(&sent, C7).contains(&ToClient::Joining), joins);
+    }
+}

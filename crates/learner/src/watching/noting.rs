@@ -2,9 +2,8 @@
 
 use synod_protocol::budget::Who;
 use synod_protocol::command::SessionId;
-use synod_protocol::message::Keys;
 use synod_protocol::{Revision, Value};
-use synod_store::{Change, Entry, Past, Results, Witness};
+use synod_store::{Past, Results, Witness};
 
 use crate::clients::Clients;
 use crate::sweeping::Sweeper;
@@ -30,26 +29,16 @@ impl<'a> Noting<'a> {
 }
 
 impl Witness for Noting<'_> {
-    fn see(&mut self, change: Change<'_>) {
-        self.past.note(Entry::Change(change));
+    fn past(&mut self) -> Option<&mut Past> {
+        Some(self.past)
     }
 
-    fn see_other(&mut self, entry: Entry<'_>) {
-        self.past.note(entry);
+    fn sweeps(&mut self, revision: Revision, step: Option<usize>) {
+        self.sweeper.counts.begin(revision, step);
     }
 
-    fn sweeps(&mut self, keys: &Keys, step: Option<usize>) -> bool {
-        self.past.open_hole(keys.clone());
-        self.sweeper.begin(step);
-        true
-    }
-
-    fn restored(&mut self, revision: Revision) {
-        self.past.restored(revision);
-    }
-
-    fn compact(&mut self, revision: Revision) {
-        self.past.compact(revision);
+    fn counted(&mut self, count: u64) {
+        self.sweeper.counts.on_counted(count);
     }
 
     fn awaits(&self, session: SessionId) -> bool {
@@ -61,9 +50,7 @@ impl Witness for Noting<'_> {
     }
 
     fn read(&mut self, session: SessionId, bytes: u64, is_told: bool) {
-        if !is_told {
-            self.sweeper.on_untold();
-        }
+        self.sweeper.counts.on_read(bytes, is_told);
         if let Some(client) = self.clients.attachments.client(session) {
             self.clients.shares.hold(client, bytes);
         }
@@ -74,6 +61,6 @@ impl Witness for Noting<'_> {
     }
 
     fn done(&mut self, results: Results) {
-        self.done.extend(self.sweeper.on_done(results));
+        self.done.extend(self.sweeper.counts.on_done(results));
     }
 }

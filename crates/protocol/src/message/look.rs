@@ -30,6 +30,9 @@ pub enum Want {
     /// Not keys, but the cards of the gateways that are connected: what each tells of itself. They
     /// come as the keys of a part. The first key of the range is the card of the one that asks.
     Gateways,
+    /// Not keys, but the steps of the client's own large delete at this revision. The look must be
+    /// linearizable. The answer is `Done`, or Busy while the keys are counted.
+    Steps,
 }
 
 /// A question about many keys.

@@ -128,7 +128,9 @@ payload!(
         | ToClient::Refused { .. }
         | ToClient::SnapshotChunk(_)
         | ToClient::NoSnapshot(_)
-        | ToClient::Recalled(_) | ToClient::Counting(_)
+        | ToClient::Recalled(_)
+        | ToClient::Counting(_)
+        | ToClient::Joining
         | ToClient::Formed { .. }
         | ToClient::Change { .. }
         | ToClient::Seen(_)

@@ -11,6 +11,8 @@ use synod_protocol::wire::CAP_CLIENT;
 const MESSAGE_BYTES: u64 = 128;
 const STEP_BYTES: u64 = 12;
 const RECORD_BYTES: u64 = 49;
+/// Most bytes of an answer for which nobody waits yet.
+const LATER_BYTES: u64 = 256 << 10;
 
 /// The size of a transaction's answer so far.
 pub(super) struct Answer {
@@ -24,6 +26,11 @@ impl Answer {
     /// `room_bytes` is 0 if nobody waits for it.
     pub(super) fn new(room_bytes: u64) -> Answer {
         Answer { bytes: MESSAGE_BYTES, most_bytes: room_bytes.min(CAP_CLIENT as u64), keys: 0 }
+    }
+
+    /// Nobody waits for it yet, but somebody may.
+    pub(super) fn make_for_later(&mut self) {
+        self.most_bytes = LATER_BYTES;
     }
 
     /// Whether it is still told.

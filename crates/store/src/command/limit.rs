@@ -3,6 +3,9 @@
 //! Engines know their size only roughly, and each differently. So the state counts the bytes
 //! itself, but only while there is a limit. Keys that were there before are counted in their order,
 //! a part with each Limit and each put: no command takes long, however many there are.
+//!
+//! Keys that wait for a sweep stay in the count until it reaches them. A put that doesn't fit
+//! sweeps on until it does, or until the count is exact. So no outcome depends on the pace (S7).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use synod_protocol::command::{Outcome, Refusal};
 use synod_protocol::message::{Keys, Total};
 
 use super::{State, kind};
+use crate::guard::Guard;
 use crate::storage::Storage;
 
 /// Keys, and bytes, that one Limit counts.
@@ -34,8 +38,15 @@ impl Count {
         Total { most_bytes: self.most_bytes, bytes: self.bytes, is_counted: self.next.is_none() }
     }
 
+    /// Takes the bytes of a removed key out of the count.
+    pub(crate) fn free(guard: &mut Arc<Guard>, bytes: u64) {
+        if let Some(count) = &mut Arc::make_mut(guard).count {
+            count.bytes = count.bytes.saturating_sub(bytes);
+        }
+    }
+
     /// Bytes that a key adds with a value of this length.
-    fn of(&self, key: &[u8], value_bytes: usize) -> u64 {
+    pub(crate) fn of(&self, key: &[u8], value_bytes: usize) -> u64 {
         if self.next.as_deref().is_none_or(|next| key < next) { (key.len() + value_bytes) as u64 } else { 0 }
     }
 }
@@ -46,6 +57,9 @@ impl<S: Storage> State<'_, S> {
         let known = known.unwrap_or(Count { most_bytes, bytes: 0, next: Some(Bytes::new()) });
         let count = (most_bytes > 0).then(|| self.count_on(Count { most_bytes, ..known }, PART));
         let goes_on = count.as_ref().is_some_and(|count| count.next.is_some());
+        if count.is_none() {
+            self.storage.forget_total();
+        }
         self.keep_count(count);
         if goes_on { Outcome::Renewed } else { Outcome::RightsChanged }
     }
@@ -75,8 +89,13 @@ impl<S: Storage> State<'_, S> {
             count.bytes = count.bytes.saturating_sub(before).saturating_add(count.of(key, value.len()));
             has_puts = true;
         }
-        if has_puts && count.bytes > count.most_bytes {
-            return Err(Refusal::FULL);
+        while has_puts && count.bytes > count.most_bytes {
+            if !self.storage.frees_bytes() {
+                return Err(Refusal::FULL);
+            }
+            let before = self.counted_bytes();
+            self.sweep().into_iter().for_each(|keys| self.witness.counted(keys));
+            count.bytes = count.bytes.saturating_sub(before - self.counted_bytes());
         }
         self.keep_count(Some(count));
         Ok(())
@@ -84,11 +103,13 @@ impl<S: Storage> State<'_, S> {
 
     /// A key was removed.
     pub(super) fn count_removed(&mut self, key: &[u8], value_bytes: usize) {
-        if self.guard.count.is_some()
-            && let Some(count) = &mut Arc::make_mut(self.guard).count
-        {
-            count.bytes = count.bytes.saturating_sub(count.of(key, value_bytes));
+        if let Some(bytes) = self.guard.count.as_ref().map(|count| count.of(key, value_bytes)) {
+            Count::free(self.guard, bytes);
         }
+    }
+
+    fn counted_bytes(&self) -> u64 {
+        self.guard.count.as_ref().map_or(0, |count| count.bytes)
     }
 
     /// Counts the next part of the keys.
@@ -107,9 +128,10 @@ impl<S: Storage> State<'_, S> {
         count
     }
 
-    /// S7: learners that count differently notice it at once.
+    /// S7: learners that count differently notice it at once. Only the change is the same for all.
     fn keep_count(&mut self, count: Option<Count>) {
-        self.hash.parts([&[kind::COUNT], &count.as_ref().map_or(0, |count| count.bytes).to_le_bytes()]);
+        let more_bytes = count.as_ref().map_or(0, |count| count.bytes.wrapping_sub(self.counted_bytes()));
+        self.hash.parts([&[kind::COUNT], &more_bytes.to_le_bytes()]);
         Arc::make_mut(self.guard).count = count;
     }
 }

@@ -11,13 +11,15 @@ use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Revision};
 
 use super::State;
-use crate::storage::Storage;
+use crate::storage::{READ_TOGETHER, Storage};
 
 /// Keys that are removed one by one, and the bytes of a range's values. Part of the second rules.
 const FIRST_KEYS: usize = 512;
 const FIRST_BYTES: usize = 4 << 20;
 /// Keys whose removal leaves a stretch that is worth skipping.
 const MANY: u64 = 100;
+/// Bytes that are swept in one go while a command waits. No outcome depends on it.
+const PART_BYTES: u64 = 64 << 10;
 
 impl<S: Storage> State<'_, S> {
     /// Removes the keys of a range. Returns how many there were, but for those that the witness
@@ -51,8 +53,9 @@ impl<S: Storage> State<'_, S> {
             first: next.clone(),
             end: Keys::one(keys.last().unwrap_or(next).clone()).end,
         });
-        for key in &first {
-            self.remove(key, revision);
+        for some in first.chunks(READ_TOGETHER) {
+            self.storage.expect(some.iter().map(|key| &key[..]));
+            some.iter().for_each(|key| _ = self.remove(key, revision));
         }
         if let Some(rest) = rest {
             self.remove_rest(rest, Some(lease), revision, None);
@@ -60,9 +63,8 @@ impl<S: Storage> State<'_, S> {
         !first.is_empty()
     }
 
-    /// Not under a limit of all bytes: the next put must know how many this has freed.
     fn may_sweep(&self) -> bool {
-        self.rules >= Rules::SECOND && self.guard.count.is_none()
+        self.rules >= Rules::SECOND
     }
 
     /// Returns how many keys were swept away here, for a witness that doesn't sweep.
@@ -73,13 +75,21 @@ impl<S: Storage> State<'_, S> {
         revision: Revision,
         step: Option<usize>,
     ) -> u64 {
-        let (is_later, mut count) = (self.witness.sweeps(&keys, step), 0);
-        self.storage.veil(keys, lease, revision, self.leases);
-        while !is_later && !self.storage.is_swept() {
-            let counted =
-                self.storage.sweep(FIRST_BYTES as u64, self.leases, &mut |change| self.witness.see(change));
-            count = counted.unwrap_or(count);
+        self.storage.veil(keys.clone(), lease, revision, self.leases, self.guard.count.clone());
+        if let Some(past) = self.witness.past() {
+            past.open_hole(keys);
+            self.witness.sweeps(revision, step);
+            return 0;
+        }
+        let mut count = 0;
+        while !self.storage.is_swept() {
+            count = self.sweep().unwrap_or(count);
         }
         count
+    }
+
+    /// Sweeps a part. Returns the number of a sweep's keys, once it has counted them.
+    pub(super) fn sweep(&mut self) -> Option<u64> {
+        self.storage.sweep(PART_BYTES, self.leases, self.guard, self.witness)
     }
 }

@@ -7,7 +7,9 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use synod_protocol::command::{Command, Operation, Outcome, Record, Refusal, Rules, check_lengths};
+use synod_protocol::command::{
+    Command, Operation, Outcome, Record, Refusal, Rules, SessionId, check_lengths,
+};
 use synod_protocol::message::{Found, Keys};
 use synod_protocol::txn::{Action, Condition, Done, Lists, Program};
 use synod_protocol::{LeaseId, wire};
@@ -30,7 +32,12 @@ enum Planned<'a> {
 
 impl<'a, S: Storage> State<'a, S> {
     /// Does a transaction. What its steps came to is told if the answer has room.
-    pub(super) fn txn(&mut self, body: &[u8], answer: &mut Answer) -> Result<(Outcome, Vec<Done>), Refusal> {
+    pub(super) fn txn(
+        &mut self,
+        session: SessionId,
+        body: &[u8],
+        answer: &mut Answer,
+    ) -> Result<(Outcome, Vec<Done>), Refusal> {
         self.check_no_restore()?;
         let program: Program<&[u8]> = wire::decode_command(body).map_err(|_| Refusal::Unsound)?;
         let lists = program.lists_under(self.rules).ok_or(Refusal::Unsound)?;
@@ -44,6 +51,12 @@ impl<'a, S: Storage> State<'a, S> {
             Planned::Put(key, value, _) => Some((*key, *value)),
             Planned::Delete(_) | Planned::Read(_) | Planned::Txn(_) => None,
         }))?;
+        // The caller of a large delete may come here later, and the past may be too short for it.
+        let may_be_large =
+            steps.iter().any(|step| matches!(step, Planned::Delete(keys) if keys.single().is_none()));
+        if may_be_large && self.witness.past().is_some() && !self.witness.awaits(session) {
+            answer.make_for_later();
+        }
         let revision = self.progress.revision.next();
         let mut done = Vec::new();
         let mut has_changed = false;

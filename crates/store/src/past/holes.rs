@@ -79,7 +79,7 @@ impl Holes {
 
 impl Past {
     /// More keys of this range go at the revision of the last change. They are noted later.
-    pub fn open_hole(&mut self, keys: Keys) {
+    pub(crate) fn open_hole(&mut self, keys: Keys) {
         self.close_page(0);
         let (from, forgotten) = (self.present(), self.kept_after());
         self.holes.stretches.retain(|stretch| stretch.revision > forgotten);
@@ -89,7 +89,7 @@ impl Past {
     }
 
     /// Notes the next key of the oldest hole.
-    pub fn fill_hole(&mut self, change: Change<'_>) {
+    pub(crate) fn fill_hole(&mut self, change: Change<'_>) {
         let hole = self.holes.open.front_mut().expect("each sweep has a hole");
         hole.filling.push(Entry::Change(change));
         if hole.filling.body.len() < self.page_bytes {
@@ -112,7 +112,7 @@ impl Past {
     }
 
     /// The oldest hole is filled.
-    pub fn close_hole(&mut self) {
+    pub(crate) fn close_hole(&mut self) {
         self.close_page(0);
         let Hole { from, mut filling, .. } = self.holes.open.pop_front().expect("each sweep has a hole");
         let unused = WIDTH - (filling.to.spot.1 - from.spot.1);

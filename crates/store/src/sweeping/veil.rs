@@ -96,13 +96,6 @@ impl<T: Snapshot> Snapshot for Veiled<T> {
         self.keys.get(key).filter(|record| shown(&self.veils, key, record.stamp))
     }
 
-    fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
-    where
-        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
-    {
-        self.slice(first, None, u64::MAX, visit);
-    }
-
     fn slice<V>(
         &self,
         first: Bound<&[u8]>,

@@ -2,14 +2,15 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use futures::stream;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use synod_gateway::api::etcdserverpb::request_op::Request;
 use synod_gateway::api::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchRequest,
-    WatchResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
+    TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
 use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
 use synod_gateway::etcd::Etcd;
@@ -146,4 +147,31 @@ async fn long_transactions_go_on_under_a_new_leader_while_a_learner_is_away() {
     daemons.kill(ProposerId(1));
     daemons.start(ProposerId(1));
     daemons.wait_for("the same rules", async |_| done()).await;
+}
+
+/// Learners sweep a key at a time, and their past is too short for these keys.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_delete_tells_its_count_after_all_learners_were_away_beyond_the_deadline() {
+    let mut daemons =
+        Daemons::prepare("gateway-count", (1, 1, 2), "[tuning]\nchunk_bytes = 400\nhistory_bytes = 1\n");
+    daemons.start_all();
+    daemons.form().await;
+    let gateway = Gateway::start_with(&daemons.file, &["--max-txn-ops", "2000"]);
+    let puts = Value::from_iter((0..1_500).map(|key| json!({"request_put": {"key": format!("k{key}")}})));
+    let fill = async |_: &Daemons| gateway.ask("kv/txn", json!({"success": puts}))["succeeded"].as_bool();
+    daemons.wait_for("the newest rules", fill).await;
+    let etcd = Etcd::connect(gateway.address()).await.unwrap();
+    let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let same = etcd.clone();
+    let delete = tokio::spawn(async move { same.ask("/etcdserverpb.KV/DeleteRange", all).await });
+    let is_gone = || gateway.ask("kv/range", json!({"key": "k0"}))["kvs"].is_null();
+    daemons.wait_for("the delete", async |_| is_gone().then_some(())).await;
+    // The delete's session hears of it before it hears of this put.
+    let _: PutResponse =
+        etcd.ask("/etcdserverpb.KV/Put", PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+    [1, 2].into_iter().for_each(|id| daemons.kill(LearnerId(id)));
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    daemons.start(LearnerId(2));
+    let done: DeleteRangeResponse = timeout(DEADLINE, delete).await.unwrap().unwrap().unwrap();
+    assert_eq!(done.deleted, 1_500);
 }

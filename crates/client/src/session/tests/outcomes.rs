@@ -341,6 +341,7 @@ fn a_transaction_whose_keys_are_being_counted_holds_up_no_other_call() {
     for is_counted in [true, false] {
         let mut bench = Bench::open();
         let (session, outcome) = (SESSION, Outcome::Txn { held: true, revision: Some(Revision(3)) });
+        bench.session.wait_for_counts(ms(if is_counted { 1_000 } else { 0 }));
         // More than the window holds.
         for sequence in 2..9 {
             bench.session.call(
@@ -356,14 +357,18 @@ fn a_transaction_whose_keys_are_being_counted_holds_up_no_other_call() {
             );
             assert_eq!(bench.ended().len(), usize::from(sequence > 2));
         }
+        bench.session.on_link_down(bench.home(), "killed".into(), bench.now);
+        bench.sent.clear();
+        bench.step();
+        assert!(
+            matches!(bench.sent.last(), Some((to, Message::Learner(ToLearner::Look(_)))) if *to == bench.home())
+        );
+        bench.pass(ms(5_000));
         if is_counted {
             bench.tell(
                 bench.home(),
                 ToClient::Done { session, sequence: 2, revision: Revision(3), steps: Vec::new() },
             );
-        } else {
-            bench.now += ms(5_000);
-            bench.step();
         }
         let ended = bench.ended();
         let [(2, Ok(At { value: Told::Committed(told), .. }))] = &ended[..] else { panic!("{ended:?}") };

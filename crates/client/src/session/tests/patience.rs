@@ -114,3 +114,15 @@ fn a_quiet_watch_moves_on_also_in_a_restored_cluster_with_lower_revisions() {
         assert!(bench.sent.iter().any(|(_, message)| goes_on(message)), "{:?}", bench.sent);
     }
 }
+
+#[test]
+fn a_learner_that_joins_is_soon_left_and_the_next_has_its_whole_time() {
+    let mut bench = Bench::open();
+    let joining = bench.home();
+    bench.get(1);
+    bench.tell(joining, ToClient::Joining);
+    bench.pass(ms(20));
+    bench.tell(joining, ToClient::Joining);
+    bench.pass(ms(200));
+    assert_eq!(bench.hung_up, [joining]);
+}

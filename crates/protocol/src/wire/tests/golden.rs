@@ -80,6 +80,7 @@ fn kind(message: &Message) -> &'static str {
             ToClient::Seen(_) => "seen",
             ToClient::Recalled(_) => "recalled",
             ToClient::Counting(_) => "counting",
+            ToClient::Joining => "joining",
             ToClient::Done { .. } => "done",
             ToClient::Change { .. } => "changed",
             ToClient::Status { .. } => "status",
@@ -88,7 +89,7 @@ fn kind(message: &Message) -> &'static str {
 }
 
 /// Kinds of message.
-const KINDS: usize = 9 + 11 + 19 + 14;
+const KINDS: usize = 9 + 11 + 19 + 15;
 
 fn messages() -> Vec<Message> {
     let all = [

@@ -298,6 +298,7 @@ pub(super) fn to_clients() -> Vec<ToClient> {
     let steps = vec![Done::Put, Done::Deleted(2), Done::Read(Vec::new()), Done::Txn(true)];
     all.push(ToClient::Done { session: session(), sequence: 5, revision: Revision(6), steps });
     let outcome = crate::command::Outcome::Txn { held: true, revision: Some(Revision(6)) };
+    all.push(ToClient::Joining);
     all.push(ToClient::Counting(Reply { session: session(), sequence: 5, slot: Slot(7), outcome }));
     all.extend(sights().into_iter().map(|sight| ToClient::Seen(Shown { id: 4, slot: Slot(9), sight })));
     all.extend(statuses().into_iter().map(|status| ToClient::Status { request: 1, status }));
