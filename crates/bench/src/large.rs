@@ -5,6 +5,8 @@
 //! root. First each kind of call is measured, and a watch. Then a few callers put without end, and
 //! tell what they notice of a backup, large commands, restarts and a join.
 
+mod syncs;
+
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
@@ -23,6 +25,7 @@ use crate::process::Part;
 use crate::shape::{Calls, Case, Engine};
 use crate::steady::Steady;
 use crate::synod::Synod;
+use syncs::Syncs;
 
 /// Pause between two questions to a learner, and between two sweeps of the kernel's cache.
 const POLL: Duration = Duration::from_millis(100);
@@ -31,6 +34,8 @@ const BYSTANDERS: usize = 8;
 /// Keys that one delete removes, and keys of one lease, at most.
 const DELETED: usize = 542_000;
 const LEASED: usize = 100_000;
+/// Memory that a learner gets however little data there is.
+const LEAST_BYTES: u64 = 200_000_000;
 
 /// Runs the measurement in a new cluster with its data in `folder`, and prints the results.
 ///
@@ -38,10 +43,7 @@ const LEASED: usize = 100_000;
 /// If a call or a step fails, or a learner takes too much memory.
 pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, folder: &Path) -> Result<()> {
     ensure!(case.shape.learners > 1, "a learner joins from another one: use at least --learners 2");
-    ensure!(
-        most_bytes(&case) >= 200_000_000 && case.keys >= 100_000,
-        "too little data: try --keys 3000000 --value-bytes 1000"
-    );
+    ensure!(case.keys >= 100_000, "too little data: try --keys 3000000 --value-bytes 1000");
     case.shape.engine = Engine::Disk;
     let most_bytes = most_bytes(&case);
     let (cache, buffer) = (most_bytes / 5, (most_bytes / 40).max(1 << 20));
@@ -78,7 +80,7 @@ pub async fn run(mut case: Case, window: Duration, bin_dir: &Path, folder: &Path
 }
 
 fn most_bytes(case: &Case) -> u64 {
-    (case.keys * (case.value_bytes + 16) / 10) as u64
+    LEAST_BYTES.max((case.keys * (case.value_bytes + 16) / 10) as u64)
 }
 
 /// A learner that asks for more memory ends, and so the run fails.
@@ -123,23 +125,21 @@ async fn remove(
     numbers: std::ops::Range<usize>,
     others: &Steady,
     window: Duration,
+    folder: &Path,
 ) -> Result<()> {
     let keys = Keys::range(load::key(numbers.start), load::key(numbers.end));
+    client.wait_for_counts(Duration::MAX);
     let delete = async {
         let done = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value;
-        match done.seen {
-            Some(seen) => {
-                ensure!(seen.steps == [Done::Deleted(numbers.len() as u64)], "a wrong number: {seen:?}")
-            }
-            None => println!("the client has left its learner, so it isn't told the number of keys"),
-        }
+        let steps = done.seen.map(|seen| seen.steps);
+        ensure!(steps == Some(vec![Done::Deleted(numbers.len() as u64)]), "a wrong number: {steps:?}");
         // It is over when a watch hears of the last key.
         let before = Revision(done.revision.context("nothing was deleted")?.0 - 1);
         Ok(client.watch(Keys::one(load::key(numbers.end - 1))).after(before).next().await?)
     };
-    noticed(&format!("delete {}", numbers.len()), others, delete).await?;
-    noticed("list of those", others, async { Ok(client.list(keys).limit(1).next().await?) }).await?;
-    noticed("afterwards", others, others.rate(2 * window)).await?;
+    noticed(&format!("delete {}", numbers.len()), others, folder, delete).await?;
+    noticed("list of those", others, folder, async { Ok(client.list(keys).limit(1).next().await?) }).await?;
+    noticed("afterwards", others, folder, others.rate(2 * window)).await?;
     let lease = client.grant(Duration::from_secs(3_600)).await?;
     let leased: Vec<_> = numbers.take(LEASED).collect();
     for some in leased.chunks(250) {
@@ -154,7 +154,7 @@ async fn remove(
         client.revoke(lease).await?;
         others.rate(window).await
     };
-    noticed(&format!("revoke {}", leased.len()), others, revoke).await
+    noticed(&format!("revoke {}", leased.len()), others, folder, revoke).await
 }
 
 /// Does what operators do, while others put.
@@ -179,25 +179,27 @@ async fn disturb(
         &[Service::Synod(client.clone())],
         &Case { in_flight: BYSTANDERS, keys: first, ..case },
     );
-    noticed("nothing", others, others.rate(window)).await?;
+    noticed("nothing", others, folder, others.rate(window)).await?;
     let backup = folder.join("backup");
-    noticed("backup", others, command(&["backup", &backup.to_string_lossy()])).await?;
+    noticed("backup", others, folder, command(&["backup", &backup.to_string_lossy()])).await?;
     println!("{}", room(synod, folder));
-    remove(&client, first..case.keys, others, window).await?;
+    remove(&client, first..case.keys, others, window, folder).await?;
     println!("{}", room(synod, folder));
-    noticed("restart l1", others, restart(synod, 1, None, &case)).await?;
-    noticed("restart l2", others, restart(synod, 2, None, &case)).await?;
+    noticed("restart l1", others, folder, restart(synod, 1, None, &case)).await?;
+    noticed("restart l2", others, folder, restart(synod, 2, None, &case)).await?;
     let old = Revision(case.keys as u64 * 3 / 4);
     let watch = async { Ok(client.watch(Keys::all()).after(old).next().await?) };
-    noticed("old change", others, watch).await?;
-    noticed("join", others, restart(synod, 2, Some(folder), &case)).await?;
+    noticed("old change", others, folder, watch).await?;
+    noticed("join", others, folder, restart(synod, 2, Some(folder), &case)).await?;
     println!("{}", room(synod, folder));
     others.all_succeeded()
 }
 
 /// Kills a learner, and waits until it is level again. With `lost_in`, its directory is lost.
 async fn restart(synod: &mut Synod, id: u16, lost_in: Option<&Path>, case: &Case) -> Result<()> {
-    synod.stop(Part::Learner, id.into())?;
+    // The others run on this thread: it must not wait for the process to end.
+    let killed = synod.processes.extract_if(.., |it| (it.part, it.id) == (Part::Learner, id.into())).next();
+    tokio::task::spawn_blocking(|| drop(killed)).await?;
     if let Some(folder) = lost_in {
         // Removing it would keep the disk busy.
         std::fs::rename(folder.join(format!("l{id}")), folder.join("lost"))?;
@@ -211,14 +213,23 @@ async fn restart(synod: &mut Synod, id: u16, lost_in: Option<&Path>, case: &Case
 }
 
 /// Prints how long `work` takes, and what the others notice of it.
-async fn noticed<T>(name: &str, others: &Steady, work: impl Future<Output = Result<T>>) -> Result<()> {
+async fn noticed<T>(
+    name: &str,
+    others: &Steady,
+    folder: &Path,
+    work: impl Future<Output = Result<T>>,
+) -> Result<()> {
     let (begun, before) = (Instant::now(), others.answered());
+    let syncs = Syncs::start(folder);
     others.mark();
     work.await?;
     let took = begun.elapsed();
     let rate = (others.answered() - before) as f64 / took.as_secs_f64();
     let pause = others.longest_gap(Duration::ZERO).await?.as_millis();
-    println!("{name:<14} {took:>7.1?}; others put {rate:.0} a second, longest pause {pause} ms");
+    let sync = syncs.longest()?.as_millis();
+    println!(
+        "{name:<14} {took:>7.1?}; others put {rate:.0} a second, longest pause {pause} ms, plain sync {sync} ms"
+    );
     Ok(())
 }
 
