@@ -3,7 +3,7 @@
 use std::cell::Cell as ThreadCell;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::rc::Rc;
 
 use synod_protocol::message::{Message, Subscribe, ToAcceptor, ToLearner, ToProposer, Wants};
 use synod_protocol::{Ballot, NodeId, ProposerId, Slot};
@@ -31,7 +31,7 @@ pub(crate) fn is_expected() -> bool {
 }
 
 impl Synod {
-    pub(crate) fn step(&self, place: u8, cell: u32, event: Event) -> Option<Arc<Step>> {
+    pub(crate) fn step(&self, place: u8, cell: u32, event: Event) -> Option<Rc<Step>> {
         self.steps.of((cell, event), |_| {
             if let Event::Run(number) = event {
                 return self.run(place, cell, &self.runs.get(number));
@@ -48,15 +48,15 @@ impl Synod {
                 Some(outcome)
             })?;
             let step = self.number(place, &before, outcome)?;
-            if !self.starts.read().unwrap().contains(&step.cell) {
-                self.origins.write().unwrap().entry(step.cell).or_insert((place, cell, event));
+            if !self.starts.borrow().contains(&step.cell) {
+                self.origins.borrow_mut().entry(step.cell).or_insert((place, cell, event));
             }
             Some(step)
         })
     }
 
     /// Handles several events of one node as one step.
-    fn run(&self, place: u8, cell: u32, events: &[Event]) -> Option<Arc<Step>> {
+    fn run(&self, place: u8, cell: u32, events: &[Event]) -> Option<Rc<Step>> {
         let mut whole = Step { cell, ..Step::default() };
         let mut facts = Vec::new();
         for event in events {
@@ -69,11 +69,11 @@ impl Synod {
             whole.written |= step.written;
         }
         whole.facts = self.facts.number(facts);
-        Some(Arc::new(whole))
+        Some(Rc::new(whole))
     }
 
     /// Replaces an outcome by numbers; `None` if nothing follows, or it exceeds the bounds.
-    fn number(&self, place: u8, before: &Cell, outcome: Outcome) -> Option<Arc<Step>> {
+    fn number(&self, place: u8, before: &Cell, outcome: Outcome) -> Option<Rc<Step>> {
         let Outcome { cell, mut sends, mut facts, witnesses, failure } = outcome;
         if self.config.reports {
             let synced = sends.iter().filter_map(|(_, message)| match message {
@@ -110,7 +110,7 @@ impl Synod {
         let sends = sends.into_iter().flat_map(|(to, message)| self.sent(from, to, message)).collect();
         let failure = failure.map_or(0, |failure| self.failures.number(failure) + 1);
         let (cell, facts) = (self.cells.number(cell), self.facts.number(facts));
-        Some(Arc::new(Step { cell, sends, facts, failure, witnesses, written }))
+        Some(Rc::new(Step { cell, sends, facts, failure, witnesses, written }))
     }
 
     /// Where a message arrives. Messages for nobody here are dropped, and so are probes
@@ -192,7 +192,7 @@ impl Synod {
     }
 
     /// Every event that can happen to a node and would change something.
-    pub(crate) fn events(&self, place: u8, node: Node) -> Arc<[Event]> {
+    pub(crate) fn events(&self, place: u8, node: Node) -> Rc<[Event]> {
         self.events.of((node.cell, node.inbox), |_| {
             if self.config.ordered {
                 self.in_order(place, node)
@@ -302,7 +302,7 @@ impl Synod {
             }
             at += 1;
         }
-        let mut runs: Vec<(Vec<Event>, Arc<Step>)> = Vec::new();
+        let mut runs: Vec<(Vec<Event>, Rc<Step>)> = Vec::new();
         for (set, cell) in hidden {
             for event in events {
                 let Some(step) = self.step(place, cell, *event) else { continue };
@@ -310,7 +310,7 @@ impl Synod {
                     continue;
                 }
                 let run: Vec<Event> = set.iter().copied().chain([*event]).collect();
-                let fewer = |(other, shown): &(Vec<Event>, Arc<Step>)| {
+                let fewer = |(other, shown): &(Vec<Event>, Rc<Step>)| {
                     other.len() < run.len()
                         && other.iter().all(|member| run.contains(member))
                         && (shown.sends == step.sends && shown.facts == step.facts)

@@ -1,11 +1,11 @@
 //! Runs an exploration to its end and says what it found.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher;
 use std::time::Instant;
 
-use stateright::{Checker, HasDiscoveries, Model};
-
-use crate::model::{Action, State};
+use crate::intern::Mixing;
+use crate::model::Action;
 use crate::step::{Event, Rule, Witness};
 use crate::tables::Synod;
 use crate::world::{Config, Envelope, Shown};
@@ -23,44 +23,52 @@ pub(crate) struct Found {
     pub(crate) collected: HashSet<Shown>,
 }
 
-/// Explores every state that `config` allows, on `threads` threads. It stops early only at a broken
-/// rule. Nothing else limits it, so if no rule is broken, every state was seen.
-pub(crate) fn explore(name: &str, config: Config, threads: usize) -> Found {
+/// Explores every state that `config` allows. It stops early only at a broken rule. Nothing else
+/// limits it, so if no rule is broken, every state was seen.
+///
+/// A world has one thread, so its tables need no locks: worlds run side by side instead. States are
+/// told apart by a hash of 64 bits.
+pub(crate) fn explore(name: &str, config: Config) -> Found {
     silence_expected_panics();
-    let began = Instant::now();
-    let breadth_first = config.breadth_first;
-    let checker = Synod::new(config).checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
-    if breadth_first {
-        report(name, &checker.spawn_bfs().join(), began)
-    } else {
-        report(name, &checker.spawn_dfs().join(), began)
+    let (began, model, mixing) = (Instant::now(), Synod::new(config), Mixing::default());
+    let first = model.first_state();
+    let mut seen: HashSet<u64, Mixing> = [mixing.hash_one(first)].into_iter().collect();
+    // For each state, by its number: from which one it was reached, and how.
+    let mut origins: Vec<Option<(u32, Action)>> = vec![None];
+    let (mut waiting, mut actions, mut reached, mut broken) =
+        (VecDeque::from([(0, first)]), Vec::new(), Vec::new(), None);
+    let take = if model.config.breadth_first { VecDeque::pop_front } else { VecDeque::pop_back };
+    while let Some((number, state)) = take(&mut waiting) {
+        if let Some(failure) = model.failure(&state) {
+            broken = Some((
+                failure.rule,
+                format!("{:?}: {}\n{}", failure.rule, failure.text, tell(&model, &origins, number)),
+            ));
+            break;
+        }
+        if model.config.collect {
+            model.collect(&state);
+        }
+        model.actions(&state, &mut actions);
+        reached
+            .extend(actions.drain(..).filter_map(|action| Some((action, model.next_state(&state, action)?))));
+        // In a loop of their own, these lookups wait for the memory together.
+        for (action, next) in reached.drain(..) {
+            if seen.insert(mixing.hash_one(next)) {
+                waiting.push_back((u32::try_from(origins.len()).unwrap(), next));
+                origins.push(Some((number, action)));
+            }
+        }
     }
-}
-
-fn report(name: &str, checker: &impl Checker<Synod>, began: Instant) -> Found {
-    let model = checker.model();
-    println!(
-        "{name}: {} states in {} steps, at most {} deep, {:.1} s; {}",
-        checker.unique_state_count(),
-        checker.state_count(),
-        checker.max_depth(),
-        began.elapsed().as_secs_f64(),
-        model.sizes()
-    );
-    let path = checker.discoveries().into_values().min_by_key(|path| path.clone().into_actions().len());
-    let broken = path.map(|path| {
-        let failure = model.failure(path.last_state()).expect("a discovery is a failure");
-        (failure.rule, format!("{:?}: {}\n{}", failure.rule, failure.text, tell(model, path.into_vec())))
-    });
-    assert!(broken.is_some() || checker.is_done(), "{name} stopped before its end");
-    let collected = std::mem::take(&mut *model.collected.lock().unwrap());
-    Found { states: checker.unique_state_count(), broken, witnesses: model.witnesses(), collected }
+    println!("{name}: {} states, {:.1} s; {}", seen.len(), began.elapsed().as_secs_f64(), model.sizes());
+    Found { states: seen.len(), broken, witnesses: model.witnesses(), collected: model.collected.take() }
 }
 
 /// The steps that led to a state, one per line.
-fn tell(model: &Synod, path: Vec<(State, Option<Action>)>) -> String {
-    let actions = path.into_iter().filter_map(|(_, action)| action);
-    actions.map(|action| tell_event(model, action.place, action.event)).collect()
+fn tell(model: &Synod, origins: &[Option<(u32, Action)>], last: u32) -> String {
+    let back =
+        Vec::from_iter(std::iter::successors(origins[last as usize], |(from, _)| origins[*from as usize]));
+    back.iter().rev().map(|(_, action)| tell_event(model, action.place, action.event)).collect()
 }
 
 fn tell_event(model: &Synod, place: u8, event: Event) -> String {
@@ -102,8 +110,7 @@ fn silence_expected_panics() {
     ONCE.call_once(|| {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let checker = std::thread::current().name().is_some_and(|name| name.starts_with("checker-"));
-            if !checker || !crate::events::is_expected() {
+            if !crate::events::is_expected() {
                 usual(panic);
             }
         }));

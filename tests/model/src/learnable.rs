@@ -1,7 +1,7 @@
 //! I8: every chosen value can be learned from any Phase-1 quorum, whatever happened to the others.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::rc::Rc;
 
 use synod_acceptor::Durable;
 use synod_proposer::safe_value::{Report, inherit};
@@ -17,28 +17,36 @@ use crate::world::{NODES, tell_value};
 pub(crate) type Learnable = (BTreeMap<Slot, Value>, Slot);
 
 impl Synod {
+    /// The number of a failure, from 1, if a chosen value can't be learned; otherwise 0.
+    pub(crate) fn loss(&self, state: &State) -> u32 {
+        if !self.config.checks_learnable {
+            return 0;
+        }
+        let mut disks = [u32::MAX; NODES];
+        for (disk, node) in disks.iter_mut().zip(&state.nodes[..self.config.nodes()]) {
+            *disk = self.disk_of.of(node.cell, |cell| match &*self.cells.get(*cell) {
+                Cell::Acceptor(acceptor) => self.disks.number(acceptor.durable.clone()),
+                Cell::Proposer(_) | Cell::Learner(_) => u32::MAX,
+            });
+        }
+        self.losses.of((disks, state.history), |_| {
+            self.unlearnable(&disks, state.history).map_or(0, |lost| self.failures.number(lost) + 1)
+        })
+    }
+
     /// Works out, for each Phase-1 quorum, what a new leader would learn from it, with the leader's
     /// own code. Returns a failure if a chosen value is missing.
-    pub(crate) fn unlearnable(&self, state: &State) -> Option<Failure> {
-        if !self.config.checks_learnable {
-            return None;
-        }
-        let history = self.histories.get(state.history);
+    fn unlearnable(&self, all: &[u32; NODES], history: u32) -> Option<Failure> {
+        let history = self.histories.get(history);
         for quorum in &self.quorums {
             let mut disks = [u32::MAX; NODES];
-            for place in quorum {
-                let cell = state.nodes[usize::from(*place)].cell;
-                disks[usize::from(*place)] = self.disk_of.of(cell, |cell| {
-                    let Cell::Acceptor(acceptor) = &*self.cells.get(*cell) else {
-                        unreachable!("an acceptor")
-                    };
-                    self.disks.number(acceptor.durable.clone())
-                });
+            for place in quorum.iter().copied().map(usize::from) {
+                disks[place] = all[place];
             }
             let learnable = self.learnable.of(disks, |disks| {
                 let disks = disks.iter().filter(|disk| **disk != u32::MAX);
                 let disks: Vec<_> = disks.map(|disk| self.disks.get(*disk)).collect();
-                self.is_counted(&disks).then(|| Arc::new(learnable(disks)))
+                self.is_counted(&disks).then(|| Rc::new(learnable(disks)))
             });
             let Some(learnable) = learnable else { continue };
             let (learnable, floor) = &*learnable;
@@ -55,7 +63,7 @@ impl Synod {
     }
 
     /// Whether these acceptors are a Phase-1 quorum of all members that they know of (M5).
-    fn is_counted(&self, disks: &[Arc<Durable>]) -> bool {
+    fn is_counted(&self, disks: &[Rc<Durable>]) -> bool {
         if self.config.heirs.is_empty() {
             return true;
         }
@@ -63,7 +71,7 @@ impl Synod {
         for disk in disks {
             rosters.learn(&disk.head().rosters);
         }
-        let voter = |disk: &Arc<Durable>| Some((disk.head().acceptor, disk.head().formation.disk()?));
+        let voter = |disk: &Rc<Durable>| Some((disk.head().acceptor, disk.head().formation.disk()?));
         let voters: Vec<Voter> = disks.iter().filter_map(voter).collect();
         rosters.is_phase1(&voters)
     }
@@ -71,7 +79,7 @@ impl Synod {
 
 /// What a new leader learns from these acceptors: values fetched from held prefixes, and values
 /// that it must propose. Also the floor: learners have everything below it.
-fn learnable(disks: Vec<Arc<Durable>>) -> Learnable {
+fn learnable(disks: Vec<Rc<Durable>>) -> Learnable {
     let reports: Vec<_> = disks
         .iter()
         .map(|disk| Report {

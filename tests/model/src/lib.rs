@@ -1,7 +1,7 @@
 //! The exhaustive model: runs Synod's own role structs in small worlds, and visits every state of
 //! these worlds (I1-I6, I8, I13).
 //!
-//! stateright's `Model` runs the `Acceptor`, `Proposer` and `Learner` that ship, through `Role` and
+//! The model runs the `Acceptor`, `Proposer` and `Learner` that ship, through `Role` and
 //! `Effects::release` ([`acceptor`], [`proposer`], [`learner`]). Messages are lost, repeated and
 //! reordered. Timers fire at any moment. An acceptor's disk has durable and pending records, and a
 //! crash keeps any prefix of the pending ones. A ghost ([`history`]) remembers what was ever voted

@@ -1,15 +1,11 @@
-//! The world as stateright explores it: the nodes, all messages ever sent, the ghost, and how often
+//! The world as it is explored: the nodes, all messages ever sent, the ghost, and how often
 //! each limited event has happened.
 //!
 //! The network is a set of messages for each node, which only grows. So a message can be delivered
 //! again (repeated) or never (lost), and in any order. In `ordered` worlds it is a queue from each
 //! node to each other one, as a connection is.
 
-use std::sync::atomic::Ordering;
-
-use stateright::{Model, Property};
-
-use crate::step::{Event, Rule};
+use crate::step::Event;
 use crate::tables::Synod;
 use crate::world::{NODES, Start};
 
@@ -76,12 +72,14 @@ impl Synod {
 
     /// Removes a message from a queue, and those before it.
     pub(crate) fn forget_upto(&self, node: &mut Node, last: u32) {
-        let mut inbox = (*self.inboxes.get(node.inbox)).clone();
-        let from = |number: u32| self.envelopes.get(number).from;
-        let end = inbox.iter().position(|number| *number == last).expect("it was sent") + 1;
-        let begin = inbox.iter().position(|number| from(*number) == from(last)).expect("it was sent");
-        inbox.drain(begin..end);
-        node.inbox = self.inboxes.number(inbox);
+        node.inbox = self.departures.of((node.inbox, last), |_| {
+            let mut inbox = (*self.inboxes.get(node.inbox)).clone();
+            let from = |number: u32| self.envelopes.get(number).from;
+            let end = inbox.iter().position(|number| *number == last).expect("it was sent") + 1;
+            let begin = inbox.iter().position(|number| from(*number) == from(last)).expect("it was sent");
+            inbox.drain(begin..end);
+            self.inboxes.number(inbox)
+        });
     }
 
     /// Counts an event that is limited for the whole world. False if the limit is reached.
@@ -132,39 +130,25 @@ impl Synod {
         });
         next.history = history;
         next.failure = if step.failure == 0 { failure } else { step.failure };
-        if next.failure == 0
-            && (step.written || history != state.history)
-            && let Some(lost) = self.unlearnable(&next)
-        {
-            next.failure = self.failures.number(lost) + 1;
+        if next.failure == 0 && (step.written || history != state.history) {
+            next.failure = self.loss(&next);
         }
-        let witnesses = witnesses | step.witnesses;
-        if witnesses & !self.witnesses() != 0 {
-            self.witnesses.fetch_or(witnesses, Ordering::Relaxed);
-        }
+        self.witnesses.set(self.witnesses() | witnesses | step.witnesses);
         (next != *state).then_some(next)
     }
-}
 
-impl Model for Synod {
-    type State = State;
-    type Action = Action;
-
-    fn init_states(&self) -> Vec<State> {
-        vec![match self.config.start {
+    pub(crate) fn first_state(&self) -> State {
+        match self.config.start {
             Start::Fresh => self.fresh(),
             Start::Led => self.led(),
             Start::Counting => self.counting(),
             Start::Filled => self.filled(),
             Start::Succeeded => self.succeeded(),
             Start::Overruled => self.overruled(),
-        }]
+        }
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.failure != 0 {
-            return;
-        }
+    pub(crate) fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if let Some(action) = self.urgent(state) {
             return actions.push(action);
         }
@@ -181,7 +165,7 @@ impl Model for Synod {
         }
     }
 
-    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+    pub(crate) fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = self.next_plainly(state, action)?;
         if next.failure == 0 {
             if self.config.forget {
@@ -192,26 +176,5 @@ impl Model for Synod {
             }
         }
         (next != *state).then_some(next)
-    }
-
-    fn properties(&self) -> Vec<Property<Self>> {
-        fn holds<const RULE: usize>(model: &Synod, state: &State) -> bool {
-            if RULE == 0 && model.config.collect {
-                model.collect(state);
-            }
-            model.failure(state).is_none_or(|failure| failure.rule != Rule::ALL[RULE])
-        }
-        vec![
-            Property::always("I1", holds::<0>),
-            Property::always("I2", holds::<1>),
-            Property::always("I3", holds::<2>),
-            Property::always("I4", holds::<3>),
-            Property::always("I5", holds::<4>),
-            Property::always("I6", holds::<5>),
-            Property::always("I8", holds::<6>),
-            Property::always("I11", holds::<7>),
-            Property::always("I13", holds::<8>),
-            Property::always("no panic", holds::<9>),
-        ]
     }
 }

@@ -43,8 +43,7 @@ fn world(name: &str) -> Config {
 #[test]
 fn no_state_breaks_a_rule() {
     let name = std::env::var("SYNOD_SEARCH_WORLD").unwrap_or_else(|_| "overruled".into());
-    // Use one thread, so that the number of states is the same each time.
-    let found = explore(&name, Config { breadth_first: true, ..world(&name) }, 1);
+    let found = explore(&name, Config { breadth_first: true, ..world(&name) });
     if let Some((_, story)) = &found.broken {
         panic!("{name} breaks a rule after {} states: {story}", found.states);
     }

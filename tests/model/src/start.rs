@@ -34,7 +34,7 @@ impl Synod {
             };
             state.nodes[place] = Node { cell: self.cells.number(cell), inbox: none };
         }
-        *self.starts.write().unwrap() =
+        *self.starts.borrow_mut() =
             state.nodes.iter().take(self.config.nodes()).map(|node| node.cell).collect();
         for (place, to, message) in sends {
             for (to, number) in self.sent(self.config.node(place), to, message) {

@@ -72,21 +72,6 @@ pub(crate) enum Rule {
     Panic,
 }
 
-impl Rule {
-    pub(crate) const ALL: [Rule; 10] = [
-        Rule::I1,
-        Rule::I2,
-        Rule::I3,
-        Rule::I4,
-        Rule::I5,
-        Rule::I6,
-        Rule::I8,
-        Rule::I11,
-        Rule::I13,
-        Rule::Panic,
-    ];
-}
-
 /// A broken rule, and how it was broken.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Failure {

@@ -6,7 +6,7 @@
 //! cell. That would reveal a role that prefers an acceptor. Some configurations have such a role
 //! (healing takes the first holder that it finds); there this reduction is off.
 
-use std::sync::Arc;
+use std::rc::Rc;
 
 use synod_protocol::{AcceptorId, NodeId};
 
@@ -17,9 +17,6 @@ use crate::world::{Config, Envelope, NODES};
 
 /// A renaming of acceptors, by place.
 pub(crate) type Renaming = [u8; NODES];
-
-/// The number of renamings of four acceptors, the most that any configuration has.
-const MOST: usize = 24;
 
 /// All renamings of the acceptors. The first one changes nothing.
 pub(crate) fn renamings(config: &Config) -> Vec<Renaming> {
@@ -46,20 +43,20 @@ fn inverse(renaming: &Renaming) -> Renaming {
 impl Synod {
     /// Of all states that differ from this one only by the acceptors' names, the least.
     pub(crate) fn representative(&self, state: &State) -> State {
-        let mut all = [*state; MOST];
-        let all = &mut all[..self.renamings.len()];
+        let mut all = self.renamed.borrow_mut();
+        all.clear();
+        let histories = self.history_images.of(state.history, |history| self.images_of_history(*history));
+        all.extend(histories.iter().map(|history| State { history: *history, ..*state }));
         for (place, node) in state.nodes.iter().enumerate().take(self.config.nodes()) {
             let images = self.node_images.of((node.cell, node.inbox), |_| self.images_of_node(*node));
             for ((renamed, image), renaming) in all.iter_mut().zip(images.iter()).zip(&self.renamings) {
                 renamed.nodes[usize::from(renaming[place])] = *image;
             }
         }
-        let histories = self.history_images.of(state.history, |history| self.images_of_history(*history));
-        all.iter_mut().zip(histories.iter()).for_each(|(renamed, history)| renamed.history = *history);
         *all.iter().min().expect("there is the identity")
     }
 
-    fn images_of_node(&self, node: Node) -> Arc<[Node]> {
+    fn images_of_node(&self, node: Node) -> Rc<[Node]> {
         let image = |number| Node {
             cell: self.cell_image(node.cell, number),
             inbox: self.inbox_image(node.inbox, number),
@@ -67,7 +64,7 @@ impl Synod {
         (0u8..).take(self.renamings.len()).map(image).collect()
     }
 
-    fn images_of_history(&self, history: u32) -> Arc<[u32]> {
+    fn images_of_history(&self, history: u32) -> Rc<[u32]> {
         let history = self.histories.get(history);
         let image = |renaming| self.histories.number((*history).clone().renamed(renaming));
         self.renamings.iter().map(image).collect()
@@ -91,12 +88,12 @@ impl Synod {
     fn cell_image_unchecked(&self, cell: u32, renaming: u8) -> u32 {
         self.cell_images.of((cell, renaming), |_| {
             let names = &self.renamings[usize::from(renaming)];
-            let origin = self.origins.read().unwrap().get(&cell).copied();
+            let origin = self.origins.borrow().get(&cell).copied();
             match origin {
                 None => {
-                    let place = self.starts.read().unwrap().iter().position(|start| *start == cell);
+                    let place = self.starts.borrow().iter().position(|start| *start == cell);
                     let place = place.expect("a cell without an origin is one of the start");
-                    self.starts.read().unwrap()[usize::from(names[place])]
+                    self.starts.borrow()[usize::from(names[place])]
                 }
                 Some((place, parent, event)) => {
                     let parent = self.cell_image_unchecked(parent, renaming);

@@ -1,8 +1,8 @@
 //! Everything worked out so far for a configuration.
 
+use std::cell::{self, RefCell};
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::rc::Rc;
 
 use synod_acceptor::Durable;
 use synod_protocol::Ballot;
@@ -29,7 +29,6 @@ pub(crate) struct Step {
 }
 
 /// A configuration with everything worked out for it so far.
-#[derive(Debug)]
 pub(crate) struct Synod {
     pub(crate) config: Config,
     pub(crate) cells: Interner<Cell>,
@@ -42,29 +41,33 @@ pub(crate) struct Synod {
     pub(crate) runs: Interner<Vec<Event>>,
     /// For each cell that isn't in a start state: the place, the cell and the event that first led
     /// to it.
-    pub(crate) origins: RwLock<HashMap<u32, (u8, u32, Event)>>,
+    pub(crate) origins: RefCell<HashMap<u32, (u8, u32, Event)>>,
     /// The cells of the start states.
-    pub(crate) starts: RwLock<Vec<u32>>,
+    pub(crate) starts: RefCell<Vec<u32>>,
     pub(crate) renamings: Vec<Renaming>,
+    /// Room for one state under each renaming.
+    pub(crate) renamed: RefCell<Vec<State>>,
     pub(crate) ballots: Interner<Ballot>,
     pub(crate) unrefused: Memo<(u32, u32), (u32, u8)>,
     pub(crate) settled: Memo<(u32, u32, Promises), Node>,
     pub(crate) pruned: Memo<(u32, Promises), u32>,
-    pub(crate) node_images: Memo<(u32, u32), Arc<[Node]>>,
+    pub(crate) node_images: Memo<(u32, u32), Rc<[Node]>>,
     pub(crate) cell_images: Memo<(u32, u8), u32>,
-    pub(crate) history_images: Memo<u32, Arc<[u32]>>,
-    pub(crate) steps: Memo<(u32, Event), Option<Arc<Step>>>,
-    pub(crate) events: Memo<(u32, u32), Arc<[Event]>>,
+    pub(crate) history_images: Memo<u32, Rc<[u32]>>,
+    pub(crate) steps: Memo<(u32, Event), Option<Rc<Step>>>,
+    pub(crate) events: Memo<(u32, u32), Rc<[Event]>>,
     pub(crate) arrivals: Memo<(u32, u32), u32>,
+    pub(crate) departures: Memo<(u32, u32), u32>,
     pub(crate) unspent: Memo<(u32, u32), u32>,
     pub(crate) extensions: Memo<(u32, u32), (u32, u32, u32)>,
+    pub(crate) losses: Memo<([u32; NODES], u32), u32>,
     pub(crate) disk_of: Memo<u32, u32>,
-    pub(crate) learnable: Memo<[u32; NODES], Option<Arc<crate::learnable::Learnable>>>,
+    pub(crate) learnable: Memo<[u32; NODES], Option<Rc<crate::learnable::Learnable>>>,
     /// The smallest Phase-1 quorums, as places. If members change: all sets of distinct acceptors.
     pub(crate) quorums: Vec<Vec<u8>>,
-    pub(crate) witnesses: AtomicU32,
+    pub(crate) witnesses: cell::Cell<u32>,
     /// Disks and chosen values seen so far, if they are collected.
-    pub(crate) collected: Mutex<HashSet<Shown>>,
+    pub(crate) collected: RefCell<HashSet<Shown>>,
 }
 
 impl Synod {
@@ -92,8 +95,9 @@ impl Synod {
             failures: Interner::new(),
             disks: Interner::new(),
             runs: Interner::new(),
-            origins: RwLock::new(HashMap::new()),
-            starts: RwLock::new(Vec::new()),
+            origins: RefCell::new(HashMap::new()),
+            starts: RefCell::new(Vec::new()),
+            renamed: RefCell::default(),
             ballots: Interner::new(),
             unrefused: Memo::new(),
             settled: Memo::new(),
@@ -104,22 +108,24 @@ impl Synod {
             steps: Memo::new(),
             events: Memo::new(),
             arrivals: Memo::new(),
+            departures: Memo::new(),
+            losses: Memo::new(),
             unspent: Memo::new(),
             extensions: Memo::new(),
             disk_of: Memo::new(),
             learnable: Memo::new(),
             quorums,
-            witnesses: AtomicU32::new(0),
-            collected: Mutex::new(HashSet::new()),
+            witnesses: cell::Cell::new(0),
+            collected: RefCell::new(HashSet::new()),
         }
     }
 
     /// The witnesses seen so far, as bits.
     pub(crate) fn witnesses(&self) -> u32 {
-        self.witnesses.load(Ordering::Relaxed)
+        self.witnesses.get()
     }
 
-    pub(crate) fn failure(&self, state: &State) -> Option<Arc<Failure>> {
+    pub(crate) fn failure(&self, state: &State) -> Option<Rc<Failure>> {
         state.failure.checked_sub(1).map(|number| self.failures.get(number))
     }
 
@@ -132,7 +138,7 @@ impl Synod {
         });
         let history = self.histories.get(state.history);
         let chosen = history.chosen().map(|(slot, value)| (slot, value.clone()));
-        self.collected.lock().unwrap().insert((disks.collect(), chosen.collect()));
+        self.collected.borrow_mut().insert((disks.collect(), chosen.collect()));
     }
 
     /// How many distinct things of each kind there are.

@@ -9,7 +9,7 @@ use crate::world::Config;
 /// Explores a world, and compares its number of states with the known one. Another number means
 /// that the roles or the bounds behave differently. Make sure that this is intended.
 fn check(name: &str, config: Config, states: usize, needed: &[Witness]) -> Found {
-    let found = explore(name, config, 2);
+    let found = explore(name, config);
     if let Some((_, story)) = &found.broken {
         panic!("{name}: {story}");
     }
