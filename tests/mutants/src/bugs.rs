@@ -45,6 +45,39 @@ pub(crate) enum Catcher {
     Simulator { seeds: u64, first: Option<u64> },
 }
 
+impl Bug {
+    /// The seed with which the simulator begins, if it is among the catchers.
+    pub(crate) fn first_seed(&self) -> Option<u64> {
+        self.caught.iter().find_map(|catcher| match catcher {
+            Catcher::Simulator { first, .. } => Some(first.unwrap_or(1)),
+            Catcher::Test { .. } | Catcher::Model { .. } => None,
+        })
+    }
+}
+
+/// Notes in the file with which seed the simulator begins for each of these bugs.
+pub(crate) fn write_hints(project: &Path, seeds: &BTreeMap<String, u64>) -> Result<()> {
+    let path = project.join(FILE);
+    fs::write(&path, with_hints(&fs::read_to_string(&path)?, seeds)).context(FILE)
+}
+
+fn with_hints(text: &str, seeds: &BTreeMap<String, u64>) -> String {
+    let mut seed = None;
+    let lines = text.split_inclusive('\n').map(|line| {
+        if let Some(name) = line.strip_prefix('[') {
+            seed = name.split(']').next().and_then(|name| seeds.get(name));
+        }
+        let hinted = || {
+            let (before, rest) = line.split_once("{ seeds = ")?;
+            let (most, after) = (rest.split([',', ' ']).next()?, rest.split_once('}')?.1);
+            let first = if *seed? == 1 { String::new() } else { format!(", first = {}", seed?) };
+            Some(format!("{before}{{ seeds = {most}{first} }}{after}"))
+        };
+        hinted().unwrap_or_else(|| line.into())
+    });
+    lines.collect()
+}
+
 pub(crate) fn read(project: &Path) -> Result<Bugs> {
     let text = fs::read_to_string(project.join(FILE));
     let text = text.with_context(|| format!("can't read {FILE}: name Synod's source code with --project"))?;
@@ -84,6 +117,17 @@ fn locate(source: &str, after: &str, find: &str) -> Result<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hints_are_added_and_removed_and_the_rest_stays() {
+        let text = |a: &str, b: &str| {
+            format!(
+                "[a]\ncaught = [{{ seeds = 9{a} }}, {{}}]\n[b]\n{{ seeds = 8{b} }},\n[c]\n{{ seeds = 7 }}"
+            )
+        };
+        let seeds = [("a".into(), 5), ("b".into(), 1)].into();
+        assert_eq!(with_hints(&text("", ", first = 3"), &seeds), text(", first = 5", ""));
+    }
 
     #[test]
     fn a_place_is_found_only_if_there_is_no_other() {

@@ -10,6 +10,7 @@ mod catch;
 mod find;
 mod random;
 mod results;
+mod simulate;
 mod switch;
 mod trial;
 mod workshop;
@@ -34,8 +35,11 @@ struct Flags {
     #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with = "random")]
     bugs: Option<Vec<String>>,
     /// With --bugs: instead of their catchers, try so many seeds of the simulator on each bug
-    #[arg(long, value_name = "SEEDS", requires = "bugs")]
+    #[arg(long, value_name = "SEEDS", requires = "bugs", conflicts_with = "test")]
     simulate: Option<u64>,
+    /// With --simulate: try only bugs that name the simulator, and write their `first` seeds anew
+    #[arg(long, requires = "simulate")]
+    hints: bool,
     /// Run `cargo test` in the copy with the bugs of bugs.toml, all switched off
     #[arg(long, conflicts_with = "random")]
     test: bool,
@@ -66,30 +70,38 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
         ensure!(bugs.contains_key(name), "no bug is called {name}: see tests/mutants/bugs.toml");
     }
     let switches = bugs::switches(&workshop.project, &bugs)?;
-    let programs = match workshop.build(&switches, &["--workspace".into()])? {
+    let built = if flags.simulate.is_some() {
+        workshop.build_simulator(&switches)?
+    } else {
+        workshop.build(&switches, &["--workspace".into()])?
+    };
+    let programs = match built {
         Built::Programs(programs) => programs,
         Built::Errors(names, errors) => {
             bail!("{errors}the copy doesn't compile; bugs in these lines: {names:?}")
         }
     };
+    bugs.retain(|name, bug| {
+        !bug.caught.is_empty()
+            && flags.bugs.as_ref().is_some_and(|names| names.is_empty() || names.contains(name))
+    });
+    if let Some(seeds) = flags.simulate {
+        bugs.retain(|_, bug| !flags.hints || bug.first_seed().is_some());
+        let found = simulate::run(&bugs, &programs, seeds, &workshop.folder)?;
+        if flags.hints {
+            bugs::write_hints(&workshop.project, &found)?;
+        }
+        return Ok(bugs.iter().all(|(name, bug)| bug.first_seed().is_none() || found.contains_key(name)));
+    }
     let mut cargo = workshop.cargo_test();
     cargo.args(["--workspace", "--no-fail-fast", "--"]).args(&flags.arguments);
     // Tests of real processes mostly wait. Meanwhile the catchers use the idle cores.
     let tests = flags.test.then(|| cargo.spawn()).transpose()?;
-    let missed = flags.bugs.as_ref().map(|names| {
-        bugs.retain(|name, _| names.is_empty() || names.contains(name));
-        for bug in bugs.values_mut().filter(|bug| !bug.caught.is_empty()) {
-            if let Some(seeds) = flags.simulate {
-                bug.caught = vec![bugs::Catcher::Simulator { seeds, first: None }];
-            }
-        }
-        catch::missed(&bugs, &programs)
-    });
+    let missed = flags.bugs.is_some().then(|| catch::missed(&bugs, &programs));
     let passed = tests.map(|mut tests| tests.wait()).transpose()?.is_none_or(|status| status.success());
     let Some(missed) = missed.transpose()? else { return Ok(passed) };
     missed.iter().for_each(|line| println!("MISSED {line}"));
     let catchers: usize = bugs.values().map(|bug| bug.caught.len()).sum();
-    let count = bugs.values().filter(|bug| !bug.caught.is_empty()).count();
-    println!("{count} bugs: {} of {catchers} catchers noticed theirs", catchers - missed.len());
+    println!("{} bugs: {} of {catchers} catchers noticed theirs", bugs.len(), catchers - missed.len());
     Ok(passed && missed.is_empty())
 }

@@ -1,5 +1,6 @@
-//! Writes mistakes into source code, each behind a switch. `SYNOD_MUTANT` names the switch that is
-//! on in a process. If it names a folder, none is on, and each that is reached leaves a file there.
+//! Writes mistakes into source code, each behind a switch. `SYNOD_MUTANT` names the switches that
+//! are on in a process, with commas. If it names a folder, none is on, and each that is reached
+//! leaves a file there.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -11,20 +12,24 @@ pub(crate) const VARIABLE: &str = "SYNOD_MUTANT";
 pub(crate) const FUNCTION: &str = r#"
 #[inline]
 fn mutant(name: &'static str) -> bool {
-    static ON: std::sync::LazyLock<String> =
-        std::sync::LazyLock::new(|| std::env::var("SYNOD_MUTANT").unwrap_or_default());
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    static ALL_OFF: AtomicBool = AtomicBool::new(false);
+    static ON: std::sync::LazyLock<Vec<String>> = std::sync::LazyLock::new(|| {
+        let names = std::env::var("SYNOD_MUTANT").unwrap_or_default();
+        ALL_OFF.store(names.is_empty(), Relaxed);
+        if names.starts_with('/') { vec![names] } else { names.split(',').map(String::from).collect() }
+    });
+    static NOTED: std::sync::Mutex<Vec<&str>> = std::sync::Mutex::new(Vec::new());
     #[cold]
-    fn note(name: &'static str) {
-        static NOTED: std::sync::Mutex<std::collections::BTreeSet<&str>> =
-            std::sync::Mutex::new(std::collections::BTreeSet::new());
-        if NOTED.lock().unwrap().insert(name) {
-            let _ = std::fs::write(format!("{}/{name}", *ON), "");
+    #[inline(never)]
+    fn is_on(name: &'static str) -> bool {
+        if let [b'/', ..] = ON[0].as_bytes() && !NOTED.lock().unwrap().contains(&name) {
+            NOTED.lock().unwrap().push(name);
+            let _ = std::fs::write(format!("{}/{name}", ON[0]), "");
         }
+        ON.iter().any(|on| on == name)
     }
-    if let [b'/', ..] = ON.as_bytes() {
-        note(name);
-    }
-    *ON == name
+    !ALL_OFF.load(Relaxed) && is_on(name)
 }
 "#;
 

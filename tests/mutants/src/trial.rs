@@ -19,7 +19,7 @@ const MEMORY: &str = "4000000";
 const ERRORS_BYTES: u64 = 16 << 20;
 
 /// Time between two looks whether a program has ended.
-const POLL: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(3);
 
 /// A program that was built.
 #[derive(Clone, Debug)]

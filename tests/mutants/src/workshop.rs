@@ -19,7 +19,15 @@ use crate::trial::Program;
 pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
 /// Runs the compiler without lints: code with switches isn't pretty. Some other shells drop
 /// variables with a hyphen in their names, and cargo sets such variables.
-const WRAPPER: &str = "#!/usr/bin/env bash\nexec \"$@\" --cap-lints=allow\n";
+///
+/// Tests within our libraries take a minute to optimize and a second to run: they aren't optimized.
+const WRAPPER: &str = r#"#!/usr/bin/env bash
+case " $* " in
+*" synod_checker "* | *" synod_model "*) ;;
+*"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
+esac
+exec "$@" --cap-lints=allow
+"#;
 
 pub(crate) struct Workshop {
     pub(crate) project: PathBuf,
@@ -70,12 +78,23 @@ impl Workshop {
 
     /// Renews the copy, and builds all programs and the tests of `packages`: cargo's flags.
     pub(crate) fn build(&self, switches: &[Switch], packages: &[String]) -> Result<Built> {
-        self.renew(Path::new(""), switches)?;
         let (mut tests, mut others) = (self.cargo_test(), self.cargo("build"));
         tests.args(["--no-run", "--timings"]).args(packages);
         others.args(["--keep-going", "--workspace", "--bins", "--examples", "--test", "process"]);
+        self.run(switches, vec![tests, others])
+    }
+
+    /// Renews the copy, and builds only the simulator's tests.
+    pub(crate) fn build_simulator(&self, switches: &[Switch]) -> Result<Built> {
+        let mut cargo = self.cargo_test();
+        cargo.args(["--no-run", "--workspace", "--test", "simulation"]);
+        self.run(switches, vec![cargo])
+    }
+
+    fn run(&self, switches: &[Switch], builds: Vec<Command>) -> Result<Built> {
+        self.renew(Path::new(""), switches)?;
         let (mut lines, mut is_built) = (Vec::new(), true);
-        for mut cargo in [tests, others] {
+        for mut cargo in builds {
             if is_built {
                 cargo.arg("--message-format=json").stderr(Stdio::inherit());
                 let output = cargo.output().context("can't run cargo")?;

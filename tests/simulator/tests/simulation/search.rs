@@ -9,16 +9,18 @@ use synod_simulator::reduce::shrink;
 use synod_simulator::{Plan, run};
 
 fn plans() -> impl Iterator<Item = Plan> {
-    let mut seeds: Vec<u64> = (1..=crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20)).collect();
-    let first = crate::number("SYNOD_SEARCH_FIRST");
-    seeds.sort_by_key(|seed| Some(*seed) != first);
-    seeds.into_iter().map(Plan::draw)
+    let (seeds, first) =
+        (crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20), crate::number("SYNOD_SEARCH_FIRST"));
+    first.into_iter().chain((1..=seeds).filter(move |seed| Some(*seed) != first)).map(Plan::draw)
 }
 
 #[test]
 fn no_seed_breaks_a_promise() {
     for plan in plans() {
-        if let Some(violation) = run(&plan, None).violation {
+        let outcome = run(&plan, None);
+        // By this line, `synod-mutants` sees whether a bug has changed the run.
+        eprintln!("{outcome:?}");
+        if let Some(violation) = outcome.violation {
             panic!("seed {} breaks a promise: {violation}", plan.seed);
         }
     }
