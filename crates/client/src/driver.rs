@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_link::Outbox;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Operation;
 use synod_protocol::hello::Members;
 use synod_protocol::message::{Consistency, Keys, ToClient};
@@ -28,7 +29,7 @@ use crate::outcome::Ended;
 use crate::session::{Effect, Question, Randomness, Session};
 
 /// Most events that wait for the driver.
-const EVENTS: usize = 1_024;
+const EVENTS: Cap<usize> = Cap::part(1_024, 1..=4);
 /// When all handles are dropped: how long the driver tries to end the session in the cluster.
 const FAREWELL: Duration = Duration::from_secs(1);
 /// Least time between two questions who the members are.
@@ -123,7 +124,7 @@ impl Driver {
         actor: Option<Actor>,
     ) -> (Driver, Arc<Admission>) {
         let drawn = Randomness { seed: rand::random(), nonce: rand::random() };
-        let (events, arriving) = mpsc::channel(EVENTS);
+        let (events, arriving) = mpsc::channel(EVENTS.get());
         let session = Session::new(&cluster, deadline, drawn).acting_for(actor);
         let admission = Arc::new(Admission::new(session.room()));
         let cluster = Arc::new(cluster);

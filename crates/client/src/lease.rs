@@ -7,6 +7,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{Operation, Outcome, Refusal, lease_bytes};
 use synod_protocol::message::{Consistency, Granted, Keys, Query, Want};
 use synod_protocol::{LeaseId, Revision};
@@ -22,7 +23,7 @@ use crate::txn::{Action, Txn};
 /// The shortest time to live: a shorter lease could hardly be renewed in time.
 const SHORTEST: Duration = Duration::from_secs(1);
 /// Leases that one call renews.
-const IN_ONE_CALL: usize = 1_024;
+const IN_ONE_CALL: Cap<usize> = Cap::part(1_024, 1..=3);
 
 /// A lease that is renewed in the background for as long as this handle lives; [`Client::lease`]
 /// grants it. Dropping the handle revokes it, without waiting for an answer.
@@ -188,7 +189,7 @@ impl Client {
     /// ```
     pub async fn renew(&self, leases: &[LeaseId]) -> Result<Vec<LeaseId>, CallError> {
         let mut gone = Vec::new();
-        let mut parts: Vec<&[LeaseId]> = leases.chunks(IN_ONE_CALL).collect();
+        let mut parts: Vec<&[LeaseId]> = leases.chunks(IN_ONE_CALL.get()).collect();
         while let Some(part) = parts.pop() {
             match self.operate(Operation::Renew { leases: lease_bytes(part) }).await.map(|at| at.value) {
                 Ok(Outcome::LeasesRenewed { gone: 0 }) => {}

@@ -18,6 +18,7 @@ use std::error::Error;
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
+use synod_protocol::cap;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
@@ -114,4 +115,13 @@ fn unwritten(error: &io::Error) {
 pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> Log> {
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
     tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(colours)
+}
+
+/// In a debug build, makes the [caps](cap) small if a test asks for that.
+pub fn draw_caps() {
+    if cfg!(debug_assertions)
+        && let Some(seed) = std::env::var(cap::VARIABLE).ok().and_then(|seed| seed.parse().ok())
+    {
+        cap::Small { seed, with_rules: false }.in_process();
+    }
 }

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::Keys;
 
 /// Most ranges that are remembered.
-const MOST: usize = 16;
+const MOST: Cap<usize> = Cap::part(16, 1..=3);
 
 /// Ranges that don't touch each other, the oldest first. Cloning costs next to nothing.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +33,7 @@ impl Gaps {
             };
         }
         gaps.push(new);
-        gaps.drain(..gaps.len().saturating_sub(MOST));
+        gaps.drain(..gaps.len().saturating_sub(MOST.get()));
     }
 
     /// `key` was put: its range falls in two.

@@ -19,6 +19,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use synod_journal::trouble::is_missing;
 use synod_journal::{Disk, DiskFile};
 use synod_protocol::Slot;
+use synod_protocol::cap::Cap;
 use synod_store::past::{Bookmark, Head, Page, Point, Shelf, Start, Unread};
 use tracing::warn;
 
@@ -31,9 +32,9 @@ const WRITE_BYTES: u64 = 1 << 20;
 /// Bytes of pages that may wait for the disk. Beyond that, the past begins with them.
 const WAITING_BYTES: u64 = 64 << 20;
 /// Bytes between two marks. From a mark on, a page is found by reading one head after the other.
-const MARK_BYTES: u64 = 512 << 10;
+const MARK_BYTES: Cap<u64> = Cap::part(512 << 10, 200..=5_000);
 /// Marks whose heads of pages stay in memory once they were read.
-const INDEXED: usize = 16;
+const INDEXED: Cap<usize> = Cap::part(16, 1..=3);
 
 /// The files of the past.
 pub struct PastFiles<D> {
@@ -143,7 +144,7 @@ impl<D: Disk + Clone> PastFiles<D> {
         let mut indexes = lock(&self.indexes);
         let known = indexes.iter().position(|(known, _)| *known == mark).and_then(|at| indexes.remove(at));
         indexes.push_front(known.unwrap_or((mark, Index::new())));
-        indexes.truncate(INDEXED);
+        indexes.truncate(INDEXED.get());
         let index = &mut indexes[0].1;
         while index.last().is_none_or(|(_, head)| start.is_behind(head.to)) {
             let offset = index.last().map_or(first, |(offset, head)| offset + head.bytes);

@@ -8,6 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::Keys;
 use synod_store::{Record, RecordRef, Snapshot, Stamp, Storage};
 
@@ -23,9 +24,9 @@ use crate::threads::{discard, read_together};
 use crate::vault::Vault;
 
 /// Most keys that are read ahead at once.
-const AHEAD: usize = 256;
+const AHEAD: Cap<usize> = Cap::part(256, 1..=4);
 /// Larger values aren't held when they are read ahead: they are read again, from a cache.
-const AHEAD_BYTES: usize = 32 << 10;
+const AHEAD_BYTES: Cap<usize> = Cap::part(32 << 10, 1..=40);
 
 /// What the tree has for some keys.
 type Ahead = HashMap<Vec<u8>, Option<Record>>;
@@ -93,7 +94,7 @@ impl DiskStorage {
 
     /// The first of these keys that the overlay doesn't have.
     fn on_disk<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
-        keys.filter(|key| self.in_overlay(key).is_none()).take(AHEAD).collect()
+        keys.filter(|key| self.in_overlay(key).is_none()).take(AHEAD.get()).collect()
     }
 
     /// Reads keys from the tree, together.
@@ -102,7 +103,7 @@ impl DiskStorage {
         let tables = self.base.tables();
         // A failed read is done again when its record is needed, and is dealt with then.
         let found = read_together(&keys, |key| match tables.get(&record::record_key(key)).ok()? {
-            Some(bytes) if bytes.len() > AHEAD_BYTES => None,
+            Some(bytes) if bytes.len() > AHEAD_BYTES.get() => None,
             found => found.map(|bytes| record::decode(key, &bytes)).transpose().ok(),
         });
         keys.iter().zip(found).filter_map(|(key, found)| Some((key.to_vec(), found?))).collect()
@@ -159,9 +160,9 @@ impl Storage for DiskStorage {
     }
 
     fn show(&self, keys: &[&[u8]], mut see: impl FnMut(usize, Option<RecordRef<'_>>)) {
-        for (part, some) in keys.chunks(AHEAD).enumerate() {
+        for (part, some) in keys.chunks(AHEAD.get()).enumerate() {
             let ahead = self.read_ahead(self.on_disk(some.iter().copied()));
-            for (number, key) in (part * AHEAD..).zip(some) {
+            for (number, key) in (part * AHEAD.get()..).zip(some) {
                 see(number, self.find(key, &ahead).as_ref().map(RecordRef::of));
             }
         }

@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::path::Path;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_store::{Cursor, Image, RecordRef};
 
 use crate::base::{Base, Write};
@@ -14,7 +15,7 @@ use crate::storage::DiskSnapshot;
 use crate::tables::Tables;
 
 /// About how many bytes a piece of the rest has.
-const PIECE_BYTES: u64 = 1 << 20;
+const PIECE_BYTES: Cap<u64> = Cap::part(1 << 20, 1..=500);
 
 /// Makes the checkpoints of one storage durable.
 #[derive(Clone)]
@@ -107,7 +108,7 @@ fn pieces(image: &Image<DiskSnapshot>) -> Vec<Bytes> {
     let rest = image.without_keys();
     let (mut pieces, mut at) = (Vec::new(), Some(Cursor::start()));
     while let Some(cursor) = at {
-        let chunk = rest.chunk(&cursor, PIECE_BYTES);
+        let chunk = rest.chunk(&cursor, PIECE_BYTES.get());
         pieces.push(chunk.bytes);
         at = chunk.next;
     }

@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use synod_client::rights::Actor;
 use synod_link::within;
+use synod_protocol::cap::Cap;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tonic::body::Body;
@@ -37,7 +38,7 @@ const MOST_STREAMS: u32 = 1 << 20;
 /// Calls that a client may give up before it is taken for an attacker.
 const MOST_RESETS: usize = 1 << 16;
 /// Most bytes of answers that are written together.
-const TOGETHER_BYTES: usize = 64 << 10;
+const TOGETHER_BYTES: Cap<usize> = Cap::part(64 << 10, 100..=2_000);
 
 /// What the calls on a connection share.
 struct Connection {
@@ -76,7 +77,7 @@ pub(crate) async fn serve(
         .keep_alive_timeout(IDLE)
         .auto_date_header(false);
     http.http2().max_concurrent_streams(MOST_STREAMS).max_pending_accept_reset_streams(MOST_RESETS);
-    let (pipe, answers) = tokio::io::duplex(TOGETHER_BYTES);
+    let (pipe, answers) = tokio::io::duplex(TOGETHER_BYTES.get());
     let stream = TokioIo::new(tokio::io::join(Hosts::new(reader, Arc::clone(&has_spoken)), pipe));
     let mut served = std::pin::pin!(async {
         // After an error too, what was answered is written: it may tell the reason.
@@ -97,7 +98,7 @@ async fn write(mut answers: DuplexStream, mut socket: impl AsyncWrite + Unpin) -
     while answers.read_buf(&mut bytes).await? > 0 {
         socket.write_all(&bytes).await?;
         socket.flush().await?;
-        let room = TOGETHER_BYTES.min(2 * bytes.len());
+        let room = TOGETHER_BYTES.get().min(2 * bytes.len());
         bytes.clear();
         bytes.reserve(room);
     }

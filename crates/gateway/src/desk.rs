@@ -14,6 +14,7 @@ use hyper::{HeaderMap, Uri};
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
 use synod_protocol::Cluster;
+use synod_protocol::cap::Cap;
 
 use crate::failed::Failed;
 use crate::login::Logins;
@@ -21,7 +22,7 @@ use crate::share::Caller;
 use crate::{Gateway, Members};
 
 /// Users whose clients are kept, though nobody may need them any more.
-const KEPT: usize = 256;
+const KEPT: Cap<usize> = Cap::part(256, 1..=2);
 /// How long a delete that is done waits for the number of its keys: etcd's answer must have it.
 const COUNTING: Duration = Duration::from_secs(3_600);
 /// Where clients put what they got for their password: in gRPC, and in JSON.
@@ -86,7 +87,7 @@ impl Desk {
 
     fn gateway_of(&self, actor: Actor) -> Arc<Gateway> {
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
-        if users.len() >= KEPT && !users.contains_key(&actor) {
+        if users.len() >= KEPT.get() && !users.contains_key(&actor) {
             // Those whose calls are under way are held by them.
             users.retain(|_, gateway| Arc::strong_count(gateway) > 1);
         }

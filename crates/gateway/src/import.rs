@@ -13,6 +13,7 @@ use synod_client::txn::{Action, Txn};
 use synod_client::{CallError, Client, Failure, Found, Keys, LeaseId, Options};
 use synod_console::println;
 use synod_protocol::Cluster;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Refusal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, sleep_until};
@@ -26,7 +27,7 @@ use crate::range::number;
 /// How long a call may take.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Keys that are read together.
-const PAGE: i64 = 1_000;
+const PAGE: Cap<i64> = Cap::part(1_000, 2..=9);
 /// Changes that are made in one transaction, at most.
 const TOGETHER: usize = 256;
 /// How often leases are renewed, and etcd is asked whether all is told. Its shortest lease has 2
@@ -199,8 +200,10 @@ impl Import {
     /// Makes the first keys of `rest` as they are there. Those that are so already stay untouched.
     async fn copy(&mut self, rest: Keys) -> Result<()> {
         let revision = self.progress.revision;
-        let page =
-            self.from.range(&rest, RangeRequest { revision, limit: PAGE, ..Default::default() }).await?;
+        let page = self
+            .from
+            .range(&rest, RangeRequest { revision, limit: PAGE.get(), ..Default::default() })
+            .await?;
         let revision = if revision == 0 { page.header.map_or(0, |header| header.revision) } else { revision };
         let (copied, all) = (self.progress.copied + page.kvs.len(), self.progress.copied as i64 + page.count);
         let next =
@@ -216,7 +219,7 @@ impl Import {
                 actions.remove(&key);
             }
         }
-        for some in Vec::from_iter(actions.into_values()).chunks(PAGE as usize) {
+        for some in Vec::from_iter(actions.into_values()).chunks(PAGE.get() as usize) {
             // Each call has ended before an error is passed on.
             let ended =
                 join_all(some.iter().map(|action| self.client.txn(Txn::new().then(action.clone())))).await;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use synod_client::{Consistency, Granted, Keys, LeaseId};
+use synod_protocol::cap::Cap;
 use tonic::{Code, Status};
 
 use crate::Gateway;
@@ -22,7 +23,7 @@ use crate::grpc::Requests;
 /// Seconds to live, at least and at most.
 const TTL: std::ops::RangeInclusive<i64> = 2..=9_000_000_000;
 /// Renewals that are done together.
-const TOGETHER: usize = 1_024;
+const TOGETHER: Cap<usize> = Cap::part(1_024, 1..=3);
 
 impl Gateway {
     pub(crate) async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Failed> {
@@ -103,7 +104,7 @@ pub(crate) fn keep_alive(
     gateway: Arc<Gateway>,
     requests: Requests<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
-    let begun = (gateway, requests.ready_chunks(TOGETHER));
+    let begun = (gateway, requests.ready_chunks(TOGETHER.get()));
     let answers = futures::stream::unfold(begun, |(gateway, mut requests)| async {
         let asked = requests.next().await?.into_iter().filter_map(Result::ok).collect();
         let answers = match gateway.renew(asked).await {

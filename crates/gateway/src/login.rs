@@ -12,6 +12,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use synod_client::rights::{Actor, Rights, Secret};
 use synod_client::{Client, Password};
+use synod_protocol::cap::Cap;
 use tokio::sync::Semaphore;
 
 use crate::failed::Failed;
@@ -19,7 +20,7 @@ use crate::guesses::Guesses;
 use crate::snapshot::EtcdHashes;
 
 /// Logins whose last use is remembered before those that are over are looked for.
-const REMEMBERED: usize = 1_024;
+const REMEMBERED: Cap<usize> = Cap::part(1_024, 1..=2);
 /// Passwords that are hashed at once: each takes 19 MiB.
 static HASHING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2));
 
@@ -115,7 +116,7 @@ impl Logins {
         // The clocks of two gateways may differ a little.
         let is_fresh = now().abs_diff(given) <= ttl_s;
         if is_fresh {
-            if used.len() >= REMEMBERED {
+            if used.len() >= REMEMBERED.get() {
                 used.retain(|_, last| is_recent(last));
             }
             used.insert(token.into(), Instant::now());

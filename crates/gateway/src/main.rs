@@ -62,6 +62,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    synod_console::draw_caps();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended =
         runtime.map_err(anyhow::Error::from).and_then(|runtime| match like_etcd::asked(std::env::args()) {

@@ -7,6 +7,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use hyper::Response;
 use prost::Message;
 use synod_client::{Client, Keys, List};
+use synod_protocol::cap::Cap;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -19,13 +20,13 @@ use crate::sorted::Sorted;
 use crate::{Gateway, grpc, now};
 
 /// Bytes at which a piece is full.
-pub(crate) const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const PIECE_BYTES: Cap<usize> = Cap::part(1 << 20, 100..=220);
 /// Bytes that a key takes in memory beside its letters and its value.
 const KEY_BYTES: usize = 96;
 /// Pieces that are gathered before an answer counts as long.
-const GATHERED: usize = 8;
+const GATHERED: Cap<usize> = Cap::part(8, 1..=2);
 /// So many keys are sorted without waiting for a turn.
-const SORTED_KEYS: i64 = 16;
+const SORTED_KEYS: Cap<i64> = Cap::part(16, 1..=2);
 
 /// Bytes that a key takes in memory.
 pub(crate) fn size(kv: &KeyValue) -> usize {
@@ -94,7 +95,7 @@ impl InOrder {
         if place.request.count_only {
             place.count = list.count().await?;
         }
-        while bytes < PIECE_BYTES
+        while bytes < PIECE_BYTES.get()
             && !piece.more
             && let Some(found) = list.next().await?
         {
@@ -111,7 +112,7 @@ impl InOrder {
         }
         place.request.revision = told(list.revision().unwrap_or_default());
         place.header.revision = place.header.revision.max(place.request.revision);
-        if bytes < PIECE_BYTES {
+        if bytes < PIECE_BYTES.get() {
             let behind = if piece.more { place.rest().count().await? } else { 0 };
             (piece.header, piece.count) = (Some(place.header), number(place.count + behind));
         }
@@ -169,7 +170,7 @@ impl Gateway {
     ) -> Result<(RangeResponse, Option<Pieces>, Held), Failed> {
         let mut held = self.share.nothing();
         // Sorting takes its memory before the first piece.
-        let mut waits = !is_in_order(&request) && !(1..=SORTED_KEYS).contains(&request.limit);
+        let mut waits = !is_in_order(&request) && !(1..=SORTED_KEYS.get()).contains(&request.limit);
         loop {
             if std::mem::replace(&mut waits, true) {
                 held.wait_for_turn().await?;
@@ -193,7 +194,7 @@ impl Gateway {
             return Ok(Some((self.range(request).await?, None)).filter(|(all, _)| has_room(all)));
         }
         let (mut pieces, mut kvs) = (self.pieces(request).await?, Vec::new());
-        for _ in 0..GATHERED {
+        for _ in 0..GATHERED.get() {
             let piece = pieces.next().await?;
             if !has_room(&piece) {
                 return Ok(None);
@@ -221,7 +222,7 @@ impl Gateway {
             let Some(rest) = rest else { return Ok(held.along(grpc::one(&first)?)) };
             let again = rest.again().stream();
             let more_bytes = rest.stream().try_fold(0, |sum, piece| async move {
-                self.share.pace(PIECE_BYTES).await;
+                self.share.pace(PIECE_BYTES.get()).await;
                 Ok(sum + piece.encoded_len())
             });
             let first = grpc::framed(&first, more_bytes.await?)?;
@@ -242,7 +243,7 @@ impl Gateway {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let mut held = self.share.nothing();
-        if !held.grow_or_take_turn(2 * PIECE_BYTES) {
+        if !held.grow_or_take_turn(2 * PIECE_BYTES.get()) {
             held.wait_for_turn().await?;
         }
         let pieces = self.pieces(request).await?.stream();

@@ -12,6 +12,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_client::{Granted, Keys};
 use synod_protocol::Revision;
+use synod_protocol::cap::Cap;
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::{KeyValue, SnapshotRequest, SnapshotResponse};
@@ -25,7 +26,7 @@ pub(crate) use users::EtcdHashes;
 /// Bytes of keys and values, at most: they are put in order in memory.
 const MOST_BYTES: usize = 1 << 30;
 /// Bytes of an answer.
-const PART: usize = 1 << 20;
+const PART: Cap<usize> = Cap::part(1 << 20, 1_000..=9_000);
 
 /// Sends the file, and then its checksum.
 pub(crate) fn snapshot(
@@ -39,7 +40,7 @@ pub(crate) fn snapshot(
                 file.extend_from_slice(&sum);
                 let (header, mut rest) = (gateway.header(revision), Bytes::from(file));
                 let parts = std::iter::from_fn(move || {
-                    let blob = rest.split_to(rest.len().min(PART));
+                    let blob = rest.split_to(rest.len().min(PART.get()));
                     let remaining_bytes = rest.len() as u64;
                     let version = status::VERSION.into();
                     (!blob.is_empty()).then_some(SnapshotResponse { header, remaining_bytes, blob, version })

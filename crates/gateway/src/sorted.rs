@@ -9,6 +9,7 @@ use std::collections::BinaryHeap;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use synod_protocol::cap::Cap;
 
 use crate::api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
@@ -17,9 +18,9 @@ use crate::pieces::{PIECE_BYTES, Place, size};
 use crate::range::{is_cut_first, most};
 
 /// Bytes that a pass may hold.
-const HELD_BYTES: usize = 16 << 20;
+const HELD_BYTES: Cap<usize> = Cap::part(16 << 20, 100..=400);
 /// Most keys in a piece whose values must be fetched.
-const FETCHED: usize = 256;
+const FETCHED: Cap<usize> = Cap::part(256, 1..=3);
 
 /// The order that a request asks for. Keys that are equal in it come in their own order.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,10 +94,14 @@ impl Sorted {
             self.pass().await?;
         }
         let (mut kvs, mut bytes) = (Vec::new(), 0);
-        while bytes < PIECE_BYTES
+        while bytes < PIECE_BYTES.get()
             && let Some(Ranked(kv, _)) = self.held.next()
         {
-            bytes += if self.lacks_values { self.longest.max(PIECE_BYTES / FETCHED) } else { size(&kv) };
+            bytes += if self.lacks_values {
+                self.longest.max(PIECE_BYTES.get() / FETCHED.get())
+            } else {
+                size(&kv)
+            };
             kvs.push(if self.keys_only { bare(kv) } else { kv });
         }
         if self.lacks_values {
@@ -126,12 +131,12 @@ impl Sorted {
                 (one.0.key, one.0.value) = (one.0.key.to_vec().into(), one.0.value.to_vec().into());
                 bytes += size(&one.0);
                 best.push(one);
-                if bytes > HELD_BYTES && !self.start.request.keys_only && order.0 != SortTarget::Value {
+                if bytes > HELD_BYTES.get() && !self.start.request.keys_only && order.0 != SortTarget::Value {
                     (self.lacks_values, self.start.request.keys_only) = (true, true);
                     best = best.into_iter().map(|Ranked(kv, order)| Ranked(bare(kv), order)).collect();
                     bytes = best.iter().map(|one| size(&one.0)).sum();
                 }
-                while bytes > HELD_BYTES || best.len() > self.room {
+                while (bytes > HELD_BYTES.get() && best.len() > 1) || best.len() > self.room {
                     self.next = best.pop().inspect(|worst| bytes -= size(&worst.0));
                 }
             }

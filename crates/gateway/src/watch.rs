@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use synod_client::{CallError, Consistency, Failure, Keys, Revision};
+use synod_protocol::cap::Cap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -28,9 +29,9 @@ use crate::{Gateway, now};
 use one::Watch;
 
 /// Answers that wait for the client to read.
-const WAITING: usize = 16;
+const WAITING: Cap<usize> = Cap::part(16, 1..=3);
 /// Requests that are read together.
-const TOGETHER: usize = 1_024;
+const TOGETHER: Cap<usize> = Cap::part(1_024, 1..=3);
 /// The number of no watch, or of all.
 const NONE: i64 = -1;
 
@@ -65,7 +66,7 @@ pub(crate) fn watch(
     gateway: Arc<Gateway>,
     requests: Requests<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> {
-    let (out, mut answers) = mpsc::channel(WAITING);
+    let (out, mut answers) = mpsc::channel(WAITING.get());
     let (watches, tasks, next, now, turn) = Default::default();
     let mut conversation = Conversation { gateway, out: out.clone(), turn, watches, tasks, next, now };
     tokio::spawn(async move {
@@ -86,7 +87,7 @@ fn reason(Failed(status): Failed) -> String {
 
 impl Conversation {
     async fn hold(&mut self, requests: Requests<WatchRequest>) -> Result<(), Status> {
-        let mut requests = requests.ready_chunks(TOGETHER);
+        let mut requests = requests.ready_chunks(TOGETHER.get());
         while let Some(some) = requests.next().await {
             let heard = some.into_iter().filter_map(|request| request.map(|it| it.request_union).transpose());
             self.hear(heard.collect::<Result<_, _>>()?).await;

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::ClientId;
+use synod_protocol::cap::Cap;
 
 /// Most tags that are remembered.
-const MOST: usize = 1 << 16;
+const MOST: Cap<usize> = Cap::part(1 << 16, 2..=32);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Forwarded {
@@ -37,7 +38,7 @@ impl Forwarded {
     pub(crate) fn tag_for(&mut self, client: ClientId, tag: u64) -> u64 {
         let own = self.tag();
         self.clients.insert(own, (client, tag));
-        if self.clients.len() > MOST {
+        if self.clients.len() > MOST.get() {
             self.clients.pop_first();
         }
         own
@@ -56,8 +57,9 @@ mod tests {
     #[test]
     fn the_oldest_tags_make_room() {
         let mut forwarded = Forwarded::new(u64::MAX);
-        let tags: Vec<_> = (0..MOST as u64 + 2).map(|tag| forwarded.tag_for(ClientId(7), tag)).collect();
-        assert_eq!(forwarded.clients.len(), MOST);
+        let tags: Vec<_> =
+            (0..MOST.get() as u64 + 2).map(|tag| forwarded.tag_for(ClientId(7), tag)).collect();
+        assert_eq!(forwarded.clients.len(), MOST.get());
         assert_eq!((forwarded.take(tags[0]), forwarded.take(tags[1])), (None, None));
         assert_eq!(forwarded.take(tags[2]), Some((ClientId(7), 2)));
         assert_eq!(forwarded.take(tags[2]), None);

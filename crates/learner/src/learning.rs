@@ -145,7 +145,7 @@ impl<S: Storage> Learner<S> {
         let before = self.log.next();
         while self.sweeper.may_apply()
             && self.checkpoints.may_apply(&self.state.machine)
-            && self.watching.past.held_back_bytes() < HELD_BACK_BYTES
+            && self.watching.past.held_back_bytes() < HELD_BACK_BYTES.get()
             && let Some((slot, value)) = self.log.take_next()
         {
             let revision = self.state.machine.revision();

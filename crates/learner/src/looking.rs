@@ -12,6 +12,7 @@ use std::num::NonZeroU64;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Record;
 use synod_protocol::message::{Consistency, Found, Granted, Keys, Part, Query, Shown, Sight, ToClient, Want};
 use synod_protocol::role::Delay;
@@ -27,15 +28,15 @@ use crate::watching::{quiet_until, unread};
 use crate::{Out, Timer};
 
 /// Keys in one part, at most, if only keys or their number are wanted; also leases.
-const KEYS: u64 = 10_000;
+const KEYS: Cap<u64> = Cap::part(10_000, 1..=6);
 /// Records in one part, at most.
-const RECORDS: u64 = 1_000;
+const RECORDS: Cap<u64> = Cap::part(1_000, 1..=5);
 /// Bytes that a record takes beside its key and value.
 const RECORD_BYTES: usize = 64;
 /// Snapshots that are kept at once.
-const KEPT: usize = 4;
+const KEPT: Cap<usize> = Cap::part(4, 1..=3);
 /// Chunks of the past that are read for one question about an older revision.
-const SLICE_CHUNKS: u64 = 16;
+const SLICE_CHUNKS: Cap<u64> = Cap::part(16, 2..=8);
 
 /// The keys as they were at a revision.
 #[derive(Clone)]
@@ -133,7 +134,7 @@ impl<S: Storage> Looking<S> {
             if self.kept.is_empty() {
                 effects.set_timer(Timer::Look, Delay::exactly(state.config.tuning.snapshot_keep_ms));
             }
-            if self.kept.len() == KEPT {
+            if self.kept.len() == KEPT.get() {
                 self.kept.pop_front();
             }
             self.kept.push_back(Moment { revision, keys, leases: leases.clone(), asked: true });
@@ -155,7 +156,8 @@ impl<S: Storage> Looking<S> {
             effects.set_timer(Timer::Look, Delay::exactly(tuning.snapshot_keep_ms));
         }
         let quiet = quiet_until(past, &look.keys, revision, state);
-        let undone = match self.undoing.undo(past, &look.keys, quiet, SLICE_CHUNKS * tuning.chunk_bytes) {
+        let undone = match self.undoing.undo(past, &look.keys, quiet, SLICE_CHUNKS.get() * tuning.chunk_bytes)
+        {
             Ok(Some(undone)) => undone,
             Ok(None) => return Sight::Busy { retry_ms: 1 },
             Err(why) => return unread(why, past, state),
@@ -190,7 +192,7 @@ fn leases(numbers: &Keys, leases: &Leases, idle: &Idle<LeaseId>, is_for_user: bo
         let idle_ms = idle.sweeps(lease) * LEASE_SWEEP_MS;
         Granted { lease, ttl_ms, idle_ms, keys: if is_for_user { 0 } else { leases.key_count(lease) } }
     });
-    Sight::Leases(granted.take(KEYS as usize).collect())
+    Sight::Leases(granted.take(KEYS.get() as usize).collect())
 }
 
 /// The first keys of a range that are attached to a lease.
@@ -304,7 +306,7 @@ impl<'a> Filling<'a> {
         if !keys.contains(key) || part.count == *limit {
             return ControlFlow::Break(());
         }
-        let most = if *want == Want::Records { RECORDS } else { KEYS };
+        let most = if *want == Want::Records { RECORDS.get() } else { KEYS.get() };
         let value: &[u8] = if *want == Want::Records { record.value } else { &[] };
         let more_bytes = (key.len() + value.len() + RECORD_BYTES) as u64;
         if part.count == most || (*bytes > 0 && *bytes + more_bytes > *most_bytes) {

@@ -70,6 +70,7 @@ impl<S: Storage> synod_daemon::Upkeep<Learner<S>> for Background<S> {
 }
 
 fn main() -> ExitCode {
+    synod_console::draw_caps();
     if std::env::args_os().nth(1).is_some_and(|word| word == store::WORD) {
         return store::main(std::env::args_os());
     }

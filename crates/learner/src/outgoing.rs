@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{Refusal, Reply, SessionId, Stamp};
 use synod_protocol::message::{AsOf, AttachState, ReadReplies, ReadRepliesBuilder, ToClient};
 use synod_protocol::{ClientId, LeaseId, wire};
@@ -10,7 +11,7 @@ use synod_protocol::{ClientId, LeaseId, wire};
 use crate::Out;
 
 /// Most bytes of answers in one frame. A larger value goes alone.
-const FRAME_BYTES: u64 = (wire::CAP_CLIENT / 2) as u64;
+const FRAME_BYTES: Cap<u64> = Cap::part((wire::CAP_CLIENT / 2) as u64, 64..=400);
 /// Most bytes of a reply.
 const REPLY_BYTES: u64 = 64;
 
@@ -24,6 +25,7 @@ pub(crate) struct ForReads {
     open: ReadRepliesBuilder,
     /// Most bytes of all frames in one batch.
     most_bytes: u64,
+    frame_bytes: u64,
 }
 
 impl ForReads {
@@ -61,7 +63,7 @@ impl ForReads {
     #[inline]
     fn make_room(&mut self, value_bytes: usize) {
         let bytes = (self.open.bytes() + ReadRepliesBuilder::REPLY_BYTES + value_bytes) as u64;
-        if bytes > FRAME_BYTES && !self.open.is_empty() {
+        if bytes > self.frame_bytes && !self.open.is_empty() {
             self.full_bytes += self.open.bytes() as u64;
             self.full.push(std::mem::take(&mut self.open).finish());
         }
@@ -106,7 +108,7 @@ impl Outgoing {
     /// The read replies for a client, of which `replies` more will follow.
     pub(crate) fn reads(&mut self, client: ClientId, replies: usize) -> &mut ForReads {
         let reads = self.reads.entry(client).or_default();
-        reads.most_bytes = self.reads_bytes;
+        (reads.most_bytes, reads.frame_bytes) = (self.reads_bytes, FRAME_BYTES.get());
         reads.open.expect(replies);
         reads
     }
@@ -121,7 +123,7 @@ impl Outgoing {
             return;
         }
         for (client, mut replies) in std::mem::take(&mut self.replies) {
-            let most = (FRAME_BYTES / REPLY_BYTES) as usize;
+            let most = (FRAME_BYTES.get() / REPLY_BYTES) as usize;
             while replies.len() > most {
                 let rest = replies.split_off(most);
                 effects.send(client, ToClient::Replies(std::mem::replace(&mut replies, rest)));

@@ -6,6 +6,7 @@ mod counts;
 use std::collections::BTreeMap;
 
 use synod_protocol::NodeId;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::SnapshotFetch;
 use synod_protocol::role::{Delay, Misdirected};
 use synod_store::Storage;
@@ -14,7 +15,7 @@ use crate::{Learner, Out, Timer};
 use counts::Counts;
 
 /// Bytes of later changes that may wait in memory for a sweep. Beyond that, slots wait (I14).
-pub(crate) const HELD_BACK_BYTES: u64 = 48 << 20;
+pub(crate) const HELD_BACK_BYTES: Cap<u64> = Cap::part(48 << 20, 1..=12_000);
 /// Milliseconds between two parts, and the same while the disk lags behind with the past.
 const PAUSE_MS: u64 = 1;
 const LONG_PAUSE_MS: u64 = 20;
@@ -41,14 +42,14 @@ impl Sweeper {
     /// Whether the next slot may be applied before the next part is swept.
     #[inline]
     pub(crate) fn may_apply(&self) -> bool {
-        self.applied_bytes <= HELD_BACK_BYTES / 6 + self.rationed_bytes
+        self.applied_bytes == 0 || self.applied_bytes <= HELD_BACK_BYTES.get() / 6 + self.rationed_bytes
     }
 
     /// Lets slots in for a small share of the memory that is left. So writers slow down, but don't
     /// stop. A slot holds back about twice its bytes: new values and old ones.
     fn ration(&mut self) {
         if !self.may_apply() {
-            self.rationed_bytes += (HELD_BACK_BYTES / 3 - self.rationed_bytes) / 512;
+            self.rationed_bytes += (HELD_BACK_BYTES.get() / 3 - self.rationed_bytes) / 512;
         }
     }
 

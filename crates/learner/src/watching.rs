@@ -17,6 +17,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Refusal;
 use synod_protocol::message::{Consistency, Event, Keys, Place, Query, Sight, Want, Watch};
 use synod_protocol::rights::Access;
@@ -34,7 +35,7 @@ pub(crate) use noting::Noting;
 use waiting::{Asked, Held, Waiting};
 
 /// Most bytes of changes that are looked through for one question. No answer has more.
-const LOOKED_THROUGH: u64 = 4 << 20;
+const LOOKED_THROUGH: Cap<u64> = Cap::part(4 << 20, 300..=3_000);
 /// Chunks in one answer. A watcher that is behind must get more in a turn than writers add.
 const CHUNKS: u64 = 4;
 
@@ -298,7 +299,7 @@ pub(crate) fn quiet_until<S: Storage>(
 
 /// Bytes of changes that are looked through for one question. Tests draw it small.
 fn looked_through<S: Storage>(state: &State<S>) -> u64 {
-    (CHUNKS * state.config.tuning.chunk_bytes).min(LOOKED_THROUGH)
+    (CHUNKS * state.config.tuning.chunk_bytes).min(LOOKED_THROUGH.get())
 }
 
 /// What a watch of these keys needs. That may change while it waits.

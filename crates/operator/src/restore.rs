@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Failure};
+use synod_protocol::cap::Cap;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::rights::{Change, Rights};
@@ -27,9 +28,9 @@ use tokio::time::{Instant, sleep};
 use crate::backup::{ReadError, Reading, Verified};
 
 /// Most calls under way.
-const MOST_CALLS: usize = 512;
+const MOST_CALLS: Cap<usize> = Cap::part(512, 2..=8);
 /// Most bytes of keys and values under way. A larger record goes alone.
-const MOST_BYTES: u64 = 4 << 20;
+const MOST_BYTES: Cap<u64> = Cap::part(4 << 20, 1..=2_000);
 /// Longest time without any answer before the restore gives up.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause before an unanswered call is sent again.
@@ -193,7 +194,7 @@ async fn grant(
     progress: &mut Progress,
 ) -> Result<(), RestoreError> {
     let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
-    for some in leases.chunks(MOST_CALLS) {
+    for some in leases.chunks(MOST_CALLS.get()) {
         let mut skipped = 0;
         while let Err(error) = try_join_all(some.iter().map(grant)).await {
             // Every release answers this call, which changes nothing.
@@ -220,7 +221,8 @@ async fn send(
     let (mut calls, mut under_way) = (FuturesUnordered::new(), 0);
     loop {
         while let Some((key, record)) = waiting.next_if(|(key, record)| {
-            calls.is_empty() || calls.len() < MOST_CALLS && under_way + size(key, record) <= MOST_BYTES
+            calls.is_empty()
+                || calls.len() < MOST_CALLS.get() && under_way + size(key, record) <= MOST_BYTES.get()
         }) {
             under_way += size(&key, &record);
             calls.push(call(client, backup, key, record));

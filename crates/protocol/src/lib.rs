@@ -23,6 +23,7 @@
 
 pub mod brief;
 pub mod budget;
+pub mod cap;
 pub mod cluster;
 pub mod command;
 pub mod durations;

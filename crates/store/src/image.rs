@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use synod_protocol::cap::Cap;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::SessionId;
 use synod_protocol::rights::Rights;
@@ -32,7 +33,7 @@ use crate::session::Sessions;
 use crate::storage::{Elsewhere, RecordRef, Snapshot};
 
 /// Bytes of deleted and older records that are passed for one chunk. So a chunk may have no items.
-const PASSED_BYTES: u64 = 1 << 20;
+const PASSED_BYTES: Cap<u64> = Cap::part(1 << 20, 1..=500);
 
 /// The state without its sessions and keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -315,7 +316,7 @@ impl<T: Snapshot> Image<T> {
             Some(Older { difference, .. }) => self.keys.changes(difference, first.as_deref(), visit),
             None => {
                 let first = first.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                let read_bytes = most_bytes.saturating_add(PASSED_BYTES);
+                let read_bytes = most_bytes.saturating_add(PASSED_BYTES.get());
                 if let Some(passed) =
                     self.keys.slice(first, None, read_bytes, |key, record| visit(key, Some(record)))
                 {

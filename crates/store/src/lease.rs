@@ -10,6 +10,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use synod_protocol::budget::Who;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Refusal;
 use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Slot};
@@ -17,9 +18,9 @@ use synod_protocol::{LeaseId, Slot};
 use crate::places::Places;
 
 /// Leases at most.
-pub(crate) const MOST: u64 = 1_000_000;
+pub(crate) const MOST: Cap<u64> = Cap::rule(1_000_000, 4..=24);
 /// Keys of one lease, at most.
-pub(crate) const MOST_KEYS: u64 = 100_000;
+pub(crate) const MOST_KEYS: Cap<u64> = Cap::rule(100_000, 3..=12);
 
 /// A lease that hasn't ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -116,8 +117,8 @@ impl Leases {
     pub(crate) fn check(&self, id: LeaseId) -> Result<(), Refusal> {
         match self.get(id) {
             None => Err(Refusal::NoLease),
-            Some(lease) if lease.keys >= MOST_KEYS && self.key_count(id) >= MOST_KEYS => {
-                Err(Refusal::LeaseFull { limit: MOST_KEYS })
+            Some(lease) if lease.keys >= MOST_KEYS.get() && self.key_count(id) >= MOST_KEYS.get() => {
+                Err(Refusal::LeaseFull { limit: MOST_KEYS.get() })
             }
             Some(_) => Ok(()),
         }

@@ -141,7 +141,7 @@ impl<S: Storage> StateMachine<S> {
                 keys.extend(touches(&command).into_iter().chain(touched_by_txn(command)));
             }
             slots += 1;
-            if keys.len() >= READ_TOGETHER {
+            if keys.len() >= READ_TOGETHER.get() {
                 break;
             }
         }

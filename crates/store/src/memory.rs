@@ -15,6 +15,8 @@ use hashbrown::HashTable;
 use imbl::OrdSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use synod_protocol::cap::Cap;
+
 use crate::storage::{Record, RecordRef, Stamp, Storage};
 
 mod arena;
@@ -33,9 +35,9 @@ pub use snapshot::{MemoryMark, MemorySnapshot};
 const TOGETHER: usize = 16;
 /// From this number of keys on, it pays to look up a slot's keys before the slot is applied. Fewer
 /// keys stay in the processor's cache anyway.
-const MANY_KEYS: usize = 1 << 10;
+const MANY_KEYS: Cap<usize> = Cap::part(1 << 10, 1..=8);
 /// Values from this length on are shared with readers instead of copied.
-const SHARED_BYTES: usize = 4 << 10;
+const SHARED_BYTES: Cap<usize> = Cap::part(4 << 10, 1..=16);
 /// Unused bytes that may always be held, besides half of the bytes in use.
 const SPARE_BYTES: u64 = 1 << 20;
 
@@ -155,7 +157,7 @@ impl MemoryStorage {
     fn record(&self, at: At) -> Record {
         let packed = self.arena.packed(at);
         let (record, end) = (packed.record(), packed.length());
-        let is_shared = record.value.len() >= SHARED_BYTES;
+        let is_shared = record.value.len() >= SHARED_BYTES.get();
         let shared = is_shared.then(|| self.arena.shared(at, end - record.value.len()..end)).flatten();
         shared.map_or_else(|| record.to_record(), |value| Record { stamp: record.stamp, value, lease: None })
     }
@@ -216,7 +218,7 @@ impl Storage for MemoryStorage {
     }
 
     fn expect<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        if self.entries.len() < MANY_KEYS {
+        if self.entries.len() < MANY_KEYS.get() {
             return;
         }
         let (mut together, mut count) = ([&[][..]; TOGETHER], 0);

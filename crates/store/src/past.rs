@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Heading;
 use synod_protocol::message::{Keys, Place};
 use synod_protocol::{Revision, Slot};
@@ -33,13 +34,13 @@ pub use undoing::{Undoing, Undone};
 /// Pages that stay in memory, however small the budget is.
 const LEAST_PAGES: usize = 7;
 /// Bytes after which a page is closed.
-const PAGE_BYTES: u64 = 64 << 10;
+const PAGE_BYTES: Cap<u64> = Cap::part(64 << 10, 100..=2_000);
 /// Bytes of pages that stay in memory though a shelf has them.
-const RECENT_BYTES: u64 = 2 << 20;
+const RECENT_BYTES: Cap<u64> = Cap::part(2 << 20, 1..=10_000);
 /// Bytes of one revision that stay in memory beyond the budget, for those who wait for it.
-const REVISION_BYTES: u64 = 64 << 20;
+const REVISION_BYTES: Cap<u64> = Cap::part(64 << 20, 1..=20_000);
 /// Changes of one key that are followed back. A key with more is soon found by reading forward.
-const STEPS_BACK: usize = 8;
+const STEPS_BACK: Cap<usize> = Cap::part(8, 1..=3);
 
 /// Where reading begins.
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +106,7 @@ pub struct Past {
 impl Past {
     /// Nothing but the present. Later changes take about `most_bytes` at most.
     pub fn new(present: Point, most_bytes: u64) -> Past {
-        let page_bytes = (most_bytes / 8).min(PAGE_BYTES) as usize;
+        let page_bytes = (most_bytes / 8).min(PAGE_BYTES.get()) as usize;
         let (open, bookmark) = (OpenPage::new(present), Bookmark::default());
         Past {
             open,
@@ -122,7 +123,7 @@ impl Past {
     /// Goes on with a shelf, whose pages end at the present with this bookmark.
     pub fn keep_on(&mut self, shelf: Arc<dyn Shelf>, bookmark: Bookmark) {
         (self.shelf, self.bookmark) = (Some(shelf), bookmark);
-        self.most_bytes = self.most_bytes.min(RECENT_BYTES);
+        self.most_bytes = self.most_bytes.min(RECENT_BYTES.get());
     }
 
     /// The next slot begins, with this batch.
@@ -160,7 +161,7 @@ impl Past {
         while self.bytes > self.most_bytes && self.pages.len() > LEAST_PAGES {
             let (oldest, present) = (self.pages[0].head, self.present());
             let is_under_way = (oldest.to.spot.0, oldest.to.revision) == (present.spot.0, present.revision);
-            if is_under_way && self.bytes <= REVISION_BYTES {
+            if is_under_way && self.bytes <= REVISION_BYTES.get() {
                 break;
             }
             self.bytes -= oldest.bytes;
@@ -326,7 +327,7 @@ impl Past {
     /// changes of others. `modified` is when its present record was written, if it has one.
     pub fn quiet_until(&self, key: &[u8], mut modified: Option<Revision>, after: Revision) -> Revision {
         let mut quiet = self.present().revision;
-        for _ in 0..STEPS_BACK {
+        for _ in 0..STEPS_BACK.get() {
             let Some(changed) = modified.take() else { break };
             if changed <= after {
                 return quiet;

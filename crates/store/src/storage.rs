@@ -11,11 +11,12 @@ use std::fmt;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 pub use synod_protocol::command::{Record, Stamp};
 use synod_protocol::message::Keys;
 
 /// Keys that are worth one [`Storage::expect`].
-pub(crate) const READ_TOGETHER: usize = 128;
+pub(crate) const READ_TOGETHER: Cap<usize> = Cap::part(128, 1..=3);
 
 /// A record that borrows its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -9,6 +9,7 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 
 fn main() -> ExitCode {
+    synod_console::draw_caps();
     // A backup has every value, so only this user may read it.
     umask(Mode::RWXG | Mode::RWXO);
     commands::run()

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use synod_protocol::Revision;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::{Consistency, Keys, Message, Place, Query, ToLearner, Want, Watch};
 use synod_protocol::random::Random;
 
@@ -19,7 +20,7 @@ const RESEND: Duration = Duration::from_secs(1);
 /// Time between two empty looks while there are watches.
 const LEVEL: Duration = Duration::from_secs(1);
 /// Questions that are numbered before watches wait for an answer to a look.
-const WINDOW: u64 = 4_096;
+const WINDOW: Cap<u64> = Cap::part(4_096, 2..=8);
 /// When a question must be answered that may take any time.
 const NEVER: Duration = Duration::MAX;
 /// When a question is sent again that is about revisions which the learner doesn't know: once there
@@ -299,7 +300,7 @@ impl<T> Questions<T> {
     /// have arrived.
     fn unsent_watch(&mut self, now: Duration) -> Option<u64> {
         let first = *self.unsent.first()?;
-        if self.next < self.answered + WINDOW {
+        if self.next < self.answered + WINDOW.get() {
             return Some(first);
         }
         if self.pending.contains_key(&self.leveled.1) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::{Consistency, Read as WireRead, Reads as WireReads, ReadsBuilder};
 use synod_protocol::random::Random;
 
@@ -18,9 +19,9 @@ const RESEND: Duration = Duration::from_millis(300);
 /// How often this delay doubles.
 const DOUBLED: u32 = 3;
 /// Most reads in one message. Keys are short, so the message always fits a frame.
-const READS: usize = 1_024;
+const READS: Cap<usize> = Cap::part(1_024, 1..=4);
 /// Bytes of keys in one message, at most.
-const KEY_BYTES: usize = 1 << 20;
+const KEY_BYTES: Cap<usize> = Cap::part(1 << 20, 1..=40);
 /// Places of ended reads that the queue may always keep. It may keep more while more reads wait.
 const HOLES: usize = 1_024;
 
@@ -217,7 +218,8 @@ impl<T> Reads<T> {
         let spread = random.around(RESEND.max(usual));
         let mut unsent = std::mem::take(&mut self.unsent);
         let (mut earliest, mut first) = (None, None);
-        while taken.len() < READS && taken.key_bytes() < KEY_BYTES {
+        let (most, most_bytes) = (READS.get(), KEY_BYTES.get());
+        while taken.len() < most && taken.key_bytes() < most_bytes {
             let Some(id) = unsent.pop_front() else { break };
             // Skip reads that have ended, or wait for a busy learner.
             let Some(read) = self.get_mut(id).filter(|read| read.due.is_none()) else { continue };

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use synod_protocol::NodeId;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{BatchBuilder, Command, SessionId};
 use synod_protocol::message::{Attach, Message, Propose, ToLearner, ToProposer};
 use synod_protocol::rights::Actor;
@@ -16,10 +17,10 @@ use super::leader::Route;
 use super::{Life, Opening, Session};
 
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
-const PROPOSE_BYTES: usize = wire::CAP_CLIENT / 4;
+const PROPOSE_BYTES: Cap<usize> = Cap::part(wire::CAP_CLIENT / 4, 1..=200);
 /// Most sequences in one Attach, so that it fits a frame. The other calls are answered when they
 /// are sent again.
-const PENDING: usize = wire::CAP_CLIENT / 16;
+const PENDING: Cap<usize> = Cap::part(wire::CAP_CLIENT / 16, 1..=4);
 
 impl<T> Session<T> {
     /// Proposes the ready commands, if a proposer or learner can take them.
@@ -65,7 +66,7 @@ impl<T> Session<T> {
 
     fn propose_calls(&mut self, to: NodeId, session: SessionId, now: Duration) {
         let mut batch = BatchBuilder::default();
-        let (mut carried, mut attempts) = (Vec::new(), 0);
+        let (mut carried, mut attempts, most_bytes) = (Vec::new(), 0, PROPOSE_BYTES.get());
         while self.congestion.has_room(self.calls.under_way_bytes())
             && let Some(id) = self.calls.next_ready()
         {
@@ -80,7 +81,7 @@ impl<T> Session<T> {
             }
             attempts = attempts.max(self.calls.launch(id, self.tag + 1, now));
             carried.push(id);
-            if batch.len() >= PROPOSE_BYTES {
+            if batch.len() >= most_bytes {
                 self.launch(to, batch.finish().0, std::mem::take(&mut carried), attempts, now);
             }
         }
@@ -123,7 +124,7 @@ impl<T> Session<T> {
                 if self.home.attached == Some(Attached::Session(*session)) {
                     return;
                 }
-                let pending = self.calls.pending().take(PENDING).collect();
+                let pending = self.calls.pending().take(PENDING.get()).collect();
                 (Attached::Session(*session), Attach::Session { session: *session, pending })
             }
             Life::None | Life::Opening(_) | Life::Open(_) => return,

@@ -3,14 +3,15 @@
 use std::io::{IoSlice, Result};
 
 use synod_journal::{Capacity, Disk, DiskFile};
+use synod_protocol::cap::Cap;
 use synod_store::past::Page;
 
 use super::{Kept, MARK_BYTES, PastFile, PastFiles, if_there, lock, name};
 
 /// Bytes after which a new file begins, at most.
-const FILE_BYTES: u64 = 16 << 20;
+const FILE_BYTES: Cap<u64> = Cap::part(16 << 20, 4_000..=40_000);
 /// Bytes of one write. The kernel keeps a long one in fewer and larger pages of its cache.
-const RUN_BYTES: u64 = 1 << 20;
+const RUN_BYTES: Cap<u64> = Cap::part(1 << 20, 1..=3_000);
 /// A past that is all replaced in less time isn't synced: that would slow the disk down under the
 /// highest load, and save only seconds of history from a power loss.
 const SHORT_LIVED_US: u64 = 60_000_000;
@@ -39,7 +40,7 @@ impl<D: Disk + Clone> PastFiles<D> {
             if_there(disk.remove(&name(number)))?;
             lock(&self.kept).dropped.retain(|other| *other != number);
         }
-        let (file_bytes, mut open) = ((most_bytes.max(bytes) / 8).min(FILE_BYTES), None);
+        let (file_bytes, mut open) = ((most_bytes.max(bytes) / 8).min(FILE_BYTES.get()), None);
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
             let last = lock(&self.kept).files.back().copied();
@@ -62,7 +63,7 @@ impl<D: Disk + Clone> PastFiles<D> {
                 }
             }
             let (run, rest) =
-                pages.split_at(fitting(pages, file_bytes.saturating_sub(file.bytes).min(RUN_BYTES)));
+                pages.split_at(fitting(pages, file_bytes.saturating_sub(file.bytes).min(RUN_BYTES.get())));
             pages = rest;
             let written = append(&mut disk, &mut open, file, run);
             let mut kept = lock(&self.kept);
@@ -158,7 +159,7 @@ impl Kept {
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
         for page in run {
-            if (last.bytes + page.head.bytes) / MARK_BYTES > last.bytes / MARK_BYTES {
+            if (last.bytes + page.head.bytes) / MARK_BYTES.get() > last.bytes / MARK_BYTES.get() {
                 self.marks.push_back(((file.number, last.bytes), page.head.from));
             }
             last.bytes += page.head.bytes;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use prost::Message;
 use synod_client::{CallError, Consistency, Event, Failure, Found, Keys, Revision};
+use synod_protocol::cap::Cap;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -18,11 +19,11 @@ use crate::share::Held;
 use crate::{Gateway, now};
 
 /// Most bytes of changes in an answer, for clients that ask for fragments.
-const FRAGMENT_BYTES: usize = 1 << 20;
+const FRAGMENT_BYTES: Cap<usize> = Cap::part(1 << 20, 1..=200);
 /// The same for all others. gRPC's clients take 4 MiB, and the header needs some of that.
-const ANSWER_BYTES: usize = (4 << 20) - 128;
+const ANSWER_BYTES: Cap<usize> = Cap::part((4 << 20) - 128, 1..=400);
 /// Parts of the past, about a MiB each, that are told in one answer.
-const PARTS: usize = 16;
+const PARTS: Cap<usize> = Cap::part(16, 1..=3);
 
 /// One watch.
 pub(super) struct Watch {
@@ -127,7 +128,7 @@ impl Watch {
             let first = self.gateway.client.list(Keys::none()).at(Revision::ZERO).next().await;
             self.add(first.map(|_| Vec::new())).await?;
         }
-        for _ in 0..PARTS {
+        for _ in 0..PARTS.get() {
             let mut held = self.gateway.share.nothing();
             if self.known < now && held.grow_if_spare(self.bytes()) {
                 let changes = self.changes.some(true).await;
@@ -255,7 +256,7 @@ impl Watch {
             !filters.contains(if event.after.is_some() { &FilterType::Noput } else { &FilterType::Nodelete })
         };
         let events = self.events.drain(..count).filter(wanted).map(|event| written(event, prev_kv));
-        let pieces = cut(events, if fragment { FRAGMENT_BYTES } else { ANSWER_BYTES });
+        let pieces = cut(events, if fragment { FRAGMENT_BYTES.get() } else { ANSWER_BYTES.get() });
         // Clients that know fragments put them together, also if they haven't asked for any.
         let answer = |events| WatchResponse { events, fragment: true, ..self.empty() };
         let mut answers: Vec<_> = pieces.into_iter().map(answer).collect();

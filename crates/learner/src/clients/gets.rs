@@ -1,6 +1,7 @@
 //! Reads of single keys: which wait for a round (S10), and their answers.
 
 use synod_protocol::budget::CALL_BYTES;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::{Consistency, Read, ReadsBuilder};
 use synod_protocol::rights::Access;
 use synod_protocol::{ClientId, message};
@@ -11,7 +12,7 @@ use crate::reads::{Asked, Waiting};
 use crate::state::State;
 
 /// Reads of a user that are looked up together.
-const TOGETHER: usize = 32;
+const TOGETHER: Cap<usize> = Cap::part(32, 1..=3);
 
 impl Clients {
     pub(crate) fn on_read<S: Storage>(&mut self, from: ClientId, reads: message::Reads, state: &State<S>) {
@@ -95,7 +96,8 @@ impl Clients {
             self.look_up(client, some, state);
             let bytes = self.outgoing.reads(client, 0).bytes() - before;
             self.shares.answer(client, bytes);
-            (reads, together) = (rest, if bytes <= some.len() as u64 * CALL_BYTES { TOGETHER } else { 1 });
+            (reads, together) =
+                (rest, if bytes <= some.len() as u64 * CALL_BYTES { TOGETHER.get() } else { 1 });
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{Outcome, Reply};
 use synod_protocol::message::{Query, Sight, ToClient};
 use synod_protocol::txn::Done;
@@ -16,7 +17,7 @@ use crate::looking::{busy, tell};
 use crate::{Learner, Out};
 
 /// Bytes of results beyond which the oldest are forgotten, once they are whole (I14).
-const KEPT_BYTES: u64 = 2 << 20;
+const KEPT_BYTES: Cap<u64> = Cap::part(2 << 20, 1..=1_500);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Counts {
@@ -46,7 +47,8 @@ impl Counts {
     /// A transaction is applied. Returns its results if they are whole.
     pub(crate) fn on_done(&mut self, results: Results) -> Option<Results> {
         let Some(bytes) = self.applying.take() else { return Some(results) };
-        while self.kept_bytes > KEPT_BYTES && self.kept.keys().next().is_some_and(|at| !self.lacks(*at)) {
+        while self.kept_bytes > KEPT_BYTES.get() && self.kept.keys().next().is_some_and(|at| !self.lacks(*at))
+        {
             self.kept_bytes -= self.kept.pop_first().map_or(0, |(_, (_, bytes))| bytes);
         }
         self.kept_bytes += bytes;

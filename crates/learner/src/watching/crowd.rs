@@ -8,6 +8,7 @@
 use std::ops::ControlFlow;
 
 use synod_protocol::Revision;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Record;
 use synod_protocol::message::{Event, Keys, Watch};
 use synod_store::{Change, Past, RecordRef, Storage};
@@ -17,7 +18,7 @@ use crate::state::State;
 use crate::{Learner, Out};
 
 /// Fewer searches are quicker one by one.
-const CROWD: usize = 16;
+const CROWD: Cap<usize> = Cap::part(16, 1..=2);
 
 /// All changes between two revisions.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl<S: Storage> Learner<S> {
             }
         }
         searches.sort_by_key(|(_, watch)| watch.after);
-        let (is_crowd, mut stretch) = (searches.len() >= CROWD, None);
+        let (is_crowd, mut stretch) = (searches.len() >= CROWD.get(), None);
         for search in searches {
             watching.on_watch(search, is_crowd.then_some(&mut stretch), clients, state, effects);
         }

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use synod_protocol::cap::Cap;
 use synod_protocol::message::{Recall, Recalled};
 use synod_store::past::Page;
 
@@ -16,7 +17,7 @@ use crate::backup::sync_directory;
 use crate::recall::{Learners, Untold};
 
 /// Bytes after which a file is finished.
-const FILE_BYTES: u64 = 16 << 20;
+const FILE_BYTES: Cap<u64> = Cap::part(16 << 20, 100..=2_000);
 /// Longest time between two empty pages. They begin more often.
 const QUIET: Duration = Duration::from_secs(60);
 /// How long a learner that is away is waited for, if the others have forgotten the next changes.
@@ -94,7 +95,7 @@ impl<'a> Following<'a> {
             if self
                 .open
                 .as_ref()
-                .is_some_and(|open| open.bytes >= FILE_BYTES || open.since.is_some_and(is_old))
+                .is_some_and(|open| open.bytes >= FILE_BYTES.get() || open.since.is_some_and(is_old))
             {
                 self.finish_file()?;
             }

@@ -4,6 +4,7 @@
 //! no room is dropped. The transaction is done all the same, so no state depends on this.
 
 use synod_protocol::budget::KEY_BYTES;
+use synod_protocol::cap::Cap;
 use synod_protocol::wire::CAP_CLIENT;
 
 /// Bytes of a message beside its steps, of a step beside its records, and of a record beside its
@@ -12,7 +13,9 @@ const MESSAGE_BYTES: u64 = 128;
 const STEP_BYTES: u64 = 12;
 const RECORD_BYTES: u64 = 49;
 /// Most bytes of an answer for which nobody waits yet.
-const LATER_BYTES: u64 = 256 << 10;
+const LATER_BYTES: Cap<u64> = Cap::part(256 << 10, 200..=600);
+/// Bytes of an answer, at most.
+const MOST_BYTES: Cap<u64> = Cap::part(CAP_CLIENT as u64, 200..=600);
 
 /// The size of a transaction's answer so far.
 pub(super) struct Answer {
@@ -25,12 +28,12 @@ pub(super) struct Answer {
 impl Answer {
     /// `room_bytes` is 0 if nobody waits for it.
     pub(super) fn new(room_bytes: u64) -> Answer {
-        Answer { bytes: MESSAGE_BYTES, most_bytes: room_bytes.min(CAP_CLIENT as u64), keys: 0 }
+        Answer { bytes: MESSAGE_BYTES, most_bytes: room_bytes.min(MOST_BYTES.get()), keys: 0 }
     }
 
     /// Nobody waits for it yet, but somebody may.
     pub(super) fn make_for_later(&mut self) {
-        self.most_bytes = LATER_BYTES;
+        self.most_bytes = LATER_BYTES.get();
     }
 
     /// Whether it is still told.

@@ -6,6 +6,7 @@
 
 use synod_protocol::LeaseId;
 use synod_protocol::budget::{Who, has_place};
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{Operation, Refusal, Rules, leases_in};
 use synod_protocol::rights::{Access, Actor};
 
@@ -15,7 +16,7 @@ use crate::lease::MOST;
 use crate::storage::Storage;
 
 /// Leases of one user, at most: learners look at every lease four times a second.
-const MOST_OF_USER: u64 = 100_000;
+const MOST_OF_USER: Cap<u64> = Cap::rule(100_000, 1..=4);
 
 impl<S: Storage> State<'_, S> {
     /// Refuses what a user does with others' leases, and a lease beyond the user's share.
@@ -32,7 +33,9 @@ impl<S: Storage> State<'_, S> {
         };
         let own = self.leases.made_by(who);
         let is_allowed = match operation {
-            Operation::Grant { .. } if own >= MOST_OF_USER || !has_place(own, self.leases.len(), MOST) => {
+            Operation::Grant { .. }
+                if own >= MOST_OF_USER.get() || !has_place(own, self.leases.len(), MOST.get()) =>
+            {
                 return Err(Refusal::TooManyLeases { limit: own });
             }
             Operation::Renew { leases } => leases_in(leases).all(holds),

@@ -13,8 +13,8 @@ use crate::witness::Entry;
 
 impl<S: Storage> State<'_, S> {
     pub(super) fn grant(&mut self, lease: LeaseId, ttl_ms: u64) -> Result<Outcome, Refusal> {
-        if self.leases.len() >= MOST {
-            return Err(Refusal::TooManyLeases { limit: MOST });
+        if self.leases.len() >= MOST.get() {
+            return Err(Refusal::TooManyLeases { limit: MOST.get() });
         }
         let is_new = self.leases.grant(lease, ttl_ms, self.slot());
         if is_new {

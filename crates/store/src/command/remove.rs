@@ -6,6 +6,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Rules;
 use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Revision};
@@ -14,12 +15,12 @@ use super::State;
 use crate::storage::{READ_TOGETHER, Storage};
 
 /// Keys that are removed one by one, and the bytes of a range's values. Part of the second rules.
-const FIRST_KEYS: usize = 512;
-const FIRST_BYTES: usize = 4 << 20;
+const FIRST_KEYS: Cap<usize> = Cap::part(512, 1..=3);
+const FIRST_BYTES: Cap<usize> = Cap::part(4 << 20, 1..=200);
 /// Keys whose removal leaves a stretch that is worth skipping.
-const MANY: u64 = 100;
+const MANY: Cap<u64> = Cap::part(100, 1..=4);
 /// Bytes that are swept in one go while a command waits. No outcome depends on it.
-const PART_BYTES: u64 = 64 << 10;
+const PART_BYTES: Cap<u64> = Cap::part(64 << 10, 1..=1_000);
 
 impl<S: Storage> State<'_, S> {
     /// Removes the keys of a range. Returns how many there were, but for those that the witness
@@ -28,7 +29,7 @@ impl<S: Storage> State<'_, S> {
         let (mut first, mut bytes, mut rest) = (Vec::new(), 0, None);
         let _stopped = self.each(&keys, &mut |key, record| {
             let key = Bytes::copy_from_slice(key);
-            if self.may_sweep() && (first.len() == FIRST_KEYS || bytes >= FIRST_BYTES) {
+            if self.may_sweep() && (first.len() == FIRST_KEYS.get() || bytes >= FIRST_BYTES.get()) {
                 rest = Some(Keys { first: key, end: keys.end.map(Bytes::copy_from_slice) });
                 return ControlFlow::Break(());
             }
@@ -38,7 +39,7 @@ impl<S: Storage> State<'_, S> {
         });
         let count = first.iter().filter(|key| self.remove(key, revision)).count() as u64;
         let count = count + rest.map_or(0, |rest| self.remove_rest(rest, None, revision, step));
-        if count >= MANY {
+        if count >= MANY.get() {
             self.storage.emptied(keys);
         }
         count
@@ -46,14 +47,14 @@ impl<S: Storage> State<'_, S> {
 
     /// Removes the keys of a lease. Returns whether it had any.
     pub(super) fn remove_attached(&mut self, lease: LeaseId, revision: Revision) -> bool {
-        let most = if self.may_sweep() { FIRST_KEYS } else { usize::MAX };
+        let most = if self.may_sweep() { FIRST_KEYS.get() } else { usize::MAX };
         let mut keys = self.leases.keys_of(lease, Bytes::new());
         let first: Vec<Bytes> = keys.by_ref().take(most).cloned().collect();
         let rest = keys.next().map(move |next| Keys {
             first: next.clone(),
             end: Keys::one(keys.last().unwrap_or(next).clone()).end,
         });
-        for some in first.chunks(READ_TOGETHER) {
+        for some in first.chunks(READ_TOGETHER.get()) {
             self.storage.expect(some.iter().map(|key| &key[..]));
             some.iter().for_each(|key| _ = self.remove(key, revision));
         }
@@ -90,6 +91,6 @@ impl<S: Storage> State<'_, S> {
 
     /// Sweeps a part. Returns the number of a sweep's keys, once it has counted them.
     pub(super) fn sweep(&mut self) -> Option<u64> {
-        self.storage.sweep(PART_BYTES, self.leases, self.guard, self.witness)
+        self.storage.sweep(PART_BYTES.get(), self.leases, self.guard, self.witness)
     }
 }

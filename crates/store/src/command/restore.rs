@@ -51,8 +51,8 @@ impl<S: Storage> State<'_, S> {
     ) -> Result<Outcome, Refusal> {
         assert!(self.rules >= Rules::SECOND, "S7: a lease is restored under {:?}", self.rules);
         self.check_same_restore(backup)?;
-        if self.leases.len() >= MOST && self.leases.get(lease).is_none() {
-            return Err(Refusal::TooManyLeases { limit: MOST });
+        if self.leases.len() >= MOST.get() && self.leases.get(lease).is_none() {
+            return Err(Refusal::TooManyLeases { limit: MOST.get() });
         }
         // It is there already if the restore is run again.
         if !self.leases.grant(lease, ttl_ms, Slot::ZERO) {

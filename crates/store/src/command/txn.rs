@@ -7,6 +7,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::{
     Command, Operation, Outcome, Record, Refusal, Rules, SessionId, check_lengths,
 };
@@ -20,7 +21,7 @@ use crate::storage::{RecordRef, Snapshot, Storage};
 
 /// Keys that the conditions of a transaction may look at. Under the first rules, those that it
 /// removes count too.
-const MOST_KEYS: u64 = 100_000;
+const MOST_KEYS: Cap<u64> = Cap::rule(100_000, 4..=16);
 
 /// Something that is going to be done.
 enum Planned<'a> {
@@ -43,7 +44,7 @@ impl<'a, S: Storage> State<'a, S> {
         let lists = program.lists_under(self.rules).ok_or(Refusal::Unsound)?;
         let mut plan = Plan::new(self, &lists);
         let held = plan.block(0);
-        answer.keys += MOST_KEYS - plan.budget;
+        answer.keys += MOST_KEYS.get() - plan.budget;
         answer.add_steps(plan.steps.len());
         let (held, steps) = (held?, plan.steps);
         check_changed_once(&steps)?;
@@ -132,7 +133,7 @@ struct Plan<'p, 's, 'a, S: Storage> {
 
 impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
     fn new(state: &'p State<'s, S>, lists: &'p [Lists<'p, &'a [u8]>]) -> Self {
-        Plan { state, lists, budget: MOST_KEYS, steps: Vec::new() }
+        Plan { state, lists, budget: MOST_KEYS.get(), steps: Vec::new() }
     }
 
     /// Whether the conditions of a block hold; adds what follows.
@@ -194,7 +195,7 @@ impl<'p, 's, 'a, S: Storage> Plan<'p, 's, 'a, S> {
             see(key, record);
             ControlFlow::Continue(())
         });
-        if flow.is_break() { Err(Refusal::TooManyKeys { limit: MOST_KEYS }) } else { Ok(()) }
+        if flow.is_break() { Err(Refusal::TooManyKeys { limit: MOST_KEYS.get() }) } else { Ok(()) }
     }
 }
 

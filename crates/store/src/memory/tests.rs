@@ -31,7 +31,7 @@ fn scanned(snapshot: &MemorySnapshot, after: Option<&[u8]>, most: usize) -> Vec<
 #[test]
 fn small_and_large_values_come_back() {
     let mut storage = MemoryStorage::default();
-    for length in [0, 1, SHARED_BYTES - 1, SHARED_BYTES, 3 * SHARED_BYTES, 64] {
+    for length in [0, 1, SHARED_BYTES.get() - 1, SHARED_BYTES.get(), 3 * SHARED_BYTES.get(), 64] {
         let value = vec![7; length];
         put(&mut storage, b"k", length as u64, &value);
         let record = storage.get(b"k").unwrap();
@@ -199,7 +199,7 @@ fn unused_memory_stays_a_share_of_used_memory() {
 #[test]
 fn a_value_that_a_reader_has_never_changes() {
     let mut storage = MemoryStorage::default();
-    let values: Vec<Vec<u8>> = (0..9).map(|byte| vec![byte; SHARED_BYTES]).collect();
+    let values: Vec<Vec<u8>> = (0..9).map(|byte| vec![byte; SHARED_BYTES.get()]).collect();
     let read: Vec<Record> = values
         .iter()
         .map(|value| {
@@ -213,12 +213,12 @@ fn a_value_that_a_reader_has_never_changes() {
 #[test]
 fn keys_that_are_expected_are_found_as_before() {
     let mut storage = MemoryStorage::default();
-    let keys: Vec<Vec<u8>> = (0..MANY_KEYS + 40).map(|key| key.to_string().into_bytes()).collect();
-    for key in &keys[..MANY_KEYS + 3] {
+    let keys: Vec<Vec<u8>> = (0..MANY_KEYS.get() + 40).map(|key| key.to_string().into_bytes()).collect();
+    for key in &keys[..MANY_KEYS.get() + 3] {
         put(&mut storage, key, 1, key);
     }
     // Some of these keys exist. Their number isn't a multiple of the group size.
-    let expected = &keys[MANY_KEYS - 30..];
+    let expected = &keys[MANY_KEYS.get() - 30..];
     storage.expect(expected.iter().map(Vec::as_slice));
     storage.expect([].into_iter());
     let found = expected.iter().filter(|key| storage.get(key).is_some_and(|record| record.value == **key));

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use synod_protocol::Revision;
+use synod_protocol::cap::Cap;
 use synod_protocol::message::Keys;
 
 use super::page::OpenPage;
@@ -16,7 +17,7 @@ use crate::witness::{Change, Entry};
 /// Entries that a hole counts as, until their number is known.
 const WIDTH: u64 = 1 << 40;
 /// Pages in a stretch.
-const STRETCH_PAGES: usize = 8;
+const STRETCH_PAGES: Cap<usize> = Cap::part(8, 1..=3);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holes {
@@ -98,7 +99,7 @@ impl Past {
         let page = hole.filling.close(self.bookmark);
         hole.filling.body.reserve(self.page_bytes + self.page_bytes / 8);
         hole.stretch.2 += 1;
-        if hole.stretch.2 == STRETCH_PAGES {
+        if hole.stretch.2 == STRETCH_PAGES.get() {
             let (to, end) = (page.head.to.spot, Bytes::from([change.key, &[0]].concat()));
             let (from, first, _) = std::mem::replace(&mut hole.stretch, (to, end.clone(), 0));
             self.holes.stretches.push_back(Stretch {

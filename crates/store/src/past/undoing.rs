@@ -8,17 +8,18 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use synod_protocol::Revision;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Record;
 use synod_protocol::message::{Keys, Place};
 
 use super::{Past, Unread};
 
 /// Searches that are kept at once.
-const KEPT: usize = 4;
+const KEPT: Cap<usize> = Cap::part(4, 1..=2);
 /// Questions for other searches after which an unfinished one counts as given up.
-const PATIENCE: u64 = 256;
+const PATIENCE: Cap<u64> = Cap::part(256, 4..=16);
 /// Keys in one answer, at most.
-const KEYS: usize = 2_000;
+const KEYS: Cap<usize> = Cap::part(2_000, 1..=4);
 /// Bytes that a key takes beside itself and its value.
 const KEY_BYTES: usize = 128;
 
@@ -83,12 +84,12 @@ impl Undoing {
         // New changes may have pushed these keys out of it. Then the next question begins another.
         let is_known = search.go_on(past, slice_bytes)? && search.keys.contains(&keys.first);
         let undone = is_known.then(|| search.answer(keys));
-        search.stays_until = if undone.is_some() { 0 } else { self.questions + PATIENCE };
+        search.stays_until = if undone.is_some() { 0 } else { self.questions + PATIENCE.get() };
         self.searches.push_back(search);
-        if self.searches.len() > KEPT {
+        if self.searches.len() > KEPT.get() {
             // Searches that pushed each other out would never end: the new one waits instead.
             let idle = self.searches.iter().position(|search| search.stays_until <= self.questions);
-            self.searches.remove(idle.unwrap_or(KEPT));
+            self.searches.remove(idle.unwrap_or(KEPT.get()));
         }
         Ok(undone)
     }
@@ -139,7 +140,8 @@ impl Search {
 
     fn answer(&self, keys: &Keys) -> Undone {
         let mut found = self.records.range(keys.first.clone()..).take_while(|(key, _)| keys.contains(key));
-        let records = found.by_ref().take(KEYS).map(|(key, record)| (key.clone(), record.clone())).collect();
+        let records =
+            found.by_ref().take(KEYS.get()).map(|(key, record)| (key.clone(), record.clone())).collect();
         let next = found.next().map(|(key, _)| key).or(self.keys.end.as_ref());
         Undone { records, next: next.filter(|next| keys.contains(next)).cloned() }
     }

@@ -13,6 +13,7 @@ use synod_console::{duration, eprintln, println};
 use synod_operator::archive::Moment;
 use synod_operator::explain::{Watch, journey};
 use synod_operator::text;
+use synod_protocol::cap::Cap;
 use synod_protocol::command::Stamp;
 use synod_protocol::message::Consistency;
 
@@ -21,9 +22,9 @@ use super::output::{self, Form};
 use super::{Exit, Invocation, Source, Usage, backup, moment};
 
 /// `delete --prefix` removes so many keys at once.
-const DELETED_AT_ONCE: u64 = 10_000;
+const DELETED_AT_ONCE: Cap<u64> = Cap::part(10_000, 4..=8);
 /// If there are more, it removes so many in each part: other commands wait while a part is applied.
-const DELETED_IN_A_PART: u64 = 500;
+const DELETED_IN_A_PART: Cap<u64> = Cap::part(500, 1..=4);
 
 /// Set a key to a value.
 #[derive(Debug, Args)]
@@ -231,7 +232,7 @@ impl Delete {
 async fn delete_all(client: &Client, mut keys: Keys) -> anyhow::Result<Exit> {
     let all = client.list(keys.clone()).count().await?;
     let mut deleted = 0;
-    let most = if all > DELETED_AT_ONCE { DELETED_IN_A_PART } else { DELETED_AT_ONCE };
+    let most = if all > DELETED_AT_ONCE.get() { DELETED_IN_A_PART.get() } else { DELETED_AT_ONCE.get() };
     let mut told = 0;
     loop {
         let mut part = client.list(keys.clone()).keys_only().limit(most);
@@ -249,8 +250,8 @@ async fn delete_all(client: &Client, mut keys: Keys) -> anyhow::Result<Exit> {
         if let Some([Done::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
             deleted += count;
         }
-        if all > DELETED_AT_ONCE {
-            if deleted >= told + DELETED_AT_ONCE || deleted == all {
+        if all > DELETED_AT_ONCE.get() {
+            if deleted >= told + DELETED_AT_ONCE.get() || deleted == all {
                 eprintln!("{deleted} of {all} deleted");
                 told = deleted;
             }

@@ -16,13 +16,14 @@ use serde_json::{Deserializer, Value};
 use synod_client::{CallError, Client, Limits};
 use synod_console::eprintln;
 use synod_operator::text;
+use synod_protocol::cap::Cap;
 
 use super::output::Form;
 use super::{Exit, Invocation, Usage};
 
 /// Calls that are under way at once, and the bytes of their values.
-const WINDOW: u64 = 512;
-const WINDOW_BYTES: usize = 4 << 20;
+const WINDOW: Cap<u64> = Cap::part(512, 1..=4);
+const WINDOW_BYTES: Cap<usize> = Cap::part(4 << 20, 1..=200);
 /// Time between two lines about the progress.
 const PROGRESS: Duration = Duration::from_secs(1);
 
@@ -148,11 +149,11 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
     call: impl Fn(Client, Bytes, Bytes) -> F,
     mut answered: impl FnMut(T),
 ) -> anyhow::Result<()> {
-    let (all, window) = (entries.len(), WINDOW.min(invocation.cluster.limits.session_window));
+    let (all, window) = (entries.len(), WINDOW.get().min(invocation.cluster.limits.session_window));
     let (mut entries, mut under_way, mut bytes) = (entries.into_iter(), VecDeque::new(), 0);
     let (mut done, mut told, mut failed) = (0, Instant::now(), None);
     loop {
-        let has_room = failed.is_none() && (under_way.len() as u64) < window && bytes < WINDOW_BYTES;
+        let has_room = failed.is_none() && (under_way.len() as u64) < window && bytes < WINDOW_BYTES.get();
         if has_room && let Some((key, value)) = entries.next() {
             bytes += value.len();
             under_way.push_back((
