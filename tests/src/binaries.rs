@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
+use synod_protocol::cap::{self, Small};
+
 /// Directory of the programs.
 pub fn bin_dir() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
@@ -76,7 +78,8 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// A command for a program, without the variables that control these tests. A planted bug stays on.
+/// A command for a program, without the variables that control these tests. A planted bug stays on,
+/// and the program has the caps of this thread.
 pub fn command(name: &str) -> Command {
     let mut command = Command::new(binary(name));
     for (variable, _) in std::env::vars_os() {
@@ -84,5 +87,6 @@ pub fn command(name: &str) -> Command {
             command.env_remove(variable);
         }
     }
+    command.envs(Small::here().map(|small| (cap::VARIABLE, small.seed.to_string())));
     command
 }

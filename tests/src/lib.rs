@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use synod::members::{self, Edit, Place};
+use synod_protocol::cap::{Drawn, Small};
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId, ProposerId};
@@ -51,12 +52,18 @@ pub struct Daemons {
     elsewhere: BTreeMap<NodeId, String>,
 }
 
-/// The seed of this run: from the environment, or drawn.
+/// The seed of this test: from the environment, or drawn.
 pub fn seed() -> u64 {
+    thread_local!(static DRAWN: u64 = rand::random());
     match std::env::var(SEED) {
         Ok(seed) => seed.parse().unwrap_or_else(|error| panic!("{SEED}={seed}: {error}")),
-        Err(_) => rand::random(),
+        Err(_) => DRAWN.with(|seed| *seed),
     }
+}
+
+/// This thread, and the programs that it starts, cut their work into tiny parts.
+pub fn small_caps() -> Drawn {
+    Small { seed: seed(), with_rules: false }.in_thread()
 }
 
 /// A new empty directory on disk for the test `name`.

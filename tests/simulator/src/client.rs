@@ -2,6 +2,8 @@
 //! keys, makes transactions, lists ranges, takes leases, and writes down all answers. Each client
 //! also watches some keys for as long as it lives.
 
+mod answers;
+mod heaps;
 mod leases;
 mod ranges;
 mod txns;
@@ -11,12 +13,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use synod_checker::{Call, CallId, Reply};
+use synod_checker::{Call, CallId};
 use synod_client::session::{Effect, Question, Randomness, Session};
-use synod_client::{At, CallError, Ended, Failure, Known, Told};
-use synod_protocol::command::{Operation, Outcome, Refusal};
+use synod_client::{At, CallError, Ended, Failure, Told};
+use synod_protocol::Slot;
+use synod_protocol::command::{Operation, Refusal};
 use synod_protocol::message::{Consistency, Found};
-use synod_protocol::{Revision, Slot};
 
 use crate::coverage::Happening;
 use crate::node::{Input, Timer};
@@ -56,7 +58,9 @@ enum What {
     Single(Call, Option<CallId>),
     /// Moves something from one account to another.
     Transfer,
-    List(Listing),
+    /// Puts and removes many keys.
+    Heap,
+    List(Box<Listing>),
     Lease(Holding),
     /// Changes what a user may do.
     Rights,
@@ -121,7 +125,7 @@ impl<T: Teller> World<T> {
             session,
             under_way: BTreeMap::new(),
             next_ticket: WATCH + 1,
-            watcher: Watcher::new(&mut self.random.workload),
+            watcher: Watcher::new(self.plan.caps.is_some(), &mut self.random.workload),
             accounts: Vec::new(),
             lease: None,
             is_bound: self.is_bound(self.nodes[place].id),
@@ -225,9 +229,13 @@ impl<T: Teller> World<T> {
         };
         let mut stale = false;
         let changes_rights = self.plan.has_users && !client.is_bound && client.probe.is_none();
+        let has_heaps = self.plan.caps.is_some() && client.probe.is_none();
         let mut what = if changes_rights && random.happens(50) {
             client.session.call(ticket, users::change(random), deadline);
             What::Rights
+        } else if has_heaps && random.happens(150) {
+            client.session.call(ticket, heaps::change(client.lease.map(|held| held.lease), random), deadline);
+            What::Heap
         } else if is(workload.puts) {
             let value = Bytes::from(format!("v{}.{ticket}", self.nodes[place].id));
             let has_condition = client.probe.is_none() && random.happens(200);
@@ -254,9 +262,12 @@ impl<T: Teller> World<T> {
                 client.session.call(ticket, Operation::Compact { revision: told }, deadline);
                 What::Compaction
             } else {
-                let listing = Listing::new(age, told, random);
+                let mut listing = Listing::new(age, told, random);
+                if has_heaps && random.happens(700) {
+                    listing.vary(random);
+                }
                 client.session.ask(ticket, Question::Look(listing.look.clone()), deadline);
-                What::List(listing)
+                What::List(listing.into())
             }
         } else {
             stale = client.probe.is_none() && random.happens(100);
@@ -328,72 +339,5 @@ impl<T: Teller> World<T> {
                 self.may_fail(&call.what, &failure)
             }
         }
-    }
-
-    fn client_answered(
-        &mut self,
-        client: &mut ClientProcess,
-        call: &UnderWay,
-        answer: &At<Told>,
-        tick: u64,
-    ) -> Check {
-        self.coverage.see(Happening::CallOk);
-        let At { value: told, slot } = answer;
-        let (number, reply) = match (&call.what, told) {
-            (What::Single(_, number), Told::Outcome(Outcome::Put { revision })) => {
-                self.ledger.note_told(*revision);
-                (number, Some(Reply::Put))
-            }
-            (What::Single(_, number), Told::Outcome(Outcome::Deleted { revision })) => {
-                self.ledger.note_told(revision.unwrap_or(Revision::ZERO));
-                (number, Some(Reply::Deleted { existed: revision.is_some() }))
-            }
-            (What::Single(_, number), Told::Known(Known { record, revision })) => {
-                self.may_know(client, *slot)?;
-                self.coverage.see(if number.is_some() { Happening::ReadOk } else { Happening::ReadStale });
-                let right = self.ledger.record_at(&call.key, *slot);
-                let is_right = right == record.as_ref() && *revision == self.ledger.revision_at(*slot);
-                check(is_right, "I13", || {
-                    format!(
-                        "a read of {:?} at slot {slot} found {record:?} at revision {revision}, there was {right:?}",
-                        call.key
-                    )
-                })?;
-                (number, Some(Reply::Found(record.as_ref().map(|record| record.value.clone()))))
-            }
-            // Without its condition, a put has done nothing.
-            (What::Single(_, number), Told::Committed(committed)) => {
-                self.ledger.note_told(committed.revision.unwrap_or(Revision::ZERO));
-                self.coverage.see(if committed.held {
-                    Happening::ConditionHeld
-                } else {
-                    Happening::ConditionFailed
-                });
-                (number, committed.held.then_some(Reply::Put))
-            }
-            (What::Transfer, Told::Committed(committed)) => return self.transferred(client, committed),
-            (What::List(listing), Told::Part(_)) => {
-                self.may_know(client, *slot)?;
-                return self.listed(listing);
-            }
-            (What::Rights, Told::Outcome(Outcome::RightsChanged)) => {
-                self.see(Happening::RightsChanged);
-                return Ok(());
-            }
-            (What::Compaction, Told::Outcome(Outcome::Compacted)) => {
-                self.see(Happening::Compaction);
-                return Ok(());
-            }
-            (What::Lease(held), told) => return self.leased(client, *held, told),
-            (_, other) => {
-                return Err(Violation { rule: "I9", what: format!("a caller was answered {other:?}") });
-            }
-        };
-        match (number, reply) {
-            (Some(number), Some(reply)) => self.history.ok(*number, reply, Some(slot.0), tick),
-            (Some(number), None) => self.history.failed(*number, tick),
-            (None, _) => {}
-        }
-        Ok(())
     }
 }

@@ -146,6 +146,14 @@ counters! {
     LeaseLapsed: "leases that ended because nobody renewed them";
     ListInOnePart: "lists in one part";
     ListInParts: "lists in several parts";
+    ListOfPast: "lists at an older revision";
+    Swept: "sweeps of removed keys";
+    SweptOnDisk: "sweeps in an LSM tree";
+    SweptWithAll: "sweeps in runs with an archive, a budget that binds, and new addresses";
+    AppliedInSweep: "slots applied while a sweep was under way";
+    TooManyKeys: "transactions refused for their number of keys";
+    LeaseFull: "keys refused because their lease was full";
+    TooManyLeases: "leases refused because there were too many";
     Compaction: "compactions";
     ListForgotten: "lists that ended early because their revision was forgotten";
     ChangeHeard: "changes that watchers heard of";

@@ -41,6 +41,8 @@ pub(crate) struct Learner {
     applied: Slot,
     /// Number of installed states that were compared.
     compared_installs: u64,
+    /// Whether it had keys to sweep, when the state was last looked at.
+    sweeps: bool,
 }
 
 /// What the thread that writes checkpoints is doing.
@@ -190,7 +192,18 @@ impl<T: Teller> World<T> {
             stored: learner,
             thread: Thread::Idle,
             compared_installs: 0,
+            sweeps: false,
         }))
+    }
+
+    fn on_swept(&mut self, id: LearnerId) {
+        let has = |seen| self.coverage.count(seen) > 0;
+        let has_all = self.pasts.has_archive
+            && has(Happening::UserSlowed)
+            && (has(Happening::Moved) || has(Happening::AllMoved));
+        self.see(Happening::Swept);
+        self.coverage.add(Happening::SweptOnDisk, u64::from(self.plan.stores.on_disk == Some(id)));
+        self.coverage.add(Happening::SweptWithAll, u64::from(has_all));
     }
 
     fn on_installed(&mut self, place: usize) {
@@ -235,9 +248,18 @@ impl<T: Teller> World<T> {
             format!("{id} had applied slot {before}, and goes back to {applied}")
         })?;
         self.ledger.on_applied(id, applied, learner.chain())?;
+        let swept = std::mem::replace(&mut role.sweeps, !learner.is_swept());
+        if !role.sweeps && (swept || role.compared_installs < learner.installed()) {
+            self.ledger.is_state(id, &learner.state()?)?;
+        }
+        if swept && role.sweeps {
+            self.coverage.add(Happening::AppliedInSweep, applied.0 - before.0);
+        } else if swept {
+            self.on_swept(id);
+        }
         if role.compared_installs < learner.installed() {
             role.compared_installs = learner.installed();
-            self.ledger.on_installed(id, &learner.state()?)?;
+            self.ledger.on_installed(id);
             self.pasts.on_installed(place, applied);
             self.on_installed(place);
         }

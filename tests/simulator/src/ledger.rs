@@ -309,6 +309,7 @@ impl Ledger {
                 if self.check_once(reply, seen)? {
                     self.rights.note(slot, &call, took_effect)?;
                     self.records.note(slot, &call, took_effect)?;
+                    self.records.check_caps(call.operation, took_effect, seen)?;
                     self.records.check_limit(call.operation, took_effect)?;
                 }
             }

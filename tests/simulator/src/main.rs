@@ -147,6 +147,9 @@ fn tell_plan(plan: &Plan) {
         plan.longest_trip_us() as f64 / 1e3,
         plan.weather
     ));
+    if let Some(small) = plan.caps {
+        print(&format!("caps: {small:?}"));
+    }
     if let Some(learner) = plan.stores.on_disk {
         print(&format!("{learner} has the disk engine"));
     }

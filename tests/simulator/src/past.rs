@@ -44,7 +44,7 @@ impl Drop for Kept {
 pub(crate) struct Pasts {
     random: Random,
     kept: BTreeMap<usize, Kept>,
-    has_archive: bool,
+    pub(crate) has_archive: bool,
     /// The slot of the archive's base, and the pages after it.
     base: Slot,
     pages: Vec<Page>,
@@ -147,6 +147,8 @@ impl<T: Teller> World<T> {
                 self.ledger.is_page(&page)?;
                 pasts.pages.push(page);
             }
+            // Keys that wait for their sweep aren't in the past yet.
+            Err(Unread::Failed) if !learner.is_swept() => {}
             Err(why) => {
                 check(why == Unread::Forgotten && archived < *owed, "I23", || {
                     format!("{} has dropped {archived:?}, which the archive lacks", self.nodes[place].id)

@@ -13,6 +13,7 @@ mod stores;
 use std::collections::BTreeMap;
 
 use synod_journal::Options;
+use synod_protocol::cap::Small;
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::times::{RoundTrips, Times};
 use synod_protocol::{ClientId, DiskId, LearnerId, NodeId, Roster};
@@ -47,6 +48,7 @@ pub(crate) mod stream {
     pub(crate) const AROUND: u64 = 15;
     pub(crate) const AMBUSHES: u64 = 16;
     pub(crate) const READS: u64 = 20;
+    pub(crate) const CAPS: u64 = 2_487;
     pub(crate) const FIRES: u64 = 42;
 }
 
@@ -136,6 +138,8 @@ pub struct Plan {
     pub clients: u64,
     /// Whether every second client acts for a user, who may now do everything, now nothing.
     pub has_users: bool,
+    /// Small caps, if the run has them. Then clients also put and remove heaps of keys.
+    pub caps: Option<Small>,
     /// Which processes share a host, and how far apart hosts are.
     pub hosts: Hosts,
     /// How the network treats messages.
@@ -196,11 +200,13 @@ impl Plan {
         let journal = Options { segment_bytes, block_bytes, prepare_step_bytes };
         let faulty_us = random.between(3_000_000, 9_000_000);
         let ending = draw_ending(random, &cluster);
+        let mut caps = Random::new(seed, stream::CAPS);
         let mut plan = Plan {
             seed: whole,
             cluster,
             clients,
             has_users: Random::new(seed, stream::USERS).happens(250),
+            caps: caps.happens(250).then(|| Small { seed, with_rules: caps.happens(500) }),
             hosts: Hosts::draw(&mut Random::new(seed, stream::HOSTS)),
             weather,
             workload,

@@ -1,6 +1,7 @@
 //! What each key was after each slot and at each revision, worked out from the calls that took
 //! effect, independently of the real state machine.
 
+mod caps;
 mod leases;
 mod limit;
 mod txn;

@@ -44,6 +44,7 @@ pub struct Outcome {
 /// Runs a plan. Passes every line of its story to `tell`, if given.
 pub fn run(plan: &Plan, tell: Option<&mut dyn FnMut(String)>) -> Outcome {
     silence_panics();
+    let _caps = plan.caps.map(|small| small.in_thread());
     let mut world = World::new(plan.clone(), Story::new(tell));
     RUNS.set(true);
     let result = catch_unwind(AssertUnwindSafe(|| phases(&mut world)));
@@ -323,6 +324,11 @@ fn relearn<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
         learn(world, &learners, |_| target)?;
     }
     for place in learners {
+        let sweeps = |world: &World<T>| matches!(&world.nodes[place].process, Some(Running::Learner(it)) if !it.role.stored.is_swept());
+        if sweeps(world) {
+            world.run(world.now + SLACK * world.patience_us(), |world| !sweeps(world))?;
+        }
+        check(!sweeps(world), "I15", || format!("the sweep of {} doesn't end", world.nodes[place].id))?;
         let Some(Running::Learner(process)) = &world.nodes[place].process else { continue };
         world.ledger.is_state(world.nodes[place].id, &process.role.stored.state()?)?;
     }

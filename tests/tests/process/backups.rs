@@ -141,6 +141,7 @@ fn flipped(file: &Path, at: usize) -> PathBuf {
 
 #[tokio::test]
 async fn i10_a_backup_under_load_is_one_state_and_a_new_cluster_gets_all_of_it() {
+    let _caps = synod_tests::small_caps();
     let source = formed("backup", (3, 1, 2)).await;
     let file = source.folder.join("monday.backup");
     let path = file.to_str().unwrap();

@@ -22,7 +22,7 @@ const COUNTED: u64 = 17;
 /// A lease, and when its holder last began to ask for it.
 #[derive(Clone, Copy)]
 pub(super) struct Holding {
-    lease: LeaseId,
+    pub(super) lease: LeaseId,
     ttl_ms: u64,
     began: Us,
 }

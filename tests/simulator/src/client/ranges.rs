@@ -9,7 +9,7 @@ use synod_protocol::message::{Consistency, Found, Keys, Part, Place, Query, Want
 use synod_protocol::{Revision, Slot};
 
 use super::txns::{ACCOUNTS, sum_is_kept};
-use super::{ClientProcess, WATCH, What};
+use super::{ClientProcess, WATCH, What, heaps};
 use crate::coverage::Happening;
 use crate::random::Random;
 use crate::story::Teller;
@@ -18,12 +18,15 @@ use crate::world::World;
 
 /// A list under way.
 pub(super) struct Listing {
-    keys: Keys,
+    /// The first question.
+    pub(super) asked: Query,
     /// The highest revision that any client had been told of when it began.
     since: Revision,
     /// Asks for the next part.
     pub(super) look: Query,
     found: Vec<Found>,
+    /// Keys that the parts have counted.
+    count: u64,
     /// Number of parts so far.
     parts: u64,
     /// The revision of the last part.
@@ -35,14 +38,38 @@ impl Listing {
     pub(super) fn new(age: u64, since: Revision, random: &mut Random) -> Listing {
         let recent = Keys { first: format!("k{:04}", age.saturating_sub(1)).into(), end: None };
         let keys = random.pick(&[Keys::prefix(ACCOUNTS), recent]).clone();
-        let look = look(keys.clone(), u64::MAX, Want::Records);
-        Listing { keys, since, look, found: Vec::new(), parts: 0, revision: Revision::ZERO }
+        let look = look(keys, u64::MAX, Want::Records);
+        Listing {
+            asked: look.clone(),
+            count: 0,
+            since,
+            look,
+            found: Vec::new(),
+            parts: 0,
+            revision: Revision::ZERO,
+        }
+    }
+
+    /// Lists some of the heaps instead, in any way that a list can.
+    pub(super) fn vary(&mut self, random: &mut Random) {
+        let limit = if random.happens(300) { random.between(1, 8) } else { u64::MAX };
+        let mut keys = heaps::range(random);
+        if random.happens(200) {
+            keys = Keys::one(keys.first);
+        }
+        self.look = look(keys, limit, *random.pick(&[Want::Records, Want::Keys, Want::Count]));
+        if random.happens(500) {
+            self.since = Revision(self.since.0.saturating_sub(random.magnitude(1, 50)));
+            self.look.revision = Some(self.since);
+        }
+        self.asked = self.look.clone();
     }
 
     /// A part has come. Whether there are more.
     pub(super) fn go_on(&mut self, part: &Part) -> bool {
         self.found.extend(part.found.iter().cloned());
         self.parts += 1;
+        self.count += part.count;
         self.revision = part.revision;
         self.look.go_on(part)
     }
@@ -64,9 +91,10 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn new(random: &mut Random) -> Watcher {
+    pub(super) fn new(has_heaps: bool, random: &mut Random) -> Watcher {
         let account = Keys::one(format!("{ACCOUNTS}0"));
         let keys = random.pick(&[Keys::all(), Keys::prefix(ACCOUNTS), account]).clone();
+        let keys = if has_heaps && random.happens(400) { heaps::range(random) } else { keys };
         Watcher { keys, since: Revision::ZERO, after: None, is_denied: false }
     }
 }
@@ -93,7 +121,7 @@ impl<T: Teller> World<T> {
             self.see(Happening::WatchBeyondLimit);
             return Ok(());
         }
-        ended.iter().try_for_each(|answer| self.may_know(client, answer.slot))?;
+        ended.iter().try_for_each(|answer| self.may_know(client, &client.watcher.keys, answer.slot))?;
         let Watcher { keys, since, after, .. } = &mut client.watcher;
         self.story.ended(self.now, self.nodes[place].id, &keys.first, &ended);
         let next = match (ended.map(|answer| answer.value), *after) {
@@ -134,11 +162,12 @@ impl<T: Teller> World<T> {
 
     /// The last part of a list has come.
     pub(super) fn listed(&mut self, listing: &Listing) -> Check {
-        let Listing { keys, since, found, parts, revision, .. } = listing;
+        let Listing { asked, count, since, found, parts, revision, .. } = listing;
         self.see(if *parts > 1 { Happening::ListInParts } else { Happening::ListInOnePart });
-        self.ledger.is_range(keys, *revision, *since, found)?;
+        self.coverage.add(Happening::ListOfPast, u64::from(asked.revision.is_some()));
+        self.ledger.is_range(asked, *revision, *since, (*count, found))?;
         self.ledger.note_told(*revision);
-        if *keys == Keys::prefix(ACCOUNTS) { sum_is_kept(found) } else { Ok(()) }
+        if asked.keys == Keys::prefix(ACCOUNTS) { sum_is_kept(found) } else { Ok(()) }
     }
 
     /// A call has failed for certain: for a reason that there can be?
@@ -146,13 +175,17 @@ impl<T: Teller> World<T> {
         let may = match failure {
             Failure::Compacted { .. } => {
                 self.see(Happening::ListForgotten);
-                matches!(what, What::List(listing) if listing.parts > 0)
+                matches!(what, What::List(listing) if listing.look.revision.is_some())
             }
             Failure::Refused(Refusal::FULL) => {
                 self.see(Happening::PutBeyondLimit);
                 true
             }
-            Failure::Refused(Refusal::NoLease) => matches!(what, What::Lease(_)),
+            Failure::Refused(Refusal::NoLease) => matches!(what, What::Lease(_) | What::Heap),
+            // The ledger has checked these when they were chosen.
+            Failure::Refused(
+                Refusal::TooManyKeys { .. } | Refusal::LeaseFull { .. } | Refusal::TooManyLeases { .. },
+            ) => self.plan.caps.is_some_and(|small| small.with_rules),
             Failure::Refused(Refusal::Unfit(_)) => matches!(what, What::Rights),
             Failure::Refused(refusal) => !refusal.is_kept(),
             Failure::Future | Failure::Mismatch { .. } | Failure::Closed => false,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use synod_client::rights::{Actor, Change, ROOT};
 use synod_protocol::command::Operation;
-use synod_protocol::message::{Message, ToLearner};
+use synod_protocol::message::{Keys, Message, ToLearner};
 use synod_protocol::wire::Payload;
 use synod_protocol::{ClientId, NodeId, Slot, wire};
 
@@ -70,8 +70,9 @@ impl<T: Teller> World<T> {
     }
 
     /// A client was told what was there after `slot`. If it is the user, it had the right then.
-    pub(super) fn may_know(&self, client: &ClientProcess, slot: Slot) -> Check {
-        check(!client.is_bound || self.ledger.has_rights(slot), "A7", || {
+    /// An empty range needs none.
+    pub(super) fn may_know(&self, client: &ClientProcess, keys: &Keys, slot: Slot) -> Check {
+        check(keys.is_empty() || !client.is_bound || self.ledger.has_rights(slot), "A7", || {
             format!("a user without a role is told what was there after slot {slot}")
         })
     }

@@ -44,6 +44,8 @@ pub(crate) trait StoredLearner {
     /// Number of states of peers that were installed.
     fn installed(&self) -> u64;
 
+    /// Whether nothing is left to sweep. Only then the state can be compared.
+    fn is_swept(&self) -> bool;
     /// The whole state, to compare it.
     fn state(&self) -> Result<StateMachine<MemoryStorage>, Violation>;
 
@@ -93,6 +95,10 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
 
     fn chain(&self) -> u64 {
         self.role.machine().chain()
+    }
+
+    fn is_swept(&self) -> bool {
+        self.role.machine().storage().is_swept()
     }
 
     fn installed(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! What clients are told of many keys: I19 (lists) and I20 (watches).
 
 use synod_protocol::Revision;
-use synod_protocol::message::{Event, Found, Keys, Place};
+use synod_protocol::message::{Event, Found, Keys, Place, Query, Want};
 
 use super::Ledger;
 use crate::violation::{Check, check};
@@ -19,11 +19,24 @@ impl Ledger {
 
     /// I19: a list shows all keys of its range as they were at its revision. When it began, clients
     /// had been told of revisions up to `since`.
-    pub(crate) fn is_range(&self, keys: &Keys, at: Revision, since: Revision, found: &[Found]) -> Check {
+    pub(crate) fn is_range(
+        &self,
+        asked: &Query,
+        at: Revision,
+        since: Revision,
+        found: (u64, &[Found]),
+    ) -> Check {
         self.is_fresh("I19", at, since)?;
-        let right = self.records.range(keys, at);
-        check(right == found, "I19", || {
-            format!("a list of {keys:?} at revision {at} shows {found:?}, there was {right:?}")
+        let mut right = self.records.range(&asked.keys, asked.revision.unwrap_or(at));
+        right.truncate(asked.limit as usize);
+        let count = right.len() as u64;
+        if asked.want == Want::Count {
+            right.clear();
+        } else if asked.want == Want::Keys {
+            right.iter_mut().for_each(|found| found.record.value.clear());
+        }
+        check((count, &right[..]) == found, "I19", || {
+            format!("a list of {asked:?} at revision {at} shows {found:?}, there was {right:?}")
         })
     }
 

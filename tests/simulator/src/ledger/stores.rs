@@ -145,9 +145,8 @@ impl Ledger {
     }
 
     /// A learner has installed another learner's state.
-    pub(crate) fn on_installed(&mut self, id: LearnerId, machine: &StateMachine<MemoryStorage>) -> Check {
+    pub(crate) fn on_installed(&mut self, id: LearnerId) {
         self.pins.on_dropped(id);
-        self.is_state(id, machine)
     }
 
     /// A learner has made its state durable.

@@ -15,7 +15,8 @@ use super::{Plan, Us};
 use crate::random::Random;
 use crate::surroundings::address_of;
 
-/// Plans in which a learner has the disk engine, per thousand of those with checkpoints.
+/// Plans in which a learner has the disk engine, per thousand of those with checkpoints. With
+/// small caps, they are twice as many.
 const ON_DISK: u64 = 50;
 
 /// How learners keep what they have applied.
@@ -112,7 +113,7 @@ fn draw_small_disks(random: &mut Random, plan: &mut Plan) {
 
 /// Seldom gives a learner the disk engine: its syncs are real, and take longer than all the rest.
 fn draw_on_disk(random: &mut Random, plan: &mut Plan) {
-    if !random.happens(ON_DISK) {
+    if !random.happens(if plan.caps.is_some() { 2 * ON_DISK } else { ON_DISK }) {
         return;
     }
     let all: Vec<LearnerId> =

@@ -12,7 +12,7 @@ use super::Records;
 #[derive(Default)]
 pub(super) struct Leases {
     /// The slot of each lease's last renewal.
-    renewed: BTreeMap<LeaseId, Slot>,
+    pub(super) renewed: BTreeMap<LeaseId, Slot>,
     /// Which keys go with which lease.
     pub(super) of_keys: BTreeMap<Bytes, LeaseId>,
 }

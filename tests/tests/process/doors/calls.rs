@@ -85,12 +85,12 @@ impl Call {
             0..3 => Call::Put(key, value),
             3 => Call::Delete(key),
             4..6 => {
-                let first = if own < 4 { own + 1 } else { own - 3 };
+                let first = if own < 4 { own + 1 } else { own - 4 };
                 Call::Txn {
                     key,
                     below: random.random_range(1..4),
                     value,
-                    clear: name(first)..name(first + 2),
+                    clear: name(first)..name(first + random.random_range(2..5)),
                     read: keys,
                 }
             }

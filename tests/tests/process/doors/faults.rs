@@ -50,6 +50,7 @@ enum Fault {
 
 #[tokio::test]
 async fn i9_d18_a7_all_doors_tell_one_history_whatever_fails() {
+    let _caps = synod_tests::small_caps();
     let seed = synod_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
     let mut tuning = "[tuning]\nsegment_bytes = 262144\n".to_string();

@@ -49,7 +49,7 @@ impl Door for Etcd {
                 if !told.events.is_empty() {
                     changes.ask_progress();
                 }
-                let upto = (!told.created).then(|| Heard::Upto(revision(told.header)));
+                let upto = (!told.created && !told.fragment).then(|| Heard::Upto(revision(told.header)));
                 Some((stream::iter(told.events.into_iter().map(change).chain(upto)), Some(changes)))
             })
         });

@@ -30,6 +30,7 @@ async fn outlast(client: &Client) {
 
 #[tokio::test]
 async fn d24_at_every_door_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
+    let _caps = synod_tests::small_caps();
     let site = Site::open(Daemons::prepare("lasting", (1, 1, 1), "")).await;
     let (host, operator) = (site.host(0, DEADLINE).await, &site.operator);
     let ways = host.doors().into_iter().flat_map(|door| LINES.map(|line| (door, line)));
@@ -81,6 +82,7 @@ async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
 
 #[tokio::test]
 async fn d24_a_stream_of_renewals_tells_each_lease_as_it_is_now_like_etcds() {
+    let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("renewals", (1, 1, 1)).await;
     let gateways = [(); 2].map(|()| Gateway::start(&daemons.file));
     in_time("gateways", renew_while_leases_end(gateways.each_ref().map(Server::address), daemons.seed)).await;
@@ -92,6 +94,7 @@ async fn d24_a_stream_of_renewals_tells_each_lease_as_it_is_now_like_etcds() {
 /// Another cluster's gateway plays the etcd.
 #[tokio::test]
 async fn d24_an_import_keeps_copied_leases_for_as_long_as_it_runs() {
+    let _caps = synod_tests::small_caps();
     let (from, to) =
         tokio::join!(Daemons::formed("imported", (1, 1, 1)), Daemons::formed("importing", (1, 1, 1)));
     let gateway = Gateway::start(&from.file);

@@ -13,6 +13,7 @@ use super::servers::{Gateway, Server};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
+    let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("gateway-edges", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     let hash =

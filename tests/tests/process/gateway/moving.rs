@@ -69,6 +69,7 @@ async fn an_import_copies_keys_and_leases_and_follows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
+    let _caps = synod_tests::small_caps();
     let Some(mut etcd) = Etcd::start("resume-etcd") else { return };
     let daemons = Daemons::formed("resume", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
@@ -169,6 +170,7 @@ fn etcdctl(arguments: &[&str], file: &Path) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_one_of_etcds_own() {
+    let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("snapshot", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     gateway.ask("lease/grant", json!({"ID": 7, "TTL": 60}));

@@ -190,17 +190,16 @@ impl Draw {
 
     fn range(&mut self) -> Value {
         let mut range = self.keys(json!({}));
-        let revision = self.below(CALLS as u32);
+        let revision = self.below(CALLS as u32 / 3);
         for (field, value) in [
             ("limit", self.below(4).into()),
             ("revision", revision.into()),
             ("sort_order", self.pick(&["NONE", "ASCEND", "DESCEND"]).into()),
-            // Keys that are equal in what they are sorted by may come in any order.
-            ("sort_target", self.pick(&["KEY", "MOD"]).into()),
+            ("sort_target", self.pick(&["KEY", "MOD", "CREATE", "VERSION", "VALUE"]).into()),
             ("keys_only", true.into()),
             ("count_only", true.into()),
             ("min_mod_revision", revision.into()),
-            ("max_create_revision", revision.into()),
+            (self.pick(&["max_create_revision", "min_create_revision", "max_mod_revision"]), revision.into()),
         ] {
             if self.one_in(5) {
                 range[field] = value;

@@ -1,0 +1,86 @@
+//! Checks what a simulated caller is answered, and writes it into the history.
+
+use synod_checker::Reply;
+use synod_client::{At, Known, Told};
+use synod_protocol::Revision;
+use synod_protocol::command::Outcome;
+use synod_protocol::message::Keys;
+
+use super::{ClientProcess, UnderWay, What};
+use crate::coverage::Happening;
+use crate::story::Teller;
+use crate::violation::{Check, Violation, check};
+use crate::world::World;
+
+impl<T: Teller> World<T> {
+    pub(super) fn client_answered(
+        &mut self,
+        client: &mut ClientProcess,
+        call: &UnderWay,
+        answer: &At<Told>,
+        tick: u64,
+    ) -> Check {
+        self.coverage.see(Happening::CallOk);
+        let At { value: told, slot } = answer;
+        let (number, reply) = match (&call.what, told) {
+            (What::Single(_, number), Told::Outcome(Outcome::Put { revision })) => {
+                self.ledger.note_told(*revision);
+                (number, Some(Reply::Put))
+            }
+            (What::Single(_, number), Told::Outcome(Outcome::Deleted { revision })) => {
+                self.ledger.note_told(revision.unwrap_or(Revision::ZERO));
+                (number, Some(Reply::Deleted { existed: revision.is_some() }))
+            }
+            (What::Single(_, number), Told::Known(Known { record, revision })) => {
+                self.may_know(client, &Keys::one(call.key.clone()), *slot)?;
+                self.coverage.see(if number.is_some() { Happening::ReadOk } else { Happening::ReadStale });
+                let right = self.ledger.record_at(&call.key, *slot);
+                let is_right = right == record.as_ref() && *revision == self.ledger.revision_at(*slot);
+                check(is_right, "I13", || {
+                    format!(
+                        "a read of {:?} at slot {slot} found {record:?} at revision {revision}, there was {right:?}",
+                        call.key
+                    )
+                })?;
+                (number, Some(Reply::Found(record.as_ref().map(|record| record.value.clone()))))
+            }
+            // Without its condition, a put has done nothing.
+            (What::Single(_, number), Told::Committed(committed)) => {
+                self.ledger.note_told(committed.revision.unwrap_or(Revision::ZERO));
+                self.coverage.see(if committed.held {
+                    Happening::ConditionHeld
+                } else {
+                    Happening::ConditionFailed
+                });
+                (number, committed.held.then_some(Reply::Put))
+            }
+            (What::Heap, Told::Committed(committed)) => {
+                self.ledger.note_told(committed.revision.unwrap_or(Revision::ZERO));
+                return Ok(());
+            }
+            (What::Transfer, Told::Committed(committed)) => return self.transferred(client, committed),
+            (What::List(listing), Told::Part(_)) => {
+                self.may_know(client, &listing.asked.keys, *slot)?;
+                return self.listed(listing);
+            }
+            (What::Rights, Told::Outcome(Outcome::RightsChanged)) => {
+                self.see(Happening::RightsChanged);
+                return Ok(());
+            }
+            (What::Compaction, Told::Outcome(Outcome::Compacted)) => {
+                self.see(Happening::Compaction);
+                return Ok(());
+            }
+            (What::Lease(held), told) => return self.leased(client, *held, told),
+            (_, other) => {
+                return Err(Violation { rule: "I9", what: format!("a caller was answered {other:?}") });
+            }
+        };
+        match (number, reply) {
+            (Some(number), Some(reply)) => self.history.ok(*number, reply, Some(slot.0), tick),
+            (Some(number), None) => self.history.failed(*number, tick),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+}
