@@ -15,13 +15,17 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 /// Pause after a failed accept, for instance when this process has no more file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
+
+/// The host from which a cluster is formed. Everybody also dials the addresses in the roster, which
+/// are this host's. They would lead around every cut, so they are [closed](Network::open_founder).
+pub const FOUNDER: NodeId = NodeId::Client(ClientId(u64::MAX));
 
 /// How one way of a link carries bytes. The default: without delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,8 +73,9 @@ impl Network {
     /// If there are no more ports or threads.
     pub fn open(listeners: &BTreeMap<NodeId, String>, others: &[NodeId], seed: u64) -> io::Result<Network> {
         let parties: Vec<NodeId> = listeners.keys().chain(others).copied().collect();
-        let ways: BTreeMap<Way, _> =
-            between(&parties).map(|way| (way, watch::Sender::new(Conditions::default()))).collect();
+        let ways: BTreeMap<Way, _> = between(&[&parties[..], &[FOUNDER]].concat())
+            .map(|way| (way, watch::Sender::new(Conditions::default())))
+            .collect();
         let mut addresses = BTreeMap::new();
         let mut doors = Vec::new();
         for (from, to) in ways.keys().copied() {
@@ -110,7 +115,7 @@ impl Network {
         })
     }
 
-    /// All nodes that have links.
+    /// All nodes that have links, but the founder.
     pub fn parties(&self) -> &[NodeId] {
         &self.0.parties
     }
@@ -124,9 +129,15 @@ impl Network {
         }
     }
 
+    /// Opens or closes the links of the [`FOUNDER`]. They are open at first.
+    pub fn open_founder(&self, is_open: bool) {
+        let ways = self.parties().iter().flat_map(|node| [(FOUNDER, *node), (*node, FOUNDER)]);
+        self.set(ways, Conditions { reset_bytes: u64::from(!is_open), ..Conditions::default() });
+    }
+
     /// Makes all ways carry everything without delay again.
     pub fn heal(&self) {
-        self.set(self.0.ways.keys().copied(), Conditions::default());
+        self.set(between(self.parties()), Conditions::default());
     }
 }
 

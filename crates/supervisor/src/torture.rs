@@ -15,6 +15,7 @@ mod book;
 mod draw;
 mod kept;
 mod kinds;
+mod leaks;
 mod load;
 mod report;
 mod rounds;
@@ -29,7 +30,7 @@ use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::Instant;
 
 use crate::layout::Layout;
-use crate::network::Network;
+use crate::network::{FOUNDER, Network};
 use crate::process::Program;
 use crate::session::Session;
 use crate::timeline::Printed;
@@ -87,12 +88,25 @@ pub async fn run(torture: Torture) -> Result<ExitCode> {
     let programs =
         layout.programs().into_iter().map(|program| view.program(program)).collect::<Result<_>>()?;
     let hosts = hosts.iter().map(|host| view.cluster(*host)).collect::<Result<Vec<_>>>()?;
+    let founder = Layout { cluster: view.cluster(FOUNDER)?, ..layout.clone() };
     println!("torture: {:.1} minutes; --seed {seed}", torture.lasts.as_secs_f64() / 60.0);
     let mut asked = Stop::listen()?;
     let session = Session::start(&layout, programs, Printed::Rounds).context("nothing was started")?;
     let scene = Scene { session: session.clone(), network, layout };
     let serving = async {
-        form(&session, &scene.layout).await?;
+        // A proxy takes calls before its process does.
+        let all_listen = session.until(|state| {
+            scene
+                .layout
+                .cluster
+                .acceptors
+                .keys()
+                .all(|id| state.statuses.contains_key(&(*id).into()))
+                .then_some(())
+        });
+        let _form_tells = tokio::time::timeout(PATIENCE, all_listen).await;
+        form(&session, &founder).await?;
+        scene.network.open_founder(false);
         session.all_serve(PATIENCE).await;
         let manners = if torture.lying_disks { "lies" } else { "" };
         scene.layout.disks().try_for_each(|node| scene.layout.set_manners(node, manners))?;

@@ -5,6 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use synod_protocol::AcceptorId;
 
+use super::leaks::EndedByFounder;
 use super::scene::Scene;
 use crate::fault::both::Both;
 use crate::fault::kill::{Kill, KillAfter, KillAgain, KillLeaders};
@@ -66,7 +67,10 @@ const OF_PROCESSES: &[FaultKind] = &[
     ("wipe an acceptor, let it in again", |scene, random| {
         let ids: Vec<AcceptorId> = scene.layout.cluster.acceptors.keys().copied().collect();
         let acceptor = *ids.choose(random).expect("a cluster has acceptors");
-        Box::new(WipeAcceptor::new(acceptor, &scene.session, &scene.layout))
+        Box::new(EndedByFounder(
+            WipeAcceptor::new(acceptor, &scene.session, &scene.layout),
+            scene.network.clone(),
+        ))
     }),
     ("wipe a learner", |scene, random| scene.wipe_learner(Meanwhile::Nobody, random)),
     ("wipe a learner, kill who gives it a snapshot", |scene, random| {

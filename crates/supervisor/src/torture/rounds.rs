@@ -96,6 +96,9 @@ impl Rounds {
                 &format!("{calls} calls didn't end by their deadline; the fault was: {what}"),
             );
         }
+        if super::leaks::is_any(&self.scene).await {
+            self.fail(self.round, "cuts aren't real: the addresses in the roster lead around them");
+        }
         self.report.rounds += 1;
         self.report.elections = session.see().elections;
         if let Err(error) = self.scene.layout.cut_logs(LOG_BYTES) {

@@ -9,7 +9,7 @@ use synod_client::rights::{Access, Change};
 use synod_client::{Client, Cluster, Keys, NodeId, Options, Protection};
 use synod_gateway::etcd::{self, Etcd};
 use synod_protocol::ClientId;
-use synod_supervisor::network::{Conditions, Network};
+use synod_supervisor::network::{Conditions, FOUNDER, Network};
 use synod_tests::{Block, DEADLINE, Daemons, command};
 
 use super::calls::RIGHTS;
@@ -17,8 +17,6 @@ use super::command::{Running, Synod};
 use super::{Door, in_time};
 
 pub(super) const HOSTS: [NodeId; 2] = [NodeId::Client(ClientId(1)), NodeId::Client(ClientId(2))];
-/// The host from which the cluster is formed.
-const FOUNDER: NodeId = NodeId::Client(ClientId(3));
 /// Who works at each host if the cluster is encrypted.
 const USERS: [&str; 2] = ["root", "app"];
 
@@ -51,22 +49,19 @@ pub(super) fn signal(pid: u32, signal: Signal) {
 impl Site {
     pub(super) async fn open(daemons: Daemons) -> Site {
         let listeners = daemons.cluster.nodes().map(|(node, address)| (node, address.into())).collect();
-        let network = Network::open(&listeners, &[HOSTS[0], HOSTS[1], FOUNDER], daemons.seed).unwrap();
+        let network = Network::open(&listeners, &HOSTS, daemons.seed).unwrap();
         let operator = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
         let mut site = Site { gateways: Vec::new(), daemons, network, operator, ports: Block::claim() };
         let text = std::fs::read_to_string(&site.daemons.file).unwrap();
-        for from in site.network.parties() {
+        for from in site.network.parties().iter().chain([&FOUNDER]) {
             std::fs::write(site.file(*from), site.network.view(*from, &site.daemons.cluster, &text)).unwrap();
         }
         site.daemons.nodes().into_iter().for_each(|node| site.start(node));
         for id in site.daemons.cluster.acceptors.keys() {
             site.daemons.wait_for("an acceptor", async |daemons| daemons.status(*id).await).await;
         }
-        // Everybody also tries the addresses with which the cluster was formed. These must lead
-        // nowhere, or they would lead around every cut.
         synod::admin::form(&Cluster::read(site.file(FOUNDER)).unwrap(), DEADLINE, |_, _| {}).await.unwrap();
-        let ways = site.daemons.nodes().into_iter().flat_map(|node| [(FOUNDER, node), (node, FOUNDER)]);
-        site.network.set(ways, Conditions { reset_bytes: 1, ..Conditions::default() });
+        site.network.open_founder(false);
         site.daemons.wait_until_serving().await;
         if site.is_encrypted() {
             site.add_users().await;
