@@ -112,16 +112,31 @@ impl Pages {
 
 static EMPTY: Bytes = Bytes::new();
 
-/// Cuts entries into parts that fit a page, or have one entry. There is at least one part.
+/// Cuts entries into parts that fit a page, or have two entries: so each level of a tree is
+/// smaller than the one below it. There is at least one part.
 fn parts<T>(entries: &[T], size: impl Fn(&T) -> usize) -> Vec<&[T]> {
     let (mut parts, mut begin, mut bytes) = (Vec::new(), 0, HEAD);
     for (index, entry) in entries.iter().enumerate() {
         bytes += ENTRY + size(entry);
-        if bytes > PAGE && index > begin {
+        if bytes > PAGE && index > begin + 1 {
             parts.push(&entries[begin..index]);
             (begin, bytes) = (index, HEAD + ENTRY + size(entry));
         }
     }
     parts.push(&entries[begin..]);
     parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_are_filled_and_long_keys_share_one() {
+        let lengths =
+            |count, bytes| Vec::from_iter(parts(&vec![(); count], |()| bytes).iter().map(|part| part.len()));
+        assert_eq!(lengths(0, 0), [0]);
+        assert_eq!(lengths(600, 0), [255, 255, 90]);
+        assert_eq!(lengths(5, PAGE), [2, 2, 1]);
+    }
 }

@@ -156,11 +156,17 @@ impl Import {
             WatchCreateRequest { key, range_end, start_revision: start_revision - 1, ..Default::default() };
         let mut changes = self.from.watch(create).await?;
         let (mut goal, mut is_level) = (None, false);
-        let mut look = Instant::now();
+        let (mut look, mut fragments) = (Instant::now(), Vec::new());
         loop {
             tokio::select! {
                 answer = changes.next() => {
-                    let mut events = answer?.ok_or_else(|| Status::unavailable("the watch has broken"))?.events;
+                    let answer = answer?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
+                    // A gateway may cut a long revision. Half of it must not count as copied.
+                    fragments.extend(answer.events);
+                    if answer.fragment {
+                        continue;
+                    }
+                    let mut events = std::mem::take(&mut fragments);
                     events.retain(|event| revision(event) >= start_revision);
                     // The header may be ahead of the changes.
                     let last = events.last().map_or(self.progress.revision, revision);
