@@ -103,6 +103,7 @@ mod tests {
         }
         lock(&tries.wrong).0 = 1_000;
         (0..MOST + 9).for_each(|name| drop(guesses.tries((here.caller.clone(), name.to_string()))));
+        assert_eq!(lock(&guesses.0).len(), MOST, "I14");
         let waits = |(from, user)| guesses.judge(from, user, async { Ok(true) }).now_or_never().is_none();
         assert_eq!(
             [(&*here, "root"), (&here, "app"), (&there, "root")].map(waits),

@@ -130,6 +130,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn i14_logins_that_are_over_are_forgotten() {
+        let logins = Logins::default();
+        let long_ago = Instant::now() - std::time::Duration::from_secs(400);
+        lock(&logins.used).extend((0..REMEMBERED.get()).map(|token| (token.to_string(), long_ago)));
+        lock(&logins.used).insert("in use".into(), Instant::now());
+        assert!(logins.is_fresh("new", now(), 300));
+        assert_eq!(lock(&logins.used).len(), 2);
+    }
+
+    #[test]
     fn a_login_names_its_user_and_no_letter_of_it_can_be_changed() {
         let (seal, other) = (Secret("seal".into()), Secret("other".into()));
         let token = give("ann.\u{e9} 1", 7, &seal);

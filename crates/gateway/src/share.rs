@@ -178,6 +178,15 @@ mod tests {
     }
 
     #[test]
+    fn i14_callers_that_have_gone_are_forgotten() {
+        let [stays, ..] = callers();
+        (0..1_000).for_each(|name| drop(stays.all.of(Caller::User(name.to_string()))));
+        assert!(
+            lock(&stays.all.callers).len() < 100 && Arc::ptr_eq(&stays, &stays.all.of(stays.caller.clone()))
+        );
+    }
+
+    #[test]
     fn a8_memory_ends_at_a_limit_and_comes_back() {
         let [greedy, same, modest] = callers();
         let bytes = greedy.hold(60_000).unwrap().with("unread".into());

@@ -6,6 +6,7 @@ mod checkpoints;
 mod clients;
 mod counts;
 mod divergence;
+mod growth;
 mod joining;
 mod learning;
 mod leases;

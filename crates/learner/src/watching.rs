@@ -53,7 +53,7 @@ pub(crate) struct Watching {
 /// The past is no part of what a learner is.
 impl PartialEq for Watching {
     fn eq(&self, other: &Self) -> bool {
-        self.waiting == other.waiting
+        (&self.waiting, &self.ahead) == (&other.waiting, &other.ahead)
     }
 }
 
@@ -61,7 +61,7 @@ impl Eq for Watching {}
 
 impl Hash for Watching {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.waiting.hash(state);
+        (&self.waiting, &self.ahead).hash(state);
     }
 }
 

@@ -1,5 +1,7 @@
 //! `synod archive` beside a cluster, and `synod restore` of its moments.
 
+mod random;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

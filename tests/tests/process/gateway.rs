@@ -7,6 +7,7 @@ mod edges;
 mod kube;
 mod moving;
 mod outages;
+mod parts;
 mod random;
 pub(crate) mod servers;
 mod shares;

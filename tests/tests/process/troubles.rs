@@ -7,7 +7,7 @@
 //! those with that text in their name.
 
 mod cell;
-mod site;
+pub(crate) mod site;
 mod told;
 
 use std::sync::Mutex;

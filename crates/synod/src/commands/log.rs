@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
-use synod_client::{Consistency, Event, Known};
+use synod_client::{Consistency, Event, Known, Record};
 use synod_console::eprintln;
 use synod_operator::{recall, text};
 use synod_protocol::Revision;
@@ -39,14 +39,7 @@ impl Log {
             changes.push_front((time_us, event));
         };
         let forgotten = recall::changes_of(&invocation.cluster, &key, revision, see).await?;
-        changes.retain(|(_, event)| event.revision > forgotten);
-        // What the key was before its oldest known change is known too, but not since when.
-        if let Some(oldest) = changes.back().map_or(record, |(_, event)| event.before.clone()) {
-            changes.push_back((
-                0,
-                Event { revision: oldest.stamp.modified, key, before: None, after: Some(oldest) },
-            ));
-        }
+        begin_after(&mut changes, forgotten, key, record);
         changes
             .iter()
             .take(self.limit)
@@ -73,5 +66,38 @@ impl Log {
             (form, Some(record)) => form.line(&[number.as_bytes(), shown, b"put", &record.value]),
             (form, None) => form.line(&[number.as_bytes(), shown, b"delete"]),
         }
+    }
+}
+
+/// Leaves a story without a hole: learners may have forgotten changes while earlier ones were read.
+/// `record` is what the key is now.
+fn begin_after(
+    changes: &mut VecDeque<(u64, Event)>,
+    forgotten: Revision,
+    key: Bytes,
+    record: Option<Record>,
+) {
+    changes.retain(|(_, event)| event.revision > forgotten);
+    // What the key was before its oldest known change is known too, but not since when.
+    if let Some(oldest) = changes.back().map_or(record, |(_, event)| event.before.clone()) {
+        changes.push_back((
+            0,
+            Event { revision: oldest.stamp.modified, key, before: None, after: Some(oldest) },
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn d9_no_change_is_shown_from_before_a_hole() {
+        let change = |revision| {
+            (1, Event { revision: Revision(revision), key: "k".into(), before: None, after: None })
+        };
+        let mut changes = [6, 5, 2].map(change).into();
+        begin_after(&mut changes, Revision(5), "k".into(), None);
+        assert_eq!(changes, [change(6)]);
     }
 }

@@ -130,7 +130,7 @@ fn strip(json: &mut Value) {
 
 /// A gateway.
 pub(crate) struct Gateway {
-    process: Child,
+    pub(super) process: Child,
     address: String,
 }
 

@@ -136,6 +136,30 @@ async fn a_sorted_list_may_be_longer_than_what_the_gateway_holds() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn d18_progress_names_the_last_change_that_was_told_while_others_write() {
+    let daemons = Daemons::formed("gateway-racing", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let (etcd, writer) = (Etcd::connect(gateway.address()).await.unwrap(), crate::backups::client(&daemons));
+    let (ask, mut hear) = watches(&etcd).await;
+    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    ask(RequestUnion::CreateRequest(create));
+    let mut told = hear().await.header.unwrap().revision;
+    let writing = tokio::spawn(async move { while writer.put("k", "").await.is_ok() {} });
+    while told < 60 {
+        // They share one look at the newest revision, which the watch passes meanwhile.
+        (0..30).for_each(|_| ask(RequestUnion::ProgressRequest(Default::default())));
+        for _ in 0..30 {
+            let mut answer = hear().await;
+            while let Some(last) = answer.events.pop() {
+                (told, answer) = (last.kv.unwrap().mod_revision, hear().await);
+            }
+            assert_eq!(answer.header.unwrap().revision, told, "D18: progress");
+        }
+    }
+    writing.abort();
+}
+
 /// The etcd that the other tests compare with may be older.
 #[tokio::test(flavor = "multi_thread")]
 async fn it_answers_as_the_newest_etcd_and_as_kubernetes_expects() {

@@ -40,11 +40,11 @@ fn library() -> &'static Path {
 }
 
 /// Turns failing calls on and off.
-pub(super) struct Switch(File);
+pub(crate) struct Switch(File);
 
 impl Switch {
     /// For these calls of `command`, on files at `path`.
-    pub(super) fn new(command: &mut Command, calls: &str, error: i32, path: &Path) -> Switch {
+    pub(crate) fn new(command: &mut Command, calls: &str, error: i32, path: &Path) -> Switch {
         let file = path.with_extension("switch");
         fs::write(&file, [0, 0]).unwrap();
         command.env("LD_PRELOAD", library()).env("TROUBLE_SWITCH", &file).env("TROUBLE_PATH", path);
@@ -52,7 +52,7 @@ impl Switch {
         Switch(File::options().read(true).write(true).open(file).unwrap())
     }
 
-    pub(super) fn set(&self, is_on: bool) {
+    pub(crate) fn set(&self, is_on: bool) {
         self.0.write_all_at(&[is_on.into()], 0).unwrap();
     }
 

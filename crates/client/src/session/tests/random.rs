@@ -261,7 +261,9 @@ fn run(seed: u64, uniform: bool) -> Counts {
         ended_at: BTreeMap::new(),
         stormy: true,
     };
-    let mut calls = 0;
+    // Every field, and every entry of any table, prints a comma.
+    let entries = |world: &World| format!("{:?}", world.session).matches(',').count();
+    let (mut calls, at_first) = (0, entries(&world));
     for _ in 0..6_000 {
         if world.random.below(40) == 0 {
             calls += 1;
@@ -295,6 +297,8 @@ fn run(seed: u64, uniform: bool) -> Counts {
     }
     // The first call may have found that its session had ended.
     assert!(matches!(world.ended.get(&u32::MAX), Some(Ok(_))), "{:?}", world.ended.get(&u32::MAX));
+
+    assert!(entries(&world) < at_first + 120, "I14: no call is under way, but it keeps {:?}", world.session);
     counts
 }
 

@@ -57,3 +57,28 @@ fn with_parent(directory: &Path) -> Option<(Pid, Pid)> {
     let parent = pid(String::from_utf8_lossy(&line).rsplit_once(") ")?.1.split(' ').nth(1)?)?;
     Some((own, parent))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn grandchildren_are_found_unless_their_parent_is_spared() {
+        // Each shell tells its number, and the last one waits for the end of its input.
+        let script = r#"echo $$; if [ $1 = 0 ]; then read _; else sh -c "$0" "$0" $(($1 - 1)); fi; :"#;
+        let mut shell = Command::new("sh")
+            .args(["-c", script, script, "3"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let lines = BufReader::new(shell.stdout.take().unwrap()).lines().take(4);
+        let pids = Vec::from_iter(lines.map(|line| Pid::from_raw(line.unwrap().parse().unwrap()).unwrap()));
+        let found = [below(pids[0], &[]), below(pids[0], &pids[2..3])];
+        shell.wait().unwrap();
+        assert_eq!(found, [&pids[1..], &pids[1..2]]);
+    }
+}
