@@ -278,6 +278,7 @@ fn clients_come_with_the_certificates_that_their_etcd_had() {
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "while that file is replaced");
     drop(strict);
     let _open = start(&["--auto-tls"]);
+    assert!(folder.join("data/peer-tls").is_dir(), "its own keys lie outside its data directory");
     let taken = put(&[patient, "--insecure-transport=false", "--insecure-skip-tls-verify"]).unwrap();
     assert!(taken.status.success(), "{taken:?}");
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "it signs its certificate itself");
