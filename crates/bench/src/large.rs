@@ -139,7 +139,7 @@ async fn remove(
     };
     noticed(&format!("delete {}", numbers.len()), others, folder, delete).await?;
     noticed("list of those", others, folder, async { Ok(client.list(keys).limit(1).next().await?) }).await?;
-    noticed("afterwards", others, folder, others.rate(2 * window)).await?;
+    noticed("afterwards", others, folder, others.rate(5 * window)).await?;
     let lease = client.grant(Duration::from_secs(3_600)).await?;
     let leased: Vec<_> = numbers.take(LEASED).collect();
     for some in leased.chunks(250) {

@@ -221,6 +221,12 @@ impl Storage for DiskStorage {
         self.overlay_bytes() >= self.most_overlay_bytes
     }
 
+    fn scarce_bytes(&self) -> Option<u64> {
+        let clears = std::iter::once(&self.live).chain(&self.frozen).any(|layer| !layer.cleared.is_empty());
+        let room_bytes = self.most_overlay_bytes.saturating_sub(self.overlay_bytes());
+        (clears && room_bytes < self.most_overlay_bytes / 2).then_some(room_bytes)
+    }
+
     fn wants_checkpoint(&self) -> bool {
         self.overlay_bytes() + self.deleted_bytes >= self.most_overlay_bytes / 4
             || !self.live.cleared.is_empty()

@@ -157,9 +157,7 @@ impl<S: Storage> Learner<S> {
             let bytes = value.len() as u64;
             self.state.rules = self.state.rules.max(Heading::of(value.bytes()).unwrap_or_default().rules);
             self.checkpoints.note_applied(bytes);
-            if !self.state.machine.storage().is_swept() {
-                self.sweeper.note_applied(bytes);
-            }
+            self.sweeper.note_applied(bytes, self.state.machine.storage());
             self.giving.note_applied(bytes, self.state.config.tuning.pin_bytes);
             self.clients.tell_done(done, &self.state, effects);
             self.clients.on_applied(slot, applied, &self.state, effects);

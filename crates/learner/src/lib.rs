@@ -355,7 +355,7 @@ impl<S: Storage> Role for Learner<S> {
         if self.clients.audience.comes(&self.clients.attachments) {
             self.subscribe_to_all(effects);
         }
-        if !self.state.machine.storage().is_swept() {
+        if !self.state.machine.storage().is_swept() || !self.sweeper.may_apply() {
             self.watch_sweep(effects);
         }
         self.clients.shares.end_of_batch(&self.state, effects);

@@ -9,7 +9,7 @@ use synod_protocol::NodeId;
 use synod_protocol::cap::Cap;
 use synod_protocol::message::SnapshotFetch;
 use synod_protocol::role::{Delay, Misdirected};
-use synod_store::Storage;
+use synod_store::{Storage, Sweeping};
 
 use crate::{Learner, Out, Timer};
 use counts::Counts;
@@ -19,6 +19,8 @@ pub(crate) const HELD_BACK_BYTES: Cap<u64> = Cap::part(48 << 20, 1..=12_000);
 /// Milliseconds between two parts, and the same while the disk lags behind with the past.
 const PAUSE_MS: u64 = 1;
 const LONG_PAUSE_MS: u64 = 20;
+/// Bytes of slots that may come ahead of their time while the storage's room is scarce.
+const AHEAD_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sweeper {
@@ -28,26 +30,36 @@ pub(crate) struct Sweeper {
     has_applied: bool,
     /// Bytes of slots that were let in bit by bit, after the first ones.
     rationed_bytes: u64,
+    /// After a sweep, while the storage's room is scarce: bytes of slots that came ahead of time.
+    ahead_bytes: u64,
     /// Requests for a new snapshot.
     fetches: BTreeMap<NodeId, SnapshotFetch>,
     is_timer_set: bool,
 }
 
 impl Sweeper {
-    /// A slot was applied while there is something to sweep.
-    pub(crate) fn note_applied(&mut self, value_bytes: u64) {
-        (self.applied_bytes, self.has_applied) = (self.applied_bytes + value_bytes, true);
+    #[inline]
+    pub(crate) fn note_applied(&mut self, value_bytes: u64, storage: &Sweeping<impl Storage>) {
+        if !storage.is_swept() {
+            (self.applied_bytes, self.has_applied) = (self.applied_bytes + value_bytes, true);
+        } else if storage.scarce_bytes().is_some() {
+            self.ahead_bytes += value_bytes;
+        }
     }
 
-    /// Whether the next slot may be applied before the next part is swept.
+    /// Whether the next slot may be applied before the timer fires.
     #[inline]
     pub(crate) fn may_apply(&self) -> bool {
-        self.applied_bytes == 0 || self.applied_bytes <= HELD_BACK_BYTES.get() / 6 + self.rationed_bytes
+        self.ahead_bytes <= AHEAD_BYTES
+            && (self.applied_bytes == 0
+                || self.applied_bytes <= HELD_BACK_BYTES.get() / 6 + self.rationed_bytes)
     }
 
     /// Lets slots in for a small share of the memory that is left. So writers slow down, but don't
     /// stop. A slot holds back about twice its bytes: new values and old ones.
-    fn ration(&mut self) {
+    fn ration(&mut self, scarce_bytes: Option<u64>) {
+        let share_bytes = scarce_bytes.map_or(u64::MAX, |bytes| (bytes / 2_048).max(1 << 10));
+        self.ahead_bytes = self.ahead_bytes.saturating_sub(share_bytes);
         if !self.may_apply() {
             self.rationed_bytes += (HELD_BACK_BYTES.get() / 3 - self.rationed_bytes) / 512;
         }
@@ -76,7 +88,7 @@ impl<S: Storage> Learner<S> {
         self.giving.on_snapshot_fetch(from, fetch, &self.state, effects)
     }
 
-    /// Ends a batch while there is something to sweep.
+    /// Ends a batch while there is something to sweep, or slots must wait.
     pub(crate) fn watch_sweep(&mut self, effects: &mut Out) {
         self.tell_counted(effects);
         self.announce_counts(None, effects);
@@ -98,7 +110,7 @@ impl<S: Storage> Learner<S> {
             self.sweeper.counts.on_counted(count);
         }
         self.tell_counted(effects);
-        self.sweeper.ration();
+        self.sweeper.ration(self.state.machine.storage().scarce_bytes());
         if self.state.machine.storage().is_swept() {
             (self.sweeper.applied_bytes, self.sweeper.rationed_bytes) = (0, 0);
             for (from, fetch) in std::mem::take(&mut self.sweeper.fetches) {

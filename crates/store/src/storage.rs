@@ -92,6 +92,12 @@ pub trait Storage {
         false
     }
 
+    /// Bytes until it is full, if they run short while a checkpoint must delete abandoned records.
+    /// Such a checkpoint may take long.
+    fn scarce_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a checkpoint would free much memory or disk. True long before [`Storage::is_full`].
     fn wants_checkpoint(&self) -> bool {
         self.is_full()

@@ -205,6 +205,10 @@ impl<S: Storage> Storage for Sweeping<S> {
         self.engine.is_full()
     }
 
+    fn scarce_bytes(&self) -> Option<u64> {
+        self.engine.scarce_bytes()
+    }
+
     fn wants_checkpoint(&self) -> bool {
         self.engine.wants_checkpoint()
     }

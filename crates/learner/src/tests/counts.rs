@@ -97,3 +97,24 @@ fn i14_beside_a_sweep_writers_are_slowed_before_memory_stops_them() {
     sweep_and_check(&mut driver);
     assert_eq!(driver.applied(), 404);
 }
+
+#[test]
+fn i14_while_room_is_scarce_slots_go_on_one_by_one() {
+    let mut learner =
+        Learner::new(Config::new(LearnerId(1), LIFE, &cluster()), tight::Tight::<99>::default());
+    let slots = vec![batch(&[Command::Open { nonce: 1 }, put(SESSION, 1, b"k", &[0; 30_000])]); 30];
+    let (mut message, mut ticks) = (Some(chosen(5, 2, 30, 1, &slots)), 0);
+    while learner.machine().applied() < Slot(30) {
+        let released =
+            role::turn(&mut learner, &mut NothingToPersist, |learner, effects| match message.take() {
+                Some(message) => learner.on_message(ProposerId(2).into(), message, effects).unwrap(),
+                None => learner.on_timer(Timer::Removed, effects),
+            });
+        assert!(
+            released.unwrap().timers.iter().any(|order| matches!(order, TimerOrder::Set(Timer::Removed, _)))
+        );
+        ticks += 1;
+        assert!(ticks < 60, "it stands still");
+    }
+    assert!(ticks > 20, "all came at once");
+}

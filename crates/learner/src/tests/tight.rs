@@ -48,6 +48,10 @@ impl<const MOST: u64> Storage for Tight<MOST> {
         self.live + self.frozen >= MOST
     }
 
+    fn scarce_bytes(&self) -> Option<u64> {
+        (self.live > 0).then_some(32 << 20)
+    }
+
     fn relieve(&mut self) {
         if HAS_ROOM.get() {
             self.live = 0;
