@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::WeakClient;
+use crate::{CallError, Failure, Refusal};
 
 /// A lease that is renewed.
 #[derive(Debug)]
@@ -47,9 +48,19 @@ struct Renewed {
 pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceiver<Kept>) {
     let client = Arc::new(client);
     let mut kept: BTreeMap<LeaseId, Kept> = BTreeMap::new();
-    let mut renewals: JoinSet<Result<Renewed, Vec<LeaseId>>> = JoinSet::new();
+    let mut renewals: JoinSet<Result<Renewed, (Vec<LeaseId>, CallError)>> = JoinSet::new();
     // There may be very many, so they are looked through only for a renewal.
     let mut wake: Option<Instant> = None;
+    let renew = |leases: Vec<LeaseId>| {
+        let (client, sent) = (Arc::clone(&client), Instant::now());
+        async move {
+            let Some(client) = client.upgrade() else { return Err((leases, CallError::Unknown)) };
+            match client.renew(&leases).await {
+                Ok(gone) => Ok(Renewed { sent, leases, gone }),
+                Err(error) => Err((leases, error)),
+            }
+        }
+    };
     loop {
         tokio::select! {
             lease = granted.recv() => match lease {
@@ -63,7 +74,13 @@ pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceive
             Some(renewed) = renewals.join_next(), if !renewals.is_empty() => {
                 match renewed {
                     Ok(Ok(renewed)) => note_renewed(&mut kept, renewed, Instant::now()),
-                    Ok(Err(leases)) => note_failed(&mut kept, &leases, Instant::now()),
+                    // One lease that isn't this user's any more must not end the others.
+                    Ok(Err((leases, CallError::Failed(Failure::Refused(Refusal::Denied))))) if leases.len() > 1 => {
+                        for half in leases.chunks(leases.len().div_ceil(2)) {
+                            renewals.spawn(renew(half.to_vec()));
+                        }
+                    }
+                    Ok(Err((leases, _))) => note_failed(&mut kept, &leases, Instant::now()),
                     Err(_) => {}
                 }
                 wake = next_wake(&kept);
@@ -75,14 +92,7 @@ pub(crate) async fn keep(client: WeakClient, mut granted: mpsc::UnboundedReceive
         drop_over(&mut kept, now);
         let due = take_due(&mut kept, now);
         if !due.is_empty() {
-            let client = Arc::clone(&client);
-            renewals.spawn(async move {
-                let Some(client) = client.upgrade() else { return Err(due) };
-                match client.renew(&due).await {
-                    Ok(gone) => Ok(Renewed { sent: now, leases: due, gone }),
-                    Err(_) => Err(due),
-                }
-            });
+            renewals.spawn(renew(due));
         }
         wake = next_wake(&kept);
     }
