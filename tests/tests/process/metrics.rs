@@ -85,6 +85,11 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     for node in daemons.nodes() {
         let ready = async |daemons: &Daemons| (get(daemons, node, "/readyz").await.0 == 200).then_some(());
         daemons.wait_for(&format!("{node} to be ready"), ready).await;
+        for (host, code) in [("localhost:1", "200"), ("localhost.other.example", "421")] {
+            let mut stream = std::net::TcpStream::connect(daemons.cluster.address(node).unwrap()).unwrap();
+            stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).unwrap();
+            assert_eq!(&std::io::read_to_string(stream).unwrap()[9..12], code, "{node} as {host}");
+        }
         let (code, page) = get(&daemons, node, "/metrics").await;
         assert!(code == 200 && !page.contains(SECRET) && !daemons.log(node).contains(SECRET), "{page}");
         let file = daemons.folder.join(format!("{node}.metrics"));

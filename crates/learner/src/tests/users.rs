@@ -135,7 +135,10 @@ fn a7_replies_of_a_session_go_only_to_whom_it_was_opened_for() {
         })
     };
     let operators = scene.session;
-    assert_eq!(found(&scene.driver.hear(C7, attach(operators))), Some(AttachState::Ended));
+    let kept = ToLearner::Attach(Attach::Session { session: operators, pending: vec![scene.sequence] });
+    assert_eq!(scene.driver.hear(C8, kept.clone()).iter().filter(|(to, _)| *to == C8.into()).count(), 2);
+    let ended = ToClient::Attached { session: Some(operators), state: AttachState::Ended };
+    assert_eq!(to_client(&scene.driver.hear(C7, kept), C7), [ended], "A7: a kept reply is told");
     // One that may be opened next, by whomever.
     let next = SessionId { slot: Slot(scene.driver.applied() + 1), position: 0 };
     assert_eq!(found(&scene.driver.hear(C7, attach(next))), Some(AttachState::Behind));
