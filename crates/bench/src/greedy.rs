@@ -1,8 +1,9 @@
 //! What an ordinary caller notices of a greedy one, and how much memory that takes.
 //!
 //! The ordinary caller puts and gets in turns, one call at a time. Each kind of greed has a new
-//! cluster. There the ordinary caller runs alone, then the greedy one alone, then both. With
-//! Synod's client they are two users; at a gateway they are two addresses.
+//! cluster. There the ordinary caller runs alone, then the greedy one alone, then both; at last
+//! the ordinary one calls only rarely. With Synod's client they are two users; at a gateway they
+//! are two addresses.
 
 mod etcd;
 mod kinds;
@@ -29,6 +30,8 @@ pub use kinds::Greed;
 
 /// Time for the greedy caller to get going, and for its backlog to go.
 const SETTLING: Duration = Duration::from_millis(500);
+/// The ordinary caller's pause, when it calls rarely.
+const RARELY: Duration = Duration::from_millis(40);
 
 /// Measures these kinds, or all, with data in `folder`, and prints a row for each.
 ///
@@ -41,9 +44,11 @@ pub async fn run(
     bin_dir: &Path,
     folder: &Path,
 ) -> Result<()> {
-    println!("                       ordinary: 99 % within ms          greedy: calls/s    most memory, MiB");
     println!(
-        "greed                  put alone beside get alone beside     alone   beside proposer learner gateway"
+        "                       ordinary: 99 % within ms          greedy: calls/s             most memory, MiB"
+    );
+    println!(
+        "greed                  put alone beside get alone beside     alone   beside   rarely proposer learner gateway"
     );
     for greed in if kinds.is_empty() { Greed::value_variants() } else { kinds } {
         cleared(measure(*greed, Synod::start(shape, bin_dir, folder).await?, window).await, folder)?;
@@ -96,6 +101,12 @@ async fn measure(greed: Greed, mut synod: Synod, window: Duration) -> Result<()>
     ordinary(SETTLING).await?;
     rate();
     let (beside, bound) = (ordinary(window).await?, rate());
+    let began = Instant::now();
+    while began.elapsed() < window / 2 {
+        tokio::time::sleep(RARELY).await;
+        ordinary(Duration::ZERO).await?;
+    }
+    let rare = rate() * window.div_duration_f64(began.elapsed());
     drop(stop);
     thread.await??;
     let peaks @ [proposer, learner, gateway] = [Part::Proposer, Part::Learner, Part::Gateway].map(|part| {
@@ -105,7 +116,7 @@ async fn measure(greed: Greed, mut synod: Synod, window: Duration) -> Result<()>
     let name = greed.to_possible_value().unwrap_or_default();
     let [puts, gets] = [0, 1].map(|kind| format!("{:9.2} {:6.2}", alone[kind], beside[kind]));
     println!(
-        "{:22} {puts} {gets} {unbound:9.0} {bound:8.0} {proposer:8} {learner:7} {gateway:7}",
+        "{:22} {puts} {gets} {unbound:9.0} {bound:8.0} {rare:8.0} {proposer:8} {learner:7} {gateway:7}",
         name.get_name()
     );
     let most = 3 * (synod.cluster.tuning.held_bytes >> 20);

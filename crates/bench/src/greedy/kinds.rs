@@ -21,6 +21,8 @@ pub(super) const WATCHES: usize = 10_000;
 /// What a greedy caller does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Greed {
+    /// No greed: one put at a time, to compare with
+    None,
     /// 1,024 puts at once
     Puts,
     /// 1,024 gets at once
@@ -61,6 +63,7 @@ impl Greed {
             Greed::Sessions | Greed::Transactions | Greed::GatewayTransactions => 16,
             Greed::Watches => 1 + WATCHES,
             Greed::GatewayWatches => 2,
+            Greed::None => 1,
         };
         for number in 0..at_once {
             let shared = Arc::clone(&shared);
@@ -81,7 +84,7 @@ impl Greed {
     async fn call(self, number: usize, cluster: &Cluster, client: &Client, gateway: &Greedy) -> Result<()> {
         match self {
             Greed::Watches if number > 0 => _ = client.watch(Keys::one(KEY)).next().await?,
-            Greed::Puts | Greed::Watches => _ = client.put(KEY, VALUE).await?,
+            Greed::None | Greed::Puts | Greed::Watches => _ = client.put(KEY, VALUE).await?,
             Greed::Gets => _ = client.get(KEY).await?,
             Greed::Answers => {
                 let mut list = client.list(Keys::prefix(LARGE));
