@@ -268,7 +268,7 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         is_other: bool,
     ) -> Result<Step, KeeperError> {
         assert!(self.writing.is_none(), "one checkpoint at a time");
-        if is_other {
+        if is_other || self.latest.as_ref().is_some_and(|latest| image.ends_limit_of(latest)) {
             self.latest = None;
         }
         let on = self.latest.as_ref().and(self.kept.last()).filter(|_| !self.is_whole_due());

@@ -60,7 +60,7 @@ impl Asked {
     pub(crate) async fn one<Q: Message + Default>(mut self) -> Result<Q, Status> {
         match (self.next().await?, self.next().await?) {
             (Some(one), None) => {
-                self.share.admit(one.len()).await?;
+                self.share.admit(one.len(), !self.path().ends_with("/Range")).await?;
                 self.decode(one)
             }
             _ => Err(Status::internal("this call takes exactly one message")),
@@ -85,6 +85,8 @@ impl Asked {
         self.held.take_if(|_| self.bytes.is_empty() || message.len() > SMALL_BYTES);
         if message.len() > SMALL_BYTES {
             let more = if self.path().ends_with("/Txn") { measure_txn(&message)? } else { 0 };
+            // Its operations take the time of learners too.
+            self.share.charge(more);
             message = self.share.hold(message.len() + more)?.with(message);
         }
         Q::decode(message).map_err(|error| Status::internal(error.to_string()))

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use synod_protocol::budget::{self, Budget, TICK_MS, WAITING_TICKS};
 use synod_protocol::tuning::Tuning;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::failed::Failed;
 use crate::login::lock;
@@ -43,6 +43,8 @@ pub(crate) struct Shares {
     budget: Mutex<(Budget<u64>, Instant)>,
     /// Whether the budget had several callers when it was last used.
     is_shared: AtomicBool,
+    /// Wakes those who wait, when a write was admitted: their writes can share its slot.
+    writes: Notify,
     callers: Mutex<HashMap<Caller, Weak<Share>>>,
     held_bytes: usize,
 }
@@ -64,9 +66,15 @@ pub(crate) struct Share {
 
 impl Shares {
     pub(crate) fn new(tuning: &Tuning) -> Arc<Shares> {
-        let budget = Mutex::new((Budget::new(tuning.share_bytes_per_s), Instant::now()));
+        let budget = Mutex::new((Budget::new(tuning), Instant::now()));
         let held_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
-        Arc::new(Shares { budget, is_shared: false.into(), callers: Mutex::default(), held_bytes })
+        Arc::new(Shares {
+            budget,
+            is_shared: false.into(),
+            writes: Notify::new(),
+            callers: Mutex::default(),
+            held_bytes,
+        })
     }
 
     pub(crate) fn of(self: &Arc<Self>, caller: Caller) -> Arc<Share> {
@@ -110,9 +118,12 @@ impl Shares {
 
 impl Share {
     /// Counts a call of so many bytes, once its caller is within the budget.
-    pub(crate) async fn admit(&self, bytes: usize) -> Result<(), Failed> {
+    pub(crate) async fn admit(&self, bytes: usize, may_write: bool) -> Result<(), Failed> {
         let count = |budget: &mut Budget<u64>| budget.call(self.account, CALL_BYTES + bytes as u64);
         if self.line.available_permits() > 0 && self.take(count) {
+            if may_write && self.all.is_shared.load(Ordering::Relaxed) {
+                self.all.writes.notify_waiters();
+            }
             return Ok(());
         }
         Box::pin(tokio::time::timeout(PATIENCE, self.wait(count))).await.map_err(|_| Failed::busy())
@@ -138,7 +149,7 @@ impl Share {
     async fn wait(&self, count: impl Fn(&mut Budget<u64>) + Copy) {
         let _first = self.line.acquire().await;
         while !self.take(count) {
-            tokio::time::sleep(TICK).await;
+            let _or_tick = tokio::time::timeout(TICK, self.all.writes.notified()).await;
         }
     }
 
@@ -146,8 +157,13 @@ impl Share {
     pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
         let began = self.all.is_shared.load(Ordering::Relaxed).then(Instant::now);
         let done = work();
-        if let Some(began) = began {
-            self.charge((began.elapsed().as_nanos() / BYTE_NS) as usize);
+        if let Some(took) = began.map(|began| began.elapsed()) {
+            let (budget, ticked) = &mut *lock(&self.all.budget);
+            if took > TICK {
+                // Others couldn't call meanwhile: they haven't left, and that time pays no debt.
+                *ticked = Instant::now();
+            }
+            budget.charge(self.account, (took.as_nanos() / BYTE_NS) as u64);
         }
         done
     }
@@ -167,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn a8_an_address_waits_only_while_another_does() {
         let [greedy, same, modest] = callers();
-        let is_admitted = |share: &Share, bytes| share.admit(bytes).now_or_never().is_some();
+        let is_admitted = |share: &Share, bytes| share.admit(bytes, false).now_or_never().is_some();
         assert!((0..9).all(|_| is_admitted(&greedy, 1 << 30)) && is_admitted(&modest, 0));
         // No tick comes.
         lock(&greedy.all.budget).1 += Duration::from_secs(3_600);
@@ -184,6 +200,19 @@ mod tests {
         assert!(
             lock(&stays.all.callers).len() < 100 && Arc::ptr_eq(&stays, &stays.all.of(stays.caller.clone()))
         );
+    }
+
+    #[test]
+    fn a8_others_have_not_left_because_a_thread_was_held_up() {
+        let [greedy, _, modest] = callers();
+        [&greedy, &modest].into_iter().for_each(|share| drop(share.admit(0, false).now_or_never()));
+        let long = TICK * 2 * WAITING_TICKS as u32;
+        let end = greedy.timed(|| {
+            std::thread::sleep(long);
+            Instant::now()
+        });
+        let (budget, ticked) = &*lock(&greedy.all.budget);
+        assert!(budget.is_beyond(greedy.account) && *ticked >= end, "A8: its debt is forgotten");
     }
 
     #[test]

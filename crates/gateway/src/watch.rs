@@ -146,11 +146,12 @@ impl Conversation {
         let id = if create.watch_id == 0 { self.next } else { create.watch_id };
         // Its keys are in its request, its range and its question.
         let bytes = SMALL_BYTES + 3 * (create.key.len() + create.range_end.len());
+        // Before it may be refused: otherwise it could be asked again at full speed.
+        self.gateway.share.pace(bytes).await;
         let mut held = self.gateway.share.nothing();
         if !held.grow_for_long(bytes) {
             return self.refuse(reason(synod_client::Refusal::TOO_MUCH_HELD.into())).await;
         }
-        self.gateway.share.pace(bytes).await;
         if let Some(mistake) = self.mistake(id, &create, &keys, is_bound).await {
             return self.refuse(mistake).await;
         }

@@ -179,9 +179,6 @@ impl Clients {
         effects: &mut Out,
     ) {
         let answers = answers(state);
-        if !self.shares.budget.is_empty() {
-            self.shares.on_applied(&applied.replies, state);
-        }
         for (session, client) in self.attachments.opened_at(slot) {
             let is_open = self.acting.may_attach(client, session, &state.machine);
             let found = if is_open { AttachState::Open } else { AttachState::Ended };

@@ -66,7 +66,7 @@ impl<S: Storage> Learner<S> {
         if moved {
             self.log.note_fetched(bytes, slots);
             // The commands of a long time came at once: that isn't their users' doing.
-            self.clients.shares.budget.clear();
+            self.clients.shares.clear();
         }
         match (awaited, moved) {
             (true, true) => {
@@ -146,6 +146,7 @@ impl<S: Storage> Learner<S> {
         while self.sweeper.may_apply()
             && self.checkpoints.may_apply(&self.state.machine)
             && self.watching.past.held_back_bytes() < HELD_BACK_BYTES.get()
+            && (self.state.machine.fit_for() == Rules::NEWEST || self.can_apply_next(effects))
             && let Some((slot, value)) = self.log.take_next()
         {
             let revision = self.state.machine.revision();
@@ -159,6 +160,7 @@ impl<S: Storage> Learner<S> {
             self.checkpoints.note_applied(bytes);
             self.sweeper.note_applied(bytes, self.state.machine.storage());
             self.giving.note_applied(bytes, self.state.config.tuning.pin_bytes);
+            self.clients.shares.on_applied(&applied, bytes, &self.clients.attachments);
             self.clients.tell_done(done, &self.state, effects);
             self.clients.on_applied(slot, applied, &self.state, effects);
             self.watching.on_applied(revision, &mut self.clients, &self.state, effects);
@@ -167,6 +169,22 @@ impl<S: Storage> Learner<S> {
             self.catch_up.note_learned();
             self.receiving.note_learned(self.state.machine.applied());
         }
+    }
+
+    /// S7: the state lacks the makers of leases. If the next slot asks for them, a peer's state
+    /// must replace it. The only learner has nobody to differ from.
+    #[cold]
+    fn can_apply_next(&mut self, effects: &mut Out) -> bool {
+        let is_alone = !self.state.is_observer() && self.state.peers().next().is_none();
+        let can = is_alone || self.log.peek().is_none_or(|value| self.state.machine.can_apply(value));
+        if !can && !self.receiving.has_begun() {
+            warn!(
+                "S7: the first release wrote this state without the makers of leases, and the next slot needs them: takes a peer's \
+                 state. If all learners say this, run the first release on all until they have caught up"
+            );
+            self.receiving.begin(self.log.next().next(), self.log.known(), &self.state, effects);
+        }
+        can
     }
 
     /// Replaces this learner's state by a peer's, whole and at once (I10), if the peer's is newer
@@ -220,7 +238,7 @@ impl<S: Storage> Learner<S> {
                 pinned,
                 wants,
                 known,
-                rules: Rules::NEWEST,
+                rules: self.state.machine.fit_for(),
                 is_full,
                 used: self.state.rules,
             }),
@@ -237,7 +255,6 @@ impl<S: Storage> Learner<S> {
         self.clients.audience.next_round(&self.clients.attachments);
         self.clients.outage.next_round(!self.state.machine.leases().is_empty());
         self.subscribe_to_all(effects);
-        self.clients.shares.on_subscribed();
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 

@@ -42,11 +42,12 @@ mod watching;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use synod_protocol::budget::Who;
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Status, ToClient, ToLearner, Wants};
 use synod_protocol::role::{Delay, Effects, Misdirected, Never, Role};
 use synod_protocol::times::Times;
-use synod_protocol::{Ballot, ClusterId, NodeId, Positions, Rosters, Slot};
+use synod_protocol::{Ballot, ClientId, ClusterId, NodeId, Positions, Rosters, Slot};
 use synod_store::{MemoryStorage, StateMachine, Storage};
 use tracing::{debug, info};
 
@@ -342,6 +343,10 @@ impl<S: Storage> Role for Learner<S> {
             (NodeId::Client(_) | NodeId::Learner(_), true)
             | (NodeId::Acceptor(_) | NodeId::Proposer(_), false) => {}
         }
+    }
+
+    fn on_caller(&mut self, client: ClientId, address: Who) {
+        self.clients.shares.on_caller(client, address);
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {

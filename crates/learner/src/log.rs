@@ -117,6 +117,11 @@ impl Log {
         Some((slot, value))
     }
 
+    /// The value of the next slot, if it has come.
+    pub(crate) fn peek(&self) -> Option<&Value> {
+        self.waiting.get(&self.next)
+    }
+
     /// A peer's state was installed: every slot below `next` is applied.
     pub(crate) fn skip_to(&mut self, next: Slot) {
         let kept = self.waiting.split_off(&next);

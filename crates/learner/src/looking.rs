@@ -22,7 +22,7 @@ use synod_store::{Lease, Leases, Past, RecordRef, Snapshot, Storage, Veiled, nee
 
 use crate::clients::{Clients, answers};
 use crate::expiry::{Idle, LEASE_SWEEP_MS};
-use crate::shares::shorten;
+use crate::shares::{QUESTION, shorten};
 use crate::state::State;
 use crate::watching::{quiet_until, unread};
 use crate::{Out, Timer};
@@ -74,7 +74,7 @@ impl<S: Storage> Looking<S> {
         let id = look.id;
         shorten(&mut look.keys, state);
         let waits = look.want != Want::Gateways && !look.keys.is_empty();
-        if let Some(retry_ms) = clients.shares.admit(from, 1, waits) {
+        if let Some(retry_ms) = clients.shares.admit(from, QUESTION, waits) {
             tell(from, id, Sight::Busy { retry_ms }, state, effects);
         } else if look.consistency == Consistency::Stale {
             self.answer(from, &look, clients, past, state, effects);

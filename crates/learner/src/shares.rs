@@ -1,23 +1,23 @@
-//! What each user takes of this learner.
+//! What each caller takes of this learner. A caller is a user, or else an address.
 //!
-//! Reads, looks, watches and applied commands count in one [`Budget`]. A user who is beyond it is
-//! told Busy, with the time to wait, and the leader is asked to do the same with that user's
-//! commands. So the waiting takes the client's memory. Clients without a user are never slowed:
-//! they are operators, or gateways that count their callers themselves.
+//! Reads, looks and watches count in one [`Budget`]. A caller that is beyond it is told Busy, with
+//! the time to wait: so the waiting takes the client's memory. Commands count at the leader, which
+//! is told who reads here, and what transactions cost.
 //!
 //! The answers of one batch have a limit too, whoever waits (I14).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use synod_protocol::budget::{Budget, CALL_BYTES, KEY_BYTES, TICK_MS, Who, has_place};
-use synod_protocol::command::{Outcome, Record, Reply};
+use synod_protocol::budget::{Budget, CALL_BYTES, KEY_BYTES, OPEN_TURNS, TICK_MS, Taken, Who, has_place};
+use synod_protocol::command::{Outcome, Record};
 use synod_protocol::message::{Keys, Sight, ToProposer};
 use synod_protocol::rights::Actor;
 use synod_protocol::role::{Delay, Misdirected};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, Revision};
-use synod_store::{Places, Storage};
+use synod_store::{Applied, Storage};
 
+use crate::attach::Attachments;
 use crate::state::State;
 use crate::{Learner, Out, Timer};
 
@@ -25,8 +25,10 @@ use crate::{Learner, Out, Timer};
 const SMALL_BYTES: u64 = 4 << 10;
 /// Bytes that a record or a change takes in an answer, beside its key and values.
 const RECORD_BYTES: usize = 128;
-/// Bytes that a new connection counts.
-const CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
+/// Calls that a look or a watch counts: each has messages of its own.
+pub(crate) const QUESTION: u64 = 4;
+/// Most ticks for which the leader is told of readers after many commands.
+const TELLING_TICKS: u64 = 100;
 
 /// Whose memory something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,14 +39,18 @@ pub(crate) enum Holder {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Shares {
-    pub(crate) budget: Budget<Who>,
-    users: BTreeMap<ClientId, Who>,
-    connections: Places,
-    /// Whether the timer is set.
+    budget: Budget<Who>,
+    callers: BTreeMap<ClientId, Who>,
+    connections: BTreeMap<Who, u64>,
+    /// Whether a user, or several callers, were met. Until then nothing is counted.
+    is_used: bool,
+    /// Whether the timer is set, and whether it has fired in this batch.
     is_ticking: bool,
-    /// Users whose commands must wait, and those that the leader was told.
-    slowed: BTreeSet<Who>,
-    told: BTreeSet<Who>,
+    has_ticked: bool,
+    /// What the leader wasn't told yet.
+    untold: BTreeMap<Who, Taken>,
+    /// What commands took lately. Each half of a turn is worth one message to the leader.
+    applied_bytes: u64,
     /// Bytes of each holder's answers in this batch, and their limit.
     answered: BTreeMap<Holder, u64>,
     most_bytes: u64,
@@ -55,15 +61,15 @@ pub(crate) struct Shares {
 impl<S: Storage> Learner<S> {
     /// A client tells for whom it acts. A user gets a share of the connections.
     pub(crate) fn on_acts_for(&mut self, from: ClientId, actor: Actor) -> Result<(), Misdirected> {
-        let who = Who::of(actor.borrowed()).filter(|_| !self.clients.acting.is_bound(from));
-        let is_operator = self.state.machine.guard().is_operator(&actor);
+        if self.clients.acting.is_bound(from) {
+            return Ok(());
+        }
+        let (who, shares) = (Who::of(actor.borrowed()), &mut self.clients.shares);
+        let is_free = who == Who::Several || self.state.machine.guard().is_operator(&actor);
         self.clients.acting.begin(from, actor);
-        let (Some(user), shares) = (who, &mut self.clients.shares) else { return Ok(()) };
-        let (own, all) = (shares.connections.of(who), shares.users.len() as u64);
-        shares.users.insert(from, user);
-        shares.connections.take(who);
-        shares.took(user, CONNECTION_BYTES, false);
-        match is_operator || has_place(own, all, self.state.config.tuning.connections) {
+        shares.on_caller(from, who);
+        let (own, all) = (shares.connections[&who] - 1, shares.callers.len() as u64 - 1);
+        match is_free || has_place(own, all, self.state.config.tuning.connections) {
             true => Ok(()),
             false => Err(Misdirected::new(from, "its user has too many `connections`")),
         }
@@ -72,57 +78,97 @@ impl<S: Storage> Learner<S> {
 
 impl Shares {
     pub(crate) fn new(tuning: &Tuning) -> Shares {
-        let (users, connections, is_ticking, slowed, told, answered, is_touched) = Default::default();
-        let (budget, most_bytes) =
-            (Budget::new(tuning.share_bytes_per_s), tuning.peer_queue_bytes.div_ceil(2));
-        Shares { budget, users, connections, is_ticking, slowed, told, answered, most_bytes, is_touched }
-    }
-
-    pub(crate) fn forget(&mut self, client: ClientId) {
-        if let Some(who) = self.users.remove(&client) {
-            self.connections.leave(Some(who));
+        Shares {
+            budget: Budget::new(tuning),
+            callers: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            is_used: false,
+            is_ticking: false,
+            has_ticked: false,
+            untold: BTreeMap::new(),
+            applied_bytes: 0,
+            answered: BTreeMap::new(),
+            most_bytes: tuning.peer_queue_bytes.div_ceil(2),
+            is_touched: false,
         }
     }
 
-    /// Whether there is no user to count, or to slow.
-    #[inline]
-    pub(crate) fn is_unused(&self) -> bool {
-        self.users.is_empty() && self.budget.is_empty()
+    /// A client is this caller's from here on.
+    pub(crate) fn on_caller(&mut self, client: ClientId, who: Who) {
+        self.forget(client);
+        self.callers.insert(client, who);
+        *self.connections.entry(who).or_default() += 1;
+        self.is_used |= self.connections.len() > 1 || matches!(who, Who::User(_));
+        if let Who::User(_) = who {
+            self.work(client, 2 * self.budget.turn_bytes());
+        }
+    }
+
+    pub(crate) fn forget(&mut self, client: ClientId) {
+        if let Some(who) = self.callers.remove(&client)
+            && let Some(connections @ 2..) = self.connections.remove(&who)
+        {
+            self.connections.insert(who, connections - 1);
+        }
+    }
+
+    /// Forgets what callers have taken.
+    pub(crate) fn clear(&mut self) {
+        self.budget.clear();
+        self.untold.clear();
+        self.applied_bytes = 0;
     }
 
     #[inline]
-    pub(crate) fn is_users(&self, client: ClientId) -> bool {
-        self.users.contains_key(&client)
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    fn who(&self, client: ClientId) -> Who {
+        self.callers.get(&client).copied().unwrap_or(Who::Several)
+    }
+
+    /// Whether this client may have to wait for others at the moment.
+    pub(crate) fn may_slow(&self, client: ClientId) -> bool {
+        self.budget.is_shared() && self.who(client) != Who::Several
+    }
+
+    /// Whether the answers to this client's gets must be counted.
+    #[inline]
+    pub(crate) fn counts_gets(&self, client: ClientId) -> bool {
+        self.is_used && (self.may_slow(client) || matches!(self.who(client), Who::User(_)))
     }
 
     pub(crate) fn holder(&self, client: ClientId) -> Holder {
-        self.users.get(&client).map_or(Holder::Client(client), |who| Holder::User(*who))
+        match self.who(client) {
+            who @ Who::User(_) => Holder::User(who),
+            Who::Address(_) | Who::Several => Holder::Client(client),
+        }
     }
 
-    /// A client asks so many questions. `waits` unless they only keep something alive. Returns the
+    /// A client makes so many calls. `waits` unless they only keep something alive. Returns the
     /// milliseconds after which it must ask again, if it must.
     pub(crate) fn admit(&mut self, client: ClientId, calls: u64, waits: bool) -> Option<u64> {
-        let who = match self.users.get(&client) {
-            Some(who) if self.budget.is_beyond(*who) => return self.budget.put_off(*who),
-            Some(who) => *who,
-            None if waits && !self.budget.is_empty() => Who::OPERATOR,
-            None => return None,
-        };
-        self.count(who, calls * CALL_BYTES, waits);
+        let (who, bytes) = (self.is_used.then(|| self.who(client))?, calls * CALL_BYTES);
+        let retry_ms = self.budget.put_off(who, bytes);
+        match who {
+            _ if retry_ms.is_some() => return retry_ms,
+            _ if !waits => self.work(client, bytes),
+            Who::Several => self.budget.meet(who, bytes),
+            Who::User(_) | Who::Address(_) => self.budget.call(who, bytes),
+        }
+        if waits {
+            self.is_touched = true;
+            self.untold.entry(who).or_default().read_bytes += bytes;
+        }
         None
-    }
-
-    fn count(&mut self, who: Who, bytes: u64, waits: bool) {
-        self.is_touched = true;
-        if waits { self.budget.call(who, bytes) } else { self.budget.charge(who, bytes) }
     }
 
     /// An answer is about to be built. Returns the milliseconds after which the client must ask
     /// again, if it must. The first answer of a batch is built: its question was admitted.
     pub(crate) fn put_off(&mut self, client: ClientId) -> Option<u64> {
         let is_full = *self.answered.get(&self.holder(client))? >= self.most_bytes;
-        let beyond = self.users.get(&client).and_then(|who| self.budget.put_off(*who));
-        beyond.or(is_full.then_some(TICK_MS))
+        self.budget.put_off(self.who(client), QUESTION * CALL_BYTES).or(is_full.then_some(TICK_MS))
     }
 
     /// An answer was built.
@@ -159,8 +205,11 @@ impl Shares {
     }
 
     fn work(&mut self, client: ClientId, bytes: u64) {
-        if let Some(who) = self.users.get(&client) {
-            self.count(*who, bytes, false);
+        if self.is_used
+            && let who @ (Who::User(_) | Who::Address(_)) = self.who(client)
+        {
+            self.is_touched = true;
+            self.budget.charge(who, bytes);
         }
     }
 
@@ -176,33 +225,64 @@ impl Shares {
         if answered / 2 < self.most_bytes { u64::MAX } else { SMALL_BYTES }
     }
 
-    /// A user's command is applied.
-    pub(crate) fn took(&mut self, who: Who, bytes: u64, waits: bool) {
-        self.count(who, bytes, waits);
-        if self.budget.is_beyond(who) {
-            self.slowed.insert(who);
+    /// A caller waits for commands that are applied.
+    pub(crate) fn called(&mut self, who: Who, bytes: u64) {
+        self.is_used = true;
+        self.budget.meet(who, bytes);
+    }
+
+    /// A transaction of this actor, or else of this client, is applied.
+    pub(crate) fn took(
+        &mut self,
+        actor: Option<&Actor>,
+        client: impl FnOnce() -> Option<ClientId>,
+        bytes: u64,
+    ) {
+        if bytes <= SMALL_BYTES {
+            return;
+        }
+        let who = actor.map(|actor| Who::of(actor.borrowed())).or_else(|| Some(self.who(client()?)));
+        if let Some(who) = who.filter(|who| *who != Who::Several) {
+            self.untold.entry(who).or_default().work_bytes += bytes;
+            self.note_applied(bytes);
         }
     }
 
-    /// A slot was applied. Clients without a user may have waited for it too.
+    fn note_applied(&mut self, bytes: u64) {
+        self.is_touched = true;
+        self.applied_bytes = (self.applied_bytes + bytes).min(TELLING_TICKS * self.budget.turn_bytes() / 2);
+    }
+
+    /// A slot of so many bytes was applied.
+    #[inline]
+    pub(crate) fn on_applied(&mut self, applied: &Applied, bytes: u64, attachments: &Attachments) {
+        if self.is_used {
+            self.count_applied(applied, bytes, attachments);
+        }
+    }
+
+    /// The state machine has named the users who waited. Others are known by their connections.
     #[cold]
-    pub(crate) fn on_applied<S: Storage>(&mut self, replies: &[Reply], state: &State<S>) {
+    fn count_applied(
+        &mut self,
+        Applied { replies, opened, .. }: &Applied,
+        bytes: u64,
+        attachments: &Attachments,
+    ) {
+        let opened_bytes = opened.len() as u64 * OPEN_TURNS * self.budget.turn_bytes();
+        self.note_applied(bytes + replies.len() as u64 * CALL_BYTES + opened_bytes);
         for some in replies.chunk_by(|one, next| one.session == next.session) {
             let is_upkeep = matches!(some[0].outcome, Outcome::Renewed | Outcome::LeasesRenewed { .. });
-            if !is_upkeep && state.machine.is_of_no_user(some[0].session) {
-                self.count(Who::OPERATOR, some.len() as u64 * CALL_BYTES, true);
+            let who = attachments.client(some[0].session).map(|client| self.who(client));
+            if !is_upkeep && let Some(who @ (Who::Address(_) | Who::Several)) = who {
+                self.called(who, some.len() as u64 * CALL_BYTES);
             }
         }
     }
 
     pub(crate) fn on_timer(&mut self) {
-        (self.is_ticking, self.is_touched) = (false, true);
+        (self.is_ticking, self.has_ticked, self.is_touched) = (false, true, true);
         self.budget.tick();
-    }
-
-    /// With a subscription, the leader forgets what it was told.
-    pub(crate) fn on_subscribed(&mut self) {
-        self.is_touched |= !std::mem::take(&mut self.told).is_empty();
     }
 
     #[inline]
@@ -215,13 +295,19 @@ impl Shares {
     fn go_on<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.is_touched = false;
         self.answered.clear();
-        if self.budget.is_shared() && !std::mem::replace(&mut self.is_ticking, true) {
-            effects.set_timer(Timer::Share, Delay::exactly(TICK_MS));
+        let half_bytes = self.budget.turn_bytes() / 2;
+        let is_due = self.applied_bytes >= half_bytes && !self.untold.is_empty();
+        if std::mem::take(&mut self.has_ticked) {
+            let untold = std::mem::take(&mut self.untold);
+            self.applied_bytes = self.applied_bytes.saturating_sub(half_bytes);
+            if let Some(leader) = state.leader().filter(|_| is_due) {
+                effects.send(leader, ToProposer::Took(untold.into_iter().collect()));
+            }
         }
-        self.slowed.retain(|who| self.budget.is_beyond(*who));
-        if let Some(leader) = state.leader().filter(|_| self.slowed != self.told) {
-            self.told.clone_from(&self.slowed);
-            effects.send(leader, ToProposer::Slow(self.told.iter().copied().collect()));
+        if (is_due || self.budget.is_shared()) && !std::mem::replace(&mut self.is_ticking, true) {
+            // Reads since the last tick may be those of hours.
+            self.untold.values_mut().for_each(|taken| taken.read_bytes = taken.read_bytes.min(CALL_BYTES));
+            effects.set_timer(Timer::Share, Delay::exactly(TICK_MS));
         }
     }
 }

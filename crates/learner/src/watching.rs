@@ -27,7 +27,7 @@ use synod_store::{Change, Need, Past, StateMachine, Storage};
 
 use crate::clients::{Clients, answers};
 use crate::looking::{busy, tell};
-use crate::shares::shorten;
+use crate::shares::{QUESTION, shorten};
 use crate::state::State;
 use crate::{Learner, Out};
 use crowd::Stretch;
@@ -103,14 +103,14 @@ impl Watching {
         let quiet = || at_once.then(|| Sight::Changes { events: Vec::new(), upto });
         let sight = if !answers(state) {
             Some(busy(state))
+        } else if let Some(retry_ms) =
+            clients.shares.put_off(from).or_else(|| clients.shares.admit(from, QUESTION, false))
+        {
+            Some(Sight::Busy { retry_ms })
         } else if let Err(refusal) = clients.acting.check(from, needs(&keys), &state.machine) {
             Some(Sight::Refused(refusal))
         } else if !self.waiting.has_room(held, state.config.tuning.held_bytes) {
             Some(Sight::Refused(Refusal::TOO_MUCH_HELD))
-        } else if let Some(retry_ms) =
-            clients.shares.put_off(from).or_else(|| clients.shares.admit(from, 1, false))
-        {
-            Some(Sight::Busy { retry_ms })
         } else if after.revision > newest && self.past.is_restored() {
             let (consistency, keys, want) = (Consistency::Linearizable, Keys::none(), Want::Count);
             let waits =

@@ -12,6 +12,8 @@ use crate::members;
 
 /// Longest time for one answer.
 const ANSWER: Duration = Duration::from_secs(3);
+/// Pause of a caller that is beyond its budget.
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// No learner gave the answer that was needed. Holds what each one said.
 #[derive(Debug, thiserror::Error)]
@@ -98,9 +100,17 @@ pub async fn changes_of(
         let Recalled::Key { after, upto, events } = answer else { return None };
         Some((*after, *upto, events.clone()))
     };
+    let mut waited = Duration::ZERO;
     while reached < newest {
         let whole = |answer: &Recalled| parts(answer).filter(|(after, ..)| *after == reached);
         let answer = learners.ask(Recall::Key { key: key.clone(), after: reached }, whole).await;
+        let is_put_off = |untold: &Untold| untold.0.values().any(|it| matches!(it, Ok(Recalled::Later)));
+        if answer.as_ref().is_err_and(is_put_off) && waited < ANSWER {
+            waited += PAUSE;
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        waited = Duration::ZERO;
         let (after, upto, events) = answer.or_else(|untold| {
             let longest = untold.0.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
             longest.ok_or(untold)

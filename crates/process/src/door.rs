@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use synod_protocol::NodeId;
+use synod_protocol::budget::Who;
 use synod_protocol::cluster::Protection;
 use synod_protocol::hello::{self, Greeting, Hello, Refused, SocketAddr, Stop};
 use tracing::{debug, warn};
@@ -100,7 +101,7 @@ impl Network {
         }
     }
 
-    pub(crate) fn let_in(&mut self, now: Duration, Caller { connection, hello, stop, .. }: Caller) {
+    pub(crate) fn let_in(&mut self, now: Duration, Caller { connection, address, hello, stop }: Caller) {
         if let Some(why) = stop {
             self.news.push_back(News::Halt(format!("{} says: {why}", hello.from)));
             return self.close(connection);
@@ -109,6 +110,9 @@ impl Network {
         self.orders.push_back(Order::Welcome { connection, greeting: Greeting::Hello(ours).into() });
         debug!(peer = %hello.from, "caller connected");
         self.open(now, hello.from, connection);
+        if let NodeId::Client(client) = hello.from {
+            self.news.push_back(News::Caller(client, Who::at(address.ip())));
+        }
     }
 
     /// Tells a caller why it is refused, and logs the facts of both sides.

@@ -201,6 +201,7 @@ impl<R: Role> Process<R> {
                 News::Cluster(cluster) => self.role.on_cluster(cluster, batch),
                 News::Rosters(told) => self.role.on_rosters(&told, batch),
                 News::Link(peer, up) => self.role.on_link(peer, up, batch),
+                News::Caller(client, address) => self.role.on_caller(client, address),
                 News::Times(times) => self.role.on_times(times),
                 News::Halt(why) => batch.halt(why),
             }

@@ -11,11 +11,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use synod_protocol::budget::Who;
 use synod_protocol::hello::{Hello, Standing};
 use synod_protocol::random::Random;
 use synod_protocol::role::Misdirected;
 use synod_protocol::times::Times;
-use synod_protocol::{Cluster, ClusterId, NodeId, Positions, Rosters};
+use synod_protocol::{ClientId, Cluster, ClusterId, NodeId, Positions, Rosters};
 use tracing::warn;
 
 use crate::callback::Callbacks;
@@ -32,6 +33,7 @@ pub(crate) enum News {
     Cluster(ClusterId),
     Rosters(Rosters),
     Link(NodeId, bool),
+    Caller(ClientId, Who),
     Times(Times),
     Halt(String),
 }

@@ -18,18 +18,20 @@ pub mod pipeline;
 pub mod probing;
 mod requests;
 pub mod safe_value;
-mod slowed;
 pub mod subscribers;
 pub mod thrifty;
+mod timer;
+mod turns;
 
 use std::sync::Arc;
 
+use synod_protocol::budget::Who;
 use synod_protocol::hello::Standing;
 use synod_protocol::message::{Accepted, Fetched, NotTaken, ToAcceptor, ToProposer};
 use synod_protocol::role::{Delay, Effects, Misdirected, Never, Role};
 use synod_protocol::spare::SpareDisks;
 use synod_protocol::times::Times;
-use synod_protocol::{AcceptorId, Ballot, NodeId, Positions, ProposerId, Roster, Rosters};
+use synod_protocol::{AcceptorId, Ballot, ClientId, NodeId, Positions, ProposerId, Roster, Rosters};
 use tracing::{debug, info, warn};
 
 pub use config::Config;
@@ -39,27 +41,7 @@ use phase::{Phase1Result, Preparing};
 use probing::Probing;
 use requests::refuse;
 use subscribers::Subscribers;
-
-/// A proposer's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Timer {
-    /// Probe the acceptors again.
-    Probe,
-    /// The random wait before Phase 1 is over, or the time to confirm that the leader is silent.
-    Stand,
-    /// Send unanswered Prepares or Accepts again.
-    Resend,
-    /// No promise has come for an election timeout.
-    PrepareTimeout,
-    /// Leading: tell that the leader is alive.
-    Heartbeat,
-    /// Leading: heal acceptors that are behind.
-    Heal,
-    /// Leading: check that a quorum and a learner still answer.
-    Check,
-    /// Leading: send what was kept back from spare acceptors and from learners that can wait.
-    Thrifty,
-}
+pub use timer::Timer;
 
 pub(crate) type Out = Effects<Never, Timer>;
 
@@ -85,7 +67,7 @@ pub struct Proposer {
     leader_alive: bool,
     /// Learners that are connected and have subscribed.
     subscribers: Subscribers,
-    slowed: slowed::Slowed,
+    turns: turns::Turns,
     /// What learners have synced and pinned.
     reports: Reports,
     /// The rosters that it knows, while it neither prepares nor leads.
@@ -102,13 +84,13 @@ impl Proposer {
         Proposer {
             reports: Reports::default(),
             phase: Phase::Probing(Probing::after(0)),
+            turns: turns::Turns::new(&config.tuning),
             config,
             probes: 0,
             highest_round: 0,
             highest_ballot: Ballot::NONE,
             leader_alive: false,
             subscribers: Subscribers::default(),
-            slowed: slowed::Slowed::default(),
             rosters: Rosters::default(),
             positions: Positions::default(),
             time_us: None,
@@ -260,7 +242,7 @@ impl Role for Proposer {
                 self.on_subscribe(from, subscribe, effects);
             }
             (ToProposer::Settle { slot }, NodeId::Learner(_)) => self.on_settle(slot),
-            (ToProposer::Slow(users), NodeId::Learner(from)) => self.slowed.set(from, users),
+            (ToProposer::Took(all), NodeId::Learner(_)) => self.turns.on_took(&all),
             (ToProposer::Change { request, wish }, NodeId::Client(from)) => {
                 self.on_change(from, request, *wish, effects);
             }
@@ -274,7 +256,7 @@ impl Role for Proposer {
                 | ToProposer::Propose(_)
                 | ToProposer::Subscribe(_)
                 | ToProposer::Settle { .. }
-                | ToProposer::Slow(_)
+                | ToProposer::Took(_)
                 | ToProposer::Change { .. }
                 | ToProposer::Status { .. },
                 from,
@@ -312,6 +294,7 @@ impl Role for Proposer {
             Timer::Heartbeat => self.heartbeat(effects),
             Timer::Heal => self.on_heal(effects),
             Timer::Check => self.on_check(effects),
+            Timer::Turn => self.turns.on_timer(),
             Timer::Thrifty => {
                 if let Phase::Leading(leading) = &mut self.phase {
                     leading.on_thrifty(&self.subscribers, &self.config.tuning, effects);
@@ -329,8 +312,8 @@ impl Role for Proposer {
             (NodeId::Learner(learner), false) => {
                 self.subscribers.remove(learner);
                 self.reports.unpin(learner);
-                self.slowed.forget(learner);
             }
+            (NodeId::Client(client), false) => self.turns.forget(client),
             (NodeId::Acceptor(acceptor), up) => match &mut self.phase {
                 Phase::Probing(probing) => probing.on_link(acceptor, up),
                 Phase::Preparing(preparing) => {
@@ -342,7 +325,7 @@ impl Role for Proposer {
                     leading.on_link(acceptor, up, effects);
                 }
             },
-            (NodeId::Learner(_), true) | (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
+            (NodeId::Learner(_) | NodeId::Client(_), true) | (NodeId::Proposer(_), _) => {}
         }
     }
 
@@ -350,7 +333,14 @@ impl Role for Proposer {
         self.time_us = Some(now_us());
     }
 
+    fn on_caller(&mut self, client: ClientId, address: Who) {
+        self.turns.on_caller(client, address);
+    }
+
     fn end_of_batch(&mut self, effects: &mut Out) {
+        if self.turns.is_used() {
+            self.give_turns(effects);
+        }
         if let Phase::Leading(leading) = &mut self.phase {
             leading.pipeline.head(self.time_us, self.subscribers.rules);
             leading.send_ready(&mut self.subscribers, &self.config.tuning, effects);

@@ -5,6 +5,7 @@
 //! have room). Upholds
 //! S11 through [`crate::floor`].
 
+use synod_protocol::command::is_signed;
 use synod_protocol::message::{
     Chosen, NotTaken, PhaseName, Propose, ProposerStatus, Status, Subscribe, ToClient, ToLearner, Wants,
 };
@@ -16,12 +17,19 @@ use crate::{Out, Phase, Proposer};
 
 impl Proposer {
     pub(crate) fn on_propose(&mut self, from: NodeId, propose: &Propose, effects: &mut Out) {
+        if (self.turns.is_used() || is_signed(&propose.commands)) && matches!(self.phase, Phase::Leading(_)) {
+            self.take_in_turn(from, propose, effects);
+        } else {
+            self.take(from, propose, effects);
+        }
+    }
+
+    /// Queues commands for a slot, or refuses them.
+    #[inline]
+    pub(crate) fn take(&mut self, from: NodeId, propose: &Propose, effects: &mut Out) {
         let tuning = &self.config.tuning;
         let taken = match &mut self.phase {
             Phase::Leading(leading) if !leading.has_room() || self.subscribers.are_full(&leading.rosters) => {
-                Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms })
-            }
-            Phase::Leading(_) if self.slowed.has(&propose.commands) => {
                 Err(NotTaken::Busy { retry_ms: tuning.times.busy_retry_ms })
             }
             Phase::Leading(leading) => leading.pipeline.enqueue(from, propose.tag, &propose.commands, tuning),
@@ -49,7 +57,6 @@ impl Proposer {
         self.subscribers.note_rules(from, rules, used, &self.rosters().clone());
         self.subscribers.note_full(from, is_full);
         self.reports.note(from, synced, pinned);
-        self.slowed.forget(from);
         if let Phase::Leading(leading) = &mut self.phase {
             leading.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             let withheld_bytes = self.subscribers.withheld_bytes(from);
@@ -106,6 +113,7 @@ pub(crate) fn refuse(from: NodeId, tag: u64, reason: NotTaken, effects: &mut Out
     match from {
         NodeId::Client(client) => effects.send(client, ToClient::Refused { tag, reason }),
         NodeId::Learner(learner) => effects.send(learner, ToLearner::Refused { tag, reason }),
-        NodeId::Acceptor(_) | NodeId::Proposer(_) => unreachable!("proposals of {from} are misdirected"),
+        NodeId::Proposer(_) => debug!(?reason, "drops a piece of a proposal that had waited"),
+        NodeId::Acceptor(_) => unreachable!("proposals of {from} are misdirected"),
     }
 }

@@ -18,10 +18,10 @@ mod headings;
 mod late;
 mod leading;
 mod positions;
-mod slowed;
 mod standing;
 mod thrifty;
 mod truncation;
+mod turns;
 mod unequal;
 
 /// In a message of an acceptor: its own disk.

@@ -163,7 +163,7 @@ impl Briefed for ToProposer {
             ToProposer::Change { wish, .. } => Brief::Change { number: wish.heir.number },
             ToProposer::Status { .. } => Brief::AskStatus,
             // Viewers see the refusals that follow.
-            ToProposer::Slow(_) => return,
+            ToProposer::Took(_) => return,
         });
     }
 }

@@ -1,15 +1,22 @@
-//! The budget of each caller. Learners and gateways use it to share their time.
+//! The budget of each caller. Leaders, learners and gateways use it to share their time.
 //!
-//! All work counts in bytes, and adds to what its caller owes. Each tick takes a share off that. A
-//! caller that owes more than its credit is *beyond*, and must wait, but only while another caller
-//! waits for answers too. The share is at least four times what the most modest of them takes, so
-//! callers that are about equally busy don't slow each other. Absent on purpose: a clock.
+//! All work counts in bytes, and adds to what its caller owes. A caller that owes more than its
+//! credit is *beyond*, and must wait, but only while another caller waits for answers too. Each
+//! tick takes a share off the debt, and the most modest of those who wait decides how much:
+//!
+//! * four times what it takes itself, so callers that are about equally busy don't slow each other;
+//! * or a *turn* for each tick since its last call, so a rare caller costs little.
+//!
+//! Absent on purpose: a clock.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::Operation;
 use crate::rights::Actor;
+use crate::tuning::Tuning;
 
 /// Milliseconds between two ticks.
 pub const TICK_MS: u64 = 2;
@@ -19,29 +26,62 @@ pub const CALL_BYTES: u64 = 1 << 10;
 pub const KEY_BYTES: u64 = 32;
 /// Ticks after a call for which its caller counts as waiting: it will probably call again.
 pub const WAITING_TICKS: u64 = 25;
-/// A caller may take the shares of so many ticks at once.
-const CREDIT_TICKS: u64 = 64;
-/// Nobody owes the shares of more ticks than these.
-pub const DEBT_TICKS: u64 = 1_000;
+/// Most bytes of a turn: about as much work as a lone put causes in all processes.
+const TURN_BYTES: u64 = 24 << 10;
+/// Turns that a new session counts: its client has made connections to many processes.
+pub const OPEN_TURNS: u64 = 16;
+/// A caller may take so many turns at once.
+const CREDIT_TURNS: u64 = 128;
+/// Nobody owes more turns than these.
+const DEBT_TURNS: u64 = 2_000;
 /// Most ticks until a caller should ask again: the others may have left by then.
 const RETRY_TICKS: u64 = 125;
+/// Very many calls are spread over so many more ticks: telling them to wait is work too.
+const SPREAD_TICKS: u64 = 1_000;
 /// So many times what the most modest caller takes may every caller take.
 const TIMES: u64 = 4;
 
-/// A user, as a hash of the name. It is a part of the replicated state, and never changes.
+/// A caller of the daemons. No replicated state depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Who(pub u32);
+pub enum Who {
+    /// Callers that can't be told apart here, and are never slowed: their gateway counts them.
+    Several,
+    /// A user, as a hash of the name.
+    User(u128),
+    /// All clients at an address that act for no user.
+    Address(u128),
+}
 
 impl Who {
-    /// Whoever may do everything.
-    pub const OPERATOR: Who = Who(0);
-
-    /// The user of an actor, if it has one.
-    #[inline]
-    pub fn of(actor: Actor<&str>) -> Option<Who> {
-        let (Actor::User(user) | Actor::Login { user, .. }) = actor else { return None };
-        Some(Who((xxhash_rust::xxh3::xxh3_64(user.as_bytes()) as u32).max(1)))
+    /// Who acts for this actor.
+    pub fn of(actor: Actor<&str>) -> Who {
+        match actor.name() {
+            "" => Who::Several,
+            name => Who::User(xxhash_rust::xxh3::xxh3_128(name.as_bytes())),
+        }
     }
+
+    /// Who calls from this address.
+    pub fn at(address: IpAddr) -> Who {
+        Who::Address(match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped().into(),
+            IpAddr::V6(address) => address.into(),
+        })
+    }
+}
+
+/// What a caller took of a learner, and the leader can't see.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Taken {
+    /// Bytes of its reads. They show that it waits, and how modest it is.
+    pub read_bytes: u64,
+    /// Bytes of its transactions' work. It owes them.
+    pub work_bytes: u64,
+}
+
+/// Whether an operation only keeps something alive. That slows nobody else.
+pub fn is_upkeep(operation: Operation<&[u8]>) -> bool {
+    matches!(operation, Operation::KeepAlive | Operation::Renew { .. })
 }
 
 /// Whether a user who has `own` places of a table may take one more, while `all` of `most` are
@@ -60,6 +100,8 @@ struct Account {
     lately: u64,
     /// Calls that were told to come again, and haven't had their time.
     put_off: u64,
+    /// What it got since the last tick.
+    advanced: u64,
     /// Ticks for which it still counts as waiting.
     waiting_ticks: u64,
 }
@@ -68,19 +110,18 @@ struct Account {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Budget<K> {
     accounts: BTreeMap<K, Account>,
-    /// Bytes that every caller may take in a tick.
-    share: u64,
+    turn_bytes: u64,
 }
 
 impl<K: Copy + Ord> Budget<K> {
-    /// Every caller may take so many bytes in a second, whoever waits.
-    pub fn new(bytes_per_s: u64) -> Budget<K> {
-        Budget { accounts: BTreeMap::new(), share: (bytes_per_s / (1_000 / TICK_MS)).clamp(1, 1 << 40) }
+    /// A turn leaves half of a batch to others.
+    pub fn new(tuning: &Tuning) -> Budget<K> {
+        Budget { accounts: BTreeMap::new(), turn_bytes: (tuning.batch_bytes / 2).clamp(64, TURN_BYTES) }
     }
 
-    /// Whether nobody has an account.
-    pub fn is_empty(&self) -> bool {
-        self.accounts.is_empty()
+    /// Bytes of a turn.
+    pub fn turn_bytes(&self) -> u64 {
+        self.turn_bytes
     }
 
     /// Whether there are several callers. Only then work counts, and ticks are needed.
@@ -90,46 +131,72 @@ impl<K: Copy + Ord> Budget<K> {
 
     /// Work for which `who` waits.
     pub fn call(&mut self, who: K, bytes: u64) {
-        self.take(who, bytes).waiting_ticks = WAITING_TICKS;
+        self.take(who, bytes, bytes).waiting_ticks = WAITING_TICKS;
+    }
+
+    /// The same for work that another process counts as owed.
+    pub fn meet(&mut self, who: K, bytes: u64) {
+        self.take(who, bytes, 0).waiting_ticks = WAITING_TICKS;
     }
 
     /// Work for which nobody else should be slowed, such as a renewal.
     pub fn charge(&mut self, who: K, bytes: u64) {
-        self.take(who, bytes);
+        self.take(who, bytes, bytes);
     }
 
-    fn take(&mut self, who: K, bytes: u64) -> &mut Account {
-        let bytes = if self.is_shared() { bytes } else { 0 };
+    fn take(&mut self, who: K, bytes: u64, owed: u64) -> &mut Account {
+        let counts = self.is_shared();
         let account = self.accounts.entry(who).or_default();
-        account.owed = account.owed.saturating_add(bytes).min(DEBT_TICKS * self.share);
-        account.lately = account.lately.saturating_add(bytes);
+        if counts {
+            account.owed = account.owed.saturating_add(owed).min(DEBT_TURNS * self.turn_bytes);
+            account.lately = account.lately.saturating_add(bytes);
+        }
         account
     }
 
     /// Whether `who` must wait.
     pub fn is_beyond(&self, who: K) -> bool {
-        self.accounts.get(&who).is_some_and(|own| own.owed > CREDIT_TICKS * self.share)
+        self.is_beyond_with(who, 0)
+    }
+
+    /// Whether `who` would have to wait after so many more bytes.
+    pub fn is_beyond_with(&self, who: K, bytes: u64) -> bool {
+        self.accounts.get(&who).is_some_and(|own| own.owed + bytes > CREDIT_TURNS * self.turn_bytes)
             && self.accounts.iter().any(|(other, account)| *other != who && account.waiting_ticks > 0)
     }
 
-    /// If `who` must wait: the milliseconds after which this call should come again.
-    pub fn put_off(&mut self, who: K) -> Option<u64> {
-        let (is_beyond, share) = (self.is_beyond(who), self.share);
+    /// If `who` must wait: the milliseconds after which a call of so many bytes should come again.
+    pub fn put_off(&mut self, who: K, bytes: u64) -> Option<u64> {
+        let (is_beyond, turn) = (self.is_beyond(who), self.turn_bytes);
         let own = self.accounts.get_mut(&who).filter(|_| is_beyond)?;
-        own.put_off = (own.put_off + CALL_BYTES).min(RETRY_TICKS * share);
-        Some(((own.owed + own.put_off).div_ceil(share) - CREDIT_TICKS).min(RETRY_TICKS) * TICK_MS)
+        own.put_off = (own.put_off + bytes.min(turn)).min(SPREAD_TICKS * turn);
+        Some(((own.owed.div_ceil(turn) - CREDIT_TURNS).min(RETRY_TICKS) + own.put_off / turn) * TICK_MS)
+    }
+
+    /// Gives `who` a turn before the tick, if that ends its waiting. The tick gives so much less.
+    pub fn advance(&mut self, who: K) {
+        let turn = self.turn_bytes;
+        if let Some(own) = self.accounts.get_mut(&who).filter(|own| own.owed <= (CREDIT_TURNS + 1) * turn) {
+            own.owed = own.owed.saturating_sub(turn);
+            own.advanced += turn;
+        }
     }
 
     /// [`TICK_MS`] have passed.
     pub fn tick(&mut self) {
+        let turn = self.turn_bytes;
         let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
-        let within = waiting().filter(|account| account.owed <= CREDIT_TICKS * self.share);
-        let modest = within.map(|account| account.lately / 8 * TIMES).min();
+        let within = waiting().filter(|account| account.owed <= CREDIT_TURNS * turn);
+        // The first ticks give one turn each: that call may still be under way.
+        let allows = |it: &Account| {
+            (it.lately / 8 * TIMES).max((WAITING_TICKS - it.waiting_ticks).saturating_sub(1).max(1) * turn)
+        };
         // If all who wait are beyond, nobody gains by their waiting.
-        let share = modest.or_else(|| waiting().map(|account| account.owed).min());
-        let share = share.unwrap_or(u64::MAX).max(self.share);
+        let share = within.map(allows).min().or_else(|| waiting().map(|account| account.owed).min());
+        let share = share.unwrap_or(u64::MAX);
         self.accounts.retain(|_, account| {
-            account.owed = account.owed.saturating_sub(share);
+            account.owed =
+                account.owed.saturating_sub(share.saturating_sub(std::mem::take(&mut account.advanced)));
             account.put_off = account.put_off.saturating_sub(share);
             account.lately -= account.lately / 8;
             account.waiting_ticks = account.waiting_ticks.saturating_sub(1);
@@ -153,13 +220,13 @@ mod tests {
     const TICKS: u64 = 2_000;
 
     /// Each caller wants so many calls in every so-manyth tick. Returns the percent that it gets.
-    /// The share is 50 calls in a tick.
+    /// A turn is 24 calls.
     fn served<const N: usize>(wanted: [(u64, u64); N]) -> [u64; N] {
-        let (mut budget, mut got) = (Budget::new(50 * CALL_BYTES * 1_000 / TICK_MS), [0; N]);
+        let (mut budget, mut got) = (Budget::new(&Tuning::default()), [0; N]);
         for tick in 0..TICKS {
             for (who, (calls, _)) in wanted.iter().enumerate().filter(|(_, (_, every))| tick % every == 0) {
                 for _ in 0..calls / 10 {
-                    if budget.put_off(who).is_none() {
+                    if budget.put_off(who, 0).is_none() {
                         budget.call(who, 10 * CALL_BYTES);
                         got[who] += 10;
                     }
@@ -176,9 +243,10 @@ mod tests {
     fn a_budget_binds_only_while_a_modest_caller_waits() {
         assert_eq!(served([(500, 1)]), [100], "a lone caller");
         assert_eq!(served([(500, 1), (200, 1)]), [100, 100], "two that are about equally busy");
-        assert_eq!(served([(500, 1), (10, 1)]), [10, 100], "a greedy caller gets its share");
-        assert_eq!(served([(500, 1), (500, 1), (10, 10)]), [10, 10, 100], "so do two");
-        assert_eq!(served([(500, 1), (10, 500)]), [96, 100], "a call in a second costs little");
+        assert_eq!(served([(500, 1), (10, 1)]), [8, 100], "a greedy caller gets its share");
+        assert_eq!(served([(500, 1), (500, 1), (10, 1)]), [8, 8, 100], "so do two");
+        assert!(matches!(served([(500, 1), (10, 10)]), [15..25, 100]), "more beside a rarer one");
+        assert!(matches!(served([(500, 1), (10, 500)]), [97..=100, 100]), "a call in a second costs little");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::ids::{LeaseId, Slot};
 pub use crate::keys::{Record, Stamp};
 use crate::rights::Actor;
 use crate::wire;
-pub use batch::{BatchBuilder, commands, count, join, pieces, signed};
+pub use batch::{BatchBuilder, commands, count, is_signed, join, pieces, signed};
 pub use heading::{Heading, Rules};
 pub use operation::{Operation, Outcome, check_lengths, lease_bytes, leases_in};
 pub use refusal::Refusal;

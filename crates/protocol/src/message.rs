@@ -4,7 +4,7 @@
 //! | to | messages |
 //! |---|---|
 //! | acceptor | Prepare, Accept, Probe, QuorumRead, Fetch, Rosters, Reached, Form, Status |
-//! | proposer | Promise, Nack, Accepted, ProbeReply, Fetched, Propose, Subscribe, Settle, Change, Status, Slow |
+//! | proposer | Promise, Nack, Accepted, ProbeReply, Fetched, Propose, Subscribe, Settle, Change, Status, Took |
 //! | learner | Chosen, Fetched, QuorumReadReply, Rosters, Refused, Fetch, SnapshotFetch, SnapshotChunk, NoSnapshot, Chains, Attach, Read, Look, Watch, Unwatch, Recall, ActsFor, Forward, Status |
 //! | client | Opened, Attached, Replies, ReadReplies, Seen, Done, Recalled, Refused, SnapshotChunk, NoSnapshot, Formed, Change, Status |
 //!
@@ -25,7 +25,7 @@ mod votes;
 
 use serde::{Deserialize, Serialize};
 
-use crate::budget::Who;
+use crate::budget::{Taken, Who};
 use crate::command::{Opened, Reply, SessionId};
 use crate::ids::{Ballot, DiskId, ProposerId, Revision, Slot};
 use crate::positions::{DiskAt, Positions};
@@ -194,9 +194,8 @@ pub enum ToProposer {
         /// Comes back in the answer.
         request: u64,
     },
-    /// These users are beyond their budget at a learner: their commands are told Busy, until that
-    /// learner names others or subscribes again.
-    Slow(Vec<Who>),
+    /// What callers took of a learner lately, for the leader's budget.
+    Took(Vec<(Who, Taken)>),
 }
 
 /// Commands to be chosen.

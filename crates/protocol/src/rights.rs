@@ -44,7 +44,15 @@ impl Actor {
     }
 }
 
-impl Actor<&str> {
+impl<'a> Actor<&'a str> {
+    /// The user's name. It is empty for somebody who hasn't logged in.
+    pub fn name(self) -> &'a str {
+        match self {
+            Actor::User(user) | Actor::Login { user, .. } => user,
+            Actor::Nobody => "",
+        }
+    }
+
     /// The same with a copy of the name.
     pub fn owned(self) -> Actor {
         match self {

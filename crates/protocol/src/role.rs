@@ -10,8 +10,9 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use crate::budget::Who;
 use crate::hello::Standing;
-use crate::ids::{ClusterId, NodeId, Slot};
+use crate::ids::{ClientId, ClusterId, NodeId, Slot};
 use crate::message::{Address, Message};
 use crate::positions::Positions;
 use crate::roster::{Roster, Rosters};
@@ -62,6 +63,9 @@ pub trait Role {
 
     /// A connection with `peer` is up, or has ended.
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Effects<Self::Record, Self::Timer>);
+
+    /// A client whose connection is up calls from this address.
+    fn on_caller(&mut self, _client: ClientId, _address: Who) {}
 
     /// All events of the batch were handled. The role sends here what it has grouped.
     fn end_of_batch(&mut self, effects: &mut Effects<Self::Record, Self::Timer>);

@@ -101,9 +101,6 @@ tuning! {
     engine_cache_bytes = 256 << 20, 1;
     /// Most reads that wait in one learner. Beyond that, clients are told Busy.
     waiting_reads = 1 << 16, 1;
-    /// Bytes of work that a learner or gateway does for a user in a second while a more modest one
-    /// waits. A call counts as 1 KiB and its own bytes.
-    share_bytes_per_s = 32 << 20, 1;
     /// Most bytes that one user's watches, waiting calls and unread answers take in a learner or
     /// gateway.
     held_bytes = 256 << 20, 1;

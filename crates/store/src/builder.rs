@@ -20,6 +20,7 @@ use crate::image::{Beside, Progress};
 use crate::item::{self, Base, Item, Opening, Reader};
 use crate::lease::{Lease, Leases};
 use crate::machine::StateMachine;
+use crate::makers::possible;
 use crate::session::{Session, Sessions};
 use crate::storage::{RecordRef, Storage};
 
@@ -96,6 +97,9 @@ pub struct Builder<S> {
     sessions: Sessions,
     leases: Leases,
     guard: Guard,
+    /// Who may have made a lease, and for how many leases the image has told that.
+    possible: Vec<Option<String>>,
+    makers: u64,
     storage: S,
     stage: Stage,
     last_key: Option<Vec<u8>>,
@@ -121,6 +125,8 @@ impl<S: Storage> Builder<S> {
             sessions,
             leases: Leases::default(),
             guard: Guard::default(),
+            possible: Vec::new(),
+            makers: 0,
             storage,
             stage: Stage::Opening,
             last_key: None,
@@ -200,7 +206,8 @@ impl<S: Storage> Builder<S> {
         let Stage::Ended(opening) = self.stage else {
             return Err(ImageError::Incomplete { items: self.items });
         };
-        let Builder { limits, sessions, leases, guard, storage, .. } = self;
+        let Builder { limits, sessions, mut leases, guard, storage, makers, .. } = self;
+        leases.makers.are_lost = makers < leases.len() && !guard.rights().users.is_empty();
         let beside = Beside { leases, guard: Arc::new(guard) };
         Ok(StateMachine::from_parts(limits, opening.progress, sessions, beside, storage))
     }
@@ -211,6 +218,7 @@ impl<S: Storage> Builder<S> {
             Item::Rights(rights) => {
                 let is_in_place = matches!(self.stage, Stage::Sessions(_, None));
                 self.check(is_in_place, "users and roles in the wrong place")?;
+                self.possible = possible(&rights).map(|name| name.map(String::from)).collect();
                 self.guard = Guard::new(*rights);
                 Ok(())
             }
@@ -224,11 +232,7 @@ impl<S: Storage> Builder<S> {
                 Ok(())
             }
             Item::Lease(id, lease) => self.lease(id, lease),
-            Item::Maker(who) => {
-                let lease = self.leases.last().filter(|lease| self.leases.maker(*lease).is_none());
-                lease.into_iter().for_each(|lease| self.leases.set_maker(lease, who));
-                self.check(lease.is_some(), "a maker without its lease")
-            }
+            Item::Maker(place) => self.maker(place),
             Item::Count(count) => {
                 self.guard.count = Some(count);
                 self.check(matches!(self.stage, Stage::Sessions(_, None)), "a limit in the wrong place")
@@ -296,6 +300,15 @@ impl<S: Storage> Builder<S> {
         self.check(lease.renewed <= self.progress().applied, "a lease renewed at a later slot")?;
         let is_new = self.leases.grant(id, lease.ttl_ms, lease.renewed);
         self.check(is_new, "two leases of one number")
+    }
+
+    fn maker(&mut self, place: u32) -> Result<(), ImageError> {
+        let (Some(lease), Some(name)) = (self.leases.last(), self.possible.get(place as usize)) else {
+            return self.check(false, "a maker that has no lease, or is no user");
+        };
+        name.iter().for_each(|name| self.leases.makers.set(lease, name));
+        self.makers += 1;
+        self.check(self.makers == self.leases.len(), "a lease with two makers, or with none")
     }
 
     fn attached(&mut self, key: &[u8], lease: LeaseId) -> Result<(), ImageError> {

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use synod_protocol::budget::{CALL_BYTES, Who};
+use synod_protocol::budget::{CALL_BYTES, Who, is_upkeep};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Command, Operation, Outcome, Refusal, Rules, SessionId, Stamp};
 use synod_protocol::rights::Actor;
@@ -24,7 +24,7 @@ use crate::witness::{Change, Results, Witness};
 mod answer;
 mod delete;
 mod expire;
-mod holders;
+pub(crate) mod holders;
 mod lease;
 pub(crate) mod limit;
 mod open;
@@ -80,20 +80,7 @@ impl<S: Storage> State<'_, S> {
         match operation {
             Operation::Put { key, value } => self.put(key, value),
             Operation::Delete { key } => self.delete(key),
-            Operation::Txn { body } => {
-                let mut answer = answer::Answer::new(self.witness.room_bytes(session));
-                let done = self.txn(session, body, &mut answer);
-                self.witness.read(session, answer.bytes, answer.fits());
-                if let Some(who) = actor.and_then(|actor| Who::of(actor.borrowed())) {
-                    self.witness.took(who, answer.work_bytes(), true);
-                }
-                let (outcome, steps) = done?;
-                if answer.fits() {
-                    let revision = self.progress.revision;
-                    self.witness.done(Results { session, sequence, revision, steps });
-                }
-                Ok(outcome)
-            }
+            Operation::Txn { body } => self.tell_txn((session, sequence), actor, body),
             Operation::Restore { key, value, stamp, backup } => {
                 self.restore(key, RecordRef { stamp, value }, backup)
             }
@@ -123,6 +110,26 @@ impl<S: Storage> State<'_, S> {
 }
 
 impl<S: Storage> State<'_, S> {
+    /// Does a transaction, and tells the witness what it read and cost.
+    #[inline(never)]
+    fn tell_txn(
+        &mut self,
+        (session, sequence): (SessionId, u64),
+        actor: Option<&Actor>,
+        body: &[u8],
+    ) -> Result<Outcome, Refusal> {
+        let mut answer = answer::Answer::new(self.witness.room_bytes(session));
+        let done = self.txn(session, body, &mut answer);
+        self.witness.read(session, answer.bytes, answer.fits());
+        self.witness.took(session, actor, answer.work_bytes());
+        let (outcome, steps) = done?;
+        if answer.fits() {
+            let revision = self.progress.revision;
+            self.witness.done(Results { session, sequence, revision, steps });
+        }
+        Ok(outcome)
+    }
+
     /// Sets a key at a revision, and attaches it to this lease or to none.
     pub(super) fn set(&mut self, key: &[u8], value: &[u8], lease: Option<LeaseId>, revision: Revision) {
         let made = Stamp { created: revision, modified: revision, version: 1 };
@@ -172,11 +179,11 @@ pub(crate) fn touches<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Tells the witness what a user's call costs, whether it is done, repeated or refused.
+/// Tells the witness that a user waits for a call, whether it is done, repeated or refused.
 #[cold]
 pub(crate) fn bill(actor: Actor<&str>, operation: Operation<&[u8]>, witness: &mut dyn Witness) {
-    let Some(who) = Who::of(actor) else { return };
-    let bytes = operation.content().map_or(0, |(key, value)| key.len() + value.len());
-    let is_upkeep = matches!(operation, Operation::KeepAlive | Operation::Renew { .. });
-    witness.took(who, CALL_BYTES + bytes as u64, !is_upkeep);
+    if actor != Actor::Nobody && !is_upkeep(operation) {
+        let bytes = operation.content().map_or(0, |(key, value)| key.len() + value.len());
+        witness.called(Who::of(actor), CALL_BYTES + bytes as u64);
+    }
 }

@@ -29,6 +29,7 @@ use crate::command::restore::Restoring;
 use crate::guard::Guard;
 use crate::item::{Base, Opening, Writer};
 use crate::lease::Leases;
+use crate::makers::possible;
 use crate::session::Sessions;
 use crate::storage::{Elsewhere, RecordRef, Snapshot};
 
@@ -158,6 +159,12 @@ impl<T: Snapshot> Image<T> {
         Image { limits: self.limits, progress: self.progress, sessions, beside, keys }
     }
 
+    /// The image as the first release writes it: without the makers of leases.
+    pub fn without_makers(mut self) -> Image<T> {
+        self.beside.leases.makers.are_lost = true;
+        self
+    }
+
     /// The chunk at `at`, of at most `most_bytes`, unless a single item is larger. With another
     /// image's cursor, it returns a chunk that builders refuse.
     pub fn chunk(&self, at: &Cursor, most_bytes: u64) -> Chunk {
@@ -167,7 +174,14 @@ impl<T: Snapshot> Image<T> {
     /// The part of this image that [`Image::changes_since`] needs later: everything but the keys'
     /// records.
     pub fn mark(&self) -> Mark<T> {
-        Mark { progress: self.progress, sessions: self.sessions.clone(), keys: self.keys.mark() }
+        let has_limit = self.beside.guard.count.is_some();
+        Mark { progress: self.progress, sessions: self.sessions.clone(), keys: self.keys.mark(), has_limit }
+    }
+
+    /// Whether the limit of all bytes has ended since an older image. The first release can't read
+    /// that one, so no checkpoint should rest on it.
+    pub fn ends_limit_of(&self, older: &Mark<T>) -> bool {
+        older.has_limit && self.beside.guard.count.is_none()
     }
 
     /// The changes since an older image of the same state machine. `older` is that image's mark.
@@ -264,11 +278,14 @@ impl<T: Snapshot> Image<T> {
     }
 
     fn fill_leases(&self, writer: &mut Writer, mut after: Option<LeaseId>) -> ControlFlow<Section> {
+        let (makers, rights) = (&self.beside.leases.makers, self.beside.guard.rights());
+        let has_makers = !makers.are_lost && !rights.users.is_empty();
+        let possible: Vec<_> = possible(rights).filter(|_| has_makers).collect();
         for (id, lease) in self.beside.leases.after(after) {
             if !writer.lease(id, lease) {
                 return ControlFlow::Break(Section::Leases(after));
             }
-            if let Some(maker) = self.beside.leases.maker(id) {
+            if let Ok(maker) = possible.binary_search(&makers.of(id)).map(|place| place as u32) {
                 writer.maker(maker);
             }
             after = Some(id);
@@ -337,6 +354,7 @@ pub struct Mark<T: Snapshot> {
     progress: Progress,
     sessions: Sessions,
     keys: T::Mark,
+    has_limit: bool,
 }
 
 /// The changes from an older image to a newer one, in chunks like those of an image. A

@@ -8,7 +8,6 @@ mod reader;
 
 use bytes::Bytes;
 use serde::Serialize;
-use synod_protocol::budget::Who;
 use synod_protocol::command::{SessionId, Stamp};
 use synod_protocol::rights::Rights;
 use synod_protocol::{LeaseId, Slot, wire};
@@ -27,7 +26,7 @@ pub(crate) use reader::Reader;
 const FORM: u32 = 1;
 /// The maker of a lease is written as the end of a session above this slot, which no log reaches.
 /// The first release passes over such an item, and would refuse one of a new kind.
-const MAKERS: u64 = 1 << 63;
+const MAKERS: u64 = 3 << 62;
 
 /// Kinds of items.
 mod kind {
@@ -74,8 +73,8 @@ pub(crate) enum Item<'a> {
     Opening(Opening),
     Rights(Box<Rights>),
     Count(Count),
-    /// Who made the lease before this item.
-    Maker(Who),
+    /// Who made the lease before this item: a place among the [possible](crate::makers::possible).
+    Maker(u32),
     Session(SessionId, Session),
     SessionEnded(SessionId),
     /// A lease; its keys aren't counted yet.
@@ -143,7 +142,7 @@ impl Writer {
     }
 
     /// Follows a lease in its chunk, even if that is full.
-    pub(crate) fn maker(&mut self, Who(position): Who) -> bool {
+    pub(crate) fn maker(&mut self, position: u32) -> bool {
         self.first = true;
         self.session_ended(SessionId { slot: Slot(MAKERS | self.items), position })
     }

@@ -9,13 +9,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
-use synod_protocol::budget::Who;
 use synod_protocol::cap::Cap;
 use synod_protocol::command::Refusal;
 use synod_protocol::message::Keys;
 use synod_protocol::{LeaseId, Slot};
 
-use crate::places::Places;
+use crate::makers::Makers;
 
 /// Leases at most.
 pub(crate) const MOST: Cap<u64> = Cap::rule(1_000_000, 4..=24);
@@ -41,9 +40,7 @@ pub struct Leases {
     of_keys: OrdMap<Bytes, LeaseId>,
     /// The same pairs in the order of the leases.
     attached: OrdSet<(LeaseId, Bytes)>,
-    /// Who made each lease, where that is known.
-    makers: OrdMap<LeaseId, Who>,
-    made: Places,
+    pub(crate) makers: Makers,
     /// Which of these pairs don't count, since their keys wait for a sweep. The oldest first.
     loose: Vec<Loose>,
 }
@@ -83,34 +80,13 @@ impl Leases {
     /// Ends a lease whose keys are gone.
     pub(crate) fn end(&mut self, id: LeaseId) {
         self.granted.remove(&id);
-        if let Some(maker) = self.makers.remove(&id) {
-            self.made.leave(Some(maker));
-        }
-    }
-
-    pub(crate) fn maker(&self, id: LeaseId) -> Option<Who> {
-        self.makers.get(&id).copied()
-    }
-
-    pub(crate) fn made_by(&self, who: Who) -> u64 {
-        self.made.of(Some(who))
-    }
-
-    /// Notes who made a new lease.
-    pub(crate) fn set_maker(&mut self, id: LeaseId, who: Who) {
-        self.makers.insert(id, who);
-        self.made.take(Some(who));
+        self.makers.end(id);
+        self.makers.are_lost &= !self.granted.is_empty();
     }
 
     /// The lease with the highest id.
     pub(crate) fn last(&self) -> Option<LeaseId> {
         self.granted.get_max().map(|(id, _)| *id)
-    }
-
-    /// S7: a learner that has gone back to the first release forgets the makers, so all do.
-    #[cold]
-    pub(crate) fn forget_makers(&mut self) {
-        (self.makers, self.made) = Default::default();
     }
 
     /// Refuses to attach a key to a lease that doesn't exist or is full.

@@ -11,12 +11,13 @@ use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{
-    Call, Command, Heading, Opened, Operation, Outcome, Record, Refusal, Reply, Rules, SessionId, commands,
+    Call, Command, Heading, Opened, Outcome, Record, Refusal, Reply, Rules, SessionId, commands,
 };
 use synod_protocol::rights::Actor;
 use synod_protocol::{Revision, Slot, Value};
 
 use crate::chain::SlotHash;
+use crate::command::holders::asks_for_makers;
 use crate::command::txn::touched_by_txn;
 use crate::command::{State, bill, touches};
 use crate::guard::Guard;
@@ -74,6 +75,24 @@ impl<S: Storage> StateMachine<S> {
         (self.limits, self.progress, self.sessions, self.storage.engine)
     }
 
+    /// The newest rules under which this state can apply every slot. Those are the first ones if it
+    /// went through the first release, which drops the makers of leases, until one such slot came.
+    #[inline]
+    pub fn fit_for(&self) -> Rules {
+        if self.leases.makers.are_lost { Rules::FIRST } else { Rules::NEWEST }
+    }
+
+    /// Whether this state surely judges the next slot as the other learners do (S7).
+    pub fn can_apply(&self, value: &Value) -> bool {
+        let asks = |call: Call<'_>| {
+            asks_for_makers(call.operation)
+                && self.sessions.get(call.session).is_none_or(|it| it.actor.is_some())
+        };
+        let mut all = commands(value.bytes()).flatten().filter_map(Command::unsigned);
+        Heading::of(value.bytes()).unwrap_or_default().rules <= self.fit_for()
+            || !all.any(|(_, command)| matches!(command, Command::Call(call) if asks(call)))
+    }
+
     /// Applies the chosen value of `slot`, which must be the one after the applied slot (S7).
     pub fn apply(&mut self, slot: Slot, value: &Value) -> Applied {
         self.apply_before(slot, value, &mut ())
@@ -93,7 +112,7 @@ impl<S: Storage> StateMachine<S> {
         let mut applied = Applied::default();
         let rules = Heading::of(value.bytes()).unwrap_or_default().rules;
         if rules < Rules::SECOND && !value.is_noop() {
-            self.leases.forget_makers();
+            self.leases.makers.forget();
         }
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let (actor, command) = command.and_then(Command::unsigned).unzip();
@@ -106,7 +125,7 @@ impl<S: Storage> StateMachine<S> {
                 }
                 Some(Command::Open { nonce }) => {
                     let id = SessionId { slot, position };
-                    let most = self.most_sessions(actor, rules, witness);
+                    let most = self.most_sessions(actor, rules);
                     let opened = self.sessions.open(nonce, id, actor, most);
                     hash.opened(&opened);
                     applied.opened.push(opened);
@@ -150,10 +169,9 @@ impl<S: Storage> StateMachine<S> {
     }
 
     /// Somebody asks for a session. With how many open ones is that refused?
-    fn most_sessions(&self, actor: Option<Actor<&str>>, rules: Rules, witness: &mut dyn Witness) -> u64 {
+    fn most_sessions(&self, actor: Option<Actor<&str>>, rules: Rules) -> u64 {
         let most = self.limits.sessions;
         let Some(actor) = actor else { return most };
-        bill(actor, Operation::KeepAlive, witness);
         if rules >= Rules::SECOND && self.sessions.has_share(actor, &self.guard, most) { 0 } else { most }
     }
 
@@ -172,7 +190,6 @@ impl<S: Storage> StateMachine<S> {
         let is_theirs =
             signed.is_none() || self.sessions.get(id).is_some_and(|session| session.is_of(signed));
         let Some(session) = self.sessions.get_mut(id).filter(|_| is_theirs) else {
-            signed.into_iter().for_each(|actor| bill(actor, operation, witness));
             return reply(slot, Outcome::Refused(Refusal::NoSession));
         };
         if let Some(actor) = &session.actor {
@@ -293,11 +310,6 @@ impl<S: Storage> StateMachine<S> {
     /// Whether `session` is open, and was opened for this actor.
     pub fn is_open_for(&self, actor: &Actor, session: SessionId) -> bool {
         self.sessions.get(session).is_some_and(|found| found.is_of(Some(actor.borrowed())))
-    }
-
-    /// Whether `session` is open, and was opened for no user.
-    pub fn is_of_no_user(&self, session: SessionId) -> bool {
-        self.sessions.get(session).is_some_and(|found| found.is_of(None) || found.is_of(Some(Actor::Nobody)))
     }
 
     /// The open session that `nonce` opened.

@@ -1,28 +1,32 @@
 //! How many places of a table each user has.
 
-use imbl::OrdMap;
-use synod_protocol::budget::Who;
+use std::sync::Arc;
 
-/// A number for each user that has any, and for those who haven't logged in.
+use imbl::OrdMap;
+
+/// A number for each name that has any. The empty name stands for those without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Places(OrdMap<Option<Who>, u64>);
+pub(crate) struct Places(OrdMap<Arc<str>, u64>);
 
 impl Places {
-    /// How many places `who` has.
-    pub fn of(&self, who: Option<Who>) -> u64 {
-        self.0.get(&who).copied().unwrap_or(0)
+    pub(crate) fn of(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// `who` takes a place.
-    pub fn take(&mut self, who: Option<Who>) {
-        self.0.insert(who, self.of(who) + 1);
+    /// Returns the name that all its places share.
+    pub(crate) fn take(&mut self, name: &str) -> Arc<str> {
+        let (name, places) = self.0.remove_with_key(name).unwrap_or_else(|| (name.into(), 0));
+        self.0.insert(Arc::clone(&name), places + 1);
+        name
     }
 
-    /// `who` gives a place back.
-    pub fn leave(&mut self, who: Option<Who>) {
-        match self.of(who) {
-            0 | 1 => self.0.remove(&who),
-            places => self.0.insert(who, places - 1),
-        };
+    pub(crate) fn leave(&mut self, name: &str) {
+        if let Some((name, places @ 2..)) = self.0.remove_with_key(name) {
+            self.0.insert(name, places - 1);
+        }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|name| &**name)
     }
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use synod_protocol::Slot;
-use synod_protocol::budget::Who;
 use synod_protocol::command::{Outcome, SessionId};
 use synod_protocol::rights::Actor;
 
@@ -153,7 +152,7 @@ impl Sessions {
     /// Sets a session. Returns false if another session has the same nonce.
     pub(crate) fn set(&mut self, id: SessionId, session: Session) -> bool {
         let before = self.nonces.insert(session.nonce, id);
-        session.actor.iter().for_each(|actor| self.places.take(Who::of(actor.borrowed())));
+        session.actor.iter().for_each(|actor| _ = self.places.take(actor.borrowed().name()));
         self.open.insert(id, Arc::new(session));
         before.is_none_or(|before| before == id)
     }
@@ -162,7 +161,7 @@ impl Sessions {
     pub(crate) fn end(&mut self, id: SessionId) {
         if let Some(session) = self.open.remove(&id) {
             self.nonces.remove(&session.nonce);
-            session.actor.iter().for_each(|actor| self.places.leave(Who::of(actor.borrowed())));
+            session.actor.iter().for_each(|actor| self.places.leave(actor.borrowed().name()));
         }
     }
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use synod_protocol::budget::Who;
 use synod_protocol::command::{Record, SessionId};
 use synod_protocol::message::Event;
+use synod_protocol::rights::Actor;
 use synod_protocol::txn::Done;
 use synod_protocol::{LeaseId, Revision};
 
@@ -124,8 +125,11 @@ pub trait Witness {
     /// A transaction has read so many bytes. If that `is_told`, [`Witness::done`] follows.
     fn read(&mut self, _session: SessionId, _bytes: u64, _is_told: bool) {}
 
-    /// Work for a user, as a budget counts it, and whether the user waits for it.
-    fn took(&mut self, _who: Who, _bytes: u64, _waits: bool) {}
+    /// A user waits for a command, which a budget counts as so many bytes.
+    fn called(&mut self, _who: Who, _bytes: u64) {}
+
+    /// The work of a transaction, as a budget counts it.
+    fn took(&mut self, _session: SessionId, _actor: Option<&Actor>, _bytes: u64) {}
 
     /// What the steps of a transaction came to.
     fn done(&mut self, _results: Results) {}

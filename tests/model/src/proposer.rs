@@ -339,7 +339,7 @@ impl ProposerCell {
             | ToProposer::Propose(_)
             | ToProposer::Subscribe(_)
             | ToProposer::Settle { .. }
-            | ToProposer::Slow(_)
+            | ToProposer::Took(_)
             | ToProposer::Change { .. }
             | ToProposer::Status { .. } => false,
         };

@@ -165,7 +165,7 @@ counters! {
     RestoredWithLease: "restored moments in which a key had a lease";
     RightsChanged: "changes of what a user may do";
     CallDenied: "calls and watches refused for want of a right";
-    UserSlowed: "users named to the leader as beyond their budget";
+    CallersReported: "reports to the leader of what callers took";
     WatchBeyondLimit: "watches refused for their user's memory";
     PutBeyondLimit: "puts refused at the limit of all bytes";
     Healthy: "status answers within their limits";

@@ -137,7 +137,7 @@ impl<T: Teller> World<T> {
             }
             Message::Proposer(ToProposer::Nack { .. }) => Happening::Preempted,
             Message::Proposer(ToProposer::Settle { .. }) => Happening::Settled,
-            Message::Proposer(ToProposer::Slow(users)) if !users.is_empty() => Happening::UserSlowed,
+            Message::Proposer(ToProposer::Took(_)) => Happening::CallersReported,
             Message::Proposer(ToProposer::Fetched(fetched)) => {
                 return self.count_fetched(Happening::FetchedByLeader, fetched);
             }
@@ -201,7 +201,8 @@ impl<T: Teller> World<T> {
         let quorum_ms = self.nodes[self.place(from)].longest_trip_ms;
         let times = Times::new(tuning.election_timeout_ms, RoundTrips { quorum_ms, farthest_ms: 0 });
         let widest = Tuning { times, ..tuning.clone() };
-        let in_flight_bytes = widest.bytes_in_flight() + tuning.batch_bytes;
+        // One command may be larger than a batch that is drawn small.
+        let in_flight_bytes = widest.bytes_in_flight() + Tuning::default().batch_bytes;
         let within = match status {
             Status::Acceptor(status) => status.highest >= status.held,
             Status::Proposer(status) => {

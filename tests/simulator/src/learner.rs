@@ -199,7 +199,7 @@ impl<T: Teller> World<T> {
     fn on_swept(&mut self, id: LearnerId) {
         let has = |seen| self.coverage.count(seen) > 0;
         let has_all = self.pasts.has_archive
-            && has(Happening::UserSlowed)
+            && has(Happening::CallersReported)
             && (has(Happening::Moved) || has(Happening::AllMoved));
         self.see(Happening::Swept);
         self.coverage.add(Happening::SweptOnDisk, u64::from(self.plan.stores.on_disk == Some(id)));

@@ -7,7 +7,6 @@ use synod_protocol::NodeId;
 use synod_protocol::cap::Cap;
 use synod_protocol::command::{BatchBuilder, Command, SessionId};
 use synod_protocol::message::{Attach, Message, Propose, ToLearner, ToProposer};
-use synod_protocol::rights::Actor;
 use synod_protocol::{Value, wire};
 
 use super::calls::CallId;
@@ -73,9 +72,7 @@ impl<T> Session<T> {
             if let Some(command) = self.calls.command(id, session) {
                 match &self.actor {
                     // By the first command, the leader sees whose budget a proposal takes.
-                    Some(user @ (Actor::User(_) | Actor::Login { .. })) if batch.is_empty() => {
-                        batch.push_signed(&command, user.borrowed())
-                    }
+                    Some(actor) if batch.is_empty() => batch.push_signed(&command, actor.borrowed()),
                     Some(_) | None => batch.push(&command),
                 }
             }

@@ -58,7 +58,7 @@ pub(super) async fn read(
         }
     }
     let mut json = verdict.map(|()| Bytes::from(json))?;
-    gateway.share.admit(bytes).await?;
+    gateway.share.admit(bytes, false).await?;
     gateway.share.timed(|| {
         if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding == "gzip") {
             json = grpc::unpack(Some(encoding), &json, MOST_BYTES)?;

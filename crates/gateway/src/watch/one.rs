@@ -25,6 +25,9 @@ const ANSWER_BYTES: Cap<usize> = Cap::part((4 << 20) - 128, 1..=400);
 /// Parts of the past, about a MiB each, that are told in one answer.
 const PARTS: Cap<usize> = Cap::part(16, 1..=3);
 
+/// Bytes that each answer counts in its caller's budget for asking the cluster again.
+const ASKING_BYTES: usize = 8 << 10;
+
 /// One watch.
 pub(super) struct Watch {
     id: i64,
@@ -239,7 +242,7 @@ impl Watch {
                 Box::pin(self.fetch(upto)).await?;
             }
         }
-        self.gateway.share.pace(0).await;
+        self.gateway.share.pace(ASKING_BYTES).await;
         Ok(Some((held, turn)))
     }
 

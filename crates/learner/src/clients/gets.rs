@@ -11,12 +11,12 @@ use super::{Clients, answers};
 use crate::reads::{Asked, Waiting};
 use crate::state::State;
 
-/// Reads of a user that are looked up together.
+/// Reads of a caller that are looked up together.
 const TOGETHER: Cap<usize> = Cap::part(32, 1..=3);
 
 impl Clients {
     pub(crate) fn on_read<S: Storage>(&mut self, from: ClientId, reads: message::Reads, state: &State<S>) {
-        let reads = if self.shares.is_unused() { reads } else { self.admit(from, reads, state) };
+        let reads = if self.shares.is_used() { self.admit(from, reads, state) } else { reads };
         let most_key_bytes = usize::try_from(state.config.limits.key_bytes).unwrap_or(usize::MAX);
         let waits = |read: &Read<'_>| read.consistency == Consistency::Linearizable;
         let is_plain = |read: Read<'_>| waits(&read) && read.key.len() <= most_key_bytes;
@@ -43,7 +43,7 @@ impl Clients {
         self.wait(from, waiting.finish());
     }
 
-    /// The reads that are within their user's budget. The others are told Busy.
+    /// The reads that are within their caller's budget. The others are told Busy.
     #[cold]
     fn admit<S: Storage>(
         &mut self,
@@ -53,7 +53,7 @@ impl Clients {
     ) -> message::Reads {
         // Gateways read the empty key to see whether the cluster works.
         let waits = reads.iter().any(|read| !read.key.is_empty());
-        if !self.shares.budget.is_shared() || !self.shares.is_users(from) {
+        if !self.shares.may_slow(from) {
             self.shares.admit(from, reads.len() as u64, waits);
             return reads;
         }
@@ -75,19 +75,21 @@ impl Clients {
 
     #[inline]
     pub(super) fn answer<S: Storage>(&mut self, client: ClientId, reads: &[Read<'_>], state: &State<S>) {
-        if self.shares.is_users(client) {
-            self.answer_user(client, reads, state)
+        if self.shares.counts_gets(client) {
+            self.answer_counted(client, reads, state)
         } else {
             self.look_up(client, reads, state)
         }
     }
 
-    /// Answers a few reads at a time, more after small values, while the user's budget lasts.
+    /// Answers a few reads at a time, more after small values, while the caller's budget lasts.
     #[cold]
-    fn answer_user<S: Storage>(&mut self, client: ClientId, mut reads: &[Read<'_>], state: &State<S>) {
+    fn answer_counted<S: Storage>(&mut self, client: ClientId, mut reads: &[Read<'_>], state: &State<S>) {
         let mut together = 1;
         while !reads.is_empty() {
-            if let Some(retry_ms) = self.shares.put_off(client).filter(|_| together == 1) {
+            if together == 1
+                && let Some(retry_ms) = self.shares.put_off(client)
+            {
                 let outgoing = self.outgoing.reads(client, reads.len());
                 return reads.iter().for_each(|read| outgoing.busy(read.id, state.as_of(), retry_ms));
             }

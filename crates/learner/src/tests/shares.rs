@@ -1,11 +1,12 @@
 //! Client 7 acts for a greedy user, client 8 for another one.
 
-use synod_protocol::budget::{WAITING_TICKS, Who};
-use synod_protocol::command::{Refusal, signed};
+use synod_protocol::budget::{CALL_BYTES, WAITING_TICKS, Who};
+use synod_protocol::command::{Heading, Refusal, Rules, signed};
 use synod_protocol::message::{Attach, Keys, Place, Query, Sight, Want, Watch};
 use synod_protocol::rights::{Actor, Change, ROOT};
-use synod_protocol::txn::{Action, Txn};
+use synod_protocol::txn::{Action, Done, Txn};
 use synod_protocol::wire;
+use synod_store::{Builder, Cursor};
 
 use super::*;
 
@@ -17,8 +18,7 @@ static VALUE: [u8; 30_000] = [0; 30_000];
 /// Key k has that value. The answers of a batch have room for 20.
 fn scene() -> Driver {
     let mut driver = Driver::tuned(|it| {
-        (it.share_bytes_per_s, it.peer_queue_bytes, it.held_bytes, it.connections) =
-            (1_000_000, 1_200_000, 52_000, 20);
+        (it.batch_bytes, it.peer_queue_bytes, it.held_bytes, it.connections) = (1_900, 1_200_000, 52_000, 20);
     });
     driver.open(1);
     call(&mut driver, OPERATORS, Operation::Put { key: b"k", value: &VALUE }, 1);
@@ -30,6 +30,7 @@ fn scene() -> Driver {
         driver.hear(client, ToLearner::ActsFor(Actor::User(name.into())));
     }
     rest(&mut driver);
+    driver.learner.clients.shares.clear();
     driver
 }
 
@@ -87,14 +88,14 @@ fn a8_a_user_reads_at_full_speed_unless_another_waits() {
 }
 
 #[test]
-fn a8_the_leader_hears_whose_commands_keep_a_reader_waiting() {
+fn a8_the_leader_hears_who_reads_and_what_transactions_cost() {
     let driver = &mut scene();
     let session = SessionId { slot: Slot(driver.applied() + 1), position: 0 };
     driver.choose(session.slot.0, &[signed(&batch(&[Command::Open { nonce: 2 }]), GREEDY).unwrap()]);
     driver.hear(C7, ToLearner::Attach(Attach::Nonce(2)));
     let named = |sent: Sent| {
         sent.into_iter().find_map(|(_, it)| {
-            if let Message::Proposer(ToProposer::Slow(all)) = it { Some(all) } else { None }
+            if let Message::Proposer(ToProposer::Took(all)) = it { Some(all) } else { None }
         })
     };
     let body = &Txn::new().then(Action::Read(Keys::all())).body();
@@ -102,15 +103,94 @@ fn a8_the_leader_hears_whose_commands_keep_a_reader_waiting() {
     let told = to_client(&sent, C7).iter().filter(|it| matches!(it, ToClient::Done { .. })).count();
     assert_eq!((told, named(sent)), (40, None), "I14: the answers of a batch have a limit");
     gets(driver, C8, 1);
-    let greedy = Some(Vec::from_iter(Who::of(GREEDY)));
-    assert_eq!(named(call(driver, session, Operation::Txn { body }, 9)), greedy, "A8: what is read counts");
-    assert_eq!(named(driver.fire(Timer::Subscribe)), greedy);
-    assert_eq!(named(rest(driver)), Some(Vec::new()));
+    let took = BTreeMap::from_iter(named(driver.fire(Timer::Share)).expect("A8: the leader is told"));
+    assert!(took[&Who::of(GREEDY)].work_bytes > 40 * VALUE.len() as u64, "A8: what is read counts");
+    assert_eq!(took[&Who::of(Actor::User("modest"))].read_bytes, CALL_BYTES);
+    assert_eq!(named(rest(driver)), None);
+}
+
+#[test]
+fn a8_clients_without_a_user_count_by_their_address() {
+    for (other, expected) in [(1, 15), (2, 4)] {
+        let driver = &mut scene();
+        let [greedy, modest] = [ClientId(20), ClientId(21)];
+        driver.learner.on_caller(greedy, Who::Address(1));
+        driver.learner.on_caller(modest, Who::Address(other));
+        let answered = [(greedy, 15), (modest, 1), (greedy, 15), (modest, 1)]
+            .map(|(who, count)| gets(driver, who, count));
+        assert_eq!(answered, [15, 1, expected, 1], "A8: beside address {other}");
+    }
+}
+
+/// Applies one call under these rules.
+fn under(rules: Rules, driver: &mut Driver, session: SessionId, operation: Operation<&[u8]>) -> Sent {
+    let sequence = 1_000 * driver.applied();
+    let call = batch(&[Command::Call(Call { session, sequence, lowest: sequence, operation })]);
+    driver.choose(
+        driver.applied() + 1,
+        &[Heading { time_us: 0, rules }.before(&[call], &mut Default::default())],
+    )
+}
+
+#[test]
+fn a8_a_large_delete_whose_answer_is_dropped_leaves_the_next_its_own_count() {
+    let driver = &mut scene();
+    driver.hear(ClientId(9), ToLearner::Attach(Attach::Nonce(1)));
+    let mut txn = |steps: &mut dyn Iterator<Item = Action<bytes::Bytes>>| {
+        under(
+            Rules::SECOND,
+            driver,
+            OPERATORS,
+            Operation::Txn { body: &steps.fold(Txn::new(), Txn::then).body() },
+        )
+    };
+    for (prefix, keys) in [("a", 600), ("b", 700)] {
+        txn(&mut (0..keys).map(|number| Action::put(format!("{prefix}{number}"), "")));
+    }
+    let delete = |prefix: &'static str| std::iter::once(Action::Delete(Keys::prefix(prefix)));
+    let mut sent = txn(&mut delete("a").chain((0..300).map(|_| Action::Read(Keys::one("k")))));
+    sent.extend(txn(&mut delete("b")));
+    while driver.timers.contains_key(&Timer::Removed) {
+        sent.extend(driver.fire(Timer::Removed));
+    }
+    let steps = |it| if let ToClient::Done { steps, .. } = it { Some(steps) } else { None };
+    assert_eq!(
+        Vec::from_iter(to_client(&sent, ClientId(9)).into_iter().filter_map(steps)),
+        [[Done::Deleted(700)]]
+    );
+}
+
+#[test]
+fn s7_a_state_that_lacks_the_makers_of_leases_judges_no_users_lease() {
+    let (stayed, lease) = (&mut scene(), synod_protocol::LeaseId(std::num::NonZeroU64::MIN));
+    let session = SessionId { slot: Slot(stayed.applied() + 1), position: 0 };
+    stayed.choose(session.slot.0, &[signed(&batch(&[Command::Open { nonce: 2 }]), GREEDY).unwrap()]);
+    under(Rules::SECOND, stayed, OPERATORS, Operation::Grant { lease, ttl_ms: 9_000 });
+    let rules = |driver: &mut Driver| {
+        driver.fire(Timer::Subscribe).into_iter().find_map(|(_, it)| {
+            if let Message::Proposer(ToProposer::Subscribe(it)) = it { Some(it.rules) } else { None }
+        })
+    };
+    for (between, applies) in [(Rules::SECOND, false), (Rules::FIRST, true)] {
+        let config = stayed.learner.state.config.clone();
+        let mut builder = Builder::new(config.limits, MemoryStorage::default());
+        builder
+            .take(&stayed.learner.machine().image().without_makers().chunk(&Cursor::start(), u64::MAX).bytes)
+            .unwrap();
+        let back = &mut Driver::start(Learner::recovered(config, builder.finish().unwrap(), None));
+        assert_eq!(rules(back), Some(Rules::FIRST), "S7: it asks all to forget the makers");
+        under(between, back, session, Operation::KeepAlive);
+        assert_eq!(rules(back) == Some(Rules::NEWEST), applies);
+        under(Rules::SECOND, back, session, Operation::Revoke { lease });
+        assert_eq!(back.applied(), stayed.applied() + 1 + u64::from(applies), "S7: after {between:?}");
+        assert_eq!(back.learner.receiving.has_begun(), !applies, "S7: it takes a peer's state");
+    }
 }
 
 #[test]
 fn a8_the_watches_of_a_user_end_at_a_limit() {
     let driver = &mut scene();
+    driver.hear(ClientId(9), ToLearner::Attach(Attach::Nonce(1)));
     for _ in 0..2 {
         let refused: Vec<_> = (0..101).flat_map(|id| watch(driver, C7, id)).collect();
         assert_eq!(refused, [Sight::Refused(Refusal::TOO_MUCH_HELD)], "A8: a hundred have room");

@@ -2,6 +2,7 @@
 
 use synod_protocol::budget::Who;
 use synod_protocol::command::SessionId;
+use synod_protocol::rights::Actor;
 use synod_protocol::{Revision, Value};
 use synod_store::{Past, Results, Witness};
 
@@ -56,8 +57,12 @@ impl Witness for Noting<'_> {
         }
     }
 
-    fn took(&mut self, who: Who, bytes: u64, waits: bool) {
-        self.clients.shares.took(who, bytes, waits);
+    fn called(&mut self, who: Who, bytes: u64) {
+        self.clients.shares.called(who, bytes);
+    }
+
+    fn took(&mut self, session: SessionId, actor: Option<&Actor>, bytes: u64) {
+        self.clients.shares.took(actor, || self.clients.attachments.client(session), bytes);
     }
 
     fn done(&mut self, results: Results) {

@@ -11,14 +11,20 @@ use synod_store::{Need, Storage};
 
 use super::{behind, looked_through, quiet_until};
 use crate::clients::answers;
+use crate::shares::QUESTION;
 use crate::{Learner, Out};
 
 impl<S: Storage> Learner<S> {
     pub(crate) fn on_recall(&mut self, from: ClientId, recall: Recall, effects: &mut Out) {
-        if self.clients.shares.put_off(from).is_some() {
+        let shares = &mut self.clients.shares;
+        // Only the search for a key counts: an archive must keep up with all writers.
+        let search = if let Recall::Key { after, .. } = &recall { Some(*after) } else { None };
+        if shares.put_off(from).or_else(|| search.and_then(|_| shares.admit(from, QUESTION, true))).is_some()
+        {
             return effects.send(from, ToClient::Recalled(Recalled::Later));
         }
-        self.clients.shares.answer(from, self.state.config.tuning.chunk_bytes);
+        shares.hold(from, self.state.config.tuning.chunk_bytes);
+        search.into_iter().for_each(|after| shares.search(from, after, &self.state));
         let need = match &recall {
             Recall::Page { .. } | Recall::Hold { .. } => Need::Root,
             Recall::Key { key, .. } => Need::Key(key, Access::Read),

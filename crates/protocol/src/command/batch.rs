@@ -11,6 +11,9 @@ use crate::wire;
 /// Bytes of the length before each command of a batch.
 const LENGTH: usize = 4;
 
+/// The first byte of [`Command::Signed`].
+const SIGNED: u8 = 4;
+
 /// Bytes within which most commands stay.
 const USUAL_BYTES: usize = 512;
 
@@ -105,6 +108,12 @@ pub fn signed(batch: &Value, actor: Actor<&str>) -> Option<Value> {
         rest = after;
     }
     Some(builder.finish().0)
+}
+
+/// Whether the first command of a batch is signed. Reads only its kind.
+#[inline]
+pub fn is_signed(batch: &Value) -> bool {
+    batch.bytes().get(LENGTH) == Some(&SIGNED)
 }
 
 /// Joins batches into one. A single batch isn't copied.

@@ -39,7 +39,7 @@ impl ToProposer {
             | ToProposer::Fetched(_)
             | ToProposer::Subscribe(_)
             | ToProposer::Settle { .. }
-            | ToProposer::Slow(_)
+            | ToProposer::Took(_)
             | ToProposer::Change { .. } => None,
         }
     }

@@ -85,7 +85,7 @@ payload!(
         | ToProposer::Accepted(_)
         | ToProposer::ProbeReply { .. }
         | ToProposer::Subscribe(_)
-        | ToProposer::Settle { .. } | ToProposer::Slow(_)
+        | ToProposer::Settle { .. } | ToProposer::Took(_)
         | ToProposer::Change { .. }
         | ToProposer::Status { .. },
     users: of_user

@@ -5,7 +5,7 @@
 //! it becomes the user's with its first key.
 
 use synod_protocol::LeaseId;
-use synod_protocol::budget::{Who, has_place};
+use synod_protocol::budget::has_place;
 use synod_protocol::cap::Cap;
 use synod_protocol::command::{Operation, Refusal, Rules, leases_in};
 use synod_protocol::rights::{Access, Actor};
@@ -13,6 +13,7 @@ use synod_protocol::rights::{Access, Actor};
 use super::State;
 use crate::guard::{Need, needs};
 use crate::lease::MOST;
+use crate::makers::OPERATOR;
 use crate::storage::Storage;
 
 /// Leases of one user, at most: learners look at every lease four times a second.
@@ -21,17 +22,22 @@ const MOST_OF_USER: Cap<u64> = Cap::rule(100_000, 1..=4);
 impl<S: Storage> State<'_, S> {
     /// Refuses what a user does with others' leases, and a lease beyond the user's share.
     pub(super) fn check_holder(&self, actor: &Actor, operation: Operation<&[u8]>) -> Result<(), Refusal> {
-        let is_bound = self.rules >= Rules::SECOND && !self.leases.is_empty();
-        let who = Who::of(actor.borrowed()).filter(|_| is_bound && !self.guard.is_operator(actor));
-        let Some(who) = who else { return Ok(()) };
+        if !asks_for_makers(operation)
+            || self.rules < Rules::SECOND
+            || self.leases.is_empty()
+            || self.guard.is_operator(actor)
+        {
+            return Ok(());
+        }
+        let (who, makers) = (actor.borrowed().name(), &self.leases.makers);
         let may = |need| self.guard.check(actor, [need], self.leases).is_ok();
-        let holds = |lease| match self.leases.maker(lease) {
+        let holds = |lease| match makers.of(lease) {
             Some(maker) if maker == who => true,
             _ if self.leases.get(lease).is_none() => true,
             _ if self.has_keys(lease) => may(Need::Attached(lease, Access::Write)),
             maker => maker.is_none() && may(Need::AnyWrite),
         };
-        let own = self.leases.made_by(who);
+        let own = makers.made.of(who);
         let is_allowed = match operation {
             Operation::Grant { .. }
                 if own >= MOST_OF_USER.get() || !has_place(own, self.leases.len(), MOST.get()) =>
@@ -41,7 +47,7 @@ impl<S: Storage> State<'_, S> {
             Operation::Renew { leases } => leases_in(leases).all(holds),
             Operation::Revoke { lease } => holds(lease),
             Operation::Txn { .. } => needs(operation).into_iter().all(|need| match need {
-                Need::Attached(lease, _) => self.leases.maker(lease) == Some(Who::OPERATOR) || holds(lease),
+                Need::Attached(lease, _) => makers.of(lease) == Some(OPERATOR) || holds(lease),
                 _ => true,
             }),
             _ => true,
@@ -57,8 +63,15 @@ impl<S: Storage> State<'_, S> {
     pub(super) fn note_maker(&mut self, lease: LeaseId, actor: Option<&Actor>) {
         if self.rules >= Rules::SECOND && !self.guard.rights().users.is_empty() {
             let user = actor.filter(|actor| !self.guard.is_operator(actor));
-            self.leases
-                .set_maker(lease, user.and_then(|user| Who::of(user.borrowed())).unwrap_or(Who::OPERATOR));
+            self.leases.makers.set(lease, user.map_or(OPERATOR, |user| user.borrowed().name()));
         }
     }
+}
+
+/// Whether the outcome of a user's operation may depend on who made which lease.
+pub(crate) fn asks_for_makers(operation: Operation<&[u8]>) -> bool {
+    matches!(
+        operation,
+        Operation::Grant { .. } | Operation::Renew { .. } | Operation::Revoke { .. } | Operation::Txn { .. }
+    )
 }

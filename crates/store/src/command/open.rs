@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use synod_protocol::Slot;
-use synod_protocol::budget::{Who, has_place};
+use synod_protocol::budget::has_place;
 use synod_protocol::command::{Opened, SessionId};
 use synod_protocol::rights::Actor;
 
@@ -15,7 +15,7 @@ use crate::session::{Replies, Session, Sessions};
 impl Sessions {
     /// Whether somebody has as many of the `most` sessions as a user may.
     pub(crate) fn has_share(&self, actor: Actor<&str>, guard: &Guard, most: u64) -> bool {
-        !has_place(self.places.of(Who::of(actor)), self.len(), most) && !guard.is_operator(&actor.owned())
+        !has_place(self.places.of(actor.name()), self.len(), most) && !guard.is_operator(&actor.owned())
     }
 
     /// Opens `id` for `nonce`, unless the nonce has a session, or there are `most` sessions

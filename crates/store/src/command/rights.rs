@@ -23,6 +23,7 @@ impl<S: Storage> State<'_, S> {
         }
         let told = format!("{change:?}");
         Arc::make_mut(self.guard).change(change)?;
+        self.leases.makers.follow(self.guard.rights());
         let by = actor.map_or("the cluster's operator".into(), |actor| format!("{actor:?}"));
         info!(slot = %self.progress.applied.next(), by, change = told, "changed who may do what");
         self.hash.rights(self.guard);

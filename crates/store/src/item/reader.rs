@@ -4,7 +4,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use synod_protocol::budget::Who;
 use synod_protocol::command::{SessionId, Stamp};
 use synod_protocol::rights::Actor;
 use synod_protocol::{LeaseId, Revision, Slot, wire};
@@ -49,7 +48,7 @@ impl<'a> Reader<'a> {
                 Item::Session(id, self.session(Some(Arc::new(actor)))?)
             }
             kind::SESSION_ENDED => match self.session_id()? {
-                id if id.slot.0 >= MAKERS => Item::Maker(Who(id.position)),
+                id if id.slot.0 >= MAKERS => Item::Maker(id.position),
                 id => Item::SessionEnded(id),
             },
             kind::COUNT => Item::Count(self.encoded()?),

@@ -136,6 +136,26 @@ fn a8_a_lease_is_kept_and_ended_only_by_its_maker_and_the_writers_of_its_keys() 
 }
 
 #[test]
+fn a8_a_new_user_does_not_get_the_leases_of_a_removed_one() {
+    let mut world = World::new(Rules::SECOND);
+    let users = ["b", "c"].map(|user| (world.open(user).unwrap(), lease(world.0.applied().0)));
+    for (session, lease) in users {
+        world.call(session, Operation::Grant { lease, ttl_ms: 9 });
+    }
+    for change in [
+        Change::RemoveUser { user: "b".into() },
+        Change::SetPassword { user: "c".into(), password: None },
+        Change::AddUser { user: "b".into(), password: None },
+    ] {
+        world.call(OPERATOR, Operation::Rights { change: wire::encode_place(&change) });
+        world.restart();
+        assert_eq!(world.0.fit_for(), Rules::NEWEST, "S7: an image has all makers");
+    }
+    let denied = users.map(|(session, lease)| world.call(session, Operation::Revoke { lease }) == DENIED);
+    assert_eq!(denied, [true, false], "A8: whose the leases are");
+}
+
+#[test]
 fn a8_all_bytes_are_counted_while_they_change_and_puts_end_at_the_limit() {
     let seed = *seeds(1).first().unwrap();
     let (mut world, mut random) = (World::new(Rules::SECOND), Random::new(seed));

@@ -131,7 +131,7 @@ impl Ledger {
             | ToProposer::Propose(_)
             | ToProposer::Subscribe(_)
             | ToProposer::Settle { .. }
-            | ToProposer::Slow(_)
+            | ToProposer::Took(_)
             | ToProposer::Change { .. }
             | ToProposer::Status { .. } => Ok(()),
         }

@@ -43,7 +43,7 @@ fn kind(message: &Message) -> &'static str {
             ToProposer::Propose(_) => "propose",
             ToProposer::Subscribe(_) => "subscribe",
             ToProposer::Settle { .. } => "settle",
-            ToProposer::Slow(_) => "slow",
+            ToProposer::Took(_) => "took",
             ToProposer::Change { .. } => "change",
             ToProposer::Status { .. } => "status-of-proposer",
         },

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::commands::{LEASE, outcomes, rights};
+use crate::budget::{Taken, Who};
 use crate::command::{Opened, Record, Refusal, Reply};
 use crate::message::{Event, *};
 use crate::rights::Actor;
@@ -120,7 +121,7 @@ pub(super) fn to_proposers() -> Vec<ToProposer> {
         subscribe(None, Wants::AtOnce),
         subscribe(Some(Slot(1)), Wants::Late),
         subscribe(None, Wants::Nothing),
-        ToProposer::Slow(Vec::from_iter(crate::budget::Who::of(Actor::User("u")))),
+        ToProposer::Took(vec![(Who::User(1), Taken { read_bytes: 2, work_bytes: 3 })]),
         ToProposer::Settle { slot: Slot(1) },
         ToProposer::Change {
             request: 1,
