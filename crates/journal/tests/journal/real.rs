@@ -140,7 +140,7 @@ fn only_a_clean_spare_for_large_batches_is_prepared_without_writing() {
     for (case, batch_bytes) in [("large", 100_000), ("small", 40_000), ("idle", 100_000), ("dirty", 100_000)]
     {
         let place = Place::new(case);
-        let probe = Directory::open(&place.0.join("probe")).unwrap().create("file").unwrap().allocate(1);
+        let probe = Directory::open(place.0.join("probe")).unwrap().create("file").unwrap().allocate(1);
         if !probe || !Path::new("/proc/thread-self/io").exists() {
             return println!("SKIPPED: this system allocates no space, or counts no writes");
         }
