@@ -333,7 +333,7 @@ pub(crate) fn an_image() {
         let (image, mut at) = (world.machine.image(), Some(Cursor::start()));
         while let Some(place) = at {
             let chunk = image.chunk(&place, most_bytes);
-            builder.take(&chunk.bytes).unwrap();
+            builder.take(&chunk.bytes).expect("I10: an image is refused");
             at = chunk.next;
         }
         let copy = builder.finish().unwrap();
