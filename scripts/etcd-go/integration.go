@@ -46,7 +46,8 @@ func (m *member) Launch() error {
 	// It has no files of etcd's to verify.
 	m.closed = true
 	join := func(to, from net.Conn) {
-		// Plain reads and writes. Between sockets Go uses pipes, and etcd's tests take their cleanup for a leak.
+		// Plain reads and writes. Between sockets Go uses pipes, and etcd's tests take their
+		// cleanup for a leak.
 		io.Copy(struct{ io.Writer }{to}, struct{ io.Reader }{from})
 		to.Close()
 		from.Close()
