@@ -3,7 +3,7 @@
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
 #                                           storage patroni kubernetes)
-#   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists the flags
+#   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists cases and flags
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
 # Needs Debian, its packages etcd-client, python3-venv and postgresql, and for Kubernetes its server's programs, which conda-forge
@@ -128,6 +128,7 @@ go() {
     sed -i '/t.Skip("Debian-disabled.*")$/d' $(find "${etcd%/*}" -name '*.go')
     mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
     cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
+    rm -rf "$sources/outside/bench" && cp -r "$ours/bench" "$sources/outside"
     cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
     # With this file, Go finds packages whose names have a version.
     echo 'module outside' >"$sources/outside/go.mod"

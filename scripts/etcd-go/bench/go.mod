@@ -1,0 +1,3 @@
+module outside/bench
+
+go 1.19
