@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"math/rand"
 	"net"
 	"os"
@@ -24,6 +25,7 @@ import (
 	"syscall"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
@@ -57,6 +59,15 @@ var (
 	updateBytes = positive("update-bytes", 4096, "the size of a value in kube-updates")
 	largeBytes  = positive("large-bytes", 100_000, "the size of a value in large")
 	watchers    = positive("watchers", 400, "watchers in fan-out")
+
+	scale        = flag.Float64("scale", 1, "steady, restart: multiplies all counts and rates")
+	pods         = flag.Uint("pods", 0, "steady, restart: the number of pods (default 30000 and 150000)")
+	podBytes     = positive("pod-bytes", 10_000, "steady, restart: the size of a pod")
+	nodeBytes    = positive("node-bytes", 15_000, "steady, restart: the size of a node")
+	compactEvery = flag.Duration("compact-every", 150*time.Second, "steady, restart: the time between compactions")
+	steadyLength = flag.Duration("steady", 320*time.Second, "steady: the time at the real rates")
+	steps        = flag.Uint("steps", 5, "steady: the steps of the search for the highest rates")
+	stepLength   = flag.Duration("step", 20*time.Second, "steady: the length of a step; restart: the time before the restart")
 )
 
 // A count is the value of a flag that must be at least 1.
@@ -88,7 +99,8 @@ type side struct {
 	rounds        int
 }
 
-func (s *side) start() {
+// Starts a new cluster. If it is the only one, its processes are named, for a profiler.
+func (s *side) start(isAlone bool) {
 	// Synod ignores these flags. The quota is far above what any case stores.
 	program, flags := s.program, []string{"--snapshot-count=10000", fmt.Sprint("--quota-backend-bytes=", int64(64<<30))}
 	if outside.Must(os.Stat(program)).IsDir() {
@@ -101,6 +113,9 @@ func (s *side) start() {
 	}
 	for host := 0; host < *hosts; host++ {
 		s.clients[host] = s.connect(host)
+	}
+	if isAlone {
+		fmt.Printf("%s serves at %s: %v\n", s.name, strings.Join(s.cluster.Addresses, ","), s.servers)
 	}
 }
 
@@ -490,11 +505,8 @@ func (s *side) measure(w workload, rate float64) bench.Result {
 // failures are only shown: etcd refuses some reads of its own STM, on members that lag.
 func compare(sides []*side, workloads []workload) (ok bool) {
 	for _, s := range sides {
-		s.start()
+		s.start(len(sides) == 1)
 		defer s.stop()
-	}
-	if len(sides) == 1 {
-		fmt.Printf("%s serves at %s: %v\n", sides[0].name, strings.Join(sides[0].cluster.Addresses, ","), sides[0].servers)
 	}
 	ok = true
 	last, width := len(sides)-1, 9
@@ -530,6 +542,118 @@ func compare(sides []*side, workloads []workload) (ok bool) {
 	return ok
 }
 
+// An apiServer is a bench.Store that calls as Kubernetes does.
+type apiServer struct{ client *clientv3.Client }
+
+func objectOf(kv *mvccpb.KeyValue) bench.Object {
+	if kv == nil {
+		return bench.Object{}
+	}
+	return bench.Object{Key: kv.Key, Value: kv.Value, Version: kv.Version, Revision: kv.ModRevision}
+}
+
+func (a apiServer) Create(ctx context.Context, keys, values []string) (int64, error) {
+	var puts []clientv3.Op
+	for at, key := range keys {
+		puts = append(puts, clientv3.OpPut(key, values[at]))
+	}
+	answer, err := a.client.Txn(ctx).Then(puts...).Commit()
+	if err != nil {
+		return 0, err
+	}
+	return answer.Header.Revision, nil
+}
+
+func (a apiServer) Update(ctx context.Context, key, value string, revision int64) (int64, error) {
+	answer, err := guardedUpdate(ctx, a.client, key, value, revision)
+	if err != nil {
+		return 0, err
+	}
+	if !answer.Succeeded {
+		return 0, fmt.Errorf("the guard of %s failed", key)
+	}
+	return answer.Header.Revision, nil
+}
+
+func (a apiServer) List(ctx context.Context, prefix, from string, limit int, revision int64) (bench.Page, error) {
+	answer, err := a.client.Get(ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix)),
+		clientv3.WithLimit(int64(limit)), clientv3.WithRev(revision))
+	if err != nil {
+		return bench.Page{}, err
+	}
+	page := bench.Page{Count: int(answer.Count), Revision: answer.Header.Revision}
+	for _, kv := range answer.Kvs {
+		page.Objects = append(page.Objects, objectOf(kv))
+	}
+	return page, nil
+}
+
+func (a apiServer) Watch(ctx context.Context, prefix string, after int64) (func() ([]bench.Event, error), error) {
+	answers := a.client.Watch(clientv3.WithRequireLeader(ctx), prefix, clientv3.WithPrefix(), clientv3.WithRev(after+1),
+		clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+	next := func() (events []bench.Event, err error) {
+		answer, isOpen := <-answers
+		if !isOpen {
+			return nil, errors.New("the watch has ended")
+		}
+		for _, event := range answer.Events {
+			events = append(events, bench.Event{Object: objectOf(event.Kv), Previous: objectOf(event.PrevKv)})
+		}
+		return events, answer.Err()
+	}
+	return next, errorOf(next())
+}
+
+func (a apiServer) Compact(ctx context.Context, revision int64) error {
+	return errorOf(a.client.Compact(ctx, revision))
+}
+
+func (a apiServer) Snapshot(ctx context.Context) (io.ReadCloser, error) {
+	return a.client.Snapshot(ctx)
+}
+func (a apiServer) Close() error { return a.client.Close() }
+
+// A scenario is a benchmark of Kubernetes. The sides run it one after the other, on new clusters.
+type scenario struct {
+	name, title string
+	pods        int
+	run         func(bench.Kubernetes, bench.Subject) (rows []string, err error)
+}
+
+var allScenarios = []scenario{
+	{"steady", "a Kubernetes cluster of 5,000 nodes, and then multiples of its rates", 30_000, bench.Kubernetes.Steady},
+	{"restart", "beside those rates, three API servers list all pods, and a snapshot is saved", 150_000, bench.Kubernetes.Restart},
+}
+
+func (one scenario) sizes() bench.Kubernetes {
+	if *pods > 0 {
+		one.pods = int(*pods)
+	}
+	return bench.Kubernetes{Scale: *scale, Pods: one.pods, PodBytes: *podBytes, NodeBytes: *nodeBytes, Page: *page,
+		Length: *steadyLength, Step: *stepLength, Steps: int(*steps), CompactEvery: *compactEvery}
+}
+
+// Reports whether all sides passed.
+func (one scenario) compare(sides []*side) (ok bool) {
+	ok = true
+	var table []string
+	fmt.Printf("%s: %s\n", one.name, one.title)
+	for _, s := range sides {
+		s.start(len(sides) == 1)
+		connect := func(host int) bench.Store { return apiServer{s.connect(host)} }
+		rows, err := one.run(one.sizes(), bench.Subject{Name: s.name, Servers: s.servers, Connect: connect})
+		s.stop()
+		if table = append(table, rows...); err != nil {
+			fmt.Printf("%-6s FAILED %s: %v\n", s.name, one.name, err)
+			ok = false
+		} else {
+			fmt.Printf("%-6s passed the checks of %s\n", s.name, one.name)
+		}
+	}
+	fmt.Print("\n", bench.KubernetesTable(table), "\n")
+	return ok
+}
+
 func allWorkloads() []workload {
 	return append(append(mainWorkloads(), modestWorkloads...), plainWorkloads...)
 }
@@ -543,6 +667,9 @@ func usage() {
 	}
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "workloads", "the cases from puts to large")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "those, and the cases with a modest caller")
+	for _, one := range allScenarios {
+		fmt.Fprintf(os.Stderr, "  %-22s %s\n", one.name, one.title)
+	}
 	fmt.Fprint(os.Stderr, "\nFlags:\n")
 	flag.PrintDefaults()
 }
@@ -553,12 +680,15 @@ func refuse(format string, values ...any) {
 	os.Exit(2)
 }
 
-func parseCases() (workloads []workload) {
+func parseCases() (workloads []workload, scenarios []scenario) {
 	all := allWorkloads()
 	for _, one := range strings.Split(*cases, ",") {
 		name, callers, hasCallers := strings.Cut(one, ":")
 		at := slices.IndexFunc(all, func(w workload) bool { return w.name == name })
+		scenarioAt := slices.IndexFunc(allScenarios, func(s scenario) bool { return s.name == one })
 		switch {
+		case scenarioAt >= 0:
+			scenarios = append(scenarios, allScenarios[scenarioAt])
 		case one == "workloads":
 			workloads = append(workloads, mainWorkloads()...)
 		case one == "all":
@@ -574,7 +704,7 @@ func parseCases() (workloads []workload) {
 			workloads = append(workloads, w)
 		}
 	}
-	return workloads
+	return workloads, scenarios
 }
 
 func parseSides() (sides []*side) {
@@ -602,19 +732,33 @@ func parseSides() (sides []*side) {
 	return some
 }
 
+func checkFlags(scenarios []scenario) {
+	switch {
+	case min(*length, *steadyLength, *stepLength, *compactEvery) <= 0 || !(*scale > 0):
+		refuse("-time, -steady, -step, -compact-every and -scale must be positive")
+	case *rate < 0 || *fraction < 0 || (*rate > 0 && *fraction > 0):
+		refuse("give either -rate or -load, with a positive number")
+	case min(*podBytes, *nodeBytes) < bench.StampBytes || max(*podBytes, *nodeBytes) > bench.MaxObjectBytes:
+		refuse("-pod-bytes and -node-bytes must be between %d and %d", bench.StampBytes, bench.MaxObjectBytes)
+	case !slices.Contains([]string{"", "memory", "disk"}, *engine):
+		refuse("there is no engine %q", *engine)
+	}
+	for _, one := range scenarios {
+		if needed, free := one.sizes().DiskBytes(*members), bench.FreeDisk(os.TempDir()); needed > free/2 {
+			refuse("%s needs about %s, which is more than half of the %s that are free in %s: give fewer -pods or -members",
+				one.name, bench.Size(needed), bench.Size(free), os.TempDir())
+		}
+	}
+}
+
 func main() {
 	flag.Usage = usage
 	flag.Parse()
-	workloads, sides := parseCases(), parseSides()
-	if *length <= 0 || *rate < 0 || *fraction < 0 || (*rate > 0 && *fraction > 0) {
-		refuse("give a positive -time, and at most one positive -rate or -load")
-	}
-	switch *engine {
-	case "":
-	case "memory", "disk":
+	workloads, scenarios := parseCases()
+	sides := parseSides()
+	checkFlags(scenarios)
+	if *engine != "" {
 		os.Setenv("SYNOD_ENGINE", *engine)
-	default:
-		refuse("there is no engine %q", *engine)
 	}
 	debug.SetGCPercent(*garbage)
 
@@ -637,8 +781,13 @@ func main() {
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	signal.Ignore(syscall.SIGPIPE)
 	go func() { exit(<-signals) }()
+	go func() { exit(bench.AwaitShortage(scratch)) }()
 
-	if !compare(sides, workloads) {
+	ok := len(workloads) == 0 || compare(sides, workloads)
+	for _, one := range scenarios {
+		ok = one.compare(sides) && ok
+	}
+	if !ok {
 		exit("there were errors")
 	}
 }

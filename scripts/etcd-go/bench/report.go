@@ -135,16 +135,13 @@ func Table(store, baseline string, rows []Row, isRateFixed bool) string {
 		return rows[i].rateRatio() < rows[j].rateRatio()
 	})
 	text := fmt.Sprintf("Pairs and ratios are %s / %s. CPU and disk writes are per request.\n\n", store, baseline)
-	line := func(cells ...string) { text += "| " + strings.Join(cells, " | ") + " |\n" }
-	heads := []string{"workload", "clients", "ops/s", "ratio", "servers' CPU, µs", "ratio", "p50, ms", "p99, ms",
-		"client's CPU, µs", "bytes to disk", "errors"}
-	line(heads...)
-	text += strings.Repeat("|---", len(heads)) + "|\n"
+	text += tableHead("workload", "clients", "ops/s", "ratio", "servers' CPU, µs", "ratio", "p50, ms", "p99, ms",
+		"client's CPU, µs", "bytes to disk", "errors")
 	pair := func(ours, theirs float64) string { return figure(ours) + " / " + figure(theirs) }
 	ratio := func(value float64) string { return fmt.Sprintf("%.2f", value) }
 	for _, row := range rows {
 		a, b := row.Store, row.Baseline
-		line(row.Workload, Commas(row.Callers), pair(a.Rate, b.Rate), ratio(row.rateRatio()),
+		text += tableLine(row.Workload, Commas(row.Callers), pair(a.Rate, b.Rate), ratio(row.rateRatio()),
 			pair(a.ServerCPU, b.ServerCPU), ratio(row.cpuRatio()), pair(a.P50, b.P50), pair(a.P99, b.P99),
 			pair(a.ClientCPU, b.ClientCPU), pair(a.WrittenBytes, b.WrittenBytes),
 			Commas(a.Failures.Errors+a.Failures.Missed)+" / "+Commas(b.Failures.Errors+b.Failures.Missed))
@@ -156,6 +153,11 @@ func Table(store, baseline string, rows []Row, isRateFixed bool) string {
 		}
 		return ratio(math.Exp(sum / float64(len(rows))))
 	}
-	line("geometric mean", "", "", mean(Row.rateRatio), "", mean(Row.cpuRatio), "", mean(Row.p99Ratio), "", "", "")
-	return text
+	return text + tableLine("geometric mean", "", "", mean(Row.rateRatio), "", mean(Row.cpuRatio), "", "ratio "+mean(Row.p99Ratio), "", "", "")
+}
+
+func tableLine(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+
+func tableHead(cells ...string) string {
+	return tableLine(cells...) + strings.Repeat("|---", len(cells)) + "|\n"
 }

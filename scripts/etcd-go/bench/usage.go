@@ -3,7 +3,9 @@
 package bench
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -12,6 +14,9 @@ import (
 	"time"
 	"unsafe"
 )
+
+// How often memory and free space are looked at.
+const sampleInterval = 250 * time.Millisecond
 
 // Descendants lists the children of a process, their children, and so on. Parents come first.
 func Descendants(pid int) (all []int) {
@@ -90,4 +95,54 @@ func (s Servers) Measure(work func()) (used Usage) {
 		used.WrittenBytes += writtenBytes(pid) - writtenBefore[pid]
 	}
 	return used
+}
+
+// Memory is the RSS of some processes. Its anonymous part leaves out mapped files, such as etcd's
+// database, which the system can reclaim.
+type Memory struct{ Bytes, AnonymousBytes float64 }
+
+func (m Memory) String() string {
+	return fmt.Sprintf("%s (%s anonymous)", Size(m.Bytes), Size(m.AnonymousBytes))
+}
+
+// PeakMemory samples the sum over all processes while the work runs, and returns the highest.
+func (s Servers) PeakMemory(work func()) (peak Memory) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		work()
+	}()
+	for isDone := false; !isDone; {
+		select {
+		case <-done:
+			isDone = true
+		case <-time.After(sampleInterval):
+		}
+		var now Memory
+		for _, pid := range s.Processes() {
+			status := read(fmt.Sprintf("/proc/%d/status", pid))
+			now.Bytes += 1024 * field(status, "VmRSS")
+			now.AnonymousBytes += 1024 * field(status, "RssAnon")
+		}
+		peak = Memory{math.Max(peak.Bytes, now.Bytes), math.Max(peak.AnonymousBytes, now.AnonymousBytes)}
+	}
+	return peak
+}
+
+// FreeDisk is the number of bytes that can still be written in a directory.
+func FreeDisk(directory string) float64 {
+	var disk syscall.Statfs_t
+	syscall.Statfs(directory, &disk)
+	return float64(disk.Bavail) * float64(disk.Bsize)
+}
+
+// AwaitShortage returns when half of the disk space that is free now is used up, or when the host
+// is about to run out of memory.
+func AwaitShortage(directory string) error {
+	for free := FreeDisk(directory); FreeDisk(directory) >= free/2; time.Sleep(sampleInterval) {
+		if memory := "\n" + read("/proc/meminfo"); field(memory, "MemAvailable") < field(memory, "MemTotal")/20 {
+			return errors.New("stopped, since less than 5 % of the memory is left; choose smaller sizes, or fewer -members")
+		}
+	}
+	return errors.New("stopped, since half of the free disk is used up; choose smaller sizes, or shorter times")
 }
