@@ -317,9 +317,11 @@ where
                 if self.version_retry_at.is_some() {
                     self.keep_cluster_version(now)?;
                 }
-                let mut report =
+                if let Some(stall) = self.process.role.stall_report() {
+                    self.transport.send_control(node, &Control::Stall(stall));
+                }
+                let report =
                     VersionReport::new(synod_console::RELEASE, self.version, self.version_retry_at.is_none());
-                report.stall = self.process.role.stall_report();
                 self.transport.send_control(node, &Control::Versions(report));
             }
             // The HTTP client may have left.

@@ -12,7 +12,9 @@ use synod_protocol::message::{
 };
 use synod_protocol::trace::events::{TraceMessage, TraceReply, TraceRequest};
 use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, Control, NodeId, ProposerId, VersionReport};
+use synod_protocol::{
+    AcceptorId, ClientId, Cluster, ClusterId, Control, NodeId, ProposerId, StallReport, VersionReport,
+};
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
 /// trips between continents.
@@ -147,11 +149,25 @@ impl Connection {
     /// Requests the process's release and cluster version. Returns `None` if its release is too old
     /// to report them.
     pub(crate) async fn versions(&mut self) -> Result<Option<VersionReport>, RpcError> {
+        Ok(self.versions_and_stall().await?.0)
+    }
+
+    /// Like [`Connection::versions`], with the reason why the process applies no slots, if it is a
+    /// stalled learner.
+    pub(crate) async fn versions_and_stall(
+        &mut self,
+    ) -> Result<(Option<VersionReport>, Option<StallReport>), RpcError> {
         if !self.has_control() {
-            return Ok(None);
+            return Ok((None, None));
         }
-        let extract = |reply| if let Control::Versions(report) = reply { Some(report) } else { None };
-        self.control(&Control::AskVersions, extract).await.map(Some)
+        let mut stall = None;
+        let report = self.control(&Control::AskVersions, |reply| {
+            if let Control::Stall(report) = &reply {
+                stall = Some(report.clone());
+            }
+            if let Control::Versions(report) = reply { Some(report) } else { None }
+        });
+        Ok((Some(report.await?), stall))
     }
 
     /// Queues a control message, which is sent before the next request.

@@ -23,7 +23,7 @@ pub enum Control {
     ClusterVersion(Option<ClusterVersion>),
     /// Asks a daemon for its [`Control::Versions`].
     AskVersions,
-    /// A daemon's release and cluster version, and any stall of its role.
+    /// A daemon's release and cluster version.
     Versions(VersionReport),
     /// Asks a learner for its [`Control::Divergence`].
     AskDivergence,
@@ -41,6 +41,8 @@ pub enum Control {
     AskLeaseAges(u64),
     /// The request id, and slots, each with the expiry ticks counted since it was chosen (D24).
     LeaseAges(u64, Vec<(Slot, u64)>),
+    /// Why a learner applies no slots. A stalled learner sends it before its [`Control::Versions`].
+    Stall(StallReport),
 }
 
 impl Control {
@@ -50,7 +52,7 @@ impl Control {
     }
 }
 
-/// What a daemon reports of its release and its cluster version, and any stall of its role.
+/// What a daemon reports of its release and its cluster version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct VersionReport {
@@ -62,20 +64,12 @@ pub struct VersionReport {
     pub known: Option<ClusterVersion>,
     /// Whether its data directory records that version, or it has no directory.
     pub is_durable: bool,
-    /// Why it applies no slots, if it is a stalled learner.
-    pub stall: Option<StallReport>,
 }
 
 impl VersionReport {
-    /// The report of a daemon of this release that isn't stalled.
+    /// The report of a daemon of this release.
     pub fn new(release: impl Into<String>, known: Option<ClusterVersion>, is_durable: bool) -> VersionReport {
-        VersionReport {
-            release: release.into(),
-            supported: ClusterVersion::NEWEST,
-            known,
-            is_durable,
-            stall: None,
-        }
+        VersionReport { release: release.into(), supported: ClusterVersion::NEWEST, known, is_durable }
     }
 }
 

@@ -69,6 +69,8 @@ struct ReleaseReply {
     release: String,
     /// Absent from an older release.
     report: Option<VersionReport>,
+    /// Why it applies no slots, if it is a stalled learner.
+    stall: Option<StallReport>,
     /// Why it couldn't record a new version, or apply a slot of it.
     obstacle: Option<&'static str>,
 }
@@ -76,7 +78,7 @@ struct ReleaseReply {
 async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcError> {
     let status = connection.status().await?;
     let health = connection.counters().await?.health;
-    let report = connection.versions().await?;
+    let (report, stall) = connection.versions_and_stall().await?;
     let obstacle = match status {
         _ if report.as_ref().is_none_or(|it| it.supported < ClusterVersion::NEWEST) => Some("older release"),
         _ if health.is_read_only => Some("read-only disk"),
@@ -88,7 +90,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
     };
     let release = report.as_ref().map_or(health.version, |report| report.release.clone());
-    Ok(ReleaseReply { release, report, obstacle })
+    Ok(ReleaseReply { release, report, stall, obstacle })
 }
 
 /// The cards of the gateways that are connected to this learner.
@@ -119,11 +121,9 @@ async fn versions_and_stalls(cluster: &Cluster) -> (Versions, BTreeMap<String, S
     for (node, answer) in answers {
         let is_observer = matches!(node, NodeId::Learner(id) if cluster.observers.contains_key(&id));
         let obstacle = match answer {
-            Ok(ReleaseReply { release, report, obstacle }) => {
-                if let Some(report) = report {
-                    cluster_version = cluster_version.max(report.known);
-                    stalls.extend(report.stall.map(|stall| (node.to_string(), stall)));
-                }
+            Ok(ReleaseReply { release, report, stall, obstacle }) => {
+                cluster_version = cluster_version.max(report.and_then(|report| report.known));
+                stalls.extend(stall.map(|stall| (node.to_string(), stall)));
                 releases.insert(node.to_string(), release);
                 obstacle
             }

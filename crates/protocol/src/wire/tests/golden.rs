@@ -110,8 +110,7 @@ fn controls() -> Vec<Control> {
     vec![
         Control::ClusterVersion(version),
         Control::AskVersions,
-        Control::Versions(report.clone()),
-        Control::Versions(VersionReport { stall: Some(StallReport::new("n", "w")), ..report }),
+        Control::Versions(report),
         Control::AskDivergence,
         Control::Trust(LearnerId(2)),
         Control::Divergence(vec![(LearnerId(2), Slot(5))]),
@@ -119,6 +118,7 @@ fn controls() -> Vec<Control> {
         Control::Digests(vec![KeyDigest::new(b"k", stamp, b"v")], None),
         Control::AskLeaseAges(7),
         Control::LeaseAges(7, vec![(Slot(5), 3)]),
+        Control::Stall(StallReport::new("n", "w")),
     ]
 }
 
