@@ -89,13 +89,24 @@ impl MetricsPage {
         self.start(name, help, MetricType::HISTOGRAM).push(sample);
     }
 
-    /// The text of the page. Metrics without samples are left out.
+    /// The text of the page. A metric without samples has only its `HELP` and `TYPE` lines.
     ///
     /// # Panics
     /// If a metric has an empty name.
-    pub fn encode(mut self) -> String {
-        self.families.retain(|family| !family.get_metric().is_empty());
-        TextEncoder::new().encode_to_string(&self.families).expect("each metric has a name and a sample")
+    pub fn encode(self) -> String {
+        let mut text = String::new();
+        for mut family in self.families {
+            // The encoder refuses a metric without samples, so it gets one whose line is cut off.
+            let is_empty = family.get_metric().is_empty();
+            if is_empty {
+                family.mut_metric().push(Metric::default());
+            }
+            TextEncoder::new().encode_utf8(&[family], &mut text).expect("each metric has a name");
+            if is_empty {
+                text.truncate(text.trim_end().rfind('\n').map_or(0, |newline| newline + 1));
+            }
+        }
+        text
     }
 
     fn start(&mut self, name: &str, help: &str, kind: MetricType) -> &mut Self {
@@ -128,12 +139,14 @@ info{node="a1",cluster="\"Jörg's\" a\\b\nc"} 1
     }
 
     #[test]
-    fn numbers_are_plain_decimals_and_empty_metrics_are_left_out() {
+    fn numbers_are_plain_decimals_and_empty_metrics_keep_their_help_and_type() {
         let mut page = MetricsPage::default();
         page.gauge("empty", "None");
         page.counter("bytes_total", "Bytes").value((1_u64 << 53) as f64);
         page.histogram("wait_seconds", "Waits", [(0.000_064, 1)], 2.5, 3);
-        let expected = r#"# HELP bytes_total Bytes
+        let expected = r#"# HELP empty None
+# TYPE empty gauge
+# HELP bytes_total Bytes
 # TYPE bytes_total counter
 bytes_total 9007199254740992
 # HELP wait_seconds Waits
