@@ -14,6 +14,16 @@ pub mod keeper {
     pub use crate::{ForeignJournal, VoteLog, VoteLog as Keeper, VoteLogError as KeeperError};
 }
 
+/// Re-exported by [`crate::inspect`].
+pub(crate) mod in_inspect {
+    pub use crate::inspect::JournalItem as Found;
+}
+
+/// Re-exported by [`crate::vote`].
+pub(crate) mod in_vote {
+    pub use crate::vote::StoredVote as Kept;
+}
+
 impl Acceptor {
     /// The released name of [`Acceptor::on_persisted`].
     #[inline]

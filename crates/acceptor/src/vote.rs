@@ -9,8 +9,7 @@ use std::hash::{Hash, Hasher};
 
 use synod_protocol::{Ballot, Value};
 
-#[doc(hidden)]
-pub use StoredVote as Kept;
+pub use crate::compat::in_vote::*;
 
 /// The latest vote for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

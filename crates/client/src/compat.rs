@@ -27,6 +27,11 @@ pub use synod_protocol::message::RangePage as Part;
 pub use synod_protocol::message::WatchCursor as Place;
 pub use synod_protocol::message::WatchEvent as Event;
 
+/// Re-exported by [`crate::session`].
+pub(crate) mod in_session {
+    pub use crate::session::QueryRequest as Question;
+}
+
 impl Client {
     /// Another name for [`Client::wait_queue`], which has an [example](Client::wait_queue).
     #[inline]

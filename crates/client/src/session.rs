@@ -42,14 +42,13 @@ use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::{Cluster, NodeId, Slot};
 
+pub use crate::compat::in_session::*;
 use crate::outcome::Failure;
 pub use effect::Effect;
 use effect::Effects;
 use lifecycle::Lifecycle;
 use queries::Queries;
 pub use queries::QueryRequest;
-/// The name of [`QueryRequest`] in release 0.1.0.
-pub use queries::QueryRequest as Question;
 use reads::Reads;
 use routing::{Failover, Router};
 use writes::{Destination, Writes};
