@@ -14,7 +14,7 @@
 
 mod delete_counts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use synod_protocol::message::{
@@ -34,8 +34,8 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two failovers in search of an older revision.
 const FAILOVER_INTERVAL: Duration = Duration::from_secs(1);
-/// How far the ids may run ahead of the latest range query with a reply, before watches wait.
-const WATCH_WINDOW: Cap<u64> = Cap::size(4_096, 2..=8);
+/// How many watches may be sent and not known to have arrived, before further ones wait.
+const WATCH_WINDOW: Cap<usize> = Cap::size(4_096, 2..=8);
 
 /// The due time of a request that is sent as soon as possible.
 const IMMEDIATELY: Duration = Duration::ZERO;
@@ -121,8 +121,8 @@ pub(super) struct Queries<T> {
     /// When the latest progress probe began.
     last_probe_at: Duration,
     last_probe_id: u64,
-    /// The highest id of a range query to which the attached learner has replied.
-    max_replied_id: u64,
+    /// The ids of the watches that were sent after every range query with a reply, in order.
+    unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
     /// Whether a request waits for a learner with a longer history.
     wants_failover: bool,
@@ -141,7 +141,7 @@ impl<T> Queries<T> {
             watch_count: 0,
             last_probe_at: Duration::ZERO,
             last_probe_id: 0,
-            max_replied_id: 0,
+            unconfirmed_watches: VecDeque::new(),
             progress: Progress { below_id: 0, revision: Revision::ZERO },
             wants_failover: false,
             last_failover_at: None,
@@ -268,6 +268,7 @@ impl<T> Queries<T> {
             QueryRequest::Watch(watch) => {
                 (watch.id, pending.due) = (self.next_id, NEVER);
                 self.next_id += 1;
+                self.unconfirmed_watches.push_back(watch.id);
                 (watch.id, ToLearner::Watch(watch.clone()))
             }
         };
@@ -279,7 +280,7 @@ impl<T> Queries<T> {
     /// shows that the earlier watches have arrived.
     fn next_watch_or_probe(&mut self, now: Duration) -> Option<u64> {
         let first = *self.unsent_watches.first()?;
-        if self.next_id < self.max_replied_id + WATCH_WINDOW.get() {
+        if self.unconfirmed_watches.len() < WATCH_WINDOW.get() {
             return Some(first);
         }
         if self.pending.contains_key(&self.last_probe_id) {
@@ -341,7 +342,7 @@ impl<T> Queries<T> {
     /// lower ids were sent earlier on the same connection. None of their keys has changed up to
     /// this revision, or the learner would have reported that first.
     fn record_progress(&mut self, id: u64, revision: Revision) {
-        self.max_replied_id = self.max_replied_id.max(id);
+        self.unconfirmed_watches.drain(..self.unconfirmed_watches.partition_point(|watch| *watch < id));
         // The query may have been for an old revision.
         if id > self.progress.below_id && revision >= self.progress.revision {
             self.progress = Progress { below_id: id, revision };

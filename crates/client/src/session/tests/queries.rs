@@ -78,6 +78,20 @@ fn i14_more_watches_are_sent_only_when_the_earlier_ones_have_arrived() {
     assert_eq!(sent, 20_000);
 }
 
+/// While replies are slow, range queries and progress probes are always in flight.
+#[test]
+fn i20_a_watch_does_not_wait_for_range_queries_without_a_reply() {
+    let mut harness = Harness::new();
+    for request in 0..5_000 {
+        harness.session.query(request, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(60_000));
+    }
+    let after = WatchCursor { revision: Revision(5), more: 0 };
+    let watch = WatchRequest { id: 0, keys: KeyRange::all(), after, at_once: false };
+    harness.session.query(5_000, QueryRequest::Watch(watch), ms(0));
+    harness.advance(ms(100));
+    assert_eq!(sent_queries(&mut harness).0.len(), 1);
+}
+
 #[test]
 fn without_a_learner_a_query_waits_for_its_deadline_and_nothing_spins() {
     let mut harness = Harness::new();
