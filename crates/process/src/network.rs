@@ -245,11 +245,16 @@ impl Network {
 
     /// A handshake has got its reply, or has failed.
     pub(crate) fn on_reply(&mut self, now: Duration, connection: ConnectionId, reply: Reply) {
-        let Some(Handshake { to, address, purpose }) = self.handshakes.finish(connection) else { return };
+        let Some((Handshake { to, address, purpose }, started_at)) = self.handshakes.finish(connection)
+        else {
+            return;
+        };
         match purpose {
             Purpose::Link(known) => return self.on_hello_reply(now, to, connection, known, reply),
             Purpose::Stop => self.back_off(now, to),
-            Purpose::Members => self.on_members_reply(now, to, address, reply),
+            Purpose::Members => {
+                self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
+            }
             Purpose::Callback(callers) => self.on_callback_reply(now, (to, address), callers, reply),
         }
         self.close(connection);
@@ -488,14 +493,14 @@ impl Network {
         }
     }
 
-    fn on_members_reply(&mut self, now: Duration, to: NodeId, address: String, reply: Reply) {
+    fn on_members_reply(&mut self, now: Duration, to: NodeId, address: String, reply: Reply, took: Duration) {
         let Ok(Greeting::Rosters(reported)) = reply else {
             return self.on_members_fetched(now, to, address, Err(failure_reason(reply)));
         };
         if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) {
             self.learn_members(now, &reported);
         }
-        self.on_members_fetched(now, to, address, Ok(()));
+        self.on_members_fetched(now, to, address, Ok(took));
     }
 
     /// Whether `reported` would end this acceptor too early (M10). Proposers and learners forget a

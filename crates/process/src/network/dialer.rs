@@ -2,9 +2,9 @@
 //! reconnects with exponential backoff.
 //!
 //! A node may have several addresses. The cluster file's is dialed first. The others are only asked
-//! for their roster, and one that replies is dialed after a failure. So a dead address costs no
-//! time. There is one hello at a time: two addresses may lead to one process, and its second
-//! connection would replace the first.
+//! for their roster. If one replies, the pending hello is cut short, and that address is dialed
+//! next. So a dead address costs little time. There is one hello at a time: two addresses may lead
+//! to one process, and its second connection would replace the first.
 //!
 //! A peer's state is logged when it changes, not at each attempt. Upholds S12: no link is opened
 //! before the cluster is adopted, and none to an acceptor that isn't formed, belongs to another
@@ -23,6 +23,9 @@ use super::handshakes::{Purpose, Reply, failure_reason};
 use super::{Network, Notification};
 use crate::host::ConnectionId;
 
+/// Minimum time for a hello, if the node answers at another address.
+const HEAD_START: Duration = Duration::from_millis(250);
+
 /// The state of the outbound connection to one node.
 #[derive(Debug, Default)]
 pub(super) struct Dial {
@@ -33,6 +36,8 @@ pub(super) struct Dial {
     next_address: Option<String>,
     /// Failed attempts since a connection last stayed up for a while.
     failures: u32,
+    /// Hellos whose timeout was shortened since a connection was last opened.
+    shortened_hellos: u32,
     /// Why the node isn't connected, as logged last.
     logged_error: Option<String>,
 }
@@ -161,29 +166,31 @@ impl Network {
         self.fail(now, to, connection, error);
     }
 
-    /// The request for the roster of `to` at this address has ended, with or without success.
+    /// The request for the roster of `to` at this address has ended. `result` is the time that
+    /// its reply took, or why it has failed.
     pub(super) fn on_members_fetched(
         &mut self,
         now: Duration,
         to: NodeId,
         address: String,
-        result: Result<(), String>,
+        result: Result<Duration, String>,
     ) {
+        let hello_timeout = self.hello_timeout();
         let Some(dial) = self.dials.get_mut(&to) else { return };
         match (&dial.state, result) {
             (State::FetchingRoster { connection, identity, known }, result) if address == dial.address => {
                 let (connection, identity, known) = (*connection, *identity, known.clone());
                 match result {
-                    Ok(()) => self.verify_peer(now, to, connection, identity, &known),
+                    Ok(_) => self.verify_peer(now, to, connection, identity, &known),
                     Err(why) => self.fail(now, to, connection, DialError::Ordinary(why)),
                 }
             }
-            (State::Handshaking | State::BackingOff { .. }, Ok(())) if address != dial.address => {
+            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if address != dial.address => {
                 dial.next_address = Some(address);
-                // Only the first hello is cut short: both addresses may lead to one slow process.
-                if dial.failures == 0 {
-                    self.handshakes.shorten_hello(now, to);
-                }
+                // Both addresses may lead to one slow process, so each further hello gets twice the
+                // time.
+                let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
+                dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
                 self.wake_by(now);
             }
             _ => {}
@@ -275,6 +282,7 @@ impl Network {
         let dial = self.dial_of(to);
         info!(peer = %to, address = %dial.address, "connected");
         (dial.state, dial.logged_error, dial.next_address) = (State::Open { since: now }, None, None);
+        dial.shortened_hellos = 0;
     }
 
     pub(super) fn on_parked_link_ended(&mut self, now: Duration, connection: ConnectionId) {

@@ -15,8 +15,6 @@ use crate::host::ConnectionId;
 const MAX_RECENT_DIALS: usize = 1_024;
 /// For how long hellos report a duplicate: another process that uses this one's id.
 const DUPLICATE_REPORT_TIME: Duration = Duration::from_secs(10);
-/// Minimum time for a first hello, if the node answers at another address.
-const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The reply to a greeting, or why there is none.
 pub(super) type Reply = Result<Greeting, String>;
@@ -75,9 +73,9 @@ impl Handshakes {
         connection
     }
 
-    /// Removes the handshake on `connection`, if one is pending.
-    pub(super) fn finish(&mut self, connection: ConnectionId) -> Option<Handshake> {
-        self.pending.remove(&connection).map(|pending| pending.handshake)
+    /// Removes the handshake on `connection`, if one is pending, and returns it with its start.
+    pub(super) fn finish(&mut self, connection: ConnectionId) -> Option<(Handshake, Duration)> {
+        self.pending.remove(&connection).map(|pending| (pending.handshake, pending.started_at))
     }
 
     /// Each pending handshake with its start and its timeout.
@@ -102,15 +100,13 @@ impl Handshakes {
         })
     }
 
-    /// `to` has just answered at another address: shortens the timeout of the pending hello to a
-    /// few times the time that this answer took.
-    pub(super) fn shorten_hello(&mut self, now: Duration, to: NodeId) {
-        for pending in self.pending.values_mut().filter(|pending| pending.handshake.to == to) {
-            if let Purpose::Link(_) = pending.handshake.purpose {
-                pending.timeout =
-                    pending.timeout.min(HEAD_START + 3 * now.saturating_sub(pending.started_at));
-            }
-        }
+    /// Lowers the timeout of the pending hello to `to`. Returns whether it had a longer one.
+    pub(super) fn shorten_hello(&mut self, to: NodeId, timeout: Duration) -> bool {
+        let hello = self.pending.values_mut().find(|pending| {
+            let Handshake { to: target, purpose, .. } = &pending.handshake;
+            *target == to && matches!(purpose, Purpose::Link(_)) && timeout < pending.timeout
+        });
+        hello.map(|pending| pending.timeout = timeout).is_some()
     }
 
     /// The number for a new dial attempt to `to`, which is remembered for its callback.

@@ -154,6 +154,34 @@ fn the_file_s_address_is_dialed_first_and_the_roster_s_if_that_is_silent_or_has_
 }
 
 #[test]
+fn i15_a_silent_address_is_left_for_one_that_replies_also_after_failed_attempts() {
+    let mut driver = Driver::new(P1, "roster");
+    for _ in 0..3 {
+        driver.reply_to_all(hello, |_| None);
+    }
+    let (silent, other) = (driver.next_greeting(hello), driver.next_greeting(|_| true));
+    assert_eq!([silent.1, other.1], ["file:11", "roster:11"]);
+    let dialed_at = driver.now;
+    driver.reply(other.0, Greeting::Rosters(driver.network.members()));
+    assert_eq!(driver.next_greeting(hello).1, "roster:11");
+    assert!(driver.now - dialed_at < Duration::from_secs(1), "{:?}", driver.now - dialed_at);
+}
+
+#[test]
+fn i15_a_slow_process_at_two_addresses_gets_ever_more_time_for_its_hello() {
+    let mut driver = Driver::new(P1, "roster");
+    let timeouts = [(); 7].map(|()| {
+        let (slow, other) = (driver.next_greeting(hello).0, driver.next_greeting(|_| true).0);
+        driver.reply(other, Greeting::Rosters(driver.network.members()));
+        let mut timeouts = driver.network.handshakes.timeouts().into_iter();
+        let timeout = timeouts.find(|(connection, ..)| *connection == slow).unwrap().2;
+        driver.network.on_ended(driver.now, slow, "too slow".into());
+        timeout.as_millis()
+    });
+    assert_eq!(timeouts, [250, 500, 1_000, 2_000, 4_000, 5_000, 5_000]);
+}
+
+#[test]
 fn s12_parked_links_are_counted_again_in_a_newer_roster() {
     let mut driver = Driver::new(P1, "file");
     let call = driver.next_greeting(hello).0;
