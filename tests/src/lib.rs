@@ -62,7 +62,7 @@ pub fn seed() -> u64 {
     }
 }
 
-/// This thread, and the programs that it starts, cut their work into tiny parts.
+/// This thread, and the programs that it starts, draw their metamorphic constants small.
 pub fn small_caps() -> SmallCapsGuard {
     SmallCaps { seed: seed(), with_rules: false }.in_thread()
 }

@@ -26,7 +26,7 @@ pub async fn dial_as(node: NodeId, cluster: &Cluster, to: NodeId) -> Result<Link
     }
 }
 
-/// Confirms this call to whoever asks.
+/// Confirms this dial attempt to every process that calls back.
 async fn vouch(cluster: &Cluster, listener: &TcpListener, hello: &Hello) -> LinkError {
     loop {
         let heard = match listener.accept().await {

@@ -1,8 +1,8 @@
 //! An acceptor with its disk. What it handled and hasn't synced yet is pending; a crash keeps any
 //! prefix of the pending records.
 //!
-//! Checks that concern a single acceptor are made at every step. What it tells is durable when the
-//! message leaves (I4). Nothing durable ever falls (I3), so what was told stays true. Recovery
+//! Checks that concern a single acceptor are made at every step. What it sends is durable when the
+//! message leaves (I4). Nothing durable ever falls (I3), so what was sent stays true. Recovery
 //! gives back what the role had.
 
 use synod_acceptor::vote::StoredVote;
@@ -16,7 +16,7 @@ use crate::world::Config;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AcceptorCell {
-    /// Its place in the state. Several processes with one id have a place each.
+    /// Its index in the state. Several processes with one id have an index each.
     place: u8,
     pub(crate) role: Acceptor,
     /// What the disk surely gives back.
@@ -229,7 +229,7 @@ fn never_falls(id: NodeId, before: &Durable, durable: &Durable, outcome: &mut Ou
     }
 }
 
-/// I4: what the message tells is on the disk.
+/// I4: what the message reports is on the disk.
 fn is_durable(id: NodeId, durable: &Durable, message: &Message, outcome: &mut Outcome) {
     let head = durable.head();
     let told = match message {

@@ -40,8 +40,8 @@ pub(crate) fn chunks() -> Config {
     Config { start: Start::Led, ballots: &[2, 1], slots: 2, offers: 2, tuning, ..reduced() }
 }
 
-/// The same, but a2 holds slot 1 and tells two more votes in two chunks. So others may be asked for
-/// fewer votes.
+/// The same, but a2 holds slot 1 and reports two more votes in two chunks. So others may be asked
+/// for fewer votes.
 pub(crate) fn chunks_above_held() -> Config {
     Config {
         start: Start::Filled,
@@ -95,7 +95,7 @@ pub(crate) fn settling() -> Config {
     Config { start: Start::Led, learners: 1, reads: 1, learner_timers, ..reduced() }
 }
 
-/// Two learners: what one of them has told a client, reads at the other must see.
+/// Two learners: what one of them has replied to a client, reads at the other must see.
 pub(crate) fn reading() -> Config {
     Config { learners: 2, reads: 2, proposers: 1, ballots: &[1], ..settling() }
 }
@@ -122,20 +122,20 @@ pub(crate) fn overruled() -> Config {
     Config { start: Start::Overruled, proposers: 2, ballots: &[1, 1], slots: 1, timers, ..catching_up() }
 }
 
-/// A learner's life ends while its reads wait.
+/// A learner restarts while its reads wait.
 pub(crate) fn rereading() -> Config {
     Config { learner_restarts: 1, learner_timers: &[], ..reading() }
 }
 
-/// a4 has taken the place of a3, which goes on: reads must see what was chosen with a4, though a3
-/// answers too.
+/// a4 has replaced a3, which goes on: reads must see what was chosen with a4, though a3 answers
+/// too.
 pub(crate) fn succeeded() -> Config {
     let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)]];
     let base = Config { joins: &[(4, 4)], heirs, symmetry: false, ..reduced() };
     Config { start: Start::Succeeded, proposers: 1, ballots: &[2], learners: 2, reads: 1, ..base }
 }
 
-/// a4 takes the place of a3, which goes on, while p1 serves. p2 may lead with either.
+/// a4 replaces a3, which goes on, while p1 serves. p2 may lead with either.
 pub(crate) fn replaced() -> Config {
     let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)]];
     Config {
@@ -154,7 +154,7 @@ pub(crate) fn renewed() -> Config {
     Config { joins: &[(3, 9)], heirs: &[&[(1, 1), (2, 2), (3, 9)]], ..replaced() }
 }
 
-/// p2 is asked for a5 in the place of a3.
+/// p2 is asked to replace a3 with a5.
 pub(crate) fn rivals() -> Config {
     let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)], &[(1, 1), (2, 2), (5, 5)]];
     Config { joins: &[(4, 4), (5, 5)], heirs, ..replaced() }

@@ -113,7 +113,7 @@ impl Synod {
         Some(Rc::new(Step { cell, sends, facts, failure, witnesses, written }))
     }
 
-    /// Where a message arrives. Messages for nobody here are dropped, and so are probes
+    /// Where a message arrives. Messages for nobody here are dropped, and so are pre-votes
     /// ([`crate::proposer`] says why). What is sent to an acceptor reaches every process with its
     /// id.
     pub(crate) fn sent(&self, from: NodeId, to: NodeId, message: Message) -> Vec<(u8, u32)> {

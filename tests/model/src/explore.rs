@@ -17,7 +17,7 @@ pub(crate) struct Found {
     pub(crate) states: usize,
     /// The broken rule and the steps that led to it; `None` if no rule was broken.
     pub(crate) broken: Option<(Rule, String)>,
-    /// What was seen, as bits of [`Witness`].
+    /// What was seen, as bits of [`Goal`].
     pub(crate) witnesses: u32,
     /// Disks and chosen values of every state, if they are collected.
     pub(crate) collected: HashSet<Shown>,
@@ -98,7 +98,7 @@ fn describe_event(model: &Synod, place: u8, event: Event) -> String {
     }
 }
 
-/// The names of missing witnesses.
+/// The names of missing coverage goals.
 pub(crate) fn lacking(found: &Found, needed: &[Witness]) -> Vec<Witness> {
     needed.iter().copied().filter(|witness| found.witnesses & witness.bit() == 0).collect()
 }

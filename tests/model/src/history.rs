@@ -23,7 +23,7 @@ pub(crate) struct History {
     /// For each slot: the chosen value, and the lowest ballot at which it was chosen. Votes and
     /// requests at that ballot or above are compared with it, and not kept.
     chosen: BTreeMap<Slot, (Ballot, Value)>,
-    /// In which members the leader of each ballot counts votes, if not only in the first ones.
+    /// In which rosters the leader of each ballot counts votes, if not only in the first ones.
     counted: BTreeMap<Ballot, Rosters>,
     /// Enough learners have synced all slots up to here.
     synced: Slot,
@@ -90,7 +90,7 @@ impl History {
         }
     }
 
-    /// The newest members in force, if they aren't the first ones.
+    /// The newest roster in force, if it isn't the first one.
     fn successor(&self) -> Option<&Roster> {
         let newest = self.counted.values().map(|rosters| &*rosters.now).max_by_key(|now| now.number);
         newest.filter(|now| now.number > 1)
@@ -286,12 +286,12 @@ fn two(slot: Slot, ballot: Ballot, one: &Value, other: &Value) -> String {
     format!("slot {slot} has {} and {} at {ballot:?}", describe_value(one), describe_value(other))
 }
 
-/// The places of the first members, as bits.
+/// The node indexes of the first members, as bits.
 fn members(config: &Config) -> u8 {
     (1 << config.acceptors) - 1
 }
 
-/// How many of these places have a disk that is a member.
+/// How many of these nodes have a disk that is a member.
 fn counted(roster: &Roster, who: u8, config: &Config) -> usize {
     let seats =
         (0..u8::BITS as u8).filter(|place| who & (1 << place) != 0).filter_map(|place| config.seat(place));

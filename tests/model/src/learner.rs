@@ -22,9 +22,9 @@ pub(crate) struct LearnerCell {
     id: LearnerId,
     role: Learner,
     timers: BTreeSet<Timer>,
-    /// Number of its present life, from 1.
+    /// Its incarnation, from 1.
     life: u64,
-    /// Reads begun here in this life.
+    /// Reads begun here in this incarnation.
     reads: u64,
     /// Whether it ever asks to settle a slot.
     settles: bool,
@@ -32,7 +32,7 @@ pub(crate) struct LearnerCell {
 
 impl LearnerCell {
     pub(crate) fn new(config: &Config, id: LearnerId, life: u64) -> (LearnerCell, Vec<(NodeId, Message)>) {
-        // The numbers of lives are far apart, like those drawn at random.
+        // Incarnations are far apart, like those drawn at random.
         let role = Learner::new(config.learner(id, life * 1000), MemoryStorage::default());
         let mut cell = LearnerCell { id, role, timers: BTreeSet::new(), life, reads: 0, settles: false };
         let mut effects = Out::default();

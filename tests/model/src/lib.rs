@@ -15,8 +15,8 @@
 //!
 //! These reductions make states fewer. Each is followed by the reason why it loses nothing:
 //!
-//! 1. Probing is one step (`proposer`): silence can be reported at any time, and probes tell only
-//!    rounds.
+//! 1. The pre-vote is one step (`proposer`): silence can be reported at any time, and pre-votes
+//!    report only rounds.
 //! 2. An acceptor handles a message and then syncs or crashes in one step: nobody sees it in
 //!    between. With `batch`, states with pending records exist, and several messages share one
 //!    sync.
@@ -32,13 +32,13 @@
 //! invalid. The number of states is fixed for each world. It changes with the roles: then check
 //! why, and set the new number. Absent on purpose: liveness (the simulator checks it), truncation.
 //!
-//! If members change, acceptors that joined run beside the members, and several processes may have
-//! one acceptor's id. All of them get what is sent to that id, and each may send: the old disk's
-//! process goes on. The ghost counts votes in the members in which the ballot's leader counts, with
-//! a count of its own. Such worlds have more messages. So there (`ordered`) the network is a queue
-//! from each node to each other one, as over a connection that isn't made again. A node takes in
-//! everything that waits from a sender at once, and steps that can't matter to others don't wait
-//! (`settle`).
+//! In worlds with a reconfiguration, acceptors that joined run beside the members, and several
+//! processes may have one acceptor's id. All of them get what is sent to that id, and each may
+//! send: the old disk's process goes on. The ghost counts votes in the rosters in which the
+//! ballot's leader counts, with a count of its own. Such worlds have more messages. So there
+//! (`ordered`) the network is a queue from each node to each other one, as over a connection that
+//! isn't made again. A node takes in everything that waits from a sender at once, and steps that
+//! can't matter to others don't wait (`settle`).
 
 #![cfg(test)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]

@@ -1,7 +1,7 @@
 //! A proposer with its timers. Everything that leads to Phase 1 is one step: its timers fire until
 //! it gives up what it does, and every acceptor twice calls the leader silent. Each of these can
-//! happen at any time, so the step is always possible. Probing tells it only rounds, and here
-//! refusals tell it those. So the one step loses nothing.
+//! happen at any time, so the step is always possible. A pre-vote reports only rounds, and here
+//! refusals report those. So the one step loses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,17 +23,18 @@ pub(crate) struct ProposerCell {
     id: ProposerId,
     pub(crate) role: Proposer,
     pub(crate) timers: BTreeSet<Timer>,
-    /// Number of its present life, from 1.
+    /// Its incarnation, from 1.
     life: u64,
-    /// Phase 1s begun in all its lives.
+    /// Phase 1s begun in all its incarnations.
     stood: u8,
-    /// The number of its last probe.
+    /// The number of its last pre-vote.
     probe: u64,
     /// How often each limited timer has fired.
     fired: BTreeMap<Timer, u8>,
     /// The ballot that it leads, and how many values clients have offered in it.
     offered: (Ballot, u8),
-    /// The ballot that it leads, and in which members, if not only in the first ones.
+    /// The ballot that it leads, and in which rosters it counts votes, if not only in the first
+    /// ones.
     counts: Option<(Ballot, Rosters)>,
 }
 
@@ -70,7 +71,7 @@ impl ProposerCell {
         cell
     }
 
-    /// Phase, ballot and prefix, as the role's status tells them.
+    /// Phase, ballot and prefix, from the role's status.
     pub(crate) fn status(&self) -> ProposerStatus {
         let mut effects = Out::default();
         let ask = ToProposer::Status { request: 0 };
@@ -189,8 +190,9 @@ impl ProposerCell {
         Some(outcome)
     }
 
-    /// The admin command asks for members. `None` if it doesn't lead, works on some
-    /// already, or others are in force. Only p2 is asked for the second heir.
+    /// The admin command asks for a reconfiguration. `None` if the proposer doesn't lead, is
+    /// reconfiguring already, or another roster is in force. Only p2 is asked for the second of the
+    /// next rosters.
     pub(crate) fn change(mut self, config: &Config, heir: u8) -> Option<Outcome> {
         let now = self.role.leadership()?.1.now.clone();
         let is_theirs = heir == 0 || self.id.0 > 1;
@@ -307,9 +309,9 @@ impl ProposerCell {
     }
 
     /// Whether the message will never again change what this proposer shows. Its ballot's Phase 1
-    /// or lead is over for good (S5), or it tells no higher round, or only votes that don't count.
-    /// A refusal only ends a lead, which makes nothing new possible. What acceptors hold matters
-    /// only for healing.
+    /// or lead is over for good (S5), or the message reports no higher round, or only votes that
+    /// don't count. A refusal only ends a lead, which makes nothing new possible. What acceptors
+    /// hold matters only for healing.
     pub(crate) fn is_spent(&self, config: &Config, from: NodeId, message: &ToProposer) -> bool {
         let status = self.status();
         let (preparing, leading) = match status.phase {
@@ -328,8 +330,8 @@ impl ProposerCell {
                 if leading == Some(accepted.ballot) && nothing_new {
                     return true;
                 }
-                // If members change, whatever it tells may matter. Once all of it is known, it can
-                // be told again if need be.
+                // During a reconfiguration, all that the message reports may matter. Once all of it
+                // is known, it can be sent again if need be.
                 ![preparing, leading].contains(&Some(accepted.ballot)) || !config.heirs.is_empty()
             }
             ToProposer::Nack { promised, .. } => {

@@ -12,7 +12,7 @@ use crate::step::{Cell, Event};
 use crate::tables::Synod;
 use crate::world::{Envelope, NODES};
 
-/// Each acceptor's promise by place, as a number of [`Synod::ballots`].
+/// Each acceptor's promise by node index, as a number of [`Synod::ballots`].
 pub(crate) type Promises = [u8; NODES];
 
 impl Synod {
@@ -59,9 +59,9 @@ impl Synod {
         });
     }
 
-    /// A step that needn't wait, where messages come in order. Once no proposer stands any more, an
-    /// acceptor that has promised the last ballot votes at that ballot alone. An older leader may
-    /// still tell it who the members are, but that never follows from what the last one says. So it
+    /// A step that needn't wait, where messages come in order. Once no proposer campaigns any more,
+    /// an acceptor that has promised the last ballot votes at that ballot alone. An older leader
+    /// may still send it a roster, but that never follows from what the last one says. So it
     /// doesn't matter how long messages take to such an acceptor.
     pub(crate) fn urgent(&self, state: &State) -> Option<Action> {
         let acceptors = usize::from(self.config.acceptors);
@@ -126,7 +126,7 @@ impl Synod {
         }
     }
 
-    /// The promise of each acceptor, with its place.
+    /// The promise of each acceptor, with its node index.
     fn told(&self, promises: &Promises) -> Vec<(usize, Ballot)> {
         let is_acceptor = |(place, _): &(usize, &u8)| self.config.seat(*place as u8).is_some();
         let acceptors = promises.iter().enumerate().take(self.config.nodes()).filter(is_acceptor);
@@ -139,8 +139,8 @@ impl Synod {
         acceptor.durable.head().promised
     }
 
-    /// Whether an acceptor will never use what it is told of members: it knows newer ones, or
-    /// refuses to vote for the heir.
+    /// Whether an acceptor will never use these rosters: it knows newer ones, or refuses to vote
+    /// for the next roster.
     fn is_known(&self, cell: u32, told: &Rosters, promised: Ballot) -> bool {
         let Cell::Acceptor(acceptor) = &*self.cells.get(cell) else { unreachable!("it is an acceptor") };
         let refused = told.heir.as_ref().is_some_and(|(ballot, _)| *ballot < promised);
@@ -166,7 +166,7 @@ impl Synod {
         let Some((ballot, leads)) = proposer.ballot() else { return false };
         let promises = self.told(promises);
         if promises.iter().all(|(_, promised)| *promised > ballot) && leads {
-            // It may still learn that an heir is in force, and tell it.
+            // It may still learn that the next roster is in force, and announce that.
             return proposer.status().heir.is_none();
         }
         let inbox = self.inboxes.get(node.inbox);

@@ -44,7 +44,7 @@ impl Synod {
         state
     }
 
-    /// p1 stands, and every message of its Phase 1 and its first heartbeat arrives.
+    /// p1 campaigns, and every message of its Phase 1 and its first heartbeat arrives.
     pub(crate) fn led(&self) -> State {
         let mut state = self.fresh();
         let leader = u8::try_from(self.config.acceptors).unwrap();
@@ -57,7 +57,7 @@ impl Synod {
         state
     }
 
-    /// Then p1 brings the first heir up to date, and counts in both.
+    /// Then p1 brings the members of the next roster up to date, and counts in both rosters.
     pub(crate) fn counting(&self) -> State {
         let mut state = self.led();
         let leader = u8::try_from(self.config.acceptors).unwrap();
@@ -80,7 +80,7 @@ impl Synod {
         state
     }
 
-    /// Then p1 puts the first heir in force.
+    /// Then p1 puts the next roster in force.
     pub(crate) fn succeeded(&self) -> State {
         let mut state = self.led();
         let leader = u8::try_from(self.config.acceptors).unwrap();

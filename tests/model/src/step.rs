@@ -33,7 +33,8 @@ pub(crate) enum Event {
     StepDown,
     /// A client offers the leader a new value.
     Offer,
-    /// The admin command asks the leader for these members ([`crate::world::Config::heirs`]).
+    /// The admin command asks the leader for this next roster
+    /// ([`crate::world::Config::next_rosters`]).
     Change(u8),
     /// A proposer's timer fires.
     Fire(synod_proposer::Timer),
@@ -56,7 +57,7 @@ pub(crate) enum Rule {
     I2,
     /// Promises, votes and held prefixes never fall.
     I3,
-    /// Everything told is durable.
+    /// Everything sent is durable.
     I4,
     /// Every value was offered, or is a noop.
     I5,
@@ -84,7 +85,7 @@ pub(crate) struct Failure {
 pub(crate) enum Fact {
     /// A vote is durable.
     Voted { acceptor: u8, slot: Slot, ballot: Ballot, value: Value },
-    /// A leader counts votes in these members from here on.
+    /// A leader counts votes in these rosters from here on.
     Counts { ballot: Ballot, rosters: Rosters },
     /// A leader asks for votes.
     Asked { slot: Slot, ballot: Ballot, value: Value },
@@ -98,7 +99,7 @@ pub(crate) enum Fact {
     Dropped { who: NodeId, floor: Slot },
     /// A learner has applied up to this slot, with this hash chain.
     Applied { who: NodeId, slot: Slot, chain: u64 },
-    /// A client was told that a call took effect at this slot.
+    /// A client got the reply that a call took effect at this slot.
     Replied { slot: Slot },
     /// A read began.
     ReadBegan { id: u64 },
@@ -106,7 +107,8 @@ pub(crate) enum Fact {
     ReadAnswered { id: u64, slot: Slot, value: Option<bytes::Bytes> },
 }
 
-/// Something that must happen in a configuration, or its pass proves little. A bit of a set.
+/// A coverage goal: something that must happen in a configuration, or its pass proves little. A bit
+/// of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Witness {
     Chosen,

@@ -15,7 +15,7 @@ use crate::step::Event;
 use crate::tables::Synod;
 use crate::world::{Config, Envelope, NODES};
 
-/// A renaming of acceptors, by place.
+/// A renaming of acceptors, by node index.
 pub(crate) type Renaming = [u8; NODES];
 
 /// All renamings of the acceptors. The first one changes nothing.

@@ -19,7 +19,7 @@ use crate::world::{Config, Envelope, NODES, Shown};
 #[derive(Debug, Default)]
 pub(crate) struct Step {
     pub(crate) cell: u32,
-    /// Messages to send: the receiver's place, and the message.
+    /// Messages to send: the receiver's node index, and the message.
     pub(crate) sends: Vec<(u8, u32)>,
     pub(crate) facts: u32,
     pub(crate) failure: u32,
@@ -39,13 +39,13 @@ pub(crate) struct Synod {
     pub(crate) failures: Interner<Failure>,
     pub(crate) disks: Interner<Durable>,
     pub(crate) runs: Interner<Vec<Event>>,
-    /// For each cell that isn't in a start state: the place, the cell and the event that first led
-    /// to it.
+    /// For each cell that isn't in a start state: the node index, the cell and the event that first
+    /// led to it.
     pub(crate) origins: RefCell<HashMap<u32, (u8, u32, Event)>>,
     /// The cells of the start states.
     pub(crate) starts: RefCell<Vec<u32>>,
     pub(crate) renamings: Vec<Renaming>,
-    /// Room for one state under each renaming.
+    /// A buffer for one state under each renaming.
     pub(crate) renamed: RefCell<Vec<State>>,
     pub(crate) ballots: Interner<Ballot>,
     pub(crate) unrefused: Memo<(u32, u32), (u32, u8)>,
@@ -63,7 +63,8 @@ pub(crate) struct Synod {
     pub(crate) losses: Memo<([u32; NODES], u32), u32>,
     pub(crate) disk_of: Memo<u32, u32>,
     pub(crate) learnable: Memo<[u32; NODES], Option<Rc<crate::learnable::Learnable>>>,
-    /// The smallest Phase-1 quorums, as places. If members change: all sets of distinct acceptors.
+    /// The smallest Phase-1 quorums, as node indexes. If members change: all sets of distinct
+    /// acceptors.
     pub(crate) quorums: Vec<Vec<u8>>,
     pub(crate) witnesses: cell::Cell<u32>,
     /// Disks and chosen values seen so far, if they are collected.
@@ -120,7 +121,7 @@ impl Synod {
         }
     }
 
-    /// The witnesses seen so far, as bits.
+    /// The coverage goals seen so far, as bits.
     pub(crate) fn witnesses(&self) -> u32 {
         self.witnesses.get()
     }

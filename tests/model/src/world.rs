@@ -13,7 +13,7 @@ use synod_protocol::{
     Slot, Value,
 };
 
-/// Most nodes in a configuration.
+/// Maximum number of nodes in a configuration.
 pub(crate) const NODES: usize = 7;
 /// No limit on how often a timer fires: firing again changes nothing.
 pub(crate) const ANY: u8 = u8::MAX;
@@ -35,7 +35,7 @@ pub(crate) struct Config {
     pub(crate) phase2: usize,
     pub(crate) proposers: u16,
     pub(crate) learners: u16,
-    /// Phase 1s that each proposer begins, in all its lives together.
+    /// Phase 1s that each proposer begins, in all its incarnations together.
     pub(crate) ballots: &'static [u8],
     /// Highest slot.
     pub(crate) slots: u64,
@@ -51,15 +51,15 @@ pub(crate) struct Config {
     /// Acceptors that have joined the cluster, and are no members yet. Each runs beside the
     /// members, even if one of them has its name.
     pub(crate) joins: Seats,
-    /// The members that p1 was asked for at the start.
+    /// The next rosters that proposers may be asked for.
     pub(crate) heirs: &'static [Seats],
     /// Timers that fire besides those that lead to Phase 1: proposer, timer, and how often
     /// ([`ANY`]: no limit).
     pub(crate) timers: &'static [(u16, synod_proposer::Timer, u8)],
     /// Learners' timers that fire, without a limit.
     pub(crate) learner_timers: &'static [synod_learner::Timer],
-    /// Whether the learner that listens syncs everything that it is told is chosen, and reports
-    /// that to every proposer.
+    /// Whether the learner that listens syncs everything that it learns, and reports that to every
+    /// proposer.
     pub(crate) reports: bool,
     /// Number of configured learners if none of them runs; the one that listens is among them.
     pub(crate) configured: u16,
@@ -94,11 +94,11 @@ pub(crate) enum Start {
     Fresh,
     /// p1 leads, every acceptor has promised, and no value was offered.
     Led,
-    /// p1 leads, and begins to count in the first heir too. No value was offered.
+    /// p1 leads, and begins to count in the next roster too. No value was offered.
     Counting,
     /// p1 leads; slot 1 is chosen, and a2 knows it and has voted for slots 2 and 3.
     Filled,
-    /// p1 leads, and has put the first heir in force. No value was offered.
+    /// p1 leads, and has put the next roster in force. No value was offered.
     Succeeded,
     /// Only a3 voted for a value of p1's. Then p2 led without a3, and another value was chosen for
     /// slot 1.
@@ -151,7 +151,7 @@ impl Config {
         QuorumSystem::flexible((1..=self.acceptors).map(AcceptorId), self.phase1, self.phase2).unwrap()
     }
 
-    /// The members that are asked for: disks and quorums.
+    /// The next rosters that are asked for: disks and quorums.
     pub(crate) fn heirs(&self) -> impl Iterator<Item = (BTreeMap<AcceptorId, DiskId>, QuorumSystem)> {
         self.heirs.iter().map(|seats| {
             let disks: BTreeMap<_, _> =
@@ -185,20 +185,20 @@ impl Config {
         usize::from(self.acceptors + self.proposers + self.learners) + self.joins.len()
     }
 
-    /// The acceptors that have joined. They come after all other nodes: place, acceptor, disk.
+    /// The acceptors that have joined. They come after all other nodes: node index, acceptor, disk.
     pub(crate) fn others(&self) -> impl Iterator<Item = (u8, AcceptorId, DiskId)> {
         let first = u8::try_from(self.acceptors + self.proposers + self.learners).unwrap();
         (first..).zip(self.joins).map(|(place, (id, disk))| (place, AcceptorId(*id), DiskId(*disk)))
     }
 
-    /// The acceptor at a place and its disk; `None` if another role is there.
+    /// The acceptor at a node index and its disk; `None` if another role is there.
     pub(crate) fn seat(&self, place: u8) -> Option<(AcceptorId, DiskId)> {
         let other = self.others().find(|(other, ..)| *other == place);
         let own = (u16::from(place) < self.acceptors).then(|| AcceptorId(u16::from(place) + 1));
         other.map(|(_, id, disk)| (id, disk)).or(own.map(|id| (id, self.disk_of(id))))
     }
 
-    /// A first member's disk. All have one name if they needn't be told apart, so that acceptors
+    /// A first member's disk. All have one name if they needn't be distinguished, so that acceptors
     /// stay alike.
     fn disk_of(&self, id: AcceptorId) -> DiskId {
         DiskId(if self.heirs.is_empty() { 1 } else { id.0.into() })
@@ -228,7 +228,7 @@ impl Config {
         Rosters::formed(self.roster(1, disks, self.quorums()))
     }
 
-    /// The place of a node in the state, if the configuration has it.
+    /// The index of a node in the state, if the configuration has it.
     pub(crate) fn place(&self, node: NodeId) -> Option<u8> {
         let (place, first, count) = match node {
             NodeId::Acceptor(AcceptorId(id)) => (id, 0, self.acceptors),
@@ -251,7 +251,7 @@ impl Config {
         }
     }
 
-    /// The disk at a place when the exploration begins.
+    /// The disk at a node index when the exploration begins.
     pub(crate) fn disk_at(&self, place: u8) -> Durable {
         let (id, disk) = self.seat(place).expect("only acceptors have disks");
         let mut durable = Durable::empty(id);
@@ -297,7 +297,7 @@ pub(crate) struct Envelope {
 }
 
 /// The origin of a value: it was offered as the `number`th in the `lead`th Phase 1 that `proposer`
-/// began in all its lives. So every lead has its own values.
+/// began in all its incarnations. So every lead has its own values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
     pub(crate) proposer: u16,

@@ -159,7 +159,7 @@ fn m1_m8_reads_see_what_new_members_have_chosen() {
     check("succeeded", worlds::succeeded(), 34_967, &needed);
 }
 
-/// What every world shows in which members change while leaders change.
+/// What every world shows that has a reconfiguration during a change of leader.
 const CHANGE: [Witness; 4] = [Chosen, CountedInBoth, HeirFound, HeirInForce];
 
 #[test]

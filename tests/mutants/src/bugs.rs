@@ -36,7 +36,7 @@ struct Edit {
     put: String,
 }
 
-/// Who must notice a bug.
+/// A test that must notice a bug.
 #[derive(Debug, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 pub(crate) enum Catcher {

@@ -47,7 +47,7 @@ fn list(programs: &[Program]) -> Result<Tests<'_>> {
     Ok(tests)
 }
 
-/// The line in which the catcher tells of the bug.
+/// The line in which the catcher reports the bug.
 fn one(bug: &str, catcher: &Catcher, tests: &Tests) -> Result<String> {
     let (test, words, variables) = match catcher {
         Catcher::Test { test, says } => (test.as_str(), says.as_str(), Vec::new()),

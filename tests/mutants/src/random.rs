@@ -1,4 +1,4 @@
-//! Draws small mistakes all over Synod, and tells which ones no test notices.
+//! Draws small mistakes all over Synod, and reports which ones no test notices.
 //!
 //! So nobody has to think of a mistake for the tests to be tried with it. One run of each test
 //! shows which mistakes it reaches. Each mistake is then tried with those tests only, until one
@@ -207,7 +207,8 @@ impl Test<'_> {
         Ok(matches!(ended, Some((true, _))).then(|| began.elapsed()))
     }
 
-    /// Finds out how it goes without a mistake. Complains if it fails.
+    /// Runs the test without a mistake, to learn its time and what it reaches. Complains if it
+    /// fails.
     fn survey(&self, folder: &Path, results: &Results) -> Result<Option<String>> {
         let mut usual = results.earlier(&self.name);
         if usual.is_none() {

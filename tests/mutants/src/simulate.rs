@@ -1,7 +1,7 @@
 //! Measures which planted bugs the simulator's first seeds find, without a run for each pair.
 //!
 //! 1. A bug that names the simulator is tried with its `first` seed.
-//! 2. Each seed runs once without a bug. That tells its result, and which switches it reaches.
+//! 2. Each seed runs once without a bug. That gives its result, and which switches it reaches.
 //! 3. The bugs that it reaches are switched on together. If the run comes to the very same, none of
 //!    them has shown. Otherwise each half is tried. A bug that changes many runs is tried alone.
 //!
@@ -29,13 +29,14 @@ struct Tally {
     /// Runs that reached its switch, and runs that it changed.
     reached: u64,
     changed: u64,
-    /// A seed with which it breaks a promise.
+    /// A seed with which it violates an invariant.
     found: Option<u64>,
 }
 
 #[derive(PartialEq)]
 enum Run {
-    /// With its number of events, its time, and all counters.
+    /// No invariant was violated. The text has the run's number of events, its time, and all
+    /// counters.
     Kept(String),
     Broken,
     Stuck,

@@ -18,7 +18,7 @@ const MEMORY: &str = "4000000";
 /// Bytes of a program's error output that are kept.
 const ERRORS_BYTES: u64 = 16 << 20;
 
-/// Time between two looks whether a program has ended.
+/// Time between two checks whether a program has ended.
 const POLL: Duration = Duration::from_millis(3);
 
 /// A program that was built.

@@ -26,7 +26,7 @@ pub struct Summary {
     pub coverage: Coverage,
     /// Number of runs with fewer events than a run should have.
     pub short: u64,
-    /// Number of runs with a broken promise.
+    /// Number of runs with a violation.
     pub failed: u64,
     /// The first failures, by seed.
     pub failures: Vec<Outcome>,

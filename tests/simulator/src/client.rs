@@ -1,6 +1,6 @@
 //! Simulated callers. Each uses the client session that ships: it puts, deletes and reads single
-//! keys, makes transactions, lists ranges, takes leases, and writes down all answers. Each client
-//! also watches some keys for as long as it lives.
+//! keys, makes transactions, lists ranges, takes leases, and records all answers. Each client also
+//! watches some keys for as long as it lives.
 
 mod answers;
 mod heaps;
@@ -35,10 +35,10 @@ const KEY_LIFETIME_US: Us = 1_500_000;
 /// Calls that the probe makes. All must succeed.
 pub(crate) const PROBES: u64 = 6;
 
-/// The ticket of the question that a client's watch waits for.
+/// The request number of a client's watch.
 const WATCH: u64 = 0;
 
-/// The ticket of a client's last call, which closes its session.
+/// The request number of a client's last call, which closes its session.
 const LEAVE: u64 = u64::MAX;
 
 /// A call under way.
@@ -56,15 +56,15 @@ enum What {
     /// A call on one key, and its number in the history. Stale reads aren't in the history: they
     /// promise less.
     Single(Call, Option<CallId>),
-    /// Moves something from one account to another.
+    /// A transfer between two accounts.
     Transfer,
     /// Puts and removes many keys.
     Heap,
     List(Box<Listing>),
     Lease(Holding),
-    /// Changes what a user may do.
+    /// A change of the user's rights.
     Rights,
-    /// Forgets how keys were before.
+    /// A compaction of the MVCC history.
     Compaction,
 }
 
@@ -88,9 +88,9 @@ pub(crate) struct ClientProcess {
     /// The accounts, as a transfer last found them. Empty if that isn't known.
     accounts: Vec<KeyValue>,
     lease: Option<Holding>,
-    /// Whether it acts for a user.
+    /// Whether the client acts for a user.
     is_bound: bool,
-    /// Whether it closes its session.
+    /// Whether the client is closing its session.
     is_leaving: bool,
     /// Set for the client that checks after the faults that every call succeeds.
     pub(crate) probe: Option<Probe>,
@@ -168,7 +168,7 @@ impl<T: Teller> World<T> {
                 | Input::Replied { .. } => {}
             }
         }
-        // Whoever lists or watches asks again as soon as it is answered.
+        // A list or a watch sends its next request as soon as it has a reply.
         loop {
             client.session.step(now);
             let effects = client.session.take_effects();
@@ -336,7 +336,7 @@ impl<T: Teller> World<T> {
                 match failure {
                     Failure::Refused(Refusal::Denied) => return self.denied(client, call.began),
                     Failure::Refused(Refusal::NoLease) => client.lease = None,
-                    // The next part of a list.
+                    // The next page of a list.
                     Failure::Closed if client.is_leaving => return Ok(()),
                     _ => {}
                 }

@@ -1,8 +1,8 @@
 //! How connections break, and how each end learns of that.
 //!
-//! Ends are told as with TCP. A process that closes a connection tells the other end, and so does a
-//! host that receives something on a connection that it doesn't know. A host without power and a
-//! cut cable tell nothing: only silence shows that.
+//! Ends are notified as with TCP. A process that closes a connection notifies the other end, and so
+//! does a host that receives data on a connection that it doesn't know. A host without power and a
+//! cut cable send nothing: only silence shows these.
 
 use synod_protocol::NodeId;
 
@@ -17,14 +17,14 @@ use crate::world::{Event, World};
 const KEEP_ALIVE_US: Us = 3_000_000;
 
 impl<T: Teller> World<T> {
-    /// Draws how long a message takes from one place to the other.
+    /// Draws the one-way delay of a message between two nodes.
     pub(crate) fn way_us(&mut self, from: usize, to: usize) -> Us {
         let way = self.plan.hosts.way(from, to);
         self.random.network.between(way.least_us, way.most_us)
     }
 
-    /// `place` asks a peer whether it still runs. The peer answers as soon as its process runs. The
-    /// outcome of both ways is worked out here.
+    /// The node at `index` pings a peer, which answers as soon as its process runs. The outcome of
+    /// both directions is worked out here.
     pub(crate) fn ask_whether_there(&mut self, place: usize, peer: usize) {
         let Some(End { connection, .. }) = self.network.end(place, peer) else { return };
         for (from, to) in [(place, peer), (peer, place)] {
@@ -55,7 +55,7 @@ impl<T: Teller> World<T> {
         }
     }
 
-    /// One end closes a connection. The other end is told after everything that was sent.
+    /// One end closes a connection. The other end is notified after everything that was sent.
     pub(crate) fn close(&mut self, place: usize, peer: usize, connection: u64) {
         let was_open = self.network.has(place, peer, connection);
         self.network.disconnect(place, connection);
@@ -71,7 +71,7 @@ impl<T: Teller> World<T> {
         self.after(at - self.now, end);
     }
 
-    /// One end is told that its connection is gone.
+    /// One end is notified that its connection is gone.
     pub(crate) fn on_down(&mut self, place: usize, peer: usize, connection: u64) {
         if let Some(Socket { id, .. }) = self.network.disconnect(place, connection) {
             self.put_in(place, Input::Ended { peer: self.nodes[peer].id, connection: id });
@@ -103,7 +103,8 @@ impl<T: Teller> World<T> {
     }
 
     /// A process has ended, and its ends of all connections with it. If its host lost power, the
-    /// other ends aren't told. Those that have no pulse learn it from the kernel's keep-alive.
+    /// other ends aren't notified. Those that send no keepalives learn it from the kernel's TCP
+    /// keepalive.
     pub(crate) fn drop_connections(&mut self, place: usize, power: bool) {
         for Socket { peer, connection, .. } in self.network.sockets[place].clone() {
             if !power {
@@ -117,8 +118,8 @@ impl<T: Teller> World<T> {
         }
     }
 
-    /// The kernel ends a dead connection, unless a pulse is to notice it. A peer loses its pulse
-    /// when it is removed, so this is looked at again and again.
+    /// The kernel ends a dead connection, unless the process's own keepalives will notice it. Those
+    /// stop when the peer is removed, so this check is repeated.
     pub(crate) fn keep_alive(&mut self, place: usize, peer: usize, connection: u64) {
         let Some(own) = self.network.socket(place, connection).and(self.nodes[place].network()) else {
             return;

@@ -1,5 +1,5 @@
-//! One turn of a process: it handles everything that has arrived, and then what is still due. A
-//! server is the [`Process`] that ships; this is the host's loop around it.
+//! One event-loop step: a process handles everything that has arrived, and then what is still due.
+//! A server is the [`Process`] that ships; this is the host's loop around it.
 //!
 //! How much has arrived depends on what kept the process busy: its disk, a pause, or other
 //! processes on its host.
@@ -34,7 +34,7 @@ impl<T: Teller> World<T> {
         }
     }
 
-    /// Makes a process look at its inbox as soon as it can.
+    /// Schedules a process's next event-loop step as early as possible.
     pub(crate) fn wake_when_ready(&mut self, place: usize) {
         let node = &self.nodes[place];
         if node.wake_at.is_some() {
@@ -174,7 +174,7 @@ impl<T: Teller> World<T> {
     }
 
     /// A role without records releases what it sends after each event. So the ledger sees messages
-    /// and events in the order in which they happen. `look` checks the role before each release.
+    /// and events in the order in which they happen. `inspect` checks the role before each release.
     pub(crate) fn step_in_parts<R: Driven<Record = Never>>(
         &mut self,
         place: usize,
@@ -211,7 +211,7 @@ impl<T: Teller> World<T> {
         self.ledger.on_leads(ballot, rosters, &mut self.coverage)
     }
 
-    /// Wakes a server, and tells and counts what was due.
+    /// Wakes a server, and records and counts the timers that were due.
     fn wake<R: Role, D>(
         &mut self,
         place: usize,
@@ -237,7 +237,7 @@ impl<T: Teller> World<T> {
         }
     }
 
-    /// Carries out what a server wants: orders, messages, or the end of the process.
+    /// Carries out a server's output: host commands, messages, or the end of the process.
     fn carry_out<R: Role>(
         &mut self,
         place: usize,

@@ -1,4 +1,4 @@
-//! Runs seeds without end, and looks longest where something rare has happened.
+//! Runs seeds without end, and searches longest where something rare has happened.
 //!
 //! Half of the runs are new seeds. The others vary a run that was remarkable: with the same cluster
 //! and the same faults, but other choices of network, disks and callers. What is remarkable is
@@ -65,7 +65,7 @@ impl Search {
     }
 }
 
-/// Runs until a promise is broken, and returns that run. Keeps remarkable seeds in `file`, and
+/// Runs until an invariant is violated, and returns that run. Keeps remarkable seeds in `file`, and
 /// begins with those that are there.
 ///
 /// # Errors

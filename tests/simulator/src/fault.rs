@@ -115,7 +115,7 @@ pub enum Fault {
     FullDisk {
         /// The process whose disk it is.
         node: NodeId,
-        /// Time until there is room again.
+        /// Time until there is free space again.
         us: Us,
     },
     /// A disk is slow.
@@ -149,7 +149,7 @@ pub enum Fault {
         /// The acceptor.
         acceptor: AcceptorId,
     },
-    /// The operator changes the members.
+    /// The operator reconfigures the cluster.
     ChangeMembers {
         /// Which of the possible changes: this number, modulo how many there are.
         choice: u64,
@@ -161,16 +161,17 @@ pub enum Fault {
         /// Time until it is started with the new disk.
         down_us: Us,
     },
-    /// After this many more chunks of snapshots, the giver or the receiver of the last one crashes.
+    /// After this many more chunks of snapshots, the sender or the receiver of the last one
+    /// crashes.
     CutShort {
-        /// Whether the giver crashes.
+        /// Whether the sender crashes.
         is_giver: bool,
         /// Chunks until then.
         chunks: u64,
         /// Time until it starts again.
         down_us: Us,
     },
-    /// All servers are stopped, and start again. Only the cluster file tells of other addresses.
+    /// All servers are stopped, and start again. Only the cluster file has their new addresses.
     RestartAll {
         /// Where they start.
         addresses: Addresses,
@@ -189,7 +190,7 @@ pub enum Fault {
         /// Time between the two.
         us: Us,
     },
-    /// Another process calls everybody in a proposer's name.
+    /// Another process dials every server with a proposer's id.
     Namesake {
         /// The proposer.
         node: NodeId,

@@ -1,5 +1,6 @@
-//! Carries out the orders of servers: calls find whoever listens at an address, and greetings go
-//! there and back. A client's hello goes through the same door, and needs no address.
+//! Carries out the host commands of servers: a dial reaches the process that listens at an address,
+//! and greetings go there and back. A client's hello passes the same admission, and needs no
+//! address.
 
 use synod_process::{ConnectionId, HostCommand};
 use synod_protocol::NodeId;
@@ -18,7 +19,7 @@ use crate::world::{Event, World};
 const UNANSWERED_US: Us = 1_000_000;
 
 impl<T: Teller> World<T> {
-    /// Carries out an order at `at`, which may be in the future.
+    /// Carries out a host command at `at`, which may be in the future.
     pub(crate) fn obey(&mut self, place: usize, order: HostCommand, at: Us) -> Check {
         let own = self.nodes[place].id;
         match order {

@@ -1,8 +1,9 @@
-//! Learners' pasts on their disks (I22), and an archive that follows them (I23).
+//! Learners' MVCC histories on their disks (I22), and an archive that follows them (I23).
 //!
 //! Pages are written now and then, and synced before each checkpoint, as in the daemon. Writes
-//! fail, and every restart loses the power. The archiver is often away, and turns to any learner;
-//! it reads there directly, not through the network. All of this has its own stream of choices.
+//! fail, and every restart loses the power. The archiver is often away, and connects to any
+//! learner; it reads there directly, not through the network. All of this has its own stream of
+//! choices.
 
 mod disk;
 
@@ -26,11 +27,11 @@ use disk::Numbered;
 /// Restores of one stretch of the archive.
 const RESTORES: u64 = 3;
 
-/// One learner's past.
+/// One learner's history store.
 struct Kept {
     disk: Numbered,
     files: Option<Arc<HistoryFiles<Numbered>>>,
-    /// It has applied every slot from here on itself, and nothing excuses their loss.
+    /// The learner has applied every slot from here on itself, so its history must contain them.
     owed: EntryOffset,
 }
 
@@ -40,7 +41,7 @@ impl Drop for Kept {
     }
 }
 
-/// The pasts of all learners, by their places, and the archive.
+/// The histories of all learners, by node index, and the archive.
 pub(crate) struct Pasts {
     random: Random,
     kept: BTreeMap<usize, Kept>,
@@ -74,7 +75,7 @@ impl Pasts {
         self.kept.remove(&place);
     }
 
-    /// A learner has a peer's state, and may have applied slots since.
+    /// A learner has installed a peer's snapshot, and may have applied slots since.
     pub(crate) fn on_installed(&mut self, place: usize, applied: Slot) {
         self.kept.entry(place).and_modify(|kept| kept.owed = (applied.next(), 0));
     }
@@ -85,7 +86,7 @@ fn broken(error: std::io::Error) -> Violation {
 }
 
 impl<T: Teller> World<T> {
-    /// Gives a learner that starts its past, and checks all of it.
+    /// Opens the history of a learner that starts, and checks all of it.
     pub(crate) fn open_history(&mut self, place: usize, learner: &mut dyn StoredLearner) -> Check {
         let (archived, present) = (self.pasts.archived(), (learner.applied().next(), 0));
         let Pasts { random, kept, has_archive, .. } = &mut self.pasts;
@@ -97,14 +98,14 @@ impl<T: Teller> World<T> {
         let (files, bookmark) =
             HistoryFiles::open(kept.disk, (learner.applied(), learner.chain()), most_bytes, || {})
                 .map_err(broken)?;
-        // In later lives, the learner must remember the archive by itself.
+        // In later incarnations, the learner must remember the archive by itself.
         if *has_archive && kept.files.is_none() {
             files.hold(1, archived.0);
             files.write(0).map_err(broken)?;
         }
         learner.write_history_on(kept.files.insert(Arc::new(files)).clone(), bookmark);
         kept.owed = kept.owed.min(present);
-        // No run fills a large budget. Of a small one, only what the archive lacks is owed.
+        // No run fills a large budget. Of a small one, only what the archive lacks must be kept.
         let owed = match (most_bytes > 1 << 24, *has_archive) {
             (true, _) => kept.owed,
             (false, true) => kept.owed.max(archived).min(present),
@@ -119,7 +120,7 @@ impl<T: Teller> World<T> {
         self.ledger.is_page(&page)
     }
 
-    /// What other threads and the archiver do after a learner's turn.
+    /// What other threads and the archiver do after a learner's event-loop step.
     pub(crate) fn write_history(
         &mut self,
         place: usize,
@@ -148,7 +149,7 @@ impl<T: Teller> World<T> {
                 self.ledger.is_page(&page)?;
                 pasts.pages.push(page);
             }
-            // Keys that wait for their sweep aren't in the past yet.
+            // Keys under a range tombstone aren't in the history until they are collected.
             Err(HistoryReadError::Failed) if !learner.is_swept() => {}
             Err(why) => {
                 check(why == HistoryReadError::Forgotten && archived < *owed, "I23", || {

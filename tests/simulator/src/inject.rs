@@ -166,7 +166,7 @@ impl<T: Teller> World<T> {
         }
     }
 
-    /// Leaves room for a little more, and then none.
+    /// Leaves a little free space on a node's disk, and then none.
     fn fill_disk(&mut self, node: NodeId, us: Us) {
         let place = self.place(node);
         let spare = self.random.disks.magnitude(1, 20_000);

@@ -2,7 +2,7 @@
 //! on a thread of its own.
 //!
 //! The learner and its engine are those that ship. The thread's work is done in the engine's steps,
-//! with virtual time in between. The learner is told the outcome after a batch, as in the daemon. A
+//! with virtual time in between. The learner gets the outcome after a batch, as in the daemon. A
 //! crash may end both between any two steps. The ledger checks every state that is recovered or
 //! installed (I10), and that everything called synced would survive a crash (S11), of a disk in
 //! memory also a power loss.
@@ -38,11 +38,11 @@ const AUDIT_EVERY: u64 = 4;
 pub(crate) struct Learner {
     pub(crate) stored: Box<dyn StoredLearner>,
     thread: Thread,
-    /// The applied slot, when the state was last looked at.
+    /// The applied slot, when the state was last inspected.
     applied: Slot,
     /// Number of installed states that were compared.
     compared_installs: u64,
-    /// Whether it had keys to sweep, when the state was last looked at.
+    /// Whether tombstones awaited collection when the state was last inspected.
     sweeps: bool,
 }
 
@@ -51,13 +51,13 @@ enum Thread {
     Idle,
     /// It has a checkpoint, and may not have begun.
     Writing,
-    /// A checkpoint has ended, and the learner isn't told yet: its slot, or `None` if the disk had
-    /// no room.
+    /// A checkpoint has ended, and the learner doesn't know yet: its slot, or `None` if the disk
+    /// was full.
     Done(Option<Slot>),
 }
 
 impl Learner {
-    /// Tells the learner the outcome of a checkpoint, and begins another if one is due, as the
+    /// Passes the outcome of a checkpoint to the learner, and begins another if one is due, as the
     /// daemon does after each batch. True if one was begun.
     fn after_batch(&mut self, makes_checkpoints: bool) -> Result<bool, String> {
         if let Thread::Done(synced) = self.thread {

@@ -76,7 +76,7 @@ pub(crate) struct Ledger {
     renewed: HashMap<SessionId, Slot>,
     /// Each key's records over time.
     records: Records,
-    /// The highest revision that any client was told of.
+    /// The highest revision in any reply to a client.
     told: Revision,
     /// The revisions at which clients have compacted.
     compactions: BTreeSet<Revision>,
@@ -189,7 +189,7 @@ impl Ledger {
         self.other.extend(lost.map(|lost| (id, lost)));
     }
 
-    /// An acceptor's two disks change places.
+    /// An acceptor's two disks are swapped.
     pub(crate) fn on_disk_swapped(&mut self, id: AcceptorId) {
         let (out, back) = (self.durable.remove(&id), self.other.remove(&id));
         self.durable.extend(back.map(|back| (id, back)));

@@ -36,7 +36,8 @@ struct Flags {
     /// Number of threads [default: one per core]
     #[arg(long)]
     threads: Option<usize>,
-    /// Run until a promise is broken, and vary seeds that reached rare states: this file keeps them
+    /// Run until an invariant is violated, and vary seeds that reached rare states: this file keeps
+    /// them
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "from"])]
     endless: Option<PathBuf>,
     /// With --seed: print what happens, message by message

@@ -1,9 +1,9 @@
 //! The connections between processes, as each end sees them, and the partitions that stop messages.
 //!
-//! As with TCP, an end keeps its connection until it is told that it is gone, or gives it up. So an
-//! end may long believe in a connection that the other end has lost. A cut pair loses messages
-//! silently, like a cable that was pulled. Processes are named by their place. The world decides
-//! when a message arrives.
+//! As with TCP, an end keeps its connection until it is notified that it is gone, or gives it up.
+//! So an end may long believe in a connection that the other end has lost. A cut pair loses
+//! messages silently, like a cable that was pulled. Processes are named by their node index. The
+//! world decides when a message arrives.
 
 use synod_process::ConnectionId;
 use synod_protocol::NodeId;
@@ -17,7 +17,7 @@ pub(crate) struct Socket {
     pub(crate) connection: u64,
     /// Its name in this end's process.
     pub(crate) id: ConnectionId,
-    /// The place of the other end.
+    /// The node index of the other end.
     pub(crate) peer: usize,
     /// When this end's reply to the greeting arrives.
     pub(crate) greeted_at: Us,
@@ -36,7 +36,7 @@ pub(crate) struct End {
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
     count: usize,
-    /// The sockets of each place.
+    /// The sockets of each node.
     pub(crate) sockets: Vec<Vec<Socket>>,
     /// Connections made so far.
     connections: u64,
@@ -60,12 +60,12 @@ impl Network {
         from * self.count + to
     }
 
-    /// The connection that `place` has with the process at `other`.
+    /// The connection that the node at `index` has with the node at `other`.
     pub(crate) fn end(&self, place: usize, other: usize) -> Option<End> {
         self.ends[self.pair(place, other)]
     }
 
-    /// Whether `place` still has this connection.
+    /// Whether the node at `index` still has this connection.
     pub(crate) fn has(&self, place: usize, other: usize, connection: u64) -> bool {
         self.end(place, other).is_some_and(|end| end.connection == connection)
     }
@@ -76,23 +76,24 @@ impl Network {
         self.connections
     }
 
-    /// The socket that `place` has of this connection.
+    /// The socket that the node at `index` has of this connection.
     pub(crate) fn socket(&self, place: usize, connection: u64) -> Option<Socket> {
         self.sockets[place].iter().find(|socket| socket.connection == connection).copied()
     }
 
-    /// The socket that the process at `place` calls so.
+    /// The socket to which the node at `index` has given this id.
     pub(crate) fn named(&mut self, place: usize, id: ConnectionId) -> Option<&mut Socket> {
         self.sockets[place].iter_mut().rfind(|socket| socket.id == id)
     }
 
-    /// Opens a connection at `place`. Messages that keep the order arrive after `greeted_at`.
+    /// Opens a connection at the node at `index`. Messages that keep the order arrive after
+    /// `greeted_at`.
     pub(crate) fn connect(&mut self, place: usize, other: usize, end: End, greeted_at: Us) {
         let pair = self.pair(place, other);
         (self.arrival[pair], self.ends[pair]) = (greeted_at, Some(end));
     }
 
-    /// Removes the socket that `place` has of this connection. Returns it.
+    /// Removes the socket that the node at `index` has of this connection. Returns it.
     pub(crate) fn disconnect(&mut self, place: usize, connection: u64) -> Option<Socket> {
         let at = self.sockets[place].iter().rposition(|socket| socket.connection == connection)?;
         let socket = self.sockets[place].remove(at);

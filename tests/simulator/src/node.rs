@@ -42,7 +42,7 @@ pub(crate) enum Input {
     Called { connection: ConnectionId, greeting: Box<Greeting> },
     /// The reply to a call.
     Replied { peer: NodeId, connection: ConnectionId, greeting: Box<Greeting> },
-    /// A peer has answered that it still runs.
+    /// A peer has answered a ping.
     Answered { peer: NodeId, connection: ConnectionId },
     /// A connection has ended, or wasn't made.
     Ended { peer: NodeId, connection: ConnectionId },
@@ -50,7 +50,7 @@ pub(crate) enum Input {
     Up { peer: NodeId },
     /// A client's timer fires.
     Timer(Timer),
-    /// A client is told newer members.
+    /// A client gets a newer roster.
     Members(Rosters),
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Running {
 
 /// A process, running or not, and its machine.
 pub(crate) struct Node {
-    /// Its id. A client that takes over the seat of another has an id of its own.
+    /// Its id. A client that replaces another at the same node index has an id of its own.
     pub(crate) id: NodeId,
     /// The process; absent while it is down.
     pub(crate) process: Option<Running>,
@@ -107,10 +107,10 @@ pub(crate) struct Node {
     pub(crate) gone: bool,
     /// Whether an acceptor has ended itself because it is no member any more.
     pub(crate) is_out: bool,
-    /// Number of its starts.
+    /// Its incarnation: the number of its starts.
     pub(crate) life: u64,
     pub(crate) inbox: Vec<Input>,
-    /// When it will next look at its inbox.
+    /// When its next event-loop step begins.
     pub(crate) wake_at: Option<Us>,
     /// Until when its disk keeps it busy.
     pub(crate) busy_until: Us,

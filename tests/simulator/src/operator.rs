@@ -1,5 +1,5 @@
-//! The operator: changes members while everything goes wrong, in the same steps as the admin
-//! command.
+//! The operator: reconfigures the cluster while everything goes wrong, in the same steps as the
+//! admin command.
 //!
 //! One member joins, one leaves, or both: a lost disk is an acceptor that leaves and joins under
 //! one name. The operator's messages may be lost or late like any others, so it asks until the
@@ -23,12 +23,12 @@ use crate::story::Teller;
 use crate::surroundings::address_of;
 use crate::world::{Event, World};
 
-/// Microseconds between two questions of the operator.
+/// Microseconds between two requests of the operator.
 const ASKS_US: Us = 100_000;
-/// How many of the operator's questions, and of the answers, are lost: per thousand.
+/// How many of the operator's requests, and of the replies, are lost: per thousand.
 const LOST: u64 = 100;
 
-/// What the operator wants to be different.
+/// The reconfiguration that the operator wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Edit {
     joins: Option<NodeId>,
@@ -155,7 +155,7 @@ impl<T: Teller> World<T> {
         self.start_later(place, 1_000, 100_000);
     }
 
-    /// Begins one of the changes that are possible now.
+    /// Begins one of the reconfigurations that are possible now.
     pub(crate) fn change_members(&mut self, choice: u64) {
         let now = self.ledger.newest().now.clone();
         let places = 0..self.nodes.len();
@@ -191,7 +191,7 @@ impl<T: Teller> World<T> {
         self.begin_edit(edit, 0);
     }
 
-    /// Observers and learners change places, unless learners' disks are lost too.
+    /// Observers and learners swap roles, unless learners' disks are lost too.
     fn learner_edits(&self, now: &Roster) -> Vec<Edit> {
         if !self.plan.stores.lossy.is_empty() {
             return Vec::new();
@@ -230,7 +230,7 @@ impl<T: Teller> World<T> {
         self.after(down_us + ASKS_US, Event::Operate);
     }
 
-    /// The members after the change.
+    /// The next roster, which results from this edit.
     fn heir(&self, now: &Roster, edit: &Edit, disk: DiskId) -> Option<Roster> {
         let mut heir = Roster { number: now.number + 1, ..now.clone() };
         heir.addresses.extend(self.moving.clone());
@@ -254,7 +254,7 @@ impl<T: Teller> World<T> {
         Some(heir).filter(|heir| heir.validation_error().is_none())
     }
 
-    /// Goes on with the change under way, until it is done.
+    /// Goes on with the reconfiguration under way, until it is done.
     pub(crate) fn operate(&mut self) {
         let Some(edit) = self.edit else { return };
         self.after(ASKS_US, Event::Operate);

@@ -1,9 +1,9 @@
 //! What a seed means: the cluster, its settings, the network and the faults of one run. All of it
 //! is drawn before the run begins.
 //!
-//! Swarm testing (Groce et al., 2012): every seed switches each kind of trouble on or off, and
-//! draws how bad it is. So some runs have a single kind of trouble, and some have all kinds. A plan
-//! is plain data: the shrinker removes faults and clients from it, and runs it again.
+//! Swarm testing (Groce et al., 2012): every seed switches each kind of fault on or off, and draws
+//! how bad it is. So some runs have a single kind of fault, and some have all kinds. A plan is
+//! plain data: the shrinker removes faults and clients from it, and runs it again.
 
 mod cluster;
 mod fair_scheduling;
@@ -55,7 +55,8 @@ pub(crate) mod stream {
 /// Seeds with the same remainder have the same plan.
 pub(crate) const SEEDS: u64 = 1 << 40;
 
-/// A client's id modulo this is its seat. When a client has crashed, another takes its seat.
+/// A client's id modulo this is its position among the clients. When a client has crashed, another
+/// takes its position.
 pub(crate) const SEATS: u64 = 64;
 
 /// A session outlasts the time to notice a silent connection, and one or two renewals.
@@ -110,7 +111,7 @@ pub struct Workload {
 pub struct Disks {
     /// Microseconds that a sync takes.
     pub sync_us: Us,
-    /// After one in this many releases, the world checks that everything told would survive a power
+    /// After one in this many releases, the world checks that everything sent would survive a power
     /// loss.
     pub audit_every: u64,
     /// Size in bytes of small disks. The log between two usual checkpoints may be larger.
@@ -179,8 +180,8 @@ impl Plan {
         let mut cluster = cluster::draw(random);
         let clients = random.magnitude(1, 8);
         if random.happens(200) {
-            // A client that crashes leaves a session behind. It must expire before there is room
-            // for the next.
+            // A client that crashes leaves a session behind. It must expire before the next one can
+            // be opened.
             cluster.limits.sessions = clients + random.between(1, 3);
             cluster.tuning.session_ttl_ms = random.between(SHORTEST_SESSION_MS, 2_000);
         }
@@ -251,7 +252,7 @@ impl Plan {
         self.cluster.nodes().map(|(node, _)| node)
     }
 
-    /// All processes. Clients have the first id of their seat.
+    /// All processes. Clients have the first id of their position.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         let observers = self.cluster.observers.keys().copied().map(NodeId::from);
         self.servers().chain(observers).chain((1..=self.clients).map(|seat| NodeId::Client(ClientId(seat))))

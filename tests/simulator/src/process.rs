@@ -171,8 +171,8 @@ impl<T: Teller> World<T> {
             self.see(Happening::InterruptedRecovery);
             self.lose_power(place);
         } else {
-            // A small disk keeps room for one restart: a reserve as large as a segment. If the next
-            // one comes before learners' next checkpoint, the operator must make room.
+            // A small disk keeps space for one restart: a reserve as large as a segment. If the
+            // next one comes before learners' next checkpoint, the operator must free some space.
             let largest = |name| {
                 let sizes = disk.sizes().into_iter().filter(|(other, _)| other.starts_with(name));
                 sizes.map(|(_, size)| size).max()
@@ -245,7 +245,7 @@ impl<T: Teller> World<T> {
         self.see(Happening::PowerLoss);
     }
 
-    /// Now and then, checks that everything told would be there if the power went off now (I4,
+    /// Now and then, checks that everything sent would be there if the power went off now (I4,
     /// without a crash), and sometimes that reading the journal twice gives the same result (I16).
     pub(crate) fn audit(&mut self, place: usize, id: AcceptorId) -> Check {
         let every = self.plan.disks.audit_every;

@@ -20,7 +20,7 @@ impl Random {
         self.0.bits()
     }
 
-    /// A number from `least` to `most`, both included; `least` if `most` isn't above it.
+    /// A number from `min` to `max`, both included; `min` if `max` isn't above it.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         if most <= least { least } else { least + self.0.below(most - least + 1) }
     }
@@ -35,7 +35,7 @@ impl Random {
         per_mille > 0 && self.0.below(1000) < per_mille
     }
 
-    /// A number from `least` to `most`, drawn evenly over orders of magnitude: small numbers are
+    /// A number from `min` to `max`, drawn evenly over orders of magnitude: small numbers are
     /// likelier.
     pub(crate) fn magnitude(&mut self, least: u64, most: u64) -> u64 {
         let (least, most) = (least.max(1), most.max(1));

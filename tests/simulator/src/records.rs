@@ -22,7 +22,7 @@ use leases::Leases;
 pub(crate) struct Records {
     /// All changes in order, each with its slot.
     changes: Vec<(Slot, WatchEvent)>,
-    /// For each key: the places of its changes in `changes`.
+    /// For each key: the indexes of its changes in `changes`.
     keys: BTreeMap<Bytes, Vec<usize>>,
     /// What the steps of each transaction came to, and the revision after it.
     done: HashMap<(SessionId, u64), (Revision, Vec<StepResult>)>,
@@ -43,8 +43,8 @@ impl Records {
         upto.checked_sub(1).map_or(Revision::ZERO, |last| self.changes[last].1.revision)
     }
 
-    /// What a key's last change has left, among those that `counts` tells. All that count come
-    /// before the others.
+    /// The record that a key's last change has left, among the changes that satisfy `counts`. These
+    /// come before all others.
     fn last(&self, key: &[u8], counts: impl Fn(&(Slot, WatchEvent)) -> bool) -> Option<&Record> {
         let places = self.keys.get(key)?;
         let count = places.partition_point(|place| counts(&self.changes[*place]));
@@ -65,7 +65,7 @@ impl Records {
         self.keys.keys().filter(|key| keys.contains(key)).filter_map(found).collect()
     }
 
-    /// The changes of some keys between two places.
+    /// The changes of some keys between two watch cursors.
     pub(crate) fn between(
         &self,
         keys: &KeyRange,

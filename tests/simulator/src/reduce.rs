@@ -1,5 +1,5 @@
 //! Reduces a failure: repeats its plan with fewer faults, fewer clients and a fair network, as long
-//! as the same promise is broken.
+//! as the same invariant is violated.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::plan::{Plan, Weather};
 use crate::trial;
 use crate::violation::Violation;
 
-/// Most runs for one reduction.
+/// Maximum number of runs for one reduction.
 const MAX_RUNS: usize = 400;
 
 /// What is left out of a plan. Prints as the flags with which `synod-sim` repeats it.

@@ -4,8 +4,8 @@
 //! remembers what it said but the other disks. So all servers crash, and only then, and only while
 //! all other members know that the disk had come further, the copy is put in. From then on, the
 //! disk must not be counted, and the acceptor must end itself once a leader reaches it. The copy
-//! must know the members in force: otherwise, it and a removed acceptor that was never told could
-//! be a quorum of the members before.
+//! must know the members in force: otherwise, it and a removed acceptor that never learned of its
+//! removal could be a quorum of the members before.
 
 use synod_acceptor::Durable;
 use synod_journal::memory::MemoryDisk;
@@ -17,9 +17,9 @@ use crate::plan::Us;
 use crate::story::Teller;
 use crate::world::{Event, World};
 
-/// Records that the disk may get before it tells its position: they could hide what it has lost.
+/// Records that the disk may get before it reports its position: they could hide what it has lost.
 const FRESH: u64 = 20;
-/// Time between two looks at whether the copy is old enough.
+/// Time between two checks whether the copy is old enough.
 const POLL_INTERVAL_US: Us = 50_000;
 /// Longest time until a server starts again.
 const MAX_DOWN_US: Us = 300_000;

@@ -1,11 +1,11 @@
-//! The places of all processes: acceptors, proposers, learners, observers, the latecomer, then
-//! clients. The last place is the probe's.
+//! The node index of each process: acceptors, proposers, learners, observers, the latecomer, then
+//! clients. The last index is the probe's.
 
 use synod_protocol::{ClientId, NodeId};
 
 use crate::plan::{Plan, SEATS};
 
-/// The places of a plan's processes.
+/// The node indexes of a plan's processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seating {
     acceptors: usize,
@@ -35,7 +35,7 @@ impl Seating {
         }
     }
 
-    /// Number of places.
+    /// Number of nodes.
     pub(crate) fn count(&self) -> usize {
         self.acceptors + self.proposers + self.learners + self.clients + 1
     }
@@ -46,5 +46,5 @@ impl Seating {
     }
 }
 
-/// The client that asks processes for their status. It has no place, and reaches everybody.
+/// The client that asks processes for their status. It has no node index, and reaches everybody.
 pub(crate) const OPERATOR: ClientId = ClientId(0);

@@ -1,5 +1,5 @@
-//! Checks that each step of the protocol has its reason: who leads has heard a quorum promise, who
-//! calls a slot chosen has heard a quorum vote, and so on.
+//! Checks that each step of the protocol has its reason: a leader has a quorum of promises, a slot
+//! that is called chosen has a quorum of votes, and so on.
 //!
 //! The ledger waits for harm, and a step without its reason does harm only if several faults follow
 //! at the right moments. Here it is a violation at once. Like the ledger, this counts by itself.
@@ -18,19 +18,20 @@ use crate::ledger::{Ledger, is_quorum};
 use crate::node::Node;
 use crate::violation::{Check, check};
 
-/// What the proposer of one ballot has heard and said.
+/// What the proposer of one ballot has received and sent.
 #[derive(Default)]
 struct Lead {
-    /// The start of the proposer that has prepared it.
+    /// The incarnation of the proposer that has prepared the ballot.
     life: u64,
-    /// Whose promises are complete, and the newest members that any promise has told.
+    /// The acceptors whose promises are complete, and the newest rosters in any promise.
     promised: BTreeSet<Voter>,
     told: Option<Rosters>,
-    /// In which members it counts, once it leads.
+    /// The rosters in which it counts votes, once it leads.
     rosters: Option<Rosters>,
-    /// Who has told that it votes for the heir of the roster with this number.
+    /// The acceptors that have reported a vote for the successor of the roster with this number.
     for_heir: BTreeSet<(u64, Voter)>,
-    /// The last slot that it has proposed or called chosen; the same when the heir began to count.
+    /// The last slot that it has proposed or called chosen; the same when the next roster began to
+    /// count.
     opened: Slot,
     mark: Slot,
     /// Proposed slots that lack a quorum, each with the votes that it has heard.
@@ -39,17 +40,19 @@ struct Lead {
     unasked: BTreeMap<AcceptorId, (Slot, u64)>,
 }
 
-/// What all processes have heard and said.
+/// What all processes have received and sent.
 pub(crate) struct Steps {
     leads: BTreeMap<Ballot, Lead>,
     /// The newest members in force.
     in_force: Arc<Roster>,
-    /// The most that each disk has told to hold, and each learner to have synced.
+    /// The highest held prefix that each disk has reported, and the highest synced slot of each
+    /// learner.
     held: BTreeMap<Voter, Slot>,
     synced: BTreeMap<LearnerId, Slot>,
     /// The highest floor that each acceptor has heard in a ballot that it could accept.
     floors: BTreeMap<AcceptorId, Slot>,
-    /// For each round of reads: the start of its learner, and the members that this one knew.
+    /// For each round of quorum reads: its learner's incarnation, and the rosters that the learner
+    /// knew.
     rounds: HashMap<(NodeId, u64), (u64, RosterVersion)>,
 }
 
@@ -180,7 +183,8 @@ impl Steps {
         }
     }
 
-    /// M3, M9: an heir is voted on only when it has all that was chosen without it.
+    /// M3, M9: the next roster is voted on only when its members have all that was chosen without
+    /// them.
     fn may_ask_for(&self, rosters: &Rosters) -> Check {
         let Some((ballot, heir)) = &rosters.heir else { return Ok(()) };
         let mark = self.leads[ballot].mark;
@@ -199,7 +203,8 @@ impl Steps {
 }
 
 impl Lead {
-    /// S4, M5 to M7: it counts in the newest members that were told, and their quorums promised.
+    /// S4, M5 to M7: a leader counts in the newest rosters that were reported, and their quorums
+    /// have promised.
     fn may_begin(&self, ballot: Ballot, rosters: &Rosters) -> Check {
         let has_promised = |roster: &Arc<Roster>| {
             members(roster, |voter| self.promised.contains(&voter)) >= roster.quorums.phase1()

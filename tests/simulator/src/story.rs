@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::node::Input;
 use crate::plan::Us;
 
-/// Is told everything that happens.
+/// Observes everything that happens in a run.
 pub(crate) trait Teller {
     /// A process handles an event from its inbox.
     fn input(&mut self, now: Us, to: NodeId, input: &Input);
@@ -27,7 +27,7 @@ pub(crate) trait Teller {
     fn ended(&mut self, now: Us, client: NodeId, key: &Bytes, ended: &CallResult);
 }
 
-/// Hashes everything that happens, and passes lines to `tell`. Without `tell`, does nothing: both
+/// Hashes everything that happens, and passes lines to `print`. Without `print`, does nothing: both
 /// take time.
 pub(crate) struct Story<F> {
     hash: Xxh3,
@@ -35,7 +35,7 @@ pub(crate) struct Story<F> {
 }
 
 impl<F: FnMut(String)> Story<F> {
-    /// A story that is told line by line, or not at all.
+    /// A story that is printed line by line, or not at all.
     pub(crate) fn new(tell: Option<F>) -> Story<F> {
         Story { hash: Xxh3::new(), tell }
     }

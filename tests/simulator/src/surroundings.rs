@@ -1,5 +1,5 @@
 //! Faults around the roles: new addresses, a restart of everybody, a certificate that doesn't work
-//! for a while, and a second process with a member's name.
+//! for a while, and a second process with a member's id.
 
 use synod_process::ConnectionId;
 use synod_protocol::transport::handshake::{Greeting, Hello, StopOrder};
@@ -53,8 +53,8 @@ impl<T: Teller> World<T> {
         (0..self.nodes.len()).for_each(|peer| self.reset(place, peer));
     }
 
-    /// A process at an unknown address says hello to every server in the name of a member,
-    /// and tells acceptors to stop. It knows all but the numbers of the member's calls.
+    /// A process at an unknown address says hello to every server with a member's id, and orders
+    /// acceptors to stop. It knows all but the numbers of the member's calls.
     pub(crate) fn call_as(&mut self, name: NodeId) {
         for place in 0..self.nodes.len() {
             let Some(network) = self.nodes[place].network() else { continue };

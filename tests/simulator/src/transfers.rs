@@ -18,7 +18,7 @@ pub(crate) struct Transfers {
     under_way: BTreeMap<NodeId, UnderWay>,
     /// Learners that crashed while they fetched.
     interrupted: BTreeSet<NodeId>,
-    /// Crashes to come: whether the giver crashes, after how many more chunks, and for how long.
+    /// Crashes to come: whether the sender crashes, after how many more chunks, and for how long.
     to_crash: Vec<(bool, u64, Us)>,
 }
 
@@ -30,8 +30,8 @@ pub(crate) struct InjectedError {
 }
 
 impl Transfers {
-    /// A learner asks for a part. True if it asks another learner than before, and keeps the parts
-    /// that it has (`resumes`).
+    /// A learner asks for a chunk. True if it asks another learner than before, and keeps the
+    /// chunks that it has (`resumes`).
     pub(crate) fn asked(&mut self, receiver: NodeId, giver: NodeId, resumes: bool) -> bool {
         let first = UnderWay { giver, giver_crashed: false };
         let under_way = self.under_way.entry(receiver).or_insert(first);
@@ -39,7 +39,7 @@ impl Transfers {
         changed && resumes
     }
 
-    /// Plans a crash of the giver or the receiver of a chunk, after `chunks` more chunks.
+    /// Plans a crash of the sender or the receiver of a chunk, after `chunks` more chunks.
     pub(crate) fn cut_short(&mut self, is_giver: bool, chunks: u64, down_us: Us) {
         self.to_crash.push((is_giver, chunks, down_us));
     }

@@ -16,12 +16,12 @@ use crate::story::{Story, Teller};
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 
-/// Least events in a run.
+/// Minimum number of events in a run.
 pub const MIN_EVENTS: u64 = 10_000;
 /// Restarts, catching up and healing after the faults must be done within this many times ten
 /// election timeouts.
 const SLACK: u64 = 40;
-/// Most rounds of healing for one slot.
+/// Maximum number of rounds of healing for one slot.
 const ROUNDS_OF_A_SLOT: u64 = 4;
 
 /// The result of a run.
@@ -35,13 +35,13 @@ pub struct Outcome {
     pub virtual_us: Us,
     /// Counters of what was seen.
     pub coverage: Coverage,
-    /// A hash of all that happened, if the story was told: equal in every run of the same plan.
+    /// A hash of all that happened, if the story was printed: equal in every run of the same plan.
     pub trace_hash: u64,
-    /// The first broken promise, if any.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
 }
 
-/// Runs a plan. Passes every line of its story to `tell`, if given.
+/// Runs a plan. Passes every line of its story to `print`, if given.
 pub fn run(plan: &Plan, tell: Option<&mut dyn FnMut(String)>) -> Outcome {
     silence_panics();
     let _caps = plan.caps.map(|small| small.in_thread());
@@ -153,15 +153,15 @@ fn end_faults<T: Teller>(world: &mut World<T>) -> Check {
     Ok(())
 }
 
-/// The processes that never come back: those of the plan, but acceptors whose disk is lost take the
-/// places of others.
+/// The processes that never come back: those of the plan, but acceptors whose disk is lost count in
+/// place of others.
 fn lost_for_good<T: Teller>(world: &World<T>) -> Vec<usize> {
     let is_acceptor = |place: &usize| matches!(world.nodes[*place].id, NodeId::Acceptor(_));
     let gone: Vec<usize> = (0..world.nodes.len())
         .filter(|place| is_acceptor(place) && world.is_member(world.nodes[*place].id))
         .filter(|place| world.nodes[*place].is_disk_lost())
         .collect();
-    // Whoever is needed for a change under way must come back.
+    // The processes that a reconfiguration under way needs must come back.
     let spare = if world.edit.is_some() { 0 } else { world.spare_disks() };
     let mut spare = spare.saturating_sub(gone.len());
     let mut dead = Vec::new();
@@ -218,7 +218,7 @@ fn go_round<T: Teller>(world: &mut World<T>) -> Check {
     check(answered, "I15", || "a client whose connection to the leader is silent calls in vain".to_string())
 }
 
-/// I20: in the end, every watcher has heard of every change.
+/// I20: in the end, every watcher has received every change.
 fn hear<T: Teller>(world: &mut World<T>) -> Check {
     let lacking = |world: &World<T>| {
         let lacks = |process: &Running| match process {
@@ -262,8 +262,8 @@ fn catch_up<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
     truncate(world)
 }
 
-/// I15: without faults and without calls, whoever leads goes on leading. Takes long, so
-/// only some runs do it, and none in which a lost disk isn't replaced yet.
+/// I15: without faults and without calls, the leader stays the same. Takes long, so only some runs
+/// do it, and none in which a lost disk isn't replaced yet.
 fn lead_on<T: Teller>(world: &mut World<T>) -> Check {
     if !world.plan.seed.is_multiple_of(4) || world.nodes.iter().any(|node| node.is_replaced) {
         return Ok(());

@@ -1,8 +1,8 @@
-//! A promise that a run has broken.
+//! The violation of an invariant in a run.
 
 use std::fmt;
 
-/// A promise that was broken.
+/// An invariant that was violated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The broken rule: an invariant such as `I1`, a safety rule such as `S7`, or `panic`.

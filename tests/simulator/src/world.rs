@@ -33,7 +33,7 @@ use crate::story::Teller;
 use crate::transfers::Transfers;
 use crate::violation::{Check, Violation, check};
 
-/// Most events that are planned at once (I14). Usual runs stay below 6,000.
+/// Maximum number of events that are planned at once (I14). Usual runs stay below 6,000.
 const MAX_PLANNED: usize = 100_000;
 
 /// Something that happens at its time.
@@ -44,7 +44,7 @@ pub(crate) enum Event {
     Arrive { from: NodeId, to: NodeId, message: Box<Message>, connection: u64, outlives: bool },
     /// A timer fires, unless it was set again or cancelled.
     Timer { place: usize, timer: Timer },
-    /// A process looks at its inbox.
+    /// A process runs an event-loop step.
     Wake { place: usize },
     /// A client's attempt to connect arrives, or is given up as lost.
     Dial { dialer: usize, life: u64, peer: usize, is_lost: bool },
@@ -52,13 +52,13 @@ pub(crate) enum Event {
     Call { place: usize, connection: u64, call: Box<(NodeId, String, Box<Greeting>)> },
     /// The reply to a call arrives.
     Reply { place: usize, peer: usize, connection: u64, greeting: Box<Greeting> },
-    /// One end of a connection is told that the connection is gone.
+    /// One end of a connection is notified that the connection is gone.
     Down { place: usize, peer: usize, connection: u64 },
     /// One end still has a connection whose other end lost power.
     KeepAlive { place: usize, peer: usize, connection: u64 },
-    /// A question whether a process still runs arrives after a delay.
+    /// A ping arrives after a delay.
     Question { place: usize, peer: usize, connection: u64 },
-    /// A peer has answered that it is there.
+    /// A peer has answered a ping.
     Answer { place: usize, connection: u64 },
     /// A process starts, unless it was started meanwhile.
     Start { place: usize, life: u64 },
@@ -66,9 +66,9 @@ pub(crate) enum Event {
     Fault(usize),
     /// A partition ends.
     Heal(Vec<(usize, usize)>),
-    /// A full disk has room again.
+    /// A full disk has free space again.
     Room { place: usize },
-    /// The operator goes on with its change of members.
+    /// The operator goes on with its reconfiguration.
     Operate,
     /// An acceptor's old disk is put in instead of its new one, or the other way round.
     SwapDisk { place: usize, number: u64, old: bool },
@@ -114,7 +114,7 @@ pub(crate) struct World<T> {
     pub(crate) file: Cluster,
     /// Former addresses at which calls get no answer at all.
     pub(crate) silent_addresses: BTreeSet<String>,
-    /// Connections of callers that only claim a member's name.
+    /// Connections of callers that only claim a member's id.
     pub(crate) namesakes: BTreeSet<ConnectionId>,
     /// Learners that the operator has removed at some time.
     pub(crate) removed_learners: BTreeSet<NodeId>,
@@ -129,9 +129,9 @@ pub(crate) struct World<T> {
     pub(crate) steps: Steps,
     /// Faults that wait for their moment.
     pub(crate) ambushes: Vec<Ambush>,
-    /// The change of members that the operator wants.
+    /// The reconfiguration that the operator wants.
     pub(crate) edit: Option<Edit>,
-    /// The member that this change moves, and its new address.
+    /// The member that this reconfiguration moves, and its new address.
     pub(crate) moving: Option<(NodeId, String)>,
     pub(crate) transfers: Transfers,
     pub(crate) pasts: Pasts,
@@ -218,7 +218,7 @@ impl<T: Teller> World<T> {
         world
     }
 
-    /// The place of a process.
+    /// The node index of a process.
     pub(crate) fn place(&self, node: NodeId) -> usize {
         self.seating.place(node)
     }
@@ -325,7 +325,7 @@ impl<T: Teller> World<T> {
         self.nodes[place].timers.insert(timer, (number, self.now + us));
     }
 
-    /// The id of the next client on a seat.
+    /// The id of the next client at this node index.
     pub(crate) fn next_client(&self, place: usize) -> NodeId {
         match self.nodes[place].id {
             NodeId::Client(ClientId(id)) => NodeId::Client(ClientId(id + SEATS)),

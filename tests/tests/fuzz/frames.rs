@@ -14,7 +14,7 @@ use crate::{RANDOM_INPUTS, within};
 
 /// Bytes of memory that decoding may take per byte of a frame. The worst is the length of an empty
 /// value in a list: 4 bytes in the frame, 32 in memory. A growing list exists twice for a moment,
-/// with room for as much again.
+/// with space for as much again.
 const MEMORY_PER_BYTE: usize = 24;
 /// Bytes of memory that decoding may take for any frame: space reserved for a list before its
 /// elements have come, and for a length that is trusted too early.

@@ -1,4 +1,4 @@
-//! What clients are told while one thing after another fails.
+//! The replies that clients get while one thing after another fails.
 //!
 //! Tests start in the order of their names, and here is the longest: others run beside it.
 

@@ -43,7 +43,7 @@ fn alone(daemons: &Daemons, line: &str, code: i32) -> String {
     ended(&command("synod").current_dir(&daemons.folder).args(line.split(' ')).output().unwrap(), code)
 }
 
-/// A new cluster takes the place of the old one.
+/// A new cluster replaces the old one.
 async fn replace(daemons: &mut Daemons) {
     daemons.kill_all();
     daemons.nodes().into_iter().for_each(|node| drop(fs::remove_dir_all(daemons.data_dir(node))));

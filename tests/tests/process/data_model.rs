@@ -67,7 +67,7 @@ async fn d14_a_range_is_read_as_it_was_at_one_moment() {
         }
     }
     writing.abort();
-    // Until somebody wants it forgotten.
+    // A compaction removes that revision.
     assert_eq!(read(Some(Revision(1))).await.0.len(), 1);
     reader.compact(Revision(2)).await.unwrap();
     let forgotten = reader.list(KeyRange::prefix("account/")).at(Revision(1)).next().await.unwrap_err();

@@ -104,7 +104,7 @@ async fn i12_damage_met_while_running_ends_a_learner_once() {
     wait_until_level(&daemons, LearnerId(2)).await;
 }
 
-/// The deleted values are more than is read for one part of a list, or for one chunk.
+/// The deleted values are more than is read for one page of a list, or for one chunk.
 #[tokio::test]
 async fn d14_lists_and_a_new_learner_get_past_deleted_keys() {
     let tuning =

@@ -163,7 +163,7 @@ async fn an_older_tls_and_recorded_bytes_are_refused() {
     let (told, again) = (stream.sock.received, stream.sock.replay(cluster));
     assert!(again < told, "recorded bytes are answered like the first time: {told} bytes");
 
-    // Without encryption they are answered, so this test can tell.
+    // Without encryption they are answered, so this test can detect an answer.
     let mut plain = Daemons::prepare("replay-plain", SIZES, "");
     plain.start(A1);
     plain.wait_for("a1 to answer", async |daemons| daemons.status(A1).await).await;
@@ -264,7 +264,7 @@ async fn certificates_and_their_authority_are_replaced_while_clients_go_on() {
     assert!(older.contains(end), "{both}");
     steady.go_on(&daemons, 20).await;
     fs::write(keys.join(CA_FILE), newer.to_string() + end).unwrap();
-    // Whoever connects now has only the new ones.
+    // New connections use only the new ones.
     for node in [P1, A1, NodeId::Learner(synod_protocol::LearnerId(1))] {
         daemons.kill(node);
         daemons.start(node);
@@ -272,7 +272,7 @@ async fn certificates_and_their_authority_are_replaced_while_clients_go_on() {
         steady.go_on(&daemons, 20).await;
     }
     steady.finish_well().await;
-    // Who has only the old certificate is out; the new one isn't believed there either.
+    // A client with only the old certificate is refused, and doesn't trust the new one either.
     let outdated = Cluster { protection: Protection::Tls(old), ..daemons.cluster.clone() };
     let client = Client::connect(outdated, Options { deadline: Duration::from_secs(1) });
     client.put("late", "1").await.unwrap_err();

@@ -30,7 +30,7 @@ use calls::{Answer, Call, Change, Span, Unanswered};
 /// Time before something that has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// A way into the cluster. To drop a future or a stream is to leave it as a user would.
+/// A client interface. Dropping a future or a stream cancels the call, as a user would.
 trait EntryPoint {
     fn name(&self) -> &'static str;
 
@@ -39,14 +39,14 @@ trait EntryPoint {
     /// What happens after a revision. The stream ends if the watch breaks.
     fn watch(&self, keys: Span, after: u64) -> LocalBoxStream<'_, Heard>;
 
-    /// Waits to be the first in a line, with a lease that is renewed. Nothing if that fails.
+    /// Waits to be the first in a wait queue, with a lease that is renewed. `None` if that fails.
     fn hold<'a>(&'a self, line: Line, name: &'a str, ttl_s: u64) -> LocalBoxFuture<'a, Option<Hold>>;
 }
 
 #[derive(Debug, PartialEq)]
 enum Heard {
     Change(Change),
-    /// All changes up to this revision are told.
+    /// All changes up to this revision are delivered.
     Upto(u64),
 }
 
@@ -58,16 +58,16 @@ enum Line {
 
 const LINES: [Line; 2] = [Line::Lock, Line::Election];
 
-/// The first place in a line.
+/// A held lock or leadership: the first ticket of a wait queue.
 struct Hold {
     token: u64,
     end: Box<dyn FnOnce(End) -> LocalBoxFuture<'static, ()>>,
 }
 
 enum End {
-    /// If this fails, the place goes with its lease.
+    /// If this fails, the ticket goes with its lease.
     GiveUp,
-    /// Wait until the entry point says that the place is lost.
+    /// Wait until the entry point says that the ticket is lost.
     HearOfLoss,
 }
 

@@ -1,5 +1,4 @@
-//! What processes tell of their latest work: the way of one put, and who took over after a leader
-//! was killed.
+//! The traces of processes: the path of one put, and who took over after a leader was killed.
 
 use synod_protocol::trace::events::{TraceEventKind, TraceReply, TraceRequest};
 use synod_protocol::trace::summary::MessageSummary;

@@ -71,7 +71,7 @@ async fn an_acceptor_whose_disk_is_full_votes_on_nothing_new_and_goes_on_when_th
     assert!(full.full && full.held < last.slot, "it voted on what it has no room for: {full:?}");
     assert!(daemons.log(A1).contains("the disk is full"), "{}", daemons.log(A1));
 
-    // With room again, a1 catches up by itself.
+    // With free space again, a1 catches up by itself.
     std::fs::remove_file(&ballast).unwrap();
     daemons
         .wait_for("a1 to catch up", async |daemons| {
@@ -141,7 +141,7 @@ async fn a_learner_without_room_serves_reads_and_makes_checkpoints_again_when_th
     daemons.wait_for("l2 to answer", l2).await;
     let pid = daemons.pids()[&L2.into()];
 
-    // Twice what the disk has room for.
+    // Twice the disk's free space.
     let client = Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(20) });
     let keys = 2 * FREE_BYTES / VALUE_BYTES as u64;
     for number in 0..keys {
@@ -163,7 +163,7 @@ async fn a_learner_without_room_serves_reads_and_makes_checkpoints_again_when_th
     let still = l2(&daemons).await.unwrap();
     assert!(still.full && still.synced < last.slot, "{still:?}");
 
-    // With room again, it writes its checkpoint by itself.
+    // With free space again, it writes its checkpoint by itself.
     std::fs::remove_file(&ballast).unwrap();
     daemons
         .wait_for("l2 to have synced it all", async |daemons| {

@@ -1,7 +1,7 @@
 //! The gateway answers as etcd does: to written calls whose answers a real etcd gave, and to random
 //! ones beside a real etcd, where one is installed. `kube` has the calls of Kubernetes while
-//! processes are killed, `together` what mustn't come apart, and `moving` the ways from an etcd and
-//! back.
+//! processes are killed, `together` what mustn't come apart, and `moving` the migration from an
+//! etcd and back.
 
 mod compaction;
 mod credentials;

@@ -1,4 +1,4 @@
-//! The past outlives restarts of all learners, with either engine. Damage only shortens it.
+//! The MVCC history outlives restarts of all learners, with either engine. Damage only shortens it.
 
 use std::time::UNIX_EPOCH;
 

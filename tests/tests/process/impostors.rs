@@ -84,7 +84,7 @@ fn forged(applied: Slot) -> Vec<Message> {
 /// Sends everything that an acceptor would obey if the caller were who it claims to be.
 async fn attack_acceptor(daemons: &Daemons, acceptor: AcceptorId) {
     let (cluster, to) = (&daemons.cluster, NodeId::from(acceptor));
-    // Every client is told these.
+    // Every client gets these.
     let NodeIdentity { cluster: id, disk, position } = connect(cluster, to).await.unwrap().hello.standing;
     let (id, disk) = (id.expect("the cluster is formed"), disk.expect("it has a disk"));
     for from in [NodeId::from(P1), LearnerId(1).into()] {

@@ -1,10 +1,10 @@
-//! A trouble that passes must pass: a matrix of troubles and processes.
+//! The cluster recovers from transient errors: a matrix of faults and processes.
 //!
 //! Each cell has a cluster with one process of each kind, so that none can stand in for another.
-//! The trouble lasts ten seconds, and until it has struck. Then a put must succeed, and all that
-//! was acknowledged must be there. Nobody helps, except that processes are started again as their
-//! units would do it. A run draws a few cells. `SYNOD_TROUBLES=all` runs all, and any other text
-//! those with that text in their name.
+//! The fault lasts ten seconds, and until it has struck. Then a put must succeed, and all that was
+//! acknowledged must be there. Nobody helps, except that processes are started again as their units
+//! would do it. A run draws a few cells. `SYNOD_IO_ERRORS=all` runs all, and any other text those
+//! with that text in their name.
 
 mod cell;
 mod reporting;
@@ -21,7 +21,7 @@ use Meanwhile::{Ends, Returns, RunsOn, Serves};
 use Victim::{Acceptor, DiskLearner, Gateway, Learner, Proposer};
 use When::{AtManyStarts, AtStart, InService};
 
-/// Cells of a run that isn't told which.
+/// The number of cells that a run draws, unless it names some.
 const DRAWN: usize = 8;
 /// Cells that run side by side: they mostly wait.
 const AT_ONCE: usize = 20;
@@ -46,7 +46,7 @@ enum How {
     Away,
     /// The lock file is deleted.
     Unlocked,
-    /// It may open few files, and many callers come.
+    /// The process may open few files, and many callers connect.
     Crowd,
     /// Its name means another address, for good.
     Moved,
@@ -57,13 +57,13 @@ enum How {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum When {
     InService,
-    /// The victim is killed as the trouble begins.
+    /// The victim is killed as the fault begins.
     AtStart,
     /// It is killed again and again.
     AtManyStarts,
 }
 
-/// What the victim must do while the trouble lasts.
+/// What the victim must do while the fault lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Meanwhile {
     /// It runs on, and puts succeed.

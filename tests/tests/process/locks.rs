@@ -49,7 +49,7 @@ impl Drop for Running {
     }
 }
 
-/// The places in a line: the lease of each, and the revision that made it, in order.
+/// The tickets of a wait queue: the lease of each, and the revision that created it, in order.
 async fn places(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
     let mut list = client.list(KeyRange::prefix(format!("{line}/")));
     let mut places = Vec::new();
@@ -66,7 +66,7 @@ async fn places(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
 async fn a_lock_whose_holder_is_killed_passes_on_after_its_lease_and_not_before() {
     let daemons = Daemons::formed("locks", (3, 2, 2)).await;
     let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
-    // The command tells its token, and goes on until its standard input closes.
+    // The command prints its token, and goes on until its standard input closes.
     let lock = ["lock", "job", "--ttl", "2", "--", "sh", "-c", "echo $SYNOD_FENCING_TOKEN; exec cat"];
     let (mut first, first_token, _) = Running::start(&daemons, &lock).line().await;
     let second = Running::start(&daemons, &lock);
@@ -135,12 +135,12 @@ async fn a_lease_takes_its_keys_with_it_and_candidates_lead_in_turn() {
     assert_eq!(observer.lines.read_to_end(&mut Vec::new()).unwrap(), 0);
 }
 
-/// The holders leave at once, so whoever waits must not miss a change between two looks.
+/// The holders leave at once, so a waiter must not miss a change between two queries.
 #[tokio::test]
 async fn those_in_a_line_come_first_one_by_one_in_the_order_of_arrival() {
     let daemons = Daemons::formed("line", (3, 2, 2)).await;
     let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
-    // A line with a longer name is another one.
+    // A wait queue with a longer name is another one.
     let _other = client.lock("job/part", DEADLINE).await.unwrap();
     let mut observer = client.observe("job");
     for round in 0..30 {

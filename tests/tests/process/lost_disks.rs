@@ -1,4 +1,4 @@
-//! Whichever disks are lost, at the worst moment; and what operators are told of that.
+//! The loss of any minority of disks at the worst moment, and what operators see of it.
 
 use futures::{StreamExt, stream};
 use synod_client::KeyRange;
@@ -67,7 +67,7 @@ async fn s8_any_two_disks_of_five_acceptors_and_three_learners_may_vanish() {
     assert_eq!(stream::iter(pairs).map(lose).buffer_unordered(3).count().await, 28);
 }
 
-/// Waits until `status` and the leader's metrics tell these numbers.
+/// Waits until `status` and the leader's metrics report these numbers.
 async fn may_lose(daemons: &Daemons, acceptors: usize, learners: usize, words: &str) {
     let gauges =
         format!("{{kind=\"acceptor\"}} {acceptors}\nsynod_spare_disks{{kind=\"learner\"}} {learners}\n");

@@ -1,4 +1,4 @@
-//! Members change while clients write and read without pause: all are replaced, and whoever is
+//! Members change while clients write and read without pause: all are replaced, and processes are
 //! killed meanwhile.
 
 use std::time::Duration;
@@ -98,7 +98,7 @@ async fn all_members_are_replaced_while_clients_go_on() {
     clients.finish_well().await;
 }
 
-/// As after the restore of a virtual network: only the cluster file tells where everybody is.
+/// As after the restore of a virtual network: only the cluster file says where everybody is.
 #[tokio::test]
 async fn all_members_get_new_addresses_at_once() {
     let mut daemons = Daemons::formed("new-addresses", (3, 1, 1)).await;
@@ -123,7 +123,7 @@ async fn all_members_get_new_addresses_at_once() {
     client.put("after", "the change").await.unwrap();
 }
 
-/// What the leader logs at each step of a change.
+/// What the leader logs at each step of a reconfiguration.
 const STEPS: [&str; 4] = [
     "brings new members up to date",
     "counts votes in old and new members",

@@ -1,4 +1,4 @@
-//! What processes tell Prometheus, and what is made of it: alerts and a dashboard.
+//! The processes' Prometheus metrics, and what is built on them: alerts and a dashboard.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -11,7 +11,7 @@ use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, compile, new_folder};
 
-/// No key and no value may be told.
+/// No key and no value may appear in a metric.
 const SECRET: &str = "hidden-from-everybody";
 
 /// Asks a process over HTTP. Returns the code and the text.
@@ -109,7 +109,8 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     for _ in 0..5 {
         assert_eq!(start(&page), start(&get(&daemons, l1, "/metrics").await.1));
     }
-    // What alerts and dashboard ask for exists. Only processes with certificates tell their end.
+    // What alerts and dashboard ask for exists. Only processes with certificates report their
+    // expiry.
     let asked = queries().join("\n") + &std::fs::read_to_string(deploy("alerts.yml")).unwrap();
     told.insert("synod_certificate_end_seconds".into());
     let missing: Vec<_> = names(&asked).difference(&told).cloned().collect();

@@ -153,7 +153,7 @@ pub(crate) fn by_hand() -> &'static str {
     INSTALL.split("\n## ").find(|section| section.starts_with(BY_HAND.1)).unwrap()
 }
 
-/// Runs the README's way from nothing to a stored key outside a checkout. `first` installs the
+/// Runs the README's path from nothing to a stored key outside a checkout. `first` installs the
 /// programs.
 pub(crate) fn from_nothing(name: &str, first: &str) {
     // While one of its usual ports is taken, `up` draws all of them, and so meets no other cluster.

@@ -95,7 +95,8 @@ async fn m1_an_acceptor_gets_an_empty_disk_and_two_others_may_then_be_killed() {
     assert_eq!(get(&daemons, "meanwhile").await, "2");
     assert_eq!(get(&daemons, "after").await, "3");
 
-    // The old disk comes back in place of the new one. Whoever knows better tells it to stop.
+    // The old disk comes back in place of the new one. A process that knows the new roster orders
+    // it to stop.
     daemons.start(A1);
     daemons.start(A3);
     daemons.kill(A2);
@@ -135,7 +136,7 @@ async fn s12_a_disk_restored_from_a_copy_is_refused_though_every_process_has_res
     let kept: PathBuf = daemons.folder.join("old-a3");
     copy(&daemons.data_dir(A3), &kept);
     daemons.start(A3);
-    // Enough records for the other acceptors to be told of them.
+    // Enough records for the other acceptors to learn of its position.
     let load = crate::steady::Steady::start(&daemons).await;
     daemons
         .wait_for("enough records", async |daemons| {
@@ -143,7 +144,7 @@ async fn s12_a_disk_restored_from_a_copy_is_refused_though_every_process_has_res
         })
         .await;
     load.finish_well().await;
-    // A position is recorded within a heartbeat after it is told. These puts come after that.
+    // A position is recorded within a heartbeat after it is reported. These puts come after that.
     for number in 0..5 {
         put(&daemons, &format!("later{number}"), "2").await;
     }

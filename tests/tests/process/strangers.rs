@@ -1,4 +1,4 @@
-//! Whoever sends nonsense to a daemon loses the connection, and nobody else notices.
+//! A caller that sends nonsense to a daemon loses the connection, and nobody else notices.
 
 use std::io;
 use std::net::SocketAddr;

@@ -94,7 +94,7 @@ fn s11_only_an_accepted_floor_counts() {
     assert_eq!(told.held, Slot(9), "held prefix after the floor");
 }
 
-/// S2: an acceptor doesn't vote without room for the vote.
+/// S2: an acceptor doesn't vote without free space for the vote.
 #[test]
 fn s2_no_vote_without_room() {
     let mut role = acceptor();

@@ -1,5 +1,5 @@
-//! What learners tell each other, and what observers count for. A few learners exchange messages by
-//! hand, through their public functions.
+//! What learners send to each other, and what observers count for. A few learners exchange messages
+//! by hand, through their public functions.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +106,7 @@ impl World {
         self.hear(id, ProposerId(1), ToLearner::Chosen(chosen));
     }
 
-    /// All learners tell their chains. Delivers what follows, except to and from `away`.
+    /// All learners send their hash chains. Delivers what follows, except to and from `away`.
     fn compare(&mut self, away: &[u16]) {
         let mut mail = Vec::new();
         for id in self.learners.keys().copied().collect::<Vec<_>>() {
@@ -188,8 +188,8 @@ fn i10_the_log_may_overtake_a_snapshot() {
     transfer(30);
 }
 
-/// l2 gives its state at slot 20 to l1, which knows that the log begins at slot 15. Before the last
-/// chunk arrives, the log brings l1 to `overtaken`.
+/// l2 sends its snapshot at slot 20 to l1, which knows that the log begins at slot 15. Before the
+/// last chunk arrives, the log brings l1 to `overtaken`.
 fn transfer(overtaken: u64) {
     let mut world = World::new();
     let values: Vec<Value> = (1..=20).map(filler).collect();

@@ -73,7 +73,7 @@ fn tell(
     (released.messages, released.halt)
 }
 
-/// One life of a proposer, with the acceptors that run.
+/// One incarnation of a proposer, with the acceptors that run.
 struct World {
     proposer: Proposer,
     acceptors: BTreeMap<AcceptorId, (Acceptor, Records)>,
@@ -146,7 +146,7 @@ impl World {
         for timer in [Timer::Probe, Timer::Stand, Timer::Resend] {
             self.timer(timer);
         }
-        // Only a leader has heartbeats. By then, a disk that went back has been told to stop.
+        // Only a leader has heartbeats. By then, a disk that went back has been ordered to stop.
         self.timer(Timer::Heartbeat);
         self.leads()
     }

@@ -73,8 +73,8 @@ pub(crate) fn promise(proposer: &mut Proposer, from: u16, ballot: Ballot, held: 
     hear(proposer, AcceptorId(from), ToProposer::Promise(promise))
 }
 
-/// A proposer with a subscribed learner. The acceptors up to `last` answer each of its probes, and
-/// call the leader silent.
+/// A proposer with a subscribed learner. The acceptors up to `last` answer each of its pre-votes,
+/// and call the leader silent.
 pub(crate) fn probed(quorums: QuorumSystem, tuning: Tuning, last: u16) -> Proposer {
     let mut proposer = Proposer::new(Config { id: ProposerId(1), life: 7, tuning });
     let rosters = Rosters::formed(roster(1, quorums, 1));

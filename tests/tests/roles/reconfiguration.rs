@@ -1,4 +1,4 @@
-//! Rules of changing members that a role must keep by itself. Each trial is about one moment.
+//! Rules of reconfiguration that a role must keep by itself. Each trial is about one moment.
 
 use synod_acceptor::{Acceptor, Durable, Record};
 use synod_learner::Learner;
@@ -21,7 +21,7 @@ use synod_store::MemoryStorage;
 use super::proposer::{ADMIN, Sent, disk, hear, promise, roster, stands};
 
 const FIRST: [u16; 3] = [1, 2, 3];
-/// a4 takes a3's place.
+/// a4 replaces a3.
 const NEXT_ROSTER: [u16; 3] = [1, 2, 4];
 
 fn members(number: u64, ids: [u16; 3]) -> Roster {
@@ -36,7 +36,7 @@ fn at(round: u64) -> Ballot {
     Ballot { round, proposer: ProposerId(1), life: 7 }
 }
 
-/// What is known after a vote for an heir with these acceptors.
+/// What is known after a vote for a next roster with these acceptors.
 fn voted(round: u64, ids: [u16; 3]) -> Rosters {
     Rosters { heir: Some((at(round), members(2, ids).into())), ..Rosters::formed(members(1, FIRST)) }
 }
@@ -130,7 +130,7 @@ fn m2_a_vote_for_an_heir_is_like_any_vote() {
     assert!(tell(prepare(6)).0, "M2: a vote for an heir raised no promise");
 }
 
-/// A leader whose first slot is chosen, and which was asked for this heir.
+/// A leader whose first slot is chosen, and which was asked for this next roster.
 fn changing(heir: &Roster) -> (Proposer, Ballot) {
     let quorums = members(1, FIRST).quorums;
     let tuning = Tuning { thrifty_ms: 0, ..Tuning::default() };
@@ -150,7 +150,8 @@ fn ask(leader: &mut Proposer, heir: &Roster) {
     hear(leader, ADMIN, ToProposer::Change { request: 1, wish: Box::new(wish) });
 }
 
-/// An acceptor has voted for slot 1, and tells its held prefix and its latest vote for an heir.
+/// An acceptor has voted for slot 1, and reports its held prefix and its latest vote for a next
+/// roster.
 fn accepted(leader: &mut Proposer, ballot: Ballot, from: u16, held: u64, vote: Ballot) -> Sent {
     let slots = vec![SlotRange { first: Slot(1), last: Slot(1) }];
     let (disk, held, floor) = (disk(AcceptorId(from)).into(), Slot(held), Slot::FIRST);
@@ -196,7 +197,7 @@ fn m9_old_and_new_learners_must_have_synced() {
     assert!(floor == Slot::FIRST, "M9: the floor follows the old learners alone");
 }
 
-/// A read that hears of a vote for an heir.
+/// A read that hears of a vote for a next roster.
 #[test]
 fn m8_a_read_begins_anew_with_other_members() {
     let nodes = [("acceptors", 1), ("acceptors", 2), ("acceptors", 3), ("proposers", 1), ("learners", 1)];

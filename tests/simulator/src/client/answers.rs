@@ -1,4 +1,4 @@
-//! Checks what a simulated caller is answered, and writes it into the history.
+//! Checks the replies to a simulated caller, and records them in the history of calls.
 
 use synod_checker::Reply;
 use synod_client::{At, ReadResult, Response};

@@ -1,5 +1,6 @@
 //! Where caps are small, clients put heaps of keys and remove them, by range or with their lease.
-//! So learners sweep while later calls change the same keys, and calls meet each limit.
+//! So learners collect tombstones while later calls change the same keys, and calls meet each
+//! limit.
 
 use bytes::Bytes;
 use synod_protocol::LeaseId;
@@ -9,7 +10,7 @@ use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
 
 use crate::random::Random;
 
-/// Keys that all clients heap up.
+/// The number of keys that all clients put in bulk.
 const COUNT: u64 = 16;
 
 fn key(number: u64) -> Bytes {

@@ -16,10 +16,10 @@ use crate::story::Teller;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
-/// A learner counts so many sixteenths of a lease's time to live.
+/// A learner lets a lease live for this many sixteenths of its time to live.
 const COUNTED: u64 = 17;
 
-/// A lease, and when its holder last began to ask for it.
+/// A lease, and when its holder last began a call to grant or renew it.
 #[derive(Clone, Copy)]
 pub(super) struct Holding {
     pub(super) lease: LeaseId,
@@ -53,11 +53,11 @@ pub(super) fn step(held: Option<Holding>, now: Us, random: &mut Random) -> (Oper
 }
 
 impl<T: Teller> World<T> {
-    /// A client was told what became of its lease.
+    /// Handles the reply to a call about the client's lease.
     pub(super) fn leased(&mut self, client: &mut ClientProcess, held: Holding, told: &Response) -> Check {
         match told {
             Response::Outcome(Outcome::Granted | Outcome::LeasesRenewed { gone: 0 }) => {
-                // A clock that is too fast by more than what is counted in addition ends it sooner.
+                // A clock that runs fast by more than that margin ends the lease sooner.
                 let fastest = self.plan.fastest_clock().max(1_000 * COUNTED / 16);
                 let lives_us = held.ttl_ms * 1_000 * COUNTED / 16 * 1_000 / fastest;
                 self.ledger.note_held(held.lease, held.began + lives_us);

@@ -1,4 +1,4 @@
-//! Simulated clients list ranges, a part at a time, and watch some keys for as long as they live.
+//! Simulated clients list ranges, a page at a time, and watch some keys for as long as they live.
 
 use std::time::Duration;
 
@@ -20,18 +20,18 @@ use crate::world::World;
 
 /// A list under way.
 pub(super) struct Listing {
-    /// The first question.
+    /// The query for the first page.
     pub(super) asked: RangeQuery,
-    /// The highest revision that any client had been told of when it began.
+    /// The highest revision in any reply to a client before the list began.
     since: Revision,
-    /// Asks for the next part.
+    /// The query for the next page.
     pub(super) look: RangeQuery,
     found: Vec<KeyValue>,
-    /// Keys that the parts have counted.
+    /// Keys that the pages have counted.
     count: u64,
-    /// Number of parts so far.
+    /// Number of pages so far.
     parts: u64,
-    /// The revision of the last part.
+    /// The revision of the last page.
     revision: Revision,
 }
 
@@ -67,7 +67,7 @@ impl Listing {
         self.asked = self.look.clone();
     }
 
-    /// A part has come. Whether there are more.
+    /// Adds a page. Returns whether more pages follow.
     pub(super) fn go_on(&mut self, part: &RangePage) -> bool {
         self.found.extend(part.found.iter().cloned());
         self.parts += 1;
@@ -81,14 +81,15 @@ fn look(keys: KeyRange, limit: u64, want: QueryKind) -> RangeQuery {
     RangeQuery { id: 0, consistency: Consistency::Linearizable, revision: None, keys, limit, want }
 }
 
-/// What a client has heard of the keys that it watches.
+/// A client's watch and its cursor.
 pub(crate) struct Watcher {
     keys: KeyRange,
-    /// The highest revision that any client had been told of when the watch began.
+    /// The highest revision in any reply to a client before the watch began.
     since: Revision,
-    /// It has heard of every change before this place. Absent until it is told where it begins.
+    /// The watch has delivered every change up to this cursor. Absent until its first query has a
+    /// reply.
     after: Option<WatchCursor>,
-    /// Whether it was refused, for want of a right. It begins anew after the client's next call.
+    /// Whether the watch was denied. It begins anew after the client's next call.
     pub(super) is_denied: bool,
 }
 
@@ -102,7 +103,7 @@ impl Watcher {
 }
 
 impl ClientProcess {
-    /// Begins to watch, from the present on. Clients had been told of revisions up to `since`.
+    /// Starts a watch at the present revision. Clients have seen revisions up to `since`.
     pub(super) fn watch(&mut self, since: Revision) {
         let keys = self.watcher.keys.clone();
         self.watcher = Watcher { keys, since, after: None, is_denied: false };
@@ -112,7 +113,7 @@ impl ClientProcess {
 }
 
 impl<T: Teller> World<T> {
-    /// The watch of a client was answered: it asks for what comes next.
+    /// Checks the reply to a client's watch, and sends the next request.
     pub(super) fn client_hears(
         &mut self,
         place: usize,
@@ -161,13 +162,13 @@ impl<T: Teller> World<T> {
         Ok(())
     }
 
-    /// Whether a client has heard of every change of the keys that it watches, or may not watch.
+    /// Whether a client has received every change of the keys that it watches, or may not watch.
     pub(crate) fn has_heard_all(&self, client: &ClientProcess) -> bool {
         let Watcher { keys, after, is_denied, .. } = &client.watcher;
         *is_denied || after.is_some_and(|after| self.ledger.is_level(keys, after))
     }
 
-    /// The last part of a list has come.
+    /// Checks a list after its last page.
     pub(super) fn listed(&mut self, listing: &Listing) -> Check {
         let Listing { asked, count, since, found, parts, revision, .. } = listing;
         self.see(if *parts > 1 { Happening::ListInParts } else { Happening::ListInOnePart });
@@ -177,7 +178,7 @@ impl<T: Teller> World<T> {
         if asked.keys == KeyRange::prefix(ACCOUNTS) { sum_is_preserved(found) } else { Ok(()) }
     }
 
-    /// A call has failed for certain: for a reason that there can be?
+    /// Checks that a call which has certainly failed did so for a possible reason.
     pub(super) fn may_fail(&mut self, what: &What, failure: &Failure) -> Check {
         let may = match failure {
             Failure::Compacted { .. } => {

@@ -15,7 +15,7 @@ use crate::story::Teller;
 use crate::violation::{Check, check};
 use crate::world::World;
 
-/// All accounts begin so.
+/// The prefix of the accounts' keys.
 pub(super) const ACCOUNTS: &str = "a";
 /// Number of accounts.
 const COUNT: usize = 3;
@@ -70,7 +70,7 @@ fn balance(account: &KeyValue) -> u64 {
     text.and_then(|text| text.parse().ok()).expect("only transfers write to accounts")
 }
 
-/// I18: whoever sees all accounts sees the sum that there was at first.
+/// I18: every read of all accounts shows the initial sum.
 pub(super) fn sum_is_preserved(accounts: &[KeyValue]) -> Check {
     let sum: u64 = accounts.iter().map(balance).sum();
     check(accounts.is_empty() || sum == COUNT as u64 * FIRST, "I18", || {

@@ -43,7 +43,7 @@ impl<T: Teller> World<T> {
         self.actor(client).is_some()
     }
 
-    /// Signs what a user says, as processes do that let users in.
+    /// Signs a user's commands, as the process that admits the user does.
     pub(super) fn signed(&self, from: NodeId, message: Message) -> Message {
         let Some(actor) = self.actor(from) else { return message };
         let signed = match message {
@@ -54,14 +54,14 @@ impl<T: Teller> World<T> {
         signed.expect("clients say only what users may say")
     }
 
-    /// What a learner is told before anything that comes from a user. A daemon tells it once for
-    /// each connection.
+    /// The message that introduces a user to a learner, ahead of the user's requests. A daemon
+    /// sends it once for each connection.
     pub(crate) fn introduction(&self, from: NodeId, message: &Message) -> Option<Message> {
         let actor = self.actor(from).filter(|_| matches!(message, Message::Learner(_)))?;
         ToLearner::introduction(actor).map(Message::Learner)
     }
 
-    /// A call was refused for want of a right: there was none at some moment since the call began.
+    /// Checks a denied call: the user lacked the right at some moment since the call began.
     pub(super) fn denied(&mut self, client: &ClientProcess, began: Slot) -> Check {
         self.see(Happening::CallDenied);
         check(client.is_bound && self.ledger.was_without_rights(began), "A7", || {
@@ -69,8 +69,8 @@ impl<T: Teller> World<T> {
         })
     }
 
-    /// A client was told what was there after `slot`. If it is the user, it had the right then.
-    /// An empty range needs none.
+    /// Checks that a user who got the state after `slot` had the right to read it then. An empty
+    /// range needs no right.
     pub(super) fn may_know(&self, client: &ClientProcess, keys: &KeyRange, slot: Slot) -> Check {
         check(keys.is_empty() || !client.is_bound || self.ledger.has_rights(slot), "A7", || {
             format!("a user without a role is told what was there after slot {slot}")

@@ -1,8 +1,8 @@
 //! Ambushes: faults that wait for a certain message, and hit its sender.
 //!
-//! An election or a vote for new members takes a millisecond of a run's seconds. Faults at random
-//! times hardly ever fall into one. An ambush lets the first messages of such a step pass, and
-//! holds the rest back.
+//! An election or a vote for the next roster takes a millisecond of a run's seconds. Faults at
+//! random times hardly ever fall into one. An ambush lets the first messages of such a step pass,
+//! and holds the rest back.
 
 use std::fmt;
 
@@ -20,9 +20,9 @@ use crate::world::{Event, World};
 /// What the victim sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
-    /// The request to vote for an heir.
+    /// The request to vote for the next roster.
     Heir,
-    /// The news that other members are in force.
+    /// The announcement that a new roster is in force.
     InForce,
     Prepare,
     Promise,
@@ -74,8 +74,8 @@ impl fmt::Display for Ambush {
     }
 }
 
-/// Draws ambushes. Those for changes of members come with their changes, the last of which begins
-/// shortly before the faults end.
+/// Draws ambushes. Those for reconfigurations come with their reconfigurations, the last of which
+/// begins shortly before the faults end.
 pub(crate) fn draw_ambushes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
     let (timeout_us, mut faults) = (plan.times().election_timeout_ms * 1000, Vec::new());
     let ambush = |random: &mut Random, moments: &[Moment]| {
@@ -94,7 +94,7 @@ pub(crate) fn draw_ambushes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)
     }
     let duel = [Moment::Prepare, Moment::Promise, Moment::Accept, Moment::Accept];
     for moments in [&duel[..], &[Moment::Chunk, Moment::Expiry]] {
-        // Several at once: each hits the one who steps in for the last victim.
+        // Several at once: each hits the successor of the last victim.
         let at = random.between(0, plan.faulty_us / 2);
         for _ in 0..if random.happens(200) { random.between(2, 8) } else { 0 } {
             faults.push((at, ambush(random, moments)));
@@ -104,7 +104,7 @@ pub(crate) fn draw_ambushes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)
 }
 
 impl<T: Teller> World<T> {
-    /// A message is about to leave `place`.
+    /// A message is about to leave the node at `index`.
     pub(crate) fn spring_ambush(&mut self, place: usize, message: &Message) {
         let node = self.nodes[place].id;
         let Some(at) = self.ambushes.iter().position(|it| it.moment.has_come(node, message)) else { return };

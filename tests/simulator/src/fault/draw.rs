@@ -59,7 +59,7 @@ pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
     faults
 }
 
-/// Draws changes of members.
+/// Draws reconfigurations.
 pub(crate) fn draw_changes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
     let count = if random.happens(400) { random.magnitude(1, 8) } else { 0 };
     let mut change =

@@ -8,7 +8,7 @@ use crate::plan::{Plan, Us};
 use crate::random::Random;
 
 /// Draws fires, for a plan that has its other faults. None if the survivor could be left behind for
-/// lack of room, or be removed, or lose its own disk.
+/// lack of free space, or be removed, or lose its own disk.
 pub(crate) fn draw_fires(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)> {
     let endangers = |(_, fault): &(Us, Fault)| {
         matches!(fault, Fault::FullDisk { node: NodeId::Acceptor(_), .. } | Fault::ChangeMembers { .. })

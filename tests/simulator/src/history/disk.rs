@@ -1,5 +1,5 @@
-//! A disk in memory for a learner's past. The learner's shelf must be fit for threads, and such a
-//! disk isn't: so the shelf gets only its number.
+//! An in-memory disk for a learner's history. A history store must be `Send` and `Sync`, and such a
+//! disk is neither, so the store gets only the disk's number.
 
 use std::cell::RefCell;
 use std::io::Result;

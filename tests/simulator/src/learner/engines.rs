@@ -1,7 +1,7 @@
 //! The two engines of a simulated learner, as they ship: checkpoint files on a disk in memory, or
 //! an LSM tree in a real directory.
 //!
-//! Here is all in which they differ. The rest of the simulator sees a [`StoredLearner`].
+//! This file has all their differences. The rest of the simulator sees a [`StoredLearner`].
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ type AnyLearner = dyn Role<Message = ToLearner, Record = Never, Timer = synod_le
 pub(crate) trait StoredLearner {
     fn role(&mut self) -> &mut AnyLearner;
 
-    /// The same, only to look at.
+    /// The same role, read-only.
     fn shown(&self) -> &AnyLearner;
 
     fn past(&self) -> &History;
@@ -44,12 +44,12 @@ pub(crate) trait StoredLearner {
     /// Number of states of peers that were installed.
     fn installed(&self) -> u64;
 
-    /// Whether nothing is left to sweep. Only then the state can be compared.
+    /// Whether all tombstones are collected. Only then can the state be compared.
     fn is_swept(&self) -> bool;
     /// The whole state, to compare it.
     fn state(&self) -> Result<StateMachine<MemoryStorage>, Violation>;
 
-    /// Tells the learner the outcome of a checkpoint, as the daemon does after a batch.
+    /// Passes the outcome of a checkpoint to the learner, as the daemon does after a batch.
     fn on_checkpoint(&mut self, synced: Option<Slot>);
 
     /// Gives the learner an empty storage if it needs one, and takes its next checkpoint if one is
@@ -141,12 +141,12 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
     }
 }
 
-/// What a store gave back.
+/// What recovery has found in a store.
 pub(crate) struct Opened {
     pub(crate) learner: Box<dyn StoredLearner>,
     /// Whether there was a checkpoint.
     pub(crate) is_found: bool,
-    /// What can't be used.
+    /// The files that were quarantined.
     pub(crate) set_aside: Vec<QuarantinedFile>,
 }
 

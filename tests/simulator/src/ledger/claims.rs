@@ -87,7 +87,7 @@ impl Ledger {
         }
     }
 
-    /// I4: the promises and votes that an acceptor tells are durable when the message leaves.
+    /// I4: the promises and votes that an acceptor reports are durable when the message leaves.
     fn on_sent_by_acceptor(&self, id: AcceptorId, message: &ToProposer) -> Check {
         let Some(durable) = self.durable.get(&id) else { return Ok(()) };
         let head = durable.head();
@@ -138,7 +138,7 @@ impl Ledger {
         }
     }
 
-    /// S12: no disk is said to have come further than it has.
+    /// S12: no reported disk position is higher than the real one.
     fn on_positions(&self, from: NodeId, positions: &DiskPositions) -> Check {
         for disk in positions.all().filter(|disk| !self.restored.contains(&disk.id)) {
             let heads = self.durable.values().map(|durable| durable.head());

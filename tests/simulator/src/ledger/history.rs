@@ -1,4 +1,5 @@
-//! What learners' pasts must hold (I22), and a cluster that is restored from an archive (I23).
+//! What learners' MVCC histories must hold (I22), and a cluster that is restored from an archive
+//! (I23).
 
 use bytes::{Bytes, BytesMut};
 use synod_protocol::command::{
@@ -50,7 +51,8 @@ impl Ledger {
     ) -> Check {
         let slot = Slot(random.between(base.0, last.0));
         let revision = Revision(random.between(self.revision_at(base).0, self.revision_at(last).0));
-        // Slots of one turn have one time, and an old leader's slot may follow a new one's.
+        // Slots of one event-loop step have one time, and an old leader's slot may follow a new
+        // one's.
         let time_us = (base.0 + 1..=slot.0).map(|slot| self.time_us(Slot(slot))).max().unwrap_or(0);
         let is_last_then =
             (slot.0 + 1..=last.0).all(|later| !(1..=time_us).contains(&self.time_us(Slot(later))));

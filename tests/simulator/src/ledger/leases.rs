@@ -13,18 +13,18 @@ use crate::violation::{Check, check};
 pub(super) struct Held {
     /// For each lease, the time up to which its holder may rely on it.
     until: BTreeMap<LeaseId, Us>,
-    /// Those that were ended for want of a renewal, and weren't checked yet.
+    /// Leases that have expired, and weren't checked yet.
     pub(super) lapsed: Vec<LeaseId>,
 }
 
 impl Ledger {
-    /// A holder was told that its lease is granted or renewed.
+    /// A holder got the reply that its lease is granted or renewed.
     pub(crate) fn note_held(&mut self, lease: LeaseId, until: Us) {
         let known = self.held.until.entry(lease).or_default();
         *known = until.max(*known);
     }
 
-    /// Checks the leases that have just lapsed. Returns how many there were.
+    /// Checks the leases that have just expired. Returns how many there were.
     pub(crate) fn check_expired(&mut self, now: Us) -> Result<u64, crate::violation::Violation> {
         let lapsed = std::mem::take(&mut self.held.lapsed);
         for lease in &lapsed {

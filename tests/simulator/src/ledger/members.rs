@@ -22,7 +22,7 @@ impl Ledger {
             self.in_force.push(rosters.in_force());
             self.stores.regroup(rosters.now.learners());
             self.pins.regroup(&rosters.now);
-            // M9: whoever counts from here on has what was dropped.
+            // M9: the members that count from here on have the slots that were dropped.
             self.on_floor("the cluster before it changed its members", self.stores.floor())?;
         }
         let same = self.in_force.iter().find(|known| known.now.number == rosters.now.number);

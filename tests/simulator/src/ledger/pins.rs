@@ -1,4 +1,4 @@
-//! Pins (S11): a learner that gives a snapshot pins the slots above it. No leader that knows of the
+//! Pins (S11): a learner that sends a snapshot pins the slots above it. No leader that knows of the
 //! pin lets acceptors drop them.
 
 use std::collections::BTreeMap;
@@ -11,17 +11,17 @@ use crate::coverage::{Coverage, Happening};
 use crate::plan::Us;
 use crate::violation::{Check, check};
 
-/// Which learner gives which snapshot, and which leader knows of its pin.
+/// Which learner sends which snapshot, and which leader knows of its pin.
 pub(super) struct Pins {
-    /// Microseconds for which a learner keeps a snapshot after it gave a part of it, however its
+    /// Microseconds for which a learner keeps a snapshot after it sent a chunk of it, however its
     /// clock runs.
     keep_us: Us,
     /// Bytes of values above a snapshot after which the snapshot is dropped.
     budget_bytes: u64,
-    /// Whether learners were ever told that acceptors have no room. A learner that was told so pins
-    /// nothing, and may learn late that there is room again.
+    /// Whether a leader has ever reported full acceptors. A learner then pins nothing, and may
+    /// learn late that there is free space again.
     were_full: bool,
-    /// For each learner: the slot of the snapshot of which it last gave a part, and when.
+    /// For each learner: the slot of the snapshot of which it last sent a chunk, and when.
     given: BTreeMap<LearnerId, (Slot, Us)>,
     /// Pins that proposers know of, by connected learner.
     heard: BTreeMap<ProposerId, BTreeMap<LearnerId, Pin>>,
@@ -40,17 +40,17 @@ impl Pins {
         Pins { keep_us, budget_bytes, were_full: false, given: BTreeMap::new(), heard: BTreeMap::new() }
     }
 
-    /// A leader tells learners how much room acceptors have.
+    /// A leader reports the acceptors' free space to learners.
     pub(super) fn on_free_space(&mut self, room_bytes: u64) {
         self.were_full |= room_bytes == 0;
     }
 
-    /// A learner has given a part of a snapshot.
+    /// A learner has sent a chunk of a snapshot.
     pub(super) fn on_given(&mut self, id: LearnerId, slot: Slot, now: Us) {
         self.given.insert(id, (slot, now));
     }
 
-    /// A learner has started, or installed another learner's state: it gives no snapshot any more.
+    /// A learner has started, or installed another learner's state: it sends no snapshot any more.
     pub(super) fn on_dropped(&mut self, id: LearnerId) {
         self.given.remove(&id);
     }
@@ -92,8 +92,8 @@ impl Ledger {
         }
     }
 
-    /// A learner tells proposers its pin. It must cover the snapshot that it gives, while that is
-    /// wanted and within the budget.
+    /// A learner reports its pin to proposers. The pin must cover the snapshot that it sends, while
+    /// that is wanted and within the budget.
     pub(super) fn on_pinned(&mut self, id: LearnerId, next: Slot, pinned: Option<Slot>, now: Us) -> Check {
         let Some((slot, at)) = self.pins.given.get(&id).copied() else { return Ok(()) };
         let since = self.chosen.range(slot.next()..next.max(slot.next()));

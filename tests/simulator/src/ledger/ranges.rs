@@ -1,4 +1,4 @@
-//! What clients are told of many keys: I19 (lists) and I20 (watches).
+//! Checks the replies about many keys: I19 (lists) and I20 (watches).
 
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyRange, KeyValue, QueryKind, RangeQuery, WatchCursor, WatchEvent};
@@ -7,18 +7,18 @@ use super::Ledger;
 use crate::violation::{Check, check};
 
 impl Ledger {
-    /// The highest revision that any client was told of.
+    /// The highest revision in any reply to a client.
     pub(crate) fn told(&self) -> Revision {
         self.told
     }
 
-    /// A client was told of this revision. Whoever begins to read after that must see it.
+    /// A reply to a client has this revision. Every read that begins later must see it.
     pub(crate) fn record_reply(&mut self, revision: Revision) {
         self.told = self.told.max(revision);
     }
 
     /// I19: a list shows all keys of its range as they were at its revision. When it began, clients
-    /// had been told of revisions up to `since`.
+    /// had seen revisions up to `since`.
     pub(crate) fn is_range(
         &self,
         asked: &RangeQuery,
@@ -40,7 +40,7 @@ impl Ledger {
         })
     }
 
-    /// What was read at revision `at` includes what clients had been told of before.
+    /// What was read at revision `at` includes what clients had seen before.
     pub(crate) fn is_fresh(&self, rule: &'static str, at: Revision, since: Revision) -> Check {
         check(since <= at && at <= self.records.revision(), rule, || {
             format!(
@@ -50,8 +50,8 @@ impl Ledger {
         })
     }
 
-    /// I20: a watcher that has heard everything up to `after` hears of each later change of its
-    /// keys, up to `upto`.
+    /// I20: a watch whose cursor is at `after` delivers each later change of its keys, up to
+    /// `upto`.
     pub(crate) fn is_heard(
         &self,
         keys: &KeyRange,
@@ -75,7 +75,7 @@ impl Ledger {
         })
     }
 
-    /// Whether such a watcher has heard of every change.
+    /// Whether a watch with this cursor has delivered every change.
     pub(crate) fn is_level(&self, keys: &KeyRange, after: WatchCursor) -> bool {
         let upto = WatchCursor { revision: self.records.revision(), more: 0 };
         self.records.between(keys, after, upto).next().is_none()

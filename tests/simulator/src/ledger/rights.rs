@@ -59,7 +59,8 @@ impl Ledger {
     }
 }
 
-/// The commands of a slot that its rules have, each with whom it was signed for.
+/// The commands of a slot that its cluster version supports, each with the user for whom it was
+/// signed.
 pub(super) fn commands(value: &Value) -> impl Iterator<Item = (Option<Actor<&str>>, Command<'_>)> {
     let rules = BatchHeader::parse(value.bytes()).unwrap_or_default().rules;
     let all = command::commands(value.bytes()).flatten().filter_map(Command::unsigned);

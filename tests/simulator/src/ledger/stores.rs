@@ -25,7 +25,8 @@ pub(super) struct Stores {
     configured: Vec<LearnerId>,
     /// The learners that have been members all the time: every leader waits for them.
     founders: Vec<LearnerId>,
-    /// The smallest budget that a leader may have had: `pin_bytes`, or a room that was told.
+    /// The smallest budget that a leader may have had: `pin_bytes`, or a reported amount of free
+    /// space.
     budget_bytes: u64,
     /// The last slot that each learner has synced.
     synced: BTreeMap<LearnerId, Slot>,
@@ -66,7 +67,7 @@ impl Stores {
         self.founders.retain(|id| self.configured.contains(id));
     }
 
-    /// Somebody tells of so much room on acceptors' disks.
+    /// A process reports this much free space on acceptors' disks.
     pub(super) fn on_free_space(&mut self, room_bytes: u64) {
         self.budget_bytes = self.budget_bytes.min(room_bytes);
     }
@@ -190,13 +191,14 @@ impl Ledger {
         self.stores.synced.remove(&id);
     }
 
-    /// S11: a learner tells the slot that it has synced.
+    /// S11: a learner reports the slot that it has synced.
     pub(super) fn on_subscribe(&self, id: LearnerId, told: Slot) -> Check {
         let synced = self.stores.synced.get(&id).copied().unwrap_or(Slot::ZERO);
         check(told <= synced, "S11", || format!("{id} calls slot {told} synced, but slot {synced} is"))
     }
 
-    /// I11: a floor is told or durable, so enough learners must have synced the slots below it.
+    /// I11: a floor is announced or durable, so enough learners must have synced the slots below
+    /// it.
     pub(super) fn on_floor(&self, who: impl fmt::Display, floor: Slot) -> Check {
         let enough = self.stores.enough();
         check(floor <= enough.next(), "I11", || {

@@ -74,7 +74,7 @@ fn draw_tuning(random: &mut Random) -> Tuning {
         seal_ms: random.between(20, 200),
         thrifty_ms: if random.happens(200) { 0 } else { random.magnitude(1, 100) },
         history_bytes: if random.happens(300) { random.magnitude(200, 50_000) } else { usual.history_bytes },
-        // Room for a few values only, so that most are read back from the journal.
+        // The cache holds only a few values, so that most are read back from the journal.
         acceptor_cache_bytes: 2_000,
         ..usual
     }

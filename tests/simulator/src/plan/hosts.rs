@@ -13,23 +13,23 @@ const NEAR_US: Us = 5_000;
 /// Longest round trip of all.
 const LONGEST_US: Us = 1_000_000;
 
-/// Time that a message takes one way.
+/// The one-way delay of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way {
-    /// Without jitter.
+    /// The minimum, without jitter.
     pub least_us: Us,
-    /// With all of it.
+    /// The maximum, with jitter.
     pub most_us: Us,
 }
 
-/// Hosts with their processes, and the ways between them.
+/// Hosts with their processes, and the delays between them.
 #[derive(Clone, Debug)]
 pub struct Hosts {
-    /// The host of each process, by the process's place. There are more places than processes.
+    /// The host of each process, by node index. There are more entries than processes.
     of: Vec<usize>,
-    /// The ways between two hosts, with the higher host first.
+    /// The delays between two hosts, with the higher host first.
     ways: Vec<Vec<Way>>,
-    /// Longest time that a busy host keeps a process from looking at its inbox.
+    /// Longest time that a busy host keeps a process from running.
     pub load_us: Us,
 }
 
@@ -51,7 +51,7 @@ impl Hosts {
         Hosts { of: (0..SEATS).map(|_| random.below(used)).collect(), ways, load_us }
     }
 
-    /// The way between two processes, by their places.
+    /// The delay between two processes, by their node indexes.
     pub fn way(&self, one: usize, other: usize) -> Way {
         let (one, other) = (self.of[one], self.of[other]);
         self.ways[one.max(other)][one.min(other)]

@@ -33,7 +33,7 @@ pub struct Stores {
     /// The learner whose keys lie on disk, if there is one. Its files are real ones: power losses,
     /// full disks and flipped bits pass it by.
     pub on_disk: Option<LearnerId>,
-    /// What bounds its memory.
+    /// The disk engine's memory limits.
     pub bounds: Options,
 }
 

@@ -21,7 +21,7 @@ impl Records {
         let (happening, is_reached) = match (operation, refusal) {
             (Operation::Txn { body }, Refusal::TooManyKeys { limit }) => {
                 let FlatTxn { conditions, steps, .. } = program(body);
-                // Under the first rules, removed keys count too.
+                // At cluster version 1, removed keys count too.
                 let removed = steps
                     .iter()
                     .filter_map(|step| if let Action::Delete(keys) = step { Some(keys) } else { None });

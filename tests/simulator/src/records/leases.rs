@@ -39,7 +39,7 @@ impl Records {
         !keys.is_empty()
     }
 
-    /// A learner says that a lease wasn't renewed for too long. Returns whether it ends.
+    /// A learner has proposed the expiry of a lease. Returns whether the lease ends.
     pub(crate) fn lapse(&mut self, slot: Slot, lease: LeaseId, renewed: Slot) -> bool {
         let has_lapsed = self.leases.renewed.get(&lease) == Some(&renewed);
         if has_lapsed {

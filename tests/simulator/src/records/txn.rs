@@ -1,5 +1,5 @@
-//! Transactions, worked out from the rules that their callers know: all conditions look at the keys
-//! as they were before; then the steps are done in order, at one revision.
+//! Transactions, worked out from the rules that their callers know: all conditions see the keys as
+//! they were before; then the steps are done in order, at one revision.
 
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::message::KeyValue;

@@ -1,4 +1,4 @@
-//! Whole clusters in virtual time: over many seeds every promise is kept.
+//! Whole clusters in virtual time: over many seeds every invariant holds.
 //!
 //! `SYNOD_SIMULATION_SEEDS` sets how many seeds run, `SYNOD_SIMULATION_FROM` the first one.
 //! `synod-sim --seed N --story` repeats a failing seed, prints its story, and reduces it.

@@ -1,4 +1,4 @@
-//! Tries one seed after the other, up to the first that breaks a promise.
+//! Tries one seed after the other, up to the first that violates an invariant.
 //!
 //! `SYNOD_SEARCH_SEEDS` sets how many at most, and `SYNOD_SEARCH_FIRST` with which to begin.
 //! `synod-mutants` runs these tests on code with a bug.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use synod_protocol::tuning::Tuning;
 use synod_simulator::{Plan, run};
 
-/// A cluster with the usual settings and long ways. Nothing fails.
+/// A cluster with the usual settings and long round trips. Nothing fails.
 fn far_and_calm(seed: u64) -> Option<Plan> {
     const LONG_US: u64 = 50_000;
     let mut plan = Plan::draw(seed);
@@ -14,14 +14,14 @@ fn far_and_calm(seed: u64) -> Option<Plan> {
     plan.ending.cut.clear();
     plan.disks.small.clear();
     (plan.weather.lost, plan.weather.repeated, plan.weather.late) = (0, 0, 0);
-    // In a tiny journal, votes wait for room.
+    // In a tiny journal, votes wait for free space.
     plan.journal.segment_bytes = plan.journal.segment_bytes.max(1 << 20);
     plan.cluster.tuning = Tuning::default();
     let acceptors = plan.cluster.quorums.count();
     (plan.hosts.longest_us(acceptors) >= LONG_US).then_some(plan)
 }
 
-/// Who is asked to vote, for which slots, and at which ballot, if a line of a story tells that.
+/// The acceptor, slots and ballot of a request for votes, if this line of a story describes one.
 fn request(line: &str) -> Option<(&str, std::ops::RangeInclusive<u64>, &str)> {
     let (_, request) = line.split_once(" asks ")?;
     let (acceptor, rest) = request.split_once(" to vote for slot")?;

@@ -1,4 +1,4 @@
-//! Nothing only grows (I14). Hundreds of rounds use and leave all that a client can have, on small
+//! Nothing leaks (I14). Hundreds of rounds acquire and release all that a client can have, on small
 //! limits. Then each process must have given back what it took.
 //!
 //! Keys and values are large: so whatever keeps one of them in each round shows in the memory.
@@ -44,7 +44,7 @@ async fn round(site: &Site, lasting: &Host, number: usize) {
                 (entry_point.hold(LINES[number / 4 % 2], "line", 3).await.unwrap().end)(End::GiveUp).await;
             }
         };
-        // These keys never change, so their watch waits when it is left.
+        // These keys never change, so their watch waits when it is cancelled.
         let quiet = entry_point.watch(span("q", &"r".repeat(VALUE_BYTES)), put);
         futures::stream::select(watch, quiet).take_until(others).count().await;
     }
@@ -60,7 +60,7 @@ fn count(site: &Site) -> BTreeMap<String, ResourceUsage> {
     all.map(|(name, pid)| (name.clone(), ResourceUsage::of(pid, &site.daemons.folder.join(name)))).collect()
 }
 
-/// What hasn't come back, as sentences.
+/// The resources that have leaked, as sentences.
 async fn kept(site: &Site, before: &BTreeMap<String, ResourceUsage>) -> Vec<String> {
     // Each thread of the gateway has a session, and connections for two clients.
     let cores = std::thread::available_parallelism().unwrap().get() as u64;

@@ -38,7 +38,7 @@ pub(super) enum Call {
 pub(super) struct Answer {
     /// The revision of its changes, if it has made any.
     pub(super) changed: Option<u64>,
-    /// The revision of what it has read, if the entry point tells that.
+    /// The revision of what it has read, if the entry point reports that.
     pub(super) as_of: Option<u64>,
     /// What it has read. A transaction may have lost that with its learner.
     pub(super) found: Option<Vec<Entry>>,

@@ -28,7 +28,7 @@ const NAME: &str = "job";
 /// A library call waits fewer times than this until it is in the queue and watches it.
 const AWAITS: usize = 8;
 
-/// Knows who believes to hold the lock.
+/// Tracks which caller believes that it holds the lock.
 struct Referee<'a> {
     operator: &'a Client,
     holder: RefCell<Option<&'static str>>,
@@ -36,7 +36,7 @@ struct Referee<'a> {
 }
 
 impl Referee<'_> {
-    /// A caller was told that it holds the lock, and does `work`. Returns its key.
+    /// A caller got the reply that it holds the lock, and does `work`. Returns its key.
     async fn hold(&self, entry_point: &'static str, work: impl Future<Output = ()>) -> KeyValue {
         assert_eq!(self.holder.replace(Some(entry_point)), None, "the {entry_point} holds the lock too");
         let first =

@@ -1,5 +1,5 @@
 //! Random calls, watches and locks at all six entry points, while processes are killed, paused and
-//! cut off. Sizes of parts and buffers are drawn small, and one learner always lags.
+//! cut off. Sizes of pages, chunks and buffers are drawn small, and one learner always lags.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ struct Visitor<'a> {
     seed: u64,
     is_over: &'a Cell<bool>,
     answered: Cell<u32>,
-    /// The revisions up to which its watches were said to be complete.
+    /// The watch cursors: the revisions up to which its watches were reported to be complete.
     places: RefCell<BTreeSet<u64>>,
 }
 
@@ -204,7 +204,8 @@ impl Visitor<'_> {
         calls
     }
 
-    /// Whoever is told to be first has nobody before it. That holds even if its lease has ended.
+    /// Checks that a caller who gets the lock has no earlier ticket before it, even if its lease
+    /// has ended.
     async fn lock(&self, operator: &Client) {
         let mut random = StdRng::seed_from_u64(self.seed);
         while !self.is_over.get() {
@@ -227,7 +228,7 @@ impl Visitor<'_> {
         if self.is_user { span("k", RIGHTS.0) } else { span("k2", "k4") }
     }
 
-    /// Leaves its watch now and then, and goes on from the last place that it was told.
+    /// Cancels its watch now and then, and resumes from the last cursor that was reported.
     async fn watch(&self) -> Vec<Change> {
         let (mut random, mut heard, mut upto) = (StdRng::seed_from_u64(self.seed), Vec::<Change>::new(), 0);
         loop {
@@ -271,7 +272,7 @@ impl Visitor<'_> {
                 .next()
                 .await
         };
-        // Only a longer run has the time for every place.
+        // Only a longer run has the time for every cursor.
         let places = self.places.take();
         let step = if times() > 1 { 1 } else { places.len().div_ceil(16 / self.cost() as usize).max(1) };
         for place in places.into_iter().step_by(step) {

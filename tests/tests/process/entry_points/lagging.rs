@@ -1,4 +1,4 @@
-//! Whatever reads must see all that was acknowledged, also at a learner that lags (S10).
+//! Every kind of read must see all that was acknowledged, also at a learner that lags (S10).
 //!
 //! The second host reaches only l2, which hears nothing while everything changes. All kinds of
 //! reads begin. Then l2 catches up. No answer may be the old one.
@@ -142,7 +142,7 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
             let told = tokio::task::spawn_blocking(move || address.ask("kv/range", ask)).await.unwrap();
             assert_eq!(told["count"], "2", "{told}");
         }
-        // These reach both learners: one may tell what is acknowledged, and the other be copied.
+        // These reach both learners: one may report what is acknowledged, and the other be copied.
         let synod = site.synod();
         join_all((0..12).map(async |number| {
             until("a backup", async || synod.prints(&format!("backup b{number}")).await).await;

@@ -1,4 +1,5 @@
-//! What is renewed lasts longer than its lease, and whoever renews hears when it ends (D24).
+//! A lease that is renewed outlasts its time to live, and its holder is notified when it ends
+//! (D24).
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Every call and stream that waits can be left half-way, and the others go on.
+//! Every call and stream that waits can be cancelled half-way, and the others go on.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::library::places;
 use super::site::{HOSTS, Site};
 use super::{AGAIN, End, Heard, LINES, in_time, until};
 
-/// No lease ends during a test: a place goes only because it is left.
+/// No lease expires during a test, so a ticket goes only because its call is cancelled.
 const TTL_S: u64 = 3_600;
 
 /// Grants the lease whose key in a queue is `NAME/1`.
@@ -30,7 +30,7 @@ async fn first_lease(site: &Site) -> LeaseId {
     lease
 }
 
-/// Lets a future wait until so many stand in the line.
+/// Polls a future until the wait queue has so many tickets.
 pub(super) async fn stand<T>(site: &Site, name: &str, count: usize, waiting: impl Future<Output = T>) {
     tokio::select! {
         _ = waiting => panic!("{name}: it doesn't wait"),
@@ -58,7 +58,7 @@ async fn whoever_leaves_a_line_at_any_entry_point_holds_nobody_up() {
         in_time(&name, third).await.unwrap();
     }
 
-    // The place is made, but the gateway hasn't heard so.
+    // The ticket is created, but the gateway hasn't got the reply.
     let _first = site.operator.lock("early", DEADLINE * 10).await.unwrap();
     let lease = grant(&host.gateway, 0, TTL_S as i64).await.unwrap();
     site.hears(HOSTS[0], Conditions { delay_ms: 250, ..Conditions::default() });
@@ -160,7 +160,7 @@ async fn lists_watches_and_observers_lose_nothing_when_a_wait_is_left() {
         let put = client.put_leased("line/1", value, lease).await.unwrap().value;
         assert_eq!(impatiently("a change", async || watch.next().await).await.unwrap().revision, put);
         assert_eq!(impatiently("a leader", async || observer.next().await).await.unwrap().value, value);
-        // Whoever waits for keys that never change must not fall behind what learners remember.
+        // A watch of keys that never change must not fall behind the learners' history.
         assert_eq!(impatiently("progress", async || quiet.next_batch(true).await).await.unwrap(), []);
         assert_eq!(quiet.cursor().unwrap().revision, put);
     }

@@ -102,7 +102,7 @@ async fn answer(client: &Client, call: Call) -> Result<Answer, CallError> {
     Ok(answer)
 }
 
-/// The tokens of those who stand in a line, in order.
+/// The fencing tokens of a wait queue's tickets, in order.
 pub(super) async fn places(client: &Client, name: &str) -> Vec<u64> {
     let list =
         Call::List { keys: format!("{name}/")..format!("{name}0"), limit: None, reverse: false, at: None };

@@ -1,4 +1,4 @@
-//! The wait queue of locks and elections: which keys count, who removes them, and who is told.
+//! The wait queue of locks and elections: which keys count, who removes them, and who is notified.
 //!
 //! No lease expires during these tests, so a key that goes was removed by somebody.
 
@@ -203,7 +203,7 @@ async fn holders_and_waiters_hear_that_their_key_is_deleted_overwritten_or_revok
             remove(how, name, places(operator, name).await[1]).await;
             assert!(in_time(&format!("{name}: the waiter to hear"), waiter).await.is_none(), "{name}");
             remove(how, name, holder.token).await;
-            // etcd's API has no call that tells a holder.
+            // etcd's API has no call that notifies a holder.
             if entry_point.name() != "gateway" {
                 in_time(&format!("{name}: the holder to hear"), (holder.end)(End::HearOfLoss)).await;
             }

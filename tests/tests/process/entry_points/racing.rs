@@ -1,5 +1,5 @@
-//! Calls that read first and then write undo nothing that others do in between. The host hears
-//! late, so others always come in between.
+//! Calls that read first and then write undo nothing that others do in between. The host's replies
+//! are delayed, so others always come in between.
 
 use futures::future::join_all;
 use synod_client::KeyRange;

@@ -155,7 +155,7 @@ impl Site {
         Host { library: Client::connect(cluster, Options { deadline }), command: Synod(flags), gateway }
     }
 
-    /// Hosts and daemons hear each other well again.
+    /// Ends all delays and cuts between hosts and daemons.
     pub(super) fn heal(&self) {
         self.daemons
             .nodes()
@@ -164,7 +164,7 @@ impl Site {
             .for_each(|party| self.hears(party, Conditions::default()));
     }
 
-    /// How a party hears the daemons from now on.
+    /// Sets the quality of a party's links to the daemons.
     pub(super) fn hears(&self, party: impl Into<NodeId>, conditions: Conditions) {
         let party = party.into();
         self.network.set(self.daemons.nodes().into_iter().map(|from| (from, party)), conditions);

@@ -144,7 +144,7 @@ async fn write(mut api: Api, writer: usize, is_over: Arc<AtomicBool>) -> u64 {
         let key = format!("{PREFIX}pods/{}", (done as usize + writer) % OBJECTS);
         let mut known = api.get(&key).await;
         let goal = counts(known.as_ref())[writer] + 1;
-        // Once it is there, it counts, whoever has told so.
+        // A change counts once it is stored, whichever reply has shown it.
         while counts(known.as_ref())[writer] < goal {
             let mut new = counts(known.as_ref());
             new[writer] = goal;
@@ -154,7 +154,7 @@ async fn write(mut api: Api, writer: usize, is_over: Arc<AtomicBool>) -> u64 {
             let unchanged = equal(&key, CompareTarget::Mod, TargetUnion::ModRevision(revision));
             match api.put_if(unchanged, put).await {
                 Some(Ok(_)) => {
-                    // Whichever gateway one asks next, it has heard of this.
+                    // Every gateway's next reply must include this change.
                     api.at = (api.at + 1) % api.gateways.len();
                     known = api.get(&key).await;
                     assert!(counts(known.as_ref())[writer] >= goal, "an acknowledged change isn't seen");
@@ -184,15 +184,15 @@ async fn follow(mut api: Api, mut revision: i64) -> (BTreeMap<Bytes, KeyValue>, 
             api.at = (api.at + 1) % api.gateways.len();
             continue;
         };
-        // The first answer tells which revision is now, and what came before follows.
+        // The first reply has the present revision, and earlier changes follow.
         assert!(changes.next().await.unwrap().is_none_or(|answer| answer.created));
         while let Some(answer) = changes.next().await.unwrap() {
             let told = answer.header.unwrap().revision;
-            // What comes after the progress must come without another question.
+            // What comes after the progress must come without another request.
             if !answer.events.is_empty() {
                 changes.request_progress();
             }
-            // Everything up to there was told, also if the connection breaks now.
+            // Everything up to there was delivered, also if the connection breaks now.
             let earlier = std::mem::replace(&mut revision, told);
             for event in answer.events {
                 let kv = event.kv.as_ref().unwrap();

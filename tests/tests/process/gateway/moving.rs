@@ -1,4 +1,4 @@
-//! From an etcd to Synod, and back; and Synod where an etcd is expected.
+//! Migration from an etcd to Synod, and back; and Synod where an etcd is expected.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

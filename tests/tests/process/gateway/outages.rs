@@ -152,7 +152,7 @@ async fn long_transactions_go_on_under_a_new_leader_while_a_learner_is_away() {
     daemons.wait_for("the same rules", async |_| done()).await;
 }
 
-/// Learners sweep a key at a time, and their past is too short for these keys.
+/// Learners collect one tombstoned key at a time, and their history is too short for these keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_delete_tells_its_count_after_all_learners_were_away_beyond_the_deadline() {
     let mut daemons =
@@ -169,7 +169,7 @@ async fn a_large_delete_tells_its_count_after_all_learners_were_away_beyond_the_
     let delete = tokio::spawn(async move { same.unary("/etcdserverpb.KV/DeleteRange", all).await });
     let is_gone = || gateway.ask("kv/range", json!({"key": "k0"}))["kvs"].is_null();
     daemons.wait_for("the delete", async |_| is_gone().then_some(())).await;
-    // The delete's session hears of it before it hears of this put.
+    // The delete's reply reaches the session before this put's.
     let _: PutResponse = etcd
         .unary("/etcdserverpb.KV/Put", PutRequest { key: "a".into(), ..Default::default() })
         .await

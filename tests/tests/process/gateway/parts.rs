@@ -1,4 +1,4 @@
-//! With small caps, a few keys, leases and users are more than any part or table has room for.
+//! With small caps, a few keys, leases and users overflow every page and table.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

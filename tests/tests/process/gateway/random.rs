@@ -48,7 +48,7 @@ pub(super) fn compare(servers: [&dyn Server; 2], seed: u64) {
     ask(0, "kv/deleterange", json!({"key": "1", "range_end": "4"}));
     ask(0, "kv/put", json!({"key": LAST}));
     ask(0, "kv/deleterange", json!({"key": LAST}));
-    // Both have heard the same changes, though perhaps not cut into the same answers.
+    // Both have delivered the same changes, though perhaps not cut into the same replies.
     let [right, answer] = heard.map(|heard| heard.join().unwrap());
     assert!(answer == right, "seed {seed}: the watches differ: {watches}");
 }

@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use synod_tests::{Block, DEADLINE, command, new_folder};
 
-/// Whoever speaks etcd's protocol.
+/// A server of etcd's protocol.
 pub(crate) trait Server {
     fn address(&self) -> &str;
 
@@ -40,7 +40,7 @@ pub(crate) trait Server {
     }
 }
 
-/// Whoever listens at this address.
+/// The server that listens at this address.
 impl Server for String {
     fn address(&self) -> &str {
         self
@@ -111,7 +111,7 @@ fn strip(json: &mut Value) {
     if let Some(header) = json["header"].as_object_mut() {
         ["cluster_id", "member_id", "raft_term"].iter().for_each(|id| drop(header.remove(*id)));
     }
-    // Etcd tells the keys of a lease in any order.
+    // Etcd lists the keys of a lease in any order.
     if let Some(keys) = json.get_mut("keys").and_then(Value::as_array_mut) {
         keys.sort_by_key(Value::to_string);
     }
@@ -161,7 +161,7 @@ impl Gateway {
     }
 }
 
-/// The address that a process tells etcd's clients.
+/// The address that a process announces to etcd's clients.
 fn invited(process: &mut Child) -> String {
     let lines = BufReader::new(process.stdout.take().unwrap()).lines().map_while(Result::ok);
     let mut lines = lines.skip_while(|line| !line.starts_with("ready to serve client requests"));
@@ -194,7 +194,7 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Nothing, said loudly, if none is installed.
+    /// Returns `None`, and reports a skipped test, if no etcd is installed.
     pub(crate) fn start(name: &str) -> Option<Etcd> {
         Etcd::start_in(new_folder(name))
     }

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::servers::{Gateway, Server};
 
-/// A stream of watches: how to ask, and how to hear the next answer.
+/// A stream of watches: a function that sends a request, and one that waits for the next reply.
 async fn watches(etcd: &EtcdClient) -> (impl Fn(RequestUnion), impl AsyncFnMut() -> WatchResponse) {
     let (ask, mut asked) = mpsc::unbounded_channel();
     let asked = stream::poll_fn(move |context| asked.poll_recv(context));
@@ -148,7 +148,7 @@ async fn d18_progress_names_the_last_change_that_was_told_while_others_write() {
     let mut told = hear().await.header.unwrap().revision;
     let writing = tokio::spawn(async move { while writer.put("k", "").await.is_ok() {} });
     while told < 60 {
-        // They share one look at the newest revision, which the watch passes meanwhile.
+        // They share one query for the newest revision, which the watch passes meanwhile.
         (0..30).for_each(|_| ask(RequestUnion::ProgressRequest(Default::default())));
         for _ in 0..30 {
             let mut answer = hear().await;

@@ -16,7 +16,7 @@ async fn the_changes_of_one_revision_come_in_one_answer() {
     let daemons = Daemons::formed("gateway-whole", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
-    // Learners tell so much in several parts.
+    // Learners send so many keys in several pages.
     for number in 0..KEYS {
         let put = PutRequest {
             key: format!("k{number}").into(),

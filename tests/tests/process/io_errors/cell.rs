@@ -1,4 +1,4 @@
-//! One cell of the matrix: a trouble comes and goes, while a client puts and lists at the gateway.
+//! One cell of the matrix: a fault comes and goes, while a client puts and lists at the gateway.
 
 use std::fs;
 use std::io::{ErrorKind, Read};
@@ -15,12 +15,12 @@ use super::site::{GATEWAY, Site, Unit};
 use super::{How, Meanwhile, Victim, When};
 
 const LASTS: Duration = Duration::from_secs(10);
-/// Pause between two puts while the trouble lasts.
+/// Pause between two puts while the fault lasts.
 const PACE: Duration = Duration::from_millis(300);
 /// Puts after which there are checkpoints, and the acceptor has dropped its first votes.
 const FIRST_PUTS: usize = 12;
 
-/// Returns how long after the trouble a put had succeeded, and how often the victim has ended.
+/// Returns how long after the fault a put had succeeded, and how often the victim has ended.
 pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) -> (Duration, u32) {
     let (mut site, mut load) = (Site::formed(victim, how), Load::default());
     (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "a put before the trouble"));
@@ -53,7 +53,7 @@ pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) ->
     let over = Instant::now();
     load.succeed(&mut site, "a put after the trouble");
     let (took, ends) = (over.elapsed(), site.victim().ends);
-    // It goes on beyond the room that it had, and its disk has everything too.
+    // The victim writes beyond its preallocated space, and its disk has everything too.
     (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "more puts"));
     site.units.iter_mut().for_each(Unit::kill);
     load.succeed(&mut site, "a put after all were killed");
@@ -72,7 +72,7 @@ fn knock(site: &Site) -> Option<TcpStream> {
     TcpStream::connect_timeout(&site.address(site.victim).parse().unwrap(), LASTS).ok()
 }
 
-/// Returns the connections of a crowd.
+/// Starts the fault. Returns the connections of a flood.
 fn begin(site: &mut Site, how: How) -> Vec<TcpStream> {
     let data = site.data();
     match how {

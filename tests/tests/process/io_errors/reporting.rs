@@ -1,4 +1,4 @@
-//! What processes say of their troubles, and what they refuse.
+//! How processes report transient I/O errors, and what they refuse meanwhile.
 
 use std::path::Path;
 

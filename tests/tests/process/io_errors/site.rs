@@ -72,7 +72,7 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    /// It starts again at the next look.
+    /// Kills the process. The next poll starts it again.
     pub(super) fn kill(&mut self) {
         self.child = None;
     }
@@ -96,7 +96,7 @@ impl Unit {
 pub(super) struct Site {
     pub(super) folder: PathBuf,
     pub(super) units: Vec<Unit>,
-    /// The victim's place among the units.
+    /// The victim's index among the units.
     pub(super) victim: usize,
     pub(super) switch: Switch,
     /// The port of each unit.
@@ -105,7 +105,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// A formed cluster, with the trouble still off.
+    /// A formed cluster, with the fault still off.
     pub(super) fn formed(victim: Victim, how: How) -> Site {
         let mut claims = Ports::default();
         let ports = Vec::from_iter(claims.claim(NAMES.len()).unwrap());
@@ -169,7 +169,7 @@ impl Site {
         self.folder.join(NAMES[self.victim])
     }
 
-    /// Where the unit at this place listens at the moment.
+    /// Where the unit at this index listens at the moment.
     pub(super) fn address(&self, place: usize) -> String {
         let host = fs::read_link(self.folder.join(format!("{}.test", NAMES[place]))).unwrap();
         format!("{}:{}", host.display(), self.ports[place])

@@ -69,7 +69,7 @@ impl Site {
     pub(super) async fn restart_gateways(&mut self, count: usize) {
         self.connections.clear();
         self.gateways.drain(..count);
-        // Its questions to the learners must not displace the signing keys.
+        // Its requests to the learners must not displace the signing keys.
         self.operate(&["status"]).await;
         self.gateways.resize_with(2, || Gateway::start(&self.daemons.file));
     }
