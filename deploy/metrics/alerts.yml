@@ -27,7 +27,7 @@ groups:
         expr: synod_acceptor_disk_full == 1 or synod_learner_disk_full == 1
         labels: { severity: page }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full: make room, and it goes on by itself"
+          summary: "The disk of {{ $labels.instance }} is full: free some space, and it goes on by itself"
       - alert: SynodDiskAlmostFull
         expr: synod_disk_free_bytes < synod_data_bytes
         for: 10m

@@ -151,9 +151,9 @@ impl Daemons {
 
     /// Starts a node that isn't in the cluster file.
     pub fn start_new(&mut self, node: impl Into<NodeId>) -> MemberAddress {
-        let place = self.move_to(node);
-        self.start(place.node);
-        place
+        let address = self.move_to(node);
+        self.start(address.node);
+        address
     }
 
     /// Changes the members, like `synod admin change`. The cluster file stays as it is.

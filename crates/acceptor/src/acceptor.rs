@@ -133,9 +133,9 @@ impl Acceptor {
             self.record(Record::Voted { ballot, held, entries }, effects);
         }
         let Head { held, floor, ref rosters, .. } = *self.durable.head();
-        let (disk, room_bytes, known) =
+        let (disk, free_bytes, known) =
             (self.durable.head().disk(), self.free_space.bytes(), rosters.version());
-        self.reply = Some(Accepted { ballot, disk, slots, held, floor, room_bytes, known });
+        self.reply = Some(Accepted { ballot, disk, slots, held, floor, room_bytes: free_bytes, known });
         self.on_leader_message(effects);
     }
 

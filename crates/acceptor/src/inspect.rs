@@ -50,9 +50,9 @@ pub fn inspect<D: Disk>(
                 let SegmentHead { head, .. } = SegmentHead::decode(blob.clone())?;
                 visit(JournalItem::Segment { segment: *segment, first_batch: *first_batch, head: &head });
             }
-            Replayed::Record { place, record } => {
+            Replayed::Record { place: location, record } => {
                 let record: Record = wire::decode_frame(record.clone())?;
-                visit(JournalItem::Record { place: *place, record: &record });
+                visit(JournalItem::Record { place: *location, record: &record });
             }
         }
         replay.apply(replayed)

@@ -85,14 +85,14 @@ impl FlightRecorder {
 
     /// Records a received message.
     pub(crate) fn received(&mut self, from: NodeId, message: &impl Summarize) {
-        message.brief(&mut |brief| self.record_message(from, TraceEventKind::Received(brief), brief));
+        message.brief(&mut |summary| self.record_message(from, TraceEventKind::Received(summary), summary));
     }
 
     /// Records a sent message.
     pub(crate) fn sent(&mut self, to: NodeId, message: &impl Summarize) {
-        message.brief(&mut |brief| {
-            self.count(&brief);
-            self.record_message(to, TraceEventKind::Sent(brief), brief);
+        message.brief(&mut |summary| {
+            self.count(&summary);
+            self.record_message(to, TraceEventKind::Sent(summary), summary);
         });
     }
 
@@ -155,8 +155,8 @@ impl FlightRecorder {
         TraceReply { life: incarnation, now_us, events, upto, overwritten, counts, health: Health::default() }
     }
 
-    fn record_message(&mut self, peer: NodeId, what: TraceEventKind, brief: MessageSummary) {
-        match brief.retention() {
+    fn record_message(&mut self, peer: NodeId, what: TraceEventKind, summary: MessageSummary) {
+        match summary.retention() {
             Retention::Never => {}
             Retention::AsWork => self.record_slot_event(peer, what),
             Retention::AsRare => self.record_rare_event(peer, what),
@@ -194,24 +194,24 @@ impl FlightRecorder {
     }
 
     /// Counts sent replies, and measures how long slots take to be chosen.
-    fn count(&mut self, brief: &MessageSummary) {
-        if let MessageSummary::Replies { count, .. } = brief {
+    fn count(&mut self, summary: &MessageSummary) {
+        if let MessageSummary::Replies { count, .. } = summary {
             self.counts.writes += u64::from(*count);
-        } else if let MessageSummary::ReadReplies { count } = brief {
+        } else if let MessageSummary::ReadReplies { count } = summary {
             self.counts.reads += u64::from(*count);
-        } else if let MessageSummary::Accept { slots, .. } = brief {
+        } else if let MessageSummary::Accept { slots, .. } = summary {
             // An Accept goes to each acceptor, and may be resent. Only the first counts.
             let first = self.in_flight.back().map_or(slots.first, |(last, _)| slots.first.max(last.next()));
             for slot in (first.0..=slots.last.0).map(Slot) {
                 push(&mut self.in_flight, MAX_TIMED_SLOTS, (slot, self.now_us));
             }
-        } else if let MessageSummary::Chosen { slots, .. } = brief {
+        } else if let MessageSummary::Chosen { slots, .. } = summary {
             while let Some((_, proposed_us)) = self.in_flight.front().filter(|(slot, _)| *slot <= slots.last)
             {
                 self.counts.chosen.record(self.now_us - proposed_us);
                 self.in_flight.pop_front();
             }
-        } else if let MessageSummary::Prepare { .. } = brief {
+        } else if let MessageSummary::Prepare { .. } = summary {
             // This proposer has lost its leadership. Another may have had these slots chosen.
             self.in_flight.clear();
         }
@@ -219,12 +219,13 @@ impl FlightRecorder {
 }
 
 fn is_wanted(ask: &TraceRequest, event: &TraceEvent) -> bool {
-    let brief = event.what.summary();
-    match brief.and_then(MessageSummary::slots) {
+    let summary = event.what.summary();
+    match summary.and_then(MessageSummary::slots) {
         Some(slots) => ask.wants(slots),
         None => {
             ask.wants_all()
-                || ask.slot.is_none() && brief.is_none_or(|brief| brief.retention() == Retention::AsRare)
+                || ask.slot.is_none()
+                    && summary.is_none_or(|summary| summary.retention() == Retention::AsRare)
         }
     }
 }
@@ -281,14 +282,14 @@ mod tests {
 
     fn chosen(slot: u64) -> Message {
         let (prefix, first, values) = (Slot(slot), Slot(slot), vec![Value::NOOP]);
-        let (ballot, withheld_bytes, room_bytes) = (ballot(), 0, 9);
+        let (ballot, withheld_bytes, free_bytes) = (ballot(), 0, 9);
         Message::Learner(ToLearner::Chosen(Chosen {
             ballot,
             prefix,
             first,
             values,
             withheld_bytes,
-            room_bytes,
+            room_bytes: free_bytes,
         }))
     }
 

@@ -83,7 +83,7 @@ impl MetricsSnapshot {
                 Some("it reaches no quorum of acceptors")
             }
             Status::Learner(status) if status.in_doubt => Some(
-                "it is in doubt: its state differs from a peer's; `synod admin divergence` says what to do",
+                "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
             ),
             Status::Learner(status) if status.transfer.is_some() => Some("it is fetching the state"),
             Status::Learner(status) if status.leader.is_none() => Some("it has heard of no leader"),

@@ -129,11 +129,11 @@ pub fn plan(
         match state {
             Formation::Empty => empty.push(*id),
             Formation::Prepared { formation, .. } => prepared.push((*id, *formation)),
-            Formation::Earlier(founding) => {
-                clusters.insert(*id, founding.cluster);
-                legacy_formation = Some(founding.formation);
-                prepared.push((*id, founding.formation));
-                for (acceptor, newer) in &founding.replaced {
+            Formation::Earlier(legacy) => {
+                clusters.insert(*id, legacy.cluster);
+                legacy_formation = Some(legacy.formation);
+                prepared.push((*id, legacy.formation));
+                for (acceptor, newer) in &legacy.replaced {
                     let known = replaced.entry(*acceptor).or_insert(*newer);
                     *known = *newer.max(known);
                 }
@@ -305,8 +305,8 @@ pub fn describe(formation: &Formation) -> String {
     match formation {
         Formation::Empty => "empty: doesn't vote".into(),
         Formation::Prepared { disk, .. } => format!("prepared, disk {disk}: doesn't vote yet"),
-        Formation::Earlier(founding) => {
-            format!("data of an earlier release, disk {}: doesn't vote yet", founding.disk)
+        Formation::Earlier(legacy) => {
+            format!("data of an earlier release, disk {}: doesn't vote yet", legacy.disk)
         }
         Formation::Open { disk, cluster } => format!("open, disk {disk}, cluster {cluster}"),
     }

@@ -256,7 +256,9 @@ fn matched_messages(slot: Slot, traces: &[ProcessTrace]) -> Vec<MatchedMessage> 
             if names_no_slot(event) && commands != Some(index) {
                 continue;
             }
-            match_event(&mut matched_messages, (*node, clock), event, |brief| restrict_to_slot(slot, brief));
+            match_event(&mut matched_messages, (*node, clock), event, |summary| {
+                restrict_to_slot(slot, summary)
+            });
         }
     }
     without_later_commands(matched_messages)
@@ -270,14 +272,21 @@ fn match_event(
     narrow: impl Fn(MessageSummary) -> MessageSummary,
 ) {
     let peer = if let NodeId::Client(_) = event.peer { CLIENT } else { event.peer };
-    let (from, to, brief, is_sent) = match event.what {
-        TraceEventKind::Sent(brief) => (node, peer, narrow(brief), true),
-        TraceEventKind::Received(brief) => (peer, node, narrow(brief), false),
+    let (from, to, summary, is_sent) = match event.what {
+        TraceEventKind::Sent(summary) => (node, peer, narrow(summary), true),
+        TraceEventKind::Received(summary) => (peer, node, narrow(summary), false),
         TraceEventKind::Connected | TraceEventKind::Disconnected => return,
     };
-    let known = matched_messages.iter().position(|it| (it.from, it.to, it.brief) == (from, to, brief));
+    let known = matched_messages.iter().position(|it| (it.from, it.to, it.brief) == (from, to, summary));
     let at = known.unwrap_or_else(|| {
-        matched_messages.push(MatchedMessage { from, to, brief, sent: None, sync_us: 0, arrived: None });
+        matched_messages.push(MatchedMessage {
+            from,
+            to,
+            brief: summary,
+            sent: None,
+            sync_us: 0,
+            arrived: None,
+        });
         matched_messages.len() - 1
     });
     let timestamp = Timestamp { clock, us: event.at_us };
@@ -286,13 +295,13 @@ fn match_event(
         matched.arrived.get_or_insert(timestamp);
     } else if matched.sent.is_none() {
         matched.sent = Some(timestamp);
-        let is_vote = matches!(brief, MessageSummary::Accepted { .. });
+        let is_vote = matches!(summary, MessageSummary::Accepted { .. });
         matched.sync_us = if is_vote { event.sync_us.into() } else { 0 };
     }
 }
 
 fn names_no_slot(event: &TraceEvent) -> bool {
-    event.what.summary().is_some_and(|brief| brief.slots().is_none())
+    event.what.summary().is_some_and(|summary| summary.slots().is_none())
 }
 
 /// Drops the commands sent to later leaders, which only re-propose the slot's existing value.
@@ -307,9 +316,9 @@ fn without_later_commands(mut matched_messages: Vec<MatchedMessage>) -> Vec<Matc
 }
 
 /// Narrows the slot range of a trace event to `slot`.
-fn restrict_to_slot(slot: Slot, brief: MessageSummary) -> MessageSummary {
+fn restrict_to_slot(slot: Slot, summary: MessageSummary) -> MessageSummary {
     let slots = SlotRange { first: slot, last: slot };
-    match brief {
+    match summary {
         MessageSummary::Accept { ballot, .. } => MessageSummary::Accept { ballot, slots },
         MessageSummary::Accepted { ballot, .. } => MessageSummary::Accepted { ballot, slots },
         MessageSummary::Chosen { ballot, .. } => MessageSummary::Chosen { ballot, slots },
@@ -348,14 +357,22 @@ fn to_steps(matched_messages: &[MatchedMessage], corrections: &[i64]) -> Vec<Ste
     let since = |us: i64| (us - start) as u64;
     let mut steps = Vec::new();
     for matched in matched_messages {
-        let MatchedMessage { from, to, brief, sync_us, .. } = *matched;
+        let MatchedMessage { from, to, brief: summary, sync_us, .. } = *matched;
         let sent_us = at(matched.sent).map(since);
         if let Some(to_us) = sent_us.filter(|_| sync_us > 0) {
             steps.push(Step::Disk { who: from, from_us: to_us - sync_us, to_us });
         }
         let arrived_us = at(matched.arrived).map(|us| since(us).max(sent_us.unwrap_or(0)));
-        let said = explain(from, to, brief, "");
-        steps.push(Step::Message { from, to, brief, what: said.what, why: said.why, sent_us, arrived_us });
+        let said = explain(from, to, summary, "");
+        steps.push(Step::Message {
+            from,
+            to,
+            brief: summary,
+            what: said.what,
+            why: said.why,
+            sent_us,
+            arrived_us,
+        });
     }
     steps.sort_by_key(Step::span_us);
     steps

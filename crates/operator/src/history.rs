@@ -98,7 +98,7 @@ impl ChunkRequest for HistoryFetch {
             return Err(FetchError::NotReady);
         }
         let reply = learner.call(&self.message, |reply| match reply {
-            ToClient::Recalled(recalled) => Some(recalled),
+            ToClient::Recalled(page_reply) => Some(page_reply),
             other => rpc::ignore_unrelated(&other),
         });
         Ok(reply.await?)

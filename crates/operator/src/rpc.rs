@@ -77,11 +77,11 @@ pub async fn form(
 pub async fn reconfigure(
     cluster: &Cluster,
     proposer: ProposerId,
-    wish: ReconfigRequest,
+    reconfig: ReconfigRequest,
     timeout: Duration,
 ) -> Result<ReconfigReply, RpcError> {
     let request = rand::random();
-    let message = Message::Proposer(ToProposer::Change { request, wish: Box::new(wish) });
+    let message = Message::Proposer(ToProposer::Change { request, wish: Box::new(reconfig) });
     call(cluster, proposer.into(), message, timeout, |reply| match reply {
         ToClient::Change { request: reply_id, change } if reply_id == request => Some(change),
         other => ignore_unrelated(&other),

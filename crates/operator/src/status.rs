@@ -166,7 +166,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> ClusterStatus {
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
         let Some((health, namesake)) = other else { continue };
-        (process.trouble, process.health) = (health.trouble(), Some(health));
+        (process.trouble, process.health) = (health.disk_problem(), Some(health));
         if let Some(address) = namesake {
             let id = &process.id;
             process.trouble =
@@ -232,8 +232,8 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
     let holders: Vec<_> = statuses()
         .filter_map(|(node, status)| {
             let (NodeId::Learner(id), Status::Learner(status)) = (node, status) else { return None };
-            let LearnerStatus { synced, in_doubt, .. } = *status;
-            cluster.learners.contains_key(&id).then_some(LearnerReport { id, synced, in_doubt })
+            let LearnerStatus { synced, in_doubt: suspects_divergence, .. } = *status;
+            cluster.learners.contains_key(&id).then_some(LearnerReport { id, synced, suspects_divergence })
         })
         .collect();
     let learners = tolerance::learners(cluster.learners.len(), &holders, floor);

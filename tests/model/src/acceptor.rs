@@ -11,13 +11,13 @@ use synod_protocol::message::{Message, Promise, ToAcceptor, ToLearner, ToPropose
 use synod_protocol::role::{Effects, Persist, Released, Role};
 use synod_protocol::{NodeId, Slot, SlotRange, Value};
 
-use crate::step::{Cell, Fact, Outcome, Rule, Witness};
+use crate::step::{Cell, Fact, Goal, Outcome, Rule};
 use crate::world::Config;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AcceptorCell {
     /// Its index in the state. Several processes with one id have an index each.
-    place: u8,
+    index: u8,
     pub(crate) role: Acceptor,
     /// What the disk surely gives back.
     pub(crate) durable: Durable,
@@ -58,11 +58,11 @@ impl Persist<Record> for Crashes<'_> {
 }
 
 impl AcceptorCell {
-    pub(crate) fn new(config: &Config, place: u8) -> AcceptorCell {
-        let durable = config.disk_at(place);
+    pub(crate) fn new(config: &Config, index: u8) -> AcceptorCell {
+        let durable = config.disk_at(index);
         let id = durable.head().acceptor;
         AcceptorCell {
-            place,
+            index,
             role: Acceptor::new(config.acceptor(id), durable.clone()),
             durable,
             pending: Effects::default(),
@@ -93,7 +93,7 @@ impl AcceptorCell {
         let healed = healing && self.role.durable().head().held > held;
         let mut outcome = Outcome::new(Cell::Acceptor(Box::new(self)));
         if healed {
-            outcome.witness(Witness::SlotHealed);
+            outcome.reach(Goal::SlotHealed);
         }
         outcome
     }
@@ -106,12 +106,12 @@ impl AcceptorCell {
         let released = std::mem::take(&mut self.pending).release(&mut Syncs(&mut self.durable));
         self.absorbed = 0;
         let (durable, memory, id) = (self.durable.clone(), self.role.durable().clone(), self.id());
-        let place = self.place;
+        let index = self.index;
         let mut outcome = Outcome::new(Cell::Acceptor(Box::new(self)));
         if grouped {
-            outcome.witness(Witness::TwoMessagesInOneSync);
+            outcome.reach(Goal::TwoMessagesInOneSync);
         }
-        tell(place, &before, &durable, released.expect("this disk syncs everything"), &mut outcome);
+        check_released(index, &before, &durable, released.expect("this disk syncs everything"), &mut outcome);
         if durable != memory {
             outcome.fail(Rule::I4, || format!("{id} has {memory:?}, its disk {durable:?} after a sync"));
         }
@@ -137,9 +137,9 @@ impl AcceptorCell {
         let (lost, synced) = (disk.records > usize::from(kept), disk.records);
         let id = self.durable.head().acceptor;
         let durable = self.durable.clone();
-        let place = self.place;
+        let index = self.index;
         let mut restarted = AcceptorCell {
-            place,
+            index,
             role: Acceptor::new(config.acceptor(id), durable.clone()),
             durable: durable.clone(),
             pending: Effects::default(),
@@ -149,10 +149,10 @@ impl AcceptorCell {
         restarted.role.on_start(&mut Effects::default());
         let mut outcome = Outcome::new(Cell::Acceptor(Box::new(restarted)));
         if lost {
-            outcome.witness(Witness::PendingRecordLost);
+            outcome.reach(Goal::PendingRecordLost);
         }
         if kept > 0 && durable.head().highest > Slot::ZERO {
-            outcome.witness(Witness::VoteKeptButNeverTold);
+            outcome.reach(Goal::VoteKeptButNeverReported);
         }
         let released = match released {
             // Without records, there is nothing to wait for, and nothing that a crash could lose.
@@ -160,7 +160,7 @@ impl AcceptorCell {
             Ok(released) => released,
             Err(Lost) => Released { messages: Vec::new(), timers: Vec::new(), halt: None },
         };
-        tell(place, &before, &durable, released, &mut outcome);
+        check_released(index, &before, &durable, released, &mut outcome);
         outcome
     }
 }
@@ -176,30 +176,36 @@ fn drop_all(released: Released<Timer>) -> Released<Timer> {
 }
 
 /// Checks an acceptor's messages against its disk, and notes what they claim.
-fn tell(place: u8, before: &Durable, durable: &Durable, released: Released<Timer>, outcome: &mut Outcome) {
+fn check_released(
+    index: u8,
+    before: &Durable,
+    durable: &Durable,
+    released: Released<Timer>,
+    outcome: &mut Outcome,
+) {
     let id = NodeId::from(durable.head().acceptor);
     never_falls(id, before, durable, outcome);
     for (slot, vote) in durable.votes_above(Slot::ZERO) {
         let known = before.vote(slot).is_some_and(|old| old == vote);
         if before.vote(slot).is_some_and(|old| old.value != vote.value) {
-            outcome.witness(Witness::MinorityVoteOverwritten);
+            outcome.reach(Goal::MinorityVoteOverwritten);
         }
         if !known {
             let (ballot, value) = (vote.ballot, in_memory(&vote.value).clone());
-            outcome.facts.push(Fact::Voted { acceptor: place, slot, ballot, value });
+            outcome.facts.push(Fact::Voted { acceptor: index, slot, ballot, value });
         }
     }
     if durable.head().floor > before.head().floor {
         let floor = durable.head().floor;
-        outcome.witness(Witness::FloorRaised);
+        outcome.reach(Goal::FloorRaised);
         if before.head().held.next() < floor {
-            outcome.witness(Witness::FloorPassedHeldPrefix);
+            outcome.reach(Goal::FloorPassedHeldPrefix);
         }
         outcome.facts.push(Fact::Dropped { who: id, floor });
         outcome.facts.push(Fact::CalledPrefix { who: id, slot: floor.previous() });
     }
     if durable.head().held > before.head().held {
-        outcome.witness(Witness::HeldPrefixAdvanced);
+        outcome.reach(Goal::HeldPrefixAdvanced);
         outcome.facts.push(Fact::CalledPrefix { who: id, slot: durable.head().held });
         for (slot, value) in durable.held_values(durable.head().floor, durable.head().held) {
             outcome.facts.push(Fact::CalledChosen { who: id, slot, value: in_memory(value).clone() });
@@ -232,13 +238,13 @@ fn never_falls(id: NodeId, before: &Durable, durable: &Durable, outcome: &mut Ou
 /// I4: what the message reports is on the disk.
 fn is_durable(id: NodeId, durable: &Durable, message: &Message, outcome: &mut Outcome) {
     let head = durable.head();
-    let told = match message {
+    let reported = match message {
         Message::Proposer(ToProposer::Promise(promise)) => {
             if !promise.complete {
-                outcome.witness(Witness::PromiseInSeveralChunks);
+                outcome.reach(Goal::PromiseInSeveralChunks);
             }
             if promise.floor > Slot::FIRST {
-                outcome.witness(Witness::FloorPromised);
+                outcome.reach(Goal::FloorPromised);
             }
             head.promised >= promise.ballot && head.held >= promise.held && promise_is_true(durable, promise)
         }
@@ -265,8 +271,8 @@ fn is_durable(id: NodeId, durable: &Durable, message: &Message, outcome: &mut Ou
         Message::Learner(ToLearner::QuorumReadReply { highest, .. }) => head.highest >= *highest,
         Message::Proposer(_) | Message::Learner(_) | Message::Acceptor(_) | Message::Client(_) => true,
     };
-    if !told {
-        outcome.fail(Rule::I4, || format!("{id} told {message:?} with {durable:?} on its disk"));
+    if !reported {
+        outcome.fail(Rule::I4, || format!("{id} sent {message:?} with {durable:?} on its disk"));
     }
 }
 

@@ -5,7 +5,7 @@ use synod_proposer::Timer::{Heal, Heartbeat, Resend, Thrifty};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::tuning::Tuning;
 
-use crate::world::{ANY, Config, Seats, Start, usual};
+use crate::world::{ANY, Config, Start, Voters, usual};
 
 /// All reductions of the number of states, for worlds in which they are valid.
 pub(crate) fn reduced() -> Config {
@@ -130,19 +130,19 @@ pub(crate) fn rereading() -> Config {
 /// a4 has replaced a3, which goes on: reads must see what was chosen with a4, though a3 answers
 /// too.
 pub(crate) fn succeeded() -> Config {
-    let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)]];
-    let base = Config { joins: &[(4, 4)], heirs, symmetry: false, ..reduced() };
+    let next_rosters: &[Voters] = &[&[(1, 1), (2, 2), (4, 4)]];
+    let base = Config { joins: &[(4, 4)], next_rosters, symmetry: false, ..reduced() };
     Config { start: Start::Succeeded, proposers: 1, ballots: &[2], learners: 2, reads: 1, ..base }
 }
 
 /// a4 replaces a3, which goes on, while p1 serves. p2 may lead with either.
 pub(crate) fn replaced() -> Config {
-    let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)]];
+    let next_rosters: &[Voters] = &[&[(1, 1), (2, 2), (4, 4)]];
     Config {
         start: Start::Counting,
         ballots: &[1, 1],
         joins: &[(4, 4)],
-        heirs,
+        next_rosters,
         symmetry: false,
         ordered: true,
         ..reduced()
@@ -151,30 +151,30 @@ pub(crate) fn replaced() -> Config {
 
 /// a3 gets a new disk, and its old one goes on under the same name.
 pub(crate) fn renewed() -> Config {
-    Config { joins: &[(3, 9)], heirs: &[&[(1, 1), (2, 2), (3, 9)]], ..replaced() }
+    Config { joins: &[(3, 9)], next_rosters: &[&[(1, 1), (2, 2), (3, 9)]], ..replaced() }
 }
 
 /// p2 is asked to replace a3 with a5.
 pub(crate) fn rivals() -> Config {
-    let heirs: &[Seats] = &[&[(1, 1), (2, 2), (4, 4)], &[(1, 1), (2, 2), (5, 5)]];
-    Config { joins: &[(4, 4), (5, 5)], heirs, ..replaced() }
+    let next_rosters: &[Voters] = &[&[(1, 1), (2, 2), (4, 4)], &[(1, 1), (2, 2), (5, 5)]];
+    Config { joins: &[(4, 4), (5, 5)], next_rosters, ..replaced() }
 }
 
 /// Three acceptors become four, of which three must vote.
 pub(crate) fn growing() -> Config {
-    Config { heirs: &[&[(1, 1), (2, 2), (3, 3), (4, 4)]], ..replaced() }
+    Config { next_rosters: &[&[(1, 1), (2, 2), (3, 3), (4, 4)]], ..replaced() }
 }
 
 /// Four acceptors, of which three must vote, become three.
 pub(crate) fn shrinking() -> Config {
-    let heirs: &[Seats] = &[&[(1, 1), (2, 2), (3, 3)]];
-    Config { acceptors: 4, phase1: 3, phase2: 3, joins: &[], heirs, ..replaced() }
+    let next_rosters: &[Voters] = &[&[(1, 1), (2, 2), (3, 3)]];
+    Config { acceptors: 4, phase1: 3, phase2: 3, joins: &[], next_rosters, ..replaced() }
 }
 
 /// Three become two, and promises come in chunks.
 pub(crate) fn shrinking_in_chunks() -> Config {
     let tuning = Tuning { chunk_bytes: 1, ..usual() };
-    Config { joins: &[], heirs: &[&[(1, 1), (2, 2)]], tuning, slots: 2, offers: 2, ..replaced() }
+    Config { joins: &[], next_rosters: &[&[(1, 1), (2, 2)]], tuning, slots: 2, offers: 2, ..replaced() }
 }
 
 /// A learner syncs what is chosen, and reports it. p1 announces the floor that follows. Acceptors

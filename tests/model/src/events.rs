@@ -31,10 +31,10 @@ pub(crate) fn is_expected() -> bool {
 }
 
 impl Synod {
-    pub(crate) fn step(&self, place: u8, cell: u32, event: Event) -> Option<Rc<Step>> {
+    pub(crate) fn step(&self, index: u8, cell: u32, event: Event) -> Option<Rc<Step>> {
         self.steps.of((cell, event), |_| {
             if let Event::Run(number) = event {
-                return self.run(place, cell, &self.runs.get(number));
+                return self.run(index, cell, &self.runs.get(number));
             }
             let before = self.cells.get(cell);
             EXPECTED.set(true);
@@ -47,25 +47,25 @@ impl Synod {
                 outcome.fail(Rule::Panic, || text.unwrap_or_else(|| "a panic without a text".into()));
                 Some(outcome)
             })?;
-            let step = self.number(place, &before, outcome)?;
+            let step = self.number(index, &before, outcome)?;
             if !self.starts.borrow().contains(&step.cell) {
-                self.origins.borrow_mut().entry(step.cell).or_insert((place, cell, event));
+                self.origins.borrow_mut().entry(step.cell).or_insert((index, cell, event));
             }
             Some(step)
         })
     }
 
     /// Handles several events of one node as one step.
-    fn run(&self, place: u8, cell: u32, events: &[Event]) -> Option<Rc<Step>> {
+    fn run(&self, index: u8, cell: u32, events: &[Event]) -> Option<Rc<Step>> {
         let mut whole = Step { cell, ..Step::default() };
         let mut facts = Vec::new();
         for event in events {
-            let step = self.step(place, whole.cell, *event)?;
+            let step = self.step(index, whole.cell, *event)?;
             whole.cell = step.cell;
             whole.sends.extend(&step.sends);
             facts.extend(self.facts.get(step.facts).iter().cloned());
             whole.failure = if whole.failure == 0 { step.failure } else { whole.failure };
-            whole.witnesses |= step.witnesses;
+            whole.goals |= step.goals;
             whole.written |= step.written;
         }
         whole.facts = self.facts.number(facts);
@@ -73,8 +73,8 @@ impl Synod {
     }
 
     /// Replaces an outcome by numbers; `None` if nothing follows, or it exceeds the bounds.
-    fn number(&self, place: u8, before: &Cell, outcome: Outcome) -> Option<Rc<Step>> {
-        let Outcome { cell, mut sends, mut facts, witnesses, failure } = outcome;
+    fn number(&self, index: u8, before: &Cell, outcome: Outcome) -> Option<Rc<Step>> {
+        let Outcome { cell, mut sends, mut facts, goals, failure } = outcome;
         if self.config.reports {
             let synced = sends.iter().filter_map(|(_, message)| match message {
                 Message::Learner(ToLearner::Chosen(chosen)) => Some(chosen.prefix),
@@ -106,11 +106,11 @@ impl Synod {
             (Cell::Acceptor(before), Cell::Acceptor(after)) => before.durable != after.durable,
             _ => false,
         };
-        let from = self.config.node(usize::from(place));
+        let from = self.config.node(usize::from(index));
         let sends = sends.into_iter().flat_map(|(to, message)| self.sent(from, to, message)).collect();
         let failure = failure.map_or(0, |failure| self.failures.number(failure) + 1);
         let (cell, facts) = (self.cells.number(cell), self.facts.number(facts));
-        Some(Rc::new(Step { cell, sends, facts, failure, witnesses, written }))
+        Some(Rc::new(Step { cell, sends, facts, failure, goals, written }))
     }
 
     /// Where a message arrives. Messages for nobody here are dropped, and so are pre-votes
@@ -125,14 +125,14 @@ impl Synod {
         };
         let probe = matches!(&message, Message::Acceptor(ToAcceptor::Probe { .. }));
         let others =
-            self.config.others().filter(|(_, id, _)| to == NodeId::from(*id)).map(|(place, ..)| place);
-        let own = self.config.place(to);
-        let places: Vec<u8> = own.into_iter().chain(others).filter(|_| !probe).collect();
-        if places.is_empty() {
+            self.config.others().filter(|(_, id, _)| to == NodeId::from(*id)).map(|(index, ..)| index);
+        let own = self.config.index_of(to);
+        let indexes: Vec<u8> = own.into_iter().chain(others).filter(|_| !probe).collect();
+        if indexes.is_empty() {
             return Vec::new();
         }
         let number = self.envelopes.number(Envelope { from, to, message });
-        places.into_iter().map(|place| (place, number)).collect()
+        indexes.into_iter().map(|index| (index, number)).collect()
     }
 
     fn happen(&self, cell: &Cell, event: Event) -> Option<Outcome> {
@@ -146,7 +146,7 @@ impl Synod {
                         unreachable!("it stays an acceptor")
                     };
                     let mut outcome = acceptor.sync();
-                    outcome.witnesses |= absorbed.witnesses;
+                    outcome.goals |= absorbed.goals;
                     return Some(outcome);
                 }
                 (acceptor.absorbed < config.batch).then(|| acceptor.absorb(from, message))
@@ -167,9 +167,9 @@ impl Synod {
                 let Message::Proposer(message) = message else { unreachable!("{message:?} to a proposer") };
                 Some(proposer.deliver(from, message))
             }
-            (Cell::Proposer(proposer), Event::Stand) => proposer.stand(config),
+            (Cell::Proposer(proposer), Event::Campaign) => proposer.campaign(config),
             (Cell::Proposer(proposer), Event::StepDown) => Some(proposer.step_down()),
-            (Cell::Proposer(proposer), Event::Change(heir)) => proposer.change(config, heir),
+            (Cell::Proposer(proposer), Event::Change(next_roster)) => proposer.change(config, next_roster),
             (Cell::Proposer(proposer), Event::Offer) => proposer.offer(config),
             (Cell::Proposer(proposer), Event::Fire(timer)) => proposer.fire(config, timer),
             (Cell::Proposer(proposer), Event::Restart) => proposer.restart(config),
@@ -192,43 +192,43 @@ impl Synod {
     }
 
     /// Every event that can happen to a node and would change something.
-    pub(crate) fn events(&self, place: u8, node: Node) -> Rc<[Event]> {
+    pub(crate) fn events(&self, index: u8, node: Node) -> Rc<[Event]> {
         self.events.of((node.cell, node.inbox), |_| {
             if self.config.ordered {
-                self.in_order(place, node)
-            } else if self.config.lazy && self.config.seat(place).is_none() {
-                self.lazily(place, node.cell, &self.candidates(node))
+                self.in_order(index, node)
+            } else if self.config.lazy && self.config.voter_at(index).is_none() {
+                self.lazily(index, node.cell, &self.candidates(node))
             } else {
-                self.plain_events(place, node)
+                self.plain_events(index, node)
             }
             .into()
         })
     }
 
     /// What can happen to a node, one event at a time.
-    pub(crate) fn plain_events(&self, place: u8, node: Node) -> Vec<Event> {
+    pub(crate) fn plain_events(&self, index: u8, node: Node) -> Vec<Event> {
         let mut events = self.candidates(node);
-        events.retain(|event| self.step(place, node.cell, *event).is_some());
+        events.retain(|event| self.step(index, node.cell, *event).is_some());
         events
     }
 
     /// Where messages come in order: a node takes in everything that waits from a sender at once.
-    fn in_order(&self, place: u8, node: Node) -> Vec<Event> {
-        let mut events = self.plain_events(place, node);
+    fn in_order(&self, index: u8, node: Node) -> Vec<Event> {
+        let mut events = self.plain_events(index, node);
         events.retain(|event| !matches!(event, Event::Deliver(_) | Event::DeliverThenCrash(..)));
-        events.extend(self.waiting(place, node).into_iter().filter_map(|waits| waits.event));
+        events.extend(self.waiting(index, node).into_iter().filter_map(|waits| waits.event));
         events
     }
 
     /// What waits from each sender, and what happens if all of it comes.
-    pub(crate) fn waiting(&self, place: u8, node: Node) -> Vec<Waiting> {
+    pub(crate) fn waiting(&self, index: u8, node: Node) -> Vec<Waiting> {
         let inbox = self.inboxes.get(node.inbox);
         let from = |number: &u32| self.envelopes.get(*number).from;
         let senders = inbox.chunk_by(|one, other| from(one) == from(other));
         let all = senders.map(|messages| {
             let (mut cell, mut run) = (node.cell, Vec::new());
             for event in messages.iter().copied().map(Event::Deliver) {
-                if let Some(step) = self.step(place, cell, event) {
+                if let Some(step) = self.step(index, cell, event) {
                     cell = step.cell;
                     run.push(event);
                 }
@@ -259,8 +259,10 @@ impl Synod {
             }
             Cell::Acceptor(_) => {}
             Cell::Proposer(_) => {
-                events.extend([Event::Stand, Event::Offer, Event::Restart]);
-                events.extend((0..).zip(self.config.heirs).map(|(heir, _)| Event::Change(heir)));
+                events.extend([Event::Campaign, Event::Offer, Event::Restart]);
+                events.extend(
+                    (0..).zip(self.config.next_rosters).map(|(next_roster, _)| Event::Change(next_roster)),
+                );
                 events.extend(self.config.timers.iter().map(|(_, timer, _)| Event::Fire(*timer)));
             }
             Cell::Learner(_) => {
@@ -275,7 +277,7 @@ impl Synod {
     /// stays available. So such events may wait until just before the step that shows their effect.
     /// Every step that shows something is combined here with each set of such events before it that
     /// changes what it shows.
-    fn lazily(&self, place: u8, cell: u32, events: &[Event]) -> Vec<Event> {
+    fn lazily(&self, index: u8, cell: u32, events: &[Event]) -> Vec<Event> {
         let receipts: Vec<(u32, Event)> = events
             .iter()
             .filter_map(
@@ -292,7 +294,7 @@ impl Synod {
         let mut at = 0;
         while let Some((order, cell)) = hidden.get(at).cloned() {
             for (number, event) in &receipts {
-                let Some(step) = self.step(place, cell, *event).filter(|step| !shows(step)) else { continue };
+                let Some(step) = self.step(index, cell, *event).filter(|step| !shows(step)) else { continue };
                 let order: Vec<Event> = order.iter().copied().chain([*event]).collect();
                 let numbers =
                     receipts.iter().filter(|(_, event)| order.contains(event)).map(|(number, _)| *number);
@@ -305,7 +307,7 @@ impl Synod {
         let mut runs: Vec<(Vec<Event>, Rc<Step>)> = Vec::new();
         for (set, cell) in hidden {
             for event in events {
-                let Some(step) = self.step(place, cell, *event) else { continue };
+                let Some(step) = self.step(index, cell, *event) else { continue };
                 if matches!(event, Event::Deliver(_)) && !shows(&step) {
                     continue;
                 }

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use crate::intern::Mixing;
 use crate::model::Action;
-use crate::step::{Event, Rule, Witness};
+use crate::step::{Event, Goal, Rule};
 use crate::tables::Synod;
-use crate::world::{Config, Envelope, Shown};
+use crate::world::{Config, Envelope, Observed};
 
 /// What an exploration found.
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub(crate) struct Found {
     /// The broken rule and the steps that led to it; `None` if no rule was broken.
     pub(crate) broken: Option<(Rule, String)>,
     /// What was seen, as bits of [`Goal`].
-    pub(crate) witnesses: u32,
+    pub(crate) goals: u32,
     /// Disks and chosen values of every state, if they are collected.
-    pub(crate) collected: HashSet<Shown>,
+    pub(crate) collected: HashSet<Observed>,
 }
 
 /// Explores every state that `config` allows. It stops early only at a broken rule. Nothing else
@@ -42,7 +42,7 @@ pub(crate) fn explore(name: &str, config: Config) -> Found {
         if let Some(failure) = model.failure(&state) {
             broken = Some((
                 failure.rule,
-                format!("{:?}: {}\n{}", failure.rule, failure.text, tell(&model, &origins, number)),
+                format!("{:?}: {}\n{}", failure.rule, failure.text, describe_path(&model, &origins, number)),
             ));
             break;
         }
@@ -61,21 +61,21 @@ pub(crate) fn explore(name: &str, config: Config) -> Found {
         }
     }
     println!("{name}: {} states, {:.1} s; {}", seen.len(), began.elapsed().as_secs_f64(), model.sizes());
-    Found { states: seen.len(), broken, witnesses: model.witnesses(), collected: model.collected.take() }
+    Found { states: seen.len(), broken, goals: model.goals(), collected: model.collected.take() }
 }
 
 /// The steps that led to a state, one per line.
-fn tell(model: &Synod, origins: &[Option<(u32, Action)>], last: u32) -> String {
+fn describe_path(model: &Synod, origins: &[Option<(u32, Action)>], last: u32) -> String {
     let back =
         Vec::from_iter(std::iter::successors(origins[last as usize], |(from, _)| origins[*from as usize]));
-    back.iter().rev().map(|(_, action)| describe_event(model, action.place, action.event)).collect()
+    back.iter().rev().map(|(_, action)| describe_event(model, action.index, action.event)).collect()
 }
 
-fn describe_event(model: &Synod, place: u8, event: Event) -> String {
-    let node = model.config.node(usize::from(place));
+fn describe_event(model: &Synod, index: u8, event: Event) -> String {
+    let node = model.config.node(usize::from(index));
     match event {
         Event::Run(number) => {
-            model.runs.get(number).iter().map(|event| describe_event(model, place, *event)).collect()
+            model.runs.get(number).iter().map(|event| describe_event(model, index, *event)).collect()
         }
         Event::Deliver(number) => {
             let Envelope { from, message, .. } = &*model.envelopes.get(number);
@@ -87,7 +87,7 @@ fn describe_event(model: &Synod, place: u8, event: Event) -> String {
         }
         Event::Sync
         | Event::Crash(_)
-        | Event::Stand
+        | Event::Campaign
         | Event::StepDown
         | Event::Offer
         | Event::Change(_)
@@ -99,8 +99,8 @@ fn describe_event(model: &Synod, place: u8, event: Event) -> String {
 }
 
 /// The names of missing coverage goals.
-pub(crate) fn lacking(found: &Found, needed: &[Witness]) -> Vec<Witness> {
-    needed.iter().copied().filter(|witness| found.witnesses & witness.bit() == 0).collect()
+pub(crate) fn lacking(found: &Found, needed: &[Goal]) -> Vec<Goal> {
+    needed.iter().copied().filter(|goal| found.goals & goal.bit() == 0).collect()
 }
 
 /// A failed assertion of a role is a finding of the model, and reported with its text. It isn't

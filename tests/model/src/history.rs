@@ -8,7 +8,7 @@ use synod_protocol::cluster::Limits;
 use synod_protocol::{Ballot, NodeId, Roster, Rosters, Slot, Value};
 use synod_store::{MemoryStorage, StateMachine};
 
-use crate::step::{Fact, Failure, Rule, Witness};
+use crate::step::{Fact, Failure, Goal, Rule};
 use crate::symmetry::Renaming;
 use crate::world::{Config, KEY, describe_value, origin_of};
 
@@ -38,7 +38,7 @@ pub(crate) struct History {
 pub(crate) struct Extended {
     pub(crate) history: History,
     pub(crate) failure: Option<Failure>,
-    pub(crate) witnesses: u32,
+    pub(crate) goals: u32,
 }
 
 impl Extended {
@@ -46,8 +46,8 @@ impl Extended {
         self.failure.get_or_insert_with(|| Failure { rule, text: text() });
     }
 
-    fn witness(&mut self, witness: Witness) {
-        self.witnesses |= witness.bit();
+    fn reach(&mut self, goal: Goal) {
+        self.goals |= goal.bit();
     }
 }
 
@@ -62,8 +62,8 @@ impl History {
         for (_, who) in self.votes.values_mut() {
             let old = *who;
             *who = (0..u8::BITS as usize)
-                .filter(|place| old & (1 << place) != 0)
-                .fold(0, |new, place| new | 1 << renaming[place]);
+                .filter(|index| old & (1 << index) != 0)
+                .fold(0, |new, index| new | 1 << renaming[index]);
         }
         self
     }
@@ -72,7 +72,7 @@ impl History {
     /// refuses.
     pub(crate) fn pruned(mut self, promises: &[(usize, Ballot)], phase2: usize) -> History {
         self.votes.retain(|(_, ballot), (_, who)| {
-            let may = |(place, promised): &&(usize, Ballot)| promised <= ballot || *who & (1 << place) != 0;
+            let may = |(index, promised): &&(usize, Ballot)| promised <= ballot || *who & (1 << index) != 0;
             promises.iter().filter(may).count() >= phase2
         });
         self.asked.retain(|(_, ballot), _| promises.iter().any(|(_, promised)| promised <= ballot));
@@ -98,7 +98,7 @@ impl History {
 
     /// Adds facts, and checks them.
     pub(crate) fn extended(&self, facts: &[Fact], config: &Config) -> Extended {
-        let mut extended = Extended { history: self.clone(), failure: None, witnesses: 0 };
+        let mut extended = Extended { history: self.clone(), failure: None, goals: 0 };
         for fact in facts {
             match fact {
                 Fact::Voted { acceptor, slot, ballot, value } => {
@@ -107,10 +107,10 @@ impl History {
                 Fact::Asked { slot, ballot, value } => extended.asked(*slot, *ballot, value),
                 Fact::Counts { ballot, rosters } => {
                     if rosters.heir.is_some() {
-                        extended.witness(Witness::CountedInBoth);
+                        extended.reach(Goal::CountedInBoth);
                     }
                     if rosters.now.number > 1 {
-                        extended.witness(Witness::HeirInForce);
+                        extended.reach(Goal::NextRosterInForce);
                     }
                     extended.history.counted.insert(*ballot, rosters.clone());
                 }
@@ -133,7 +133,7 @@ impl History {
 impl Extended {
     fn voted(&mut self, acceptor: u8, slot: Slot, ballot: Ballot, value: &Value, config: &Config) {
         if self.history.successor().is_some_and(|now| counted(now, 1 << acceptor, config) == 0) {
-            self.witness(Witness::OldDiskVotesOn);
+            self.reach(Goal::OldDiskVotesOn);
         }
         let vote = self.history.votes.entry((slot, ballot)).or_insert_with(|| (value.clone(), 0));
         vote.1 |= 1 << acceptor;
@@ -167,11 +167,11 @@ impl Extended {
             .collect();
         for (slot, ballot, value, who) in found {
             if !self.history.is_quorum(ballot, who & members(config), config) {
-                self.witness(Witness::NewDiskCounts);
+                self.reach(Goal::NewDiskCounts);
             }
-            self.witness(if value.is_noop() { Witness::NoopChosen } else { Witness::Chosen });
+            self.reach(if value.is_noop() { Goal::NoopChosen } else { Goal::Chosen });
             if origin_of(&value).is_some_and(|origin| origin.proposer != ballot.proposer.0) {
-                self.witness(Witness::ChosenAfterLeaderChange);
+                self.reach(Goal::ChosenAfterLeaderChange);
             }
             let chosen = self.history.chosen.entry(slot).or_insert_with(|| (ballot, value.clone()));
             chosen.0 = ballot.min(chosen.0);
@@ -276,7 +276,7 @@ impl Extended {
             });
         }
         if slot > Slot::ZERO && value.is_some() && slot >= floor {
-            self.witness(Witness::ReadOfNewValue);
+            self.reach(Goal::ReadOfNewValue);
         }
         self.history.seen = self.history.seen.max(slot);
     }
@@ -293,7 +293,8 @@ fn members(config: &Config) -> u8 {
 
 /// How many of these nodes have a disk that is a member.
 fn counted(roster: &Roster, who: u8, config: &Config) -> usize {
-    let seats =
-        (0..u8::BITS as u8).filter(|place| who & (1 << place) != 0).filter_map(|place| config.seat(place));
-    seats.filter(|(id, disk)| roster.disks.get(id) == Some(disk)).count()
+    let voters = (0..u8::BITS as u8)
+        .filter(|index| who & (1 << index) != 0)
+        .filter_map(|index| config.voter_at(index));
+    voters.filter(|(id, disk)| roster.disks.get(id) == Some(disk)).count()
 }

@@ -40,8 +40,8 @@ impl Synod {
         let history = self.histories.get(history);
         for quorum in &self.quorums {
             let mut disks = [u32::MAX; NODES];
-            for place in quorum.iter().copied().map(usize::from) {
-                disks[place] = all[place];
+            for index in quorum.iter().copied().map(usize::from) {
+                disks[index] = all[index];
             }
             let learnable = self.learnable.of(disks, |disks| {
                 let disks = disks.iter().filter(|disk| **disk != u32::MAX);
@@ -55,7 +55,7 @@ impl Synod {
             if let Some((slot, value)) = lost {
                 let (value, found) = (describe_value(value), learnable.get(&slot));
                 let text =
-                    format!("places {quorum:?} make {found:?} of slot {slot}, for which {value} is chosen");
+                    format!("nodes {quorum:?} make {found:?} of slot {slot}, for which {value} is chosen");
                 return Some(Failure { rule: Rule::I8, text });
             }
         }
@@ -64,7 +64,7 @@ impl Synod {
 
     /// Whether these acceptors are a Phase-1 quorum of all members that they know of (M5).
     fn is_counted(&self, disks: &[Rc<Durable>]) -> bool {
-        if self.config.heirs.is_empty() {
+        if self.config.next_rosters.is_empty() {
             return true;
         }
         let mut rosters = self.config.first();

@@ -12,7 +12,7 @@ use synod_protocol::role::{Effects, Never, NothingToPersist, Role, TimerCommand}
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Slot};
 use synod_store::MemoryStorage;
 
-use crate::step::{Cell, Fact, Outcome, Rule, Witness};
+use crate::step::{Cell, Fact, Goal, Outcome, Rule};
 use crate::world::{CLIENT, Config, KEY};
 
 type Out = Effects<Never, Timer>;
@@ -23,7 +23,7 @@ pub(crate) struct LearnerCell {
     role: Learner,
     timers: BTreeSet<Timer>,
     /// Its incarnation, from 1.
-    life: u64,
+    incarnation: u64,
     /// Reads begun here in this incarnation.
     reads: u64,
     /// Whether it ever asks to settle a slot.
@@ -31,10 +31,15 @@ pub(crate) struct LearnerCell {
 }
 
 impl LearnerCell {
-    pub(crate) fn new(config: &Config, id: LearnerId, life: u64) -> (LearnerCell, Vec<(NodeId, Message)>) {
+    pub(crate) fn new(
+        config: &Config,
+        id: LearnerId,
+        incarnation: u64,
+    ) -> (LearnerCell, Vec<(NodeId, Message)>) {
         // Incarnations are far apart, like those drawn at random.
-        let role = Learner::new(config.learner(id, life * 1000), MemoryStorage::default());
-        let mut cell = LearnerCell { id, role, timers: BTreeSet::new(), life, reads: 0, settles: false };
+        let role = Learner::new(config.learner(id, incarnation * 1000), MemoryStorage::default());
+        let mut cell =
+            LearnerCell { id, role, timers: BTreeSet::new(), incarnation, reads: 0, settles: false };
         let mut effects = Out::default();
         cell.role.on_rosters(&config.first(), &mut effects);
         cell.role.on_start(&mut effects);
@@ -89,7 +94,7 @@ impl LearnerCell {
         let caught_up = fetched && self.role.machine().applied() > applied;
         let mut outcome = self.outcome(applied, sends);
         if caught_up {
-            outcome.witness(Witness::LearnerCaughtUp);
+            outcome.reach(Goal::LearnerCaughtUp);
         }
         if let Err(misdirected) = taken {
             outcome.fail(Rule::I6, || misdirected.to_string());
@@ -155,12 +160,12 @@ impl LearnerCell {
     }
 
     fn read_id(&self, number: u64) -> u64 {
-        u64::from(self.id.0) * 100 + self.life * 10 + number
+        u64::from(self.id.0) * 100 + self.incarnation * 10 + number
     }
 
     pub(crate) fn restart(self, config: &Config) -> Option<Outcome> {
-        (self.life <= u64::from(config.learner_restarts)).then(|| {
-            let (cell, sends) = LearnerCell::new(config, self.id, self.life + 1);
+        (self.incarnation <= u64::from(config.learner_restarts)).then(|| {
+            let (cell, sends) = LearnerCell::new(config, self.id, self.incarnation + 1);
             cell.outcome(Slot::ZERO, sends)
         })
     }
@@ -180,9 +185,9 @@ fn note(who: NodeId, settles: bool, message: &Message, outcome: &mut Outcome) {
             for ReadReply { id, as_of: AsOf { slot, .. }, outcome: read } in replies.iter() {
                 let ReadOutcome::Value(record) = read else { continue };
                 let value = record.map(|record| record.value);
-                outcome.witness(Witness::ReadAnswered);
+                outcome.reach(Goal::ReadAnswered);
                 if settles {
-                    outcome.witness(Witness::ReadAfterSettle);
+                    outcome.reach(Goal::ReadAfterSettle);
                 }
                 outcome.facts.push(Fact::ReadAnswered { id, slot, value });
             }

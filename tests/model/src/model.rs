@@ -36,14 +36,14 @@ pub(crate) struct Spent {
 /// One event at one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Action {
-    pub(crate) place: u8,
+    pub(crate) index: u8,
     pub(crate) event: Event,
 }
 
 impl Synod {
     /// Adds a message to those sent to a node.
-    pub(crate) fn arrive(&self, state: &mut State, place: u8, number: u32) {
-        let node = &mut state.nodes[usize::from(place)];
+    pub(crate) fn arrive(&self, state: &mut State, index: u8, number: u32) {
+        let node = &mut state.nodes[usize::from(index)];
         node.inbox = self.arrivals.of((node.inbox, number), |_| {
             let mut inbox = (*self.inboxes.get(node.inbox)).clone();
             if self.config.ordered && !inbox.contains(&number) {
@@ -85,14 +85,14 @@ impl Synod {
     /// Counts an event that is limited for the whole world. False if the limit is reached.
     fn spend(&self, spent: &mut Spent, event: Event) -> bool {
         let config = &self.config;
-        let (used, most) = match event {
+        let (used, max) = match event {
             Event::Run(number) => {
                 let last = *self.runs.get(number).last().expect("a run has events");
                 return self.spend(spent, last);
             }
             Event::Deliver(_)
             | Event::Sync
-            | Event::Stand
+            | Event::Campaign
             | Event::StepDown
             | Event::Offer
             | Event::Change(_)
@@ -100,40 +100,40 @@ impl Synod {
             | Event::FireLearner(_)
             | Event::Restart => return true,
             Event::DeliverThenCrash(..) | Event::Crash(_) => match config.crashes {
-                Some(most) => (&mut spent.crashes, most),
+                Some(max) => (&mut spent.crashes, max),
                 None => return true,
             },
             Event::Read => (&mut spent.reads, config.reads),
         };
         *used += 1;
-        *used <= most
+        *used <= max
     }
 
     /// The state after an action, before the removal of what can't matter any more.
-    pub(crate) fn next_plainly(&self, state: &State, Action { place, event }: Action) -> Option<State> {
+    pub(crate) fn next_plainly(&self, state: &State, Action { index, event }: Action) -> Option<State> {
         let mut next = *state;
         if !self.spend(&mut next.spent, event) {
             return None;
         }
-        let cell = state.nodes[usize::from(place)].cell;
-        let step = self.step(place, cell, event)?;
-        next.nodes[usize::from(place)].cell = step.cell;
-        self.consume(&mut next.nodes[usize::from(place)], event);
+        let cell = state.nodes[usize::from(index)].cell;
+        let step = self.step(index, cell, event)?;
+        next.nodes[usize::from(index)].cell = step.cell;
+        self.consume(&mut next.nodes[usize::from(index)], event);
         for (to, number) in &step.sends {
             self.arrive(&mut next, *to, *number);
         }
-        let (history, failure, witnesses) = self.extensions.of((state.history, step.facts), |_| {
+        let (history, failure, goals) = self.extensions.of((state.history, step.facts), |_| {
             let facts = self.facts.get(step.facts);
             let extended = self.histories.get(state.history).extended(&facts, &self.config);
             let failure = extended.failure.map_or(0, |failure| self.failures.number(failure) + 1);
-            (self.histories.number(extended.history), failure, extended.witnesses)
+            (self.histories.number(extended.history), failure, extended.goals)
         });
         next.history = history;
         next.failure = if step.failure == 0 { failure } else { step.failure };
         if next.failure == 0 && (step.written || history != state.history) {
             next.failure = self.loss(&next);
         }
-        self.witnesses.set(self.witnesses() | witnesses | step.witnesses);
+        self.goals.set(self.goals() | goals | step.goals);
         (next != *state).then_some(next)
     }
 
@@ -152,16 +152,16 @@ impl Synod {
         if let Some(action) = self.urgent(state) {
             return actions.push(action);
         }
-        for (place, node) in (0u8..).zip(state.nodes.iter().take(self.config.nodes())) {
-            let events = self.events(place, *node);
+        for (index, node) in (0u8..).zip(state.nodes.iter().take(self.config.nodes())) {
+            let events = self.events(index, *node);
             if self.config.lazy && events.contains(&Event::Sync) {
                 // Nobody sees what the acceptor has handled until it syncs or crashes, so the other
                 // nodes may wait.
                 actions.clear();
-                actions.extend(events.iter().map(|event| Action { place, event: *event }));
+                actions.extend(events.iter().map(|event| Action { index, event: *event }));
                 return;
             }
-            actions.extend(events.iter().map(|event| Action { place, event: *event }));
+            actions.extend(events.iter().map(|event| Action { index, event: *event }));
         }
     }
 

@@ -13,7 +13,7 @@ use synod_protocol::message::{
 use synod_protocol::role::{Effects, Never, NothingToPersist, Role, TimerCommand};
 use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange};
 
-use crate::step::{Cell, Fact, Outcome, Witness};
+use crate::step::{Cell, Fact, Goal, Outcome};
 use crate::world::{ANY, CLIENT, Config, LISTENER, Origin, Start, value_of};
 
 type Out = Effects<Never, Timer>;
@@ -24,9 +24,9 @@ pub(crate) struct ProposerCell {
     pub(crate) role: Proposer,
     pub(crate) timers: BTreeSet<Timer>,
     /// Its incarnation, from 1.
-    life: u64,
+    incarnation: u64,
     /// Phase 1s begun in all its incarnations.
-    stood: u8,
+    campaigns: u8,
     /// The number of its last pre-vote.
     probe: u64,
     /// How often each limited timer has fired.
@@ -39,13 +39,13 @@ pub(crate) struct ProposerCell {
 }
 
 impl ProposerCell {
-    pub(crate) fn new(config: &Config, id: ProposerId, life: u64, stood: u8) -> ProposerCell {
+    pub(crate) fn new(config: &Config, id: ProposerId, incarnation: u64, campaigns: u8) -> ProposerCell {
         let mut cell = ProposerCell {
             id,
-            role: Proposer::new(config.proposer(id, life)),
+            role: Proposer::new(config.proposer(id, incarnation)),
             timers: BTreeSet::new(),
-            life,
-            stood,
+            incarnation,
+            campaigns,
             probe: 0,
             fired: BTreeMap::new(),
             offered: (Ballot::NONE, 0),
@@ -140,52 +140,52 @@ impl ProposerCell {
         let sends = self.take(effects);
         let after = self.status();
         let found = self.role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some());
-        let restarted = self.life > 1;
+        let restarted = self.incarnation > 1;
         let mut outcome = self.outcome(sends);
         match (before.phase, after.phase) {
-            (PhaseName::Leading, PhaseName::Probing) => outcome.witness(Witness::NackedLeaderStepsDown),
-            (PhaseName::Preparing, PhaseName::Leading) if found => outcome.witness(Witness::HeirFound),
+            (PhaseName::Leading, PhaseName::Probing) => outcome.reach(Goal::NackedLeaderStepsDown),
+            (PhaseName::Preparing, PhaseName::Leading) if found => outcome.reach(Goal::NextRosterFound),
             (PhaseName::Preparing, PhaseName::Leading) if restarted => {
-                outcome.witness(Witness::RestartedProposerLeads);
+                outcome.reach(Goal::RestartedProposerLeads);
             }
             (PhaseName::Probing | PhaseName::Preparing | PhaseName::Leading, _) => {}
         }
         if fetched && after.phase == PhaseName::Leading {
-            outcome.witness(Witness::ValueFetched);
+            outcome.reach(Goal::ValueFetched);
         }
         outcome
     }
 
     /// A timer fires, if it is set and its limit isn't reached.
     pub(crate) fn fire(mut self, config: &Config, timer: Timer) -> Option<Outcome> {
-        let most = config.fires(self.id, timer);
+        let max = config.fires(self.id, timer);
         let fired = self.fired.get(&timer).copied().unwrap_or_default();
-        if !self.timers.contains(&timer) || fired >= most {
+        if !self.timers.contains(&timer) || fired >= max {
             return None;
         }
-        if most < ANY {
+        if max < ANY {
             self.fired.insert(timer, fired + 1);
         }
         let (mut sends, before) = (Vec::new(), self.status().phase);
         self.on_timer(timer, &mut sends);
         let prepares_again = before == PhaseName::Leading && self.status().phase == PhaseName::Preparing;
         if prepares_again {
-            if !self.may_stand(config) {
+            if !self.may_campaign(config) {
                 return None;
             }
-            self.stood += 1;
+            self.campaigns += 1;
         }
         let again = timer == Timer::Resend && !sends.is_empty();
         let spared = timer == Timer::Thrifty && !sends.is_empty();
         let mut outcome = self.outcome(sends);
         if again {
-            outcome.witness(Witness::SentAgain);
+            outcome.reach(Goal::SentAgain);
         }
         if spared {
-            outcome.witness(Witness::SparesAsked);
+            outcome.reach(Goal::SparesAsked);
         }
         if prepares_again {
-            outcome.witness(Witness::PreparedAgain);
+            outcome.reach(Goal::PreparedAgain);
         }
         Some(outcome)
     }
@@ -193,17 +193,17 @@ impl ProposerCell {
     /// The admin command asks for a reconfiguration. `None` if the proposer doesn't lead, is
     /// reconfiguring already, or another roster is in force. Only p2 is asked for the second of the
     /// next rosters.
-    pub(crate) fn change(mut self, config: &Config, heir: u8) -> Option<Outcome> {
+    pub(crate) fn change(mut self, config: &Config, next_roster: u8) -> Option<Outcome> {
         let now = self.role.leadership()?.1.now.clone();
-        let is_theirs = heir == 0 || self.id.0 > 1;
+        let is_theirs = next_roster == 0 || self.id.0 > 1;
         if !is_theirs || now.number > 1 || self.status().heir.is_some() {
             return None;
         }
-        let (disks, quorums) = config.heirs().nth(heir.into())?;
-        let wish =
+        let (disks, quorums) = config.next_rosters().nth(next_roster.into())?;
+        let request =
             ReconfigRequest { heir: config.roster(now.number + 1, disks, quorums), without: BTreeSet::new() };
         let mut effects = Out::default();
-        let ask = ToProposer::Change { request: 0, wish: Box::new(wish) };
+        let ask = ToProposer::Change { request: 0, wish: Box::new(request) };
         self.role.on_message(CLIENT.into(), ask, &mut effects).expect("the admin command asks");
         let mut sends = self.take(effects);
         sends.retain(|(to, _)| *to != NodeId::from(CLIENT));
@@ -212,16 +212,16 @@ impl ProposerCell {
         Some(self.outcome(sends))
     }
 
-    pub(crate) fn may_stand(&self, config: &Config) -> bool {
-        self.stood < config.ballots[usize::from(self.id.0) - 1]
+    pub(crate) fn may_campaign(&self, config: &Config) -> bool {
+        self.campaigns < config.ballots[usize::from(self.id.0) - 1]
     }
 
     /// Begins Phase 1, whatever it is doing. `None` if its limit is reached.
-    pub(crate) fn stand(mut self, config: &Config) -> Option<Outcome> {
-        if !self.may_stand(config) {
+    pub(crate) fn campaign(mut self, config: &Config) -> Option<Outcome> {
+        if !self.may_campaign(config) {
             return None;
         }
-        self.stood += 1;
+        self.campaigns += 1;
         let mut sends = Vec::new();
         self.give_up(&mut sends);
         if self.probe == 0 {
@@ -282,7 +282,7 @@ impl ProposerCell {
             return None;
         }
         self.offered.1 += 1;
-        let commands = value_of(Origin { proposer: self.id.0, lead: self.stood, number });
+        let commands = value_of(Origin { proposer: self.id.0, lead: self.campaigns, number });
         let propose = ToProposer::Propose(Propose { tag: 0, commands });
         let mut effects = Out::default();
         self.role.on_message(CLIENT.into(), propose, &mut effects).expect("clients propose");
@@ -291,19 +291,19 @@ impl ProposerCell {
         let promoted = sends.len() < usize::from(config.acceptors) && sends.iter().any(|(to, _)| *to == tail);
         let mut outcome = self.outcome(sends);
         if promoted {
-            outcome.witness(Witness::SpareAskedAtOnce);
+            outcome.reach(Goal::SpareAskedAtOnce);
         }
         Some(outcome)
     }
 
     /// The process dies and starts again. `None` if the limit is reached.
     pub(crate) fn restart(self, config: &Config) -> Option<Outcome> {
-        (self.life <= u64::from(config.restarts)).then(|| {
+        (self.incarnation <= u64::from(config.restarts)).then(|| {
             Outcome::new(Cell::Proposer(Box::new(ProposerCell::new(
                 config,
                 self.id,
-                self.life + 1,
-                self.stood,
+                self.incarnation + 1,
+                self.campaigns,
             ))))
         })
     }
@@ -324,18 +324,18 @@ impl ProposerCell {
             ToProposer::Promise(promise) => preparing != Some(promise.ballot),
             ToProposer::Accepted(accepted) => {
                 let counted = |range: &SlotRange| range.last <= status.chosen;
-                let tells_floor = accepted.floor > status.floor;
-                let matters = heals || tells_floor || !config.heirs.is_empty();
+                let announces_floor = accepted.floor > status.floor;
+                let matters = heals || announces_floor || !config.next_rosters.is_empty();
                 let nothing_new = !matters && accepted.slots.iter().all(counted);
                 if leading == Some(accepted.ballot) && nothing_new {
                     return true;
                 }
                 // During a reconfiguration, all that the message reports may matter. Once all of it
                 // is known, it can be sent again if need be.
-                ![preparing, leading].contains(&Some(accepted.ballot)) || !config.heirs.is_empty()
+                ![preparing, leading].contains(&Some(accepted.ballot)) || !config.next_rosters.is_empty()
             }
             ToProposer::Nack { promised, .. } => {
-                return promised.round <= status.ballot.round || !self.may_stand(config);
+                return promised.round <= status.ballot.round || !self.may_campaign(config);
             }
             ToProposer::ProbeReply { .. }
             | ToProposer::Fetched(_)

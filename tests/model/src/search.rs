@@ -8,7 +8,7 @@ use crate::configurations::{
     renewed, replaced, rereading, truncated,
 };
 use crate::explore::{explore, lacking};
-use crate::step::Witness;
+use crate::step::Goal;
 use crate::world::Config;
 
 fn world(name: &str) -> Config {
@@ -47,5 +47,5 @@ fn no_state_breaks_a_rule() {
     if let Some((_, story)) = &found.broken {
         panic!("{name} breaks a rule after {} states: {story}", found.states);
     }
-    assert!(lacking(&found, &[Witness::Chosen]).is_empty(), "{name} breaks a rule: nothing can be chosen");
+    assert!(lacking(&found, &[Goal::Chosen]).is_empty(), "{name} breaks a rule: nothing can be chosen");
 }

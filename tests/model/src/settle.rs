@@ -22,26 +22,26 @@ impl Synod {
         let proposers = usize::from(self.config.proposers);
         let others = self.config.nodes() - self.config.joins.len();
         let mut promises: Promises = [0; NODES];
-        for place in (0..acceptors).chain(others..self.config.nodes()) {
-            let node = &mut state.nodes[place];
-            (node.inbox, promises[place]) = self.unrefused.of((node.cell, node.inbox), |_| {
+        for index in (0..acceptors).chain(others..self.config.nodes()) {
+            let node = &mut state.nodes[index];
+            (node.inbox, promises[index]) = self.unrefused.of((node.cell, node.inbox), |_| {
                 let promised = self.promise_of(node.cell);
                 let node = Node { inbox: self.drop_refused(*node, promised), ..*node };
-                let place = u8::try_from(place).unwrap();
-                (self.hurry(place, node).inbox, u8::try_from(self.ballots.number(promised)).unwrap())
+                let index = u8::try_from(index).unwrap();
+                (self.hurry(index, node).inbox, u8::try_from(self.ballots.number(promised)).unwrap())
             });
         }
-        for place in acceptors..acceptors + proposers {
-            let node = &mut state.nodes[place];
+        for index in acceptors..acceptors + proposers {
+            let node = &mut state.nodes[index];
             *node = self.settled.of((node.cell, node.inbox, promises), |_| {
                 let mut node = *node;
                 if self.is_overtaken(node, &promises) {
-                    let place = u8::try_from(place).unwrap();
+                    let index = u8::try_from(index).unwrap();
                     node.cell =
-                        self.step(place, node.cell, Event::StepDown).map_or(node.cell, |step| step.cell);
+                        self.step(index, node.cell, Event::StepDown).map_or(node.cell, |step| step.cell);
                 }
                 self.drop_spent(&mut node);
-                self.hurry(u8::try_from(place).unwrap(), node)
+                self.hurry(u8::try_from(index).unwrap(), node)
             });
         }
         for node in &mut state.nodes[acceptors + proposers..others] {
@@ -53,9 +53,9 @@ impl Synod {
         }
         state.history = self.pruned.of((state.history, promises), |_| {
             let history = (*self.histories.get(state.history)).clone();
-            let phase2 = self.config.heirs().map(|(_, quorums)| quorums.phase2()).min();
-            let least = phase2.unwrap_or(self.config.phase2).min(self.config.phase2);
-            self.histories.number(history.pruned(&self.told(&promises), least))
+            let phase2 = self.config.next_rosters().map(|(_, quorums)| quorums.phase2()).min();
+            let min = phase2.unwrap_or(self.config.phase2).min(self.config.phase2);
+            self.histories.number(history.pruned(&self.promised(&promises), min))
         });
     }
 
@@ -72,36 +72,36 @@ impl Synod {
         let mut last = Ballot::NONE;
         for node in proposers {
             let Cell::Proposer(proposer) = &*self.cells.get(node.cell) else { unreachable!("a proposer") };
-            if proposer.may_stand(&self.config) {
+            if proposer.may_campaign(&self.config) {
                 return None;
             }
             last = last.max(proposer.ballot().map_or(Ballot::NONE, |(ballot, _)| ballot));
         }
-        (0u8..).zip(state.nodes.iter().take(self.config.nodes())).find_map(|(place, node)| {
-            self.config.seat(place)?;
+        (0u8..).zip(state.nodes.iter().take(self.config.nodes())).find_map(|(index, node)| {
+            self.config.voter_at(index)?;
             if last.is_none() || self.promise_of(node.cell) < last {
                 return None;
             }
             let event = self
-                .events(place, *node)
+                .events(index, *node)
                 .iter()
                 .copied()
                 .find(|event| matches!(event, Event::Deliver(_) | Event::Run(_)))?;
-            Some(Action { place, event })
+            Some(Action { index, event })
         })
     }
 
     /// Where messages come in order: lets those come at once that change nothing, and those that a
     /// proposer only counts. What it sends depends on them only with the message that completes a
     /// quorum, and that one may take its time.
-    fn hurry(&self, place: u8, mut node: Node) -> Node {
+    fn hurry(&self, index: u8, mut node: Node) -> Node {
         if !self.config.ordered {
             return node;
         }
         loop {
-            let next = self.waiting(place, node).into_iter().find_map(|Waiting { last, event }| {
+            let next = self.waiting(index, node).into_iter().find_map(|Waiting { last, event }| {
                 let Some(event) = event else { return Some((last, node.cell)) };
-                let step = self.step(place, node.cell, event).expect("it changes something");
+                let step = self.step(index, node.cell, event).expect("it changes something");
                 let is_quiet = step.sends.is_empty()
                     && self.facts.get(step.facts).is_empty()
                     && step.failure == 0
@@ -127,10 +127,10 @@ impl Synod {
     }
 
     /// The promise of each acceptor, with its node index.
-    fn told(&self, promises: &Promises) -> Vec<(usize, Ballot)> {
-        let is_acceptor = |(place, _): &(usize, &u8)| self.config.seat(*place as u8).is_some();
+    fn promised(&self, promises: &Promises) -> Vec<(usize, Ballot)> {
+        let is_acceptor = |(index, _): &(usize, &u8)| self.config.voter_at(*index as u8).is_some();
         let acceptors = promises.iter().enumerate().take(self.config.nodes()).filter(is_acceptor);
-        acceptors.map(|(place, number)| (place, *self.ballots.get(u32::from(*number)))).collect()
+        acceptors.map(|(index, number)| (index, *self.ballots.get(u32::from(*number)))).collect()
     }
 
     /// The promise on its disk. One that is only in memory may still be lost.
@@ -141,10 +141,10 @@ impl Synod {
 
     /// Whether an acceptor will never use these rosters: it knows newer ones, or refuses to vote
     /// for the next roster.
-    fn is_known(&self, cell: u32, told: &Rosters, promised: Ballot) -> bool {
+    fn is_known(&self, cell: u32, reported: &Rosters, promised: Ballot) -> bool {
         let Cell::Acceptor(acceptor) = &*self.cells.get(cell) else { unreachable!("it is an acceptor") };
-        let refused = told.heir.as_ref().is_some_and(|(ballot, _)| *ballot < promised);
-        refused || told.version() <= acceptor.durable.head().rosters.version()
+        let refused = reported.heir.as_ref().is_some_and(|(ballot, _)| *ballot < promised);
+        refused || reported.version() <= acceptor.durable.head().rosters.version()
     }
 
     /// An acceptor's messages, without those at ballots below its promise.
@@ -153,7 +153,7 @@ impl Synod {
         messages.retain(|number| match &self.envelopes.get(*number).message {
             Message::Acceptor(ToAcceptor::Prepare { ballot, .. }) => *ballot >= promised,
             Message::Acceptor(ToAcceptor::Accept(accept)) => accept.ballot >= promised,
-            Message::Acceptor(ToAcceptor::Rosters(told)) => !self.is_known(node.cell, told, promised),
+            Message::Acceptor(ToAcceptor::Rosters(reported)) => !self.is_known(node.cell, reported, promised),
             Message::Acceptor(_) | Message::Proposer(_) | Message::Learner(_) | Message::Client(_) => true,
         });
         self.inboxes.number(messages)
@@ -164,21 +164,21 @@ impl Synod {
     fn is_overtaken(&self, node: Node, promises: &Promises) -> bool {
         let Cell::Proposer(proposer) = &*self.cells.get(node.cell) else { unreachable!("it is a proposer") };
         let Some((ballot, leads)) = proposer.ballot() else { return false };
-        let promises = self.told(promises);
+        let promises = self.promised(promises);
         if promises.iter().all(|(_, promised)| *promised > ballot) && leads {
             // It may still learn that the next roster is in force, and announce that.
             return proposer.status().heir.is_none();
         }
         let inbox = self.inboxes.get(node.inbox);
-        let promised_to_it = |place: usize| {
+        let promised_to_it = |index: usize| {
             inbox.iter().any(|number| {
                 let envelope = self.envelopes.get(*number);
-                envelope.from == self.config.node(place)
+                envelope.from == self.config.node(index)
                     && matches!(&envelope.message, Message::Proposer(ToProposer::Promise(promise))
                         if promise.ballot == ballot)
             })
         };
-        let may = |(place, promised): &&(usize, Ballot)| *promised <= ballot || promised_to_it(*place);
+        let may = |(index, promised): &&(usize, Ballot)| *promised <= ballot || promised_to_it(*index);
         // Chunks may have been received before and removed, so this can't be judged here.
         !leads && self.config.is_unchunked() && promises.iter().filter(may).count() < self.config.phase1
     }

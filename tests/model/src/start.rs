@@ -17,27 +17,27 @@ impl Synod {
         let mut state = State { history: self.histories.number(History::default()), ..State::default() };
         let none = self.inboxes.number(Vec::new());
         let mut sends = Vec::new();
-        for place in 0..self.config.nodes() {
-            let cell = match self.config.node(place) {
+        for index in 0..self.config.nodes() {
+            let cell = match self.config.node(index) {
                 NodeId::Acceptor(AcceptorId(_)) => {
-                    Cell::Acceptor(Box::new(AcceptorCell::new(&self.config, u8::try_from(place).unwrap())))
+                    Cell::Acceptor(Box::new(AcceptorCell::new(&self.config, u8::try_from(index).unwrap())))
                 }
                 NodeId::Proposer(ProposerId(id)) => {
                     Cell::Proposer(Box::new(ProposerCell::new(&self.config, ProposerId(id), 1, 0)))
                 }
                 NodeId::Learner(id @ LearnerId(_)) => {
                     let (cell, sent) = LearnerCell::new(&self.config, id, 1);
-                    sends.extend(sent.into_iter().map(|(to, message)| (place, to, message)));
+                    sends.extend(sent.into_iter().map(|(to, message)| (index, to, message)));
                     Cell::Learner(Box::new(cell))
                 }
-                NodeId::Client(_) => unreachable!("clients have no place"),
+                NodeId::Client(_) => unreachable!("clients have no node index"),
             };
-            state.nodes[place] = Node { cell: self.cells.number(cell), inbox: none };
+            state.nodes[index] = Node { cell: self.cells.number(cell), inbox: none };
         }
         *self.starts.borrow_mut() =
             state.nodes.iter().take(self.config.nodes()).map(|node| node.cell).collect();
-        for (place, to, message) in sends {
-            for (to, number) in self.sent(self.config.node(place), to, message) {
+        for (index, to, message) in sends {
+            for (to, number) in self.sent(self.config.node(index), to, message) {
                 self.arrive(&mut state, to, number);
             }
         }
@@ -48,11 +48,11 @@ impl Synod {
     pub(crate) fn led(&self) -> State {
         let mut state = self.fresh();
         let leader = u8::try_from(self.config.acceptors).unwrap();
-        self.happen_at(&mut state, leader, Event::Stand);
+        self.happen_at(&mut state, leader, Event::Campaign);
         // Those that have joined come last. Nobody speaks to them yet.
         let everybody: Vec<u8> =
             (0..u8::try_from(self.config.nodes() - self.config.joins.len()).unwrap()).collect();
-        while everybody.iter().any(|place| self.deliver_all(&mut state, *place, &|_| true)) {}
+        while everybody.iter().any(|index| self.deliver_all(&mut state, *index, &|_| true)) {}
         state.spent = Spent::default();
         state
     }
@@ -67,15 +67,15 @@ impl Synod {
             Cell::Proposer(proposer) => {
                 proposer.role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some())
             }
-            Cell::Acceptor(_) | Cell::Learner(_) => unreachable!("it is p1's place"),
+            Cell::Acceptor(_) | Cell::Learner(_) => unreachable!("it is p1's node index"),
         };
         while !counts_in_both(&state) {
-            let next = everybody.iter().find_map(|place| {
-                let waits = self.waiting(*place, state.nodes[usize::from(*place)]);
+            let next = everybody.iter().find_map(|index| {
+                let waits = self.waiting(*index, state.nodes[usize::from(*index)]);
                 let event = waits.into_iter().find_map(|waits| waits.event)?;
-                self.next_plainly(&state, Action { place: *place, event })
+                self.next_plainly(&state, Action { index: *index, event })
             });
-            state = next.expect("the heir is up to date before anything else ends");
+            state = next.expect("the next roster is up to date before anything else ends");
         }
         state
     }
@@ -86,7 +86,7 @@ impl Synod {
         let leader = u8::try_from(self.config.acceptors).unwrap();
         self.happen_at(&mut state, leader, Event::Change(0));
         let everybody: Vec<u8> = (0..u8::try_from(self.config.nodes()).unwrap()).collect();
-        while everybody.iter().any(|place| self.deliver_all(&mut state, *place, &|_| true)) {}
+        while everybody.iter().any(|index| self.deliver_all(&mut state, *index, &|_| true)) {}
         state
     }
 
@@ -96,8 +96,8 @@ impl Synod {
         let mut state = self.led();
         let leader = u8::try_from(self.config.acceptors).unwrap();
         self.happen_at(&mut state, leader, Event::Offer);
-        for place in [0, 1, leader] {
-            self.deliver_all(&mut state, place, &|_| true);
+        for index in [0, 1, leader] {
+            self.deliver_all(&mut state, index, &|_| true);
         }
         self.happen_at(&mut state, leader, Event::Offer);
         self.happen_at(&mut state, leader, Event::Offer);
@@ -114,25 +114,25 @@ impl Synod {
         self.happen_at(&mut state, p1, Event::Offer);
         self.deliver_all(&mut state, 2, &|_| true);
         let from_p2 = |envelope: &Envelope| envelope.from == ProposerId(2).into();
-        for event in [Event::Stand, Event::Offer] {
+        for event in [Event::Campaign, Event::Offer] {
             self.happen_at(&mut state, p2, event);
-            for place in [0, 1] {
-                self.deliver_all(&mut state, place, &from_p2);
+            for index in [0, 1] {
+                self.deliver_all(&mut state, index, &from_p2);
             }
             self.deliver_all(&mut state, p2, &|_| true);
         }
         state
     }
 
-    fn happen_at(&self, state: &mut State, place: u8, event: Event) {
-        *state = self.next_plainly(state, Action { place, event }).expect("the script can be followed");
+    fn happen_at(&self, state: &mut State, index: u8, event: Event) {
+        *state = self.next_plainly(state, Action { index, event }).expect("the script can be followed");
     }
 
     /// Delivers these messages to a node until nothing changes any more. True if anything changed.
-    fn deliver_all(&self, state: &mut State, place: u8, which: &dyn Fn(&Envelope) -> bool) -> bool {
+    fn deliver_all(&self, state: &mut State, index: u8, which: &dyn Fn(&Envelope) -> bool) -> bool {
         let mut changed = false;
         loop {
-            let events = self.plain_events(place, state.nodes[usize::from(place)]);
+            let events = self.plain_events(index, state.nodes[usize::from(index)]);
             let delivers = |event: &&Event| match event {
                 Event::Deliver(number) => which(&self.envelopes.get(*number)),
                 _ => **event == Event::Sync,
@@ -140,7 +140,7 @@ impl Synod {
             let next = events
                 .iter()
                 .filter(delivers)
-                .find_map(|event| self.next_plainly(state, Action { place, event: *event }));
+                .find_map(|event| self.next_plainly(state, Action { index, event: *event }));
             let Some(next) = next else { return changed };
             (*state, changed) = (next, true);
         }

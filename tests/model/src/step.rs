@@ -28,7 +28,7 @@ pub(crate) enum Event {
     /// The acceptor crashes with this many of the pending records kept, and starts again.
     Crash(u8),
     /// The proposer's timers lead it to Phase 1, whatever it is doing.
-    Stand,
+    Campaign,
     /// The proposer's timers end its Phase 1 or its lead.
     StepDown,
     /// A client offers the leader a new value.
@@ -110,13 +110,13 @@ pub(crate) enum Fact {
 /// A coverage goal: something that must happen in a configuration, or its pass proves little. A bit
 /// of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Witness {
+pub(crate) enum Goal {
     Chosen,
     NoopChosen,
     ChosenAfterLeaderChange,
     MinorityVoteOverwritten,
     PendingRecordLost,
-    VoteKeptButNeverTold,
+    VoteKeptButNeverReported,
     PromiseInSeveralChunks,
     TwoMessagesInOneSync,
     NackedLeaderStepsDown,
@@ -133,8 +133,8 @@ pub(crate) enum Witness {
     ReadAfterSettle,
     ReadOfNewValue,
     CountedInBoth,
-    HeirInForce,
-    HeirFound,
+    NextRosterInForce,
+    NextRosterFound,
     NewDiskCounts,
     OldDiskVotesOn,
     FloorRaised,
@@ -142,7 +142,7 @@ pub(crate) enum Witness {
     FloorPromised,
 }
 
-impl Witness {
+impl Goal {
     pub(crate) fn bit(self) -> u32 {
         1 << self as u32
     }
@@ -154,17 +154,17 @@ pub(crate) struct Outcome {
     pub(crate) cell: Cell,
     pub(crate) sends: Vec<(NodeId, Message)>,
     pub(crate) facts: Vec<Fact>,
-    pub(crate) witnesses: u32,
+    pub(crate) goals: u32,
     pub(crate) failure: Option<Failure>,
 }
 
 impl Outcome {
     pub(crate) fn new(cell: Cell) -> Outcome {
-        Outcome { cell, sends: Vec::new(), facts: Vec::new(), witnesses: 0, failure: None }
+        Outcome { cell, sends: Vec::new(), facts: Vec::new(), goals: 0, failure: None }
     }
 
-    pub(crate) fn witness(&mut self, witness: Witness) {
-        self.witnesses |= witness.bit();
+    pub(crate) fn reach(&mut self, goal: Goal) {
+        self.goals |= goal.bit();
     }
 
     /// Notes a failure, unless one was noted before.

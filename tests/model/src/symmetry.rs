@@ -47,10 +47,10 @@ impl Synod {
         all.clear();
         let histories = self.history_images.of(state.history, |history| self.images_of_history(*history));
         all.extend(histories.iter().map(|history| State { history: *history, ..*state }));
-        for (place, node) in state.nodes.iter().enumerate().take(self.config.nodes()) {
+        for (index, node) in state.nodes.iter().enumerate().take(self.config.nodes()) {
             let images = self.node_images.of((node.cell, node.inbox), |_| self.images_of_node(*node));
             for ((renamed, image), renaming) in all.iter_mut().zip(images.iter()).zip(&self.renamings) {
-                renamed.nodes[usize::from(renaming[place])] = *image;
+                renamed.nodes[usize::from(renaming[index])] = *image;
             }
         }
         *all.iter().min().expect("there is the identity")
@@ -91,14 +91,14 @@ impl Synod {
             let origin = self.origins.borrow().get(&cell).copied();
             match origin {
                 None => {
-                    let place = self.starts.borrow().iter().position(|start| *start == cell);
-                    let place = place.expect("a cell without an origin is one of the start");
-                    self.starts.borrow()[usize::from(names[place])]
+                    let index = self.starts.borrow().iter().position(|start| *start == cell);
+                    let index = index.expect("a cell without an origin is one of the start");
+                    self.starts.borrow()[usize::from(names[index])]
                 }
-                Some((place, parent, event)) => {
+                Some((index, parent, event)) => {
                     let parent = self.cell_image_unchecked(parent, renaming);
-                    let place = names[usize::from(place)];
-                    let step = self.step(place, parent, self.event_image(event, renaming));
+                    let index = names[usize::from(index)];
+                    let step = self.step(index, parent, self.event_image(event, renaming));
                     step.expect("what happens to a cell happens to its image").cell
                 }
             }
@@ -118,7 +118,7 @@ impl Synod {
             }
             Event::Sync
             | Event::Crash(_)
-            | Event::Stand
+            | Event::Campaign
             | Event::StepDown
             | Event::Offer
             | Event::Change(_)

@@ -13,7 +13,7 @@ use crate::model::{Node, State};
 use crate::settle::Promises;
 use crate::step::{Cell, Event, Fact, Failure};
 use crate::symmetry::{Renaming, renamings};
-use crate::world::{Config, Envelope, NODES, Shown};
+use crate::world::{Config, Envelope, NODES, Observed};
 
 /// What an event does to a cell, as numbers.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Step {
     pub(crate) sends: Vec<(u8, u32)>,
     pub(crate) facts: u32,
     pub(crate) failure: u32,
-    pub(crate) witnesses: u32,
+    pub(crate) goals: u32,
     /// Whether an acceptor's disk has changed.
     pub(crate) written: bool,
 }
@@ -66,22 +66,22 @@ pub(crate) struct Synod {
     /// The smallest Phase-1 quorums, as node indexes. If members change: all sets of distinct
     /// acceptors.
     pub(crate) quorums: Vec<Vec<u8>>,
-    pub(crate) witnesses: cell::Cell<u32>,
+    pub(crate) goals: cell::Cell<u32>,
     /// Disks and chosen values seen so far, if they are collected.
-    pub(crate) collected: RefCell<HashSet<Shown>>,
+    pub(crate) collected: RefCell<HashSet<Observed>>,
 }
 
 impl Synod {
     pub(crate) fn new(config: Config) -> Synod {
         let count = u8::try_from(config.acceptors).unwrap();
-        let places: Vec<u8> = (0..count).chain(config.others().map(|(place, ..)| place)).collect();
+        let indexes: Vec<u8> = (0..count).chain(config.others().map(|(index, ..)| index)).collect();
         let distinct = |set: &Vec<u8>| {
-            let ids: BTreeSet<_> = set.iter().map(|place| config.node(usize::from(*place))).collect();
+            let ids: BTreeSet<_> = set.iter().map(|index| config.node(usize::from(*index))).collect();
             ids.len() == set.len()
         };
-        let quorums = (0..1u32 << places.len())
-            .filter(|set| set.count_ones() as usize == config.phase1 || !config.heirs.is_empty())
-            .map(|set| (0..places.len()).filter(|at| set & (1 << at) != 0).map(|at| places[at]).collect())
+        let quorums = (0..1u32 << indexes.len())
+            .filter(|set| set.count_ones() as usize == config.phase1 || !config.next_rosters.is_empty())
+            .map(|set| (0..indexes.len()).filter(|at| set & (1 << at) != 0).map(|at| indexes[at]).collect())
             .filter(distinct)
             .collect();
         let renamings = if config.symmetry { renamings(&config) } else { Vec::new() };
@@ -116,14 +116,14 @@ impl Synod {
             disk_of: Memo::new(),
             learnable: Memo::new(),
             quorums,
-            witnesses: cell::Cell::new(0),
+            goals: cell::Cell::new(0),
             collected: RefCell::new(HashSet::new()),
         }
     }
 
     /// The coverage goals seen so far, as bits.
-    pub(crate) fn witnesses(&self) -> u32 {
-        self.witnesses.get()
+    pub(crate) fn goals(&self) -> u32 {
+        self.goals.get()
     }
 
     pub(crate) fn failure(&self, state: &State) -> Option<Rc<Failure>> {

@@ -25,7 +25,7 @@ pub(crate) const CLIENT: ClientId = ClientId(1);
 pub(crate) const LISTENER: LearnerId = LearnerId(9);
 
 /// Acceptors with their disks.
-pub(crate) type Seats = &'static [(u16, u64)];
+pub(crate) type Voters = &'static [(u16, u64)];
 
 /// A bounded world. Everything that has no bound here is finite anyway.
 #[derive(Clone, Debug)]
@@ -50,9 +50,9 @@ pub(crate) struct Config {
     pub(crate) restarts: u8,
     /// Acceptors that have joined the cluster, and are no members yet. Each runs beside the
     /// members, even if one of them has its name.
-    pub(crate) joins: Seats,
+    pub(crate) joins: Voters,
     /// The next rosters that proposers may be asked for.
-    pub(crate) heirs: &'static [Seats],
+    pub(crate) next_rosters: &'static [Voters],
     /// Timers that fire besides those that lead to Phase 1: proposer, timer, and how often
     /// ([`ANY`]: no limit).
     pub(crate) timers: &'static [(u16, synod_proposer::Timer, u8)],
@@ -128,7 +128,7 @@ impl Config {
             crashes: None,
             restarts: 0,
             joins: &[],
-            heirs: &[],
+            next_rosters: &[],
             timers: &[],
             learner_timers: &[],
             reports: false,
@@ -152,11 +152,11 @@ impl Config {
     }
 
     /// The next rosters that are asked for: disks and quorums.
-    pub(crate) fn heirs(&self) -> impl Iterator<Item = (BTreeMap<AcceptorId, DiskId>, QuorumSystem)> {
-        self.heirs.iter().map(|seats| {
+    pub(crate) fn next_rosters(&self) -> impl Iterator<Item = (BTreeMap<AcceptorId, DiskId>, QuorumSystem)> {
+        self.next_rosters.iter().map(|voters| {
             let disks: BTreeMap<_, _> =
-                seats.iter().map(|(id, disk)| (AcceptorId(*id), DiskId(*disk))).collect();
-            let quorums = if seats.len() == usize::from(self.acceptors) {
+                voters.iter().map(|(id, disk)| (AcceptorId(*id), DiskId(*disk))).collect();
+            let quorums = if voters.len() == usize::from(self.acceptors) {
                 QuorumSystem::flexible(disks.keys().copied(), self.phase1, self.phase2)
             } else {
                 QuorumSystem::majority(disks.keys().copied())
@@ -168,7 +168,7 @@ impl Config {
     /// How often a proposer's timer may fire.
     pub(crate) fn fires(&self, id: ProposerId, timer: synod_proposer::Timer) -> u8 {
         let found = self.timers.iter().find(|(whose, which, _)| *whose == id.0 && *which == timer);
-        found.map_or(0, |(_, _, most)| *most)
+        found.map_or(0, |(_, _, max)| *max)
     }
 
     /// Whether leaders heal.
@@ -188,20 +188,20 @@ impl Config {
     /// The acceptors that have joined. They come after all other nodes: node index, acceptor, disk.
     pub(crate) fn others(&self) -> impl Iterator<Item = (u8, AcceptorId, DiskId)> {
         let first = u8::try_from(self.acceptors + self.proposers + self.learners).unwrap();
-        (first..).zip(self.joins).map(|(place, (id, disk))| (place, AcceptorId(*id), DiskId(*disk)))
+        (first..).zip(self.joins).map(|(index, (id, disk))| (index, AcceptorId(*id), DiskId(*disk)))
     }
 
     /// The acceptor at a node index and its disk; `None` if another role is there.
-    pub(crate) fn seat(&self, place: u8) -> Option<(AcceptorId, DiskId)> {
-        let other = self.others().find(|(other, ..)| *other == place);
-        let own = (u16::from(place) < self.acceptors).then(|| AcceptorId(u16::from(place) + 1));
+    pub(crate) fn voter_at(&self, index: u8) -> Option<(AcceptorId, DiskId)> {
+        let other = self.others().find(|(other, ..)| *other == index);
+        let own = (u16::from(index) < self.acceptors).then(|| AcceptorId(u16::from(index) + 1));
         other.map(|(_, id, disk)| (id, disk)).or(own.map(|id| (id, self.disk_of(id))))
     }
 
     /// A first member's disk. All have one name if they needn't be distinguished, so that acceptors
     /// stay alike.
     fn disk_of(&self, id: AcceptorId) -> DiskId {
-        DiskId(if self.heirs.is_empty() { 1 } else { id.0.into() })
+        DiskId(if self.next_rosters.is_empty() { 1 } else { id.0.into() })
     }
 
     /// The members with these acceptors.
@@ -229,31 +229,31 @@ impl Config {
     }
 
     /// The index of a node in the state, if the configuration has it.
-    pub(crate) fn place(&self, node: NodeId) -> Option<u8> {
-        let (place, first, count) = match node {
+    pub(crate) fn index_of(&self, node: NodeId) -> Option<u8> {
+        let (index, first, count) = match node {
             NodeId::Acceptor(AcceptorId(id)) => (id, 0, self.acceptors),
             NodeId::Proposer(ProposerId(id)) => (id, self.acceptors, self.proposers),
             NodeId::Learner(LearnerId(id)) => (id, self.acceptors + self.proposers, self.learners),
             NodeId::Client(_) => return None,
         };
-        (1..=count).contains(&place).then(|| u8::try_from(first + place - 1).unwrap())
+        (1..=count).contains(&index).then(|| u8::try_from(first + index - 1).unwrap())
     }
 
-    pub(crate) fn node(&self, place: usize) -> NodeId {
-        if let Some((id, _)) = self.seat(u8::try_from(place).unwrap()) {
+    pub(crate) fn node(&self, index: usize) -> NodeId {
+        if let Some((id, _)) = self.voter_at(u8::try_from(index).unwrap()) {
             return id.into();
         }
-        let place = u16::try_from(place).unwrap() + 1;
-        if place <= self.acceptors + self.proposers {
-            ProposerId(place - self.acceptors).into()
+        let index = u16::try_from(index).unwrap() + 1;
+        if index <= self.acceptors + self.proposers {
+            ProposerId(index - self.acceptors).into()
         } else {
-            LearnerId(place - self.acceptors - self.proposers).into()
+            LearnerId(index - self.acceptors - self.proposers).into()
         }
     }
 
     /// The disk at a node index when the exploration begins.
-    pub(crate) fn disk_at(&self, place: u8) -> Durable {
-        let (id, disk) = self.seat(place).expect("only acceptors have disks");
+    pub(crate) fn disk_at(&self, index: u8) -> Durable {
+        let (id, disk) = self.voter_at(index).expect("only acceptors have disks");
         let mut durable = Durable::empty(id);
         durable.apply(&Record::Joined { disk, cluster: ClusterId(1), limits: 1, rosters: self.first() });
         durable
@@ -269,14 +269,14 @@ impl Config {
         }
     }
 
-    pub(crate) fn proposer(&self, id: ProposerId, life: u64) -> synod_proposer::Config {
-        synod_proposer::Config { id, life, tuning: self.tuning.clone() }
+    pub(crate) fn proposer(&self, id: ProposerId, incarnation: u64) -> synod_proposer::Config {
+        synod_proposer::Config { id, incarnation, tuning: self.tuning.clone() }
     }
 
-    pub(crate) fn learner(&self, id: LearnerId, life: u64) -> synod_learner::Config {
+    pub(crate) fn learner(&self, id: LearnerId, incarnation: u64) -> synod_learner::Config {
         synod_learner::Config {
             id,
-            life,
+            incarnation,
             observers: BTreeSet::new(),
             engine: "memory",
             limits: Limits::default(),
@@ -286,7 +286,7 @@ impl Config {
 }
 
 /// What an exploration shows: the acceptors' disks, and the chosen values.
-pub(crate) type Shown = (Vec<Durable>, Vec<(Slot, Value)>);
+pub(crate) type Observed = (Vec<Durable>, Vec<(Slot, Value)>);
 
 /// A message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -3,12 +3,12 @@
 
 use crate::configurations as worlds;
 use crate::explore::{Found, explore, lacking};
-use crate::step::Witness::{self, *};
+use crate::step::Goal::{self, *};
 use crate::world::Config;
 
 /// Explores a world, and compares its number of states with the known one. Another number means
 /// that the roles or the bounds behave differently. Make sure that this is intended.
-fn check(name: &str, config: Config, states: usize, needed: &[Witness]) -> Found {
+fn check(name: &str, config: Config, states: usize, needed: &[Goal]) -> Found {
     let found = explore(name, config);
     if let Some((_, story)) = &found.broken {
         panic!("{name}: {story}");
@@ -26,7 +26,7 @@ fn s1_to_s6_agreement_of_two_proposers_and_three_acceptors_in_three_ballots_and_
         NoopChosen,
         ChosenAfterLeaderChange,
         MinorityVoteOverwritten,
-        VoteKeptButNeverTold,
+        VoteKeptButNeverReported,
         HeldPrefixAdvanced,
     ];
     check("agreement", worlds::agreement(), 2_934_371, &needed);
@@ -58,7 +58,7 @@ fn s5_restarted_proposers() {
 
 #[test]
 fn s2_several_messages_in_one_sync_and_any_prefix_of_them_kept() {
-    let needed = [Chosen, PendingRecordLost, VoteKeptButNeverTold, TwoMessagesInOneSync];
+    let needed = [Chosen, PendingRecordLost, VoteKeptButNeverReported, TwoMessagesInOneSync];
     check("disk", worlds::disk(), 59_282, &needed);
 }
 
@@ -121,7 +121,7 @@ fn s10_reads_of_what_a_dead_leader_left_settle_it() {
 }
 
 #[test]
-fn s10_reads_at_one_learner_see_what_another_has_told() {
+fn s10_reads_at_one_learner_see_what_another_has_replied() {
     check("reading", worlds::reading(), 15_659, &[Chosen, ReadAnswered, ReadOfNewValue]);
 }
 
@@ -160,7 +160,7 @@ fn m1_m8_reads_see_what_new_members_have_chosen() {
 }
 
 /// What every world shows that has a reconfiguration during a change of leader.
-const CHANGE: [Witness; 4] = [Chosen, CountedInBoth, HeirFound, HeirInForce];
+const CHANGE: [Goal; 4] = [Chosen, CountedInBoth, NextRosterFound, NextRosterInForce];
 
 #[test]
 #[ignore = "takes minutes; scripts/check.sh runs it"]

@@ -69,9 +69,9 @@ fn with_hints(text: &str, seeds: &BTreeMap<String, u64>) -> String {
         }
         let hinted = || {
             let (before, rest) = line.split_once("{ seeds = ")?;
-            let (most, after) = (rest.split([',', ' ']).next()?, rest.split_once('}')?.1);
+            let (max, after) = (rest.split([',', ' ']).next()?, rest.split_once('}')?.1);
             let first = if *seed? == 1 { String::new() } else { format!(", first = {}", seed?) };
-            Some(format!("{before}{{ seeds = {most}{first} }}{after}"))
+            Some(format!("{before}{{ seeds = {max}{first} }}{after}"))
         };
         hinted().unwrap_or_else(|| line.into())
     });

@@ -105,7 +105,8 @@ pub(crate) fn run(workshop: &Workshop, flags: &Flags) -> Result<bool> {
     drawn.truncate(flags.count);
 
     let tests = tests(&programs, flags)?;
-    let broken = trial::side_by_side(flags.jobs, &tests, |test| test.survey(&workshop.folder, &results))?;
+    let broken =
+        trial::side_by_side(flags.jobs, &tests, |test| test.run_baseline(&workshop.folder, &results))?;
     let wanted =
         Vec::from_iter(drawn.iter().filter(|one| flags.only.is_empty() || flags.only.contains(&one.number)));
     let missed = trial::side_by_side(flags.jobs, &wanted, |one| {
@@ -201,15 +202,15 @@ fn catcher(
 
 impl Test<'_> {
     /// How long it takes to pass. Nothing if it fails, or doesn't end in time.
-    fn passes(&self, on: &str, patience: Duration) -> Result<Option<Duration>> {
+    fn passes(&self, on: &str, timeout: Duration) -> Result<Option<Duration>> {
         let began = Instant::now();
-        let ended = trial::run(self.program.command(Some(on)).args(&self.arguments), patience)?;
+        let ended = trial::run(self.program.command(Some(on)).args(&self.arguments), timeout)?;
         Ok(matches!(ended, Some((true, _))).then(|| began.elapsed()))
     }
 
     /// Runs the test without a mistake, to learn its time and what it reaches. Complains if it
     /// fails.
-    fn survey(&self, folder: &Path, results: &Results) -> Result<Option<String>> {
+    fn run_baseline(&self, folder: &Path, results: &Results) -> Result<Option<String>> {
         let mut usual = results.earlier(&self.name);
         if usual.is_none() {
             let folder = folder.join(format!("reached-{}", rand::random::<u64>()));
@@ -228,13 +229,13 @@ impl Test<'_> {
 
     /// A busy machine can make a test fail too. So it must fail a second time, while it passes
     /// without the mistake, with time to spare.
-    fn notices(&self, on: &str, patience: Duration) -> Result<bool> {
-        if self.passes(on, patience)?.is_some() {
+    fn notices(&self, on: &str, timeout: Duration) -> Result<bool> {
+        if self.passes(on, timeout)?.is_some() {
             return Ok(false);
         }
         thread::scope(|scope| {
-            let sound = scope.spawn(|| self.passes("", patience * 2 / 3));
-            let again = self.passes(on, patience)?;
+            let sound = scope.spawn(|| self.passes("", timeout * 2 / 3));
+            let again = self.passes(on, timeout)?;
             Ok(again.is_none() && sound.join().expect("a panic was told already")?.is_some())
         })
     }

@@ -37,7 +37,7 @@ struct Tally {
 enum Run {
     /// No invariant was violated. The text has the run's number of events, its time, and all
     /// counters.
-    Kept(String),
+    Passed(String),
     Broken,
     Stuck,
 }
@@ -103,7 +103,7 @@ impl Search<'_> {
         let sound = self.play(seed, &reached.to_string_lossy());
         open.retain(|name| reached.join(name).exists());
         fs::remove_dir_all(reached)?;
-        let sound @ Run::Kept(_) = sound? else { bail!("seed {seed} fails without any bug") };
+        let sound @ Run::Passed(_) = sound? else { bail!("seed {seed} fails without any bug") };
         let (alone, together): (Vec<_>, Vec<_>) = open.into_iter().partition(|name| {
             let mut tally = self.tally(name);
             tally.reached += 1;
@@ -133,7 +133,7 @@ impl Search<'_> {
         command.args(["no_seed_breaks_a_promise", "--nocapture"]);
         command.env("SYNOD_SEARCH_SEEDS", "0").env("SYNOD_SEARCH_FIRST", seed.to_string());
         Ok(match trial::run(&mut command, TIMEOUT)? {
-            Some((true, result)) if result.contains("Outcome") => Run::Kept(result),
+            Some((true, result)) if result.contains("Outcome") => Run::Passed(result),
             Some((true, _)) => bail!("the simulator's search doesn't print its outcome"),
             Some((false, errors)) if errors.contains("breaks a promise") => Run::Broken,
             Some(_) | None => Run::Stuck,

@@ -49,7 +49,7 @@ impl Program {
 }
 
 /// Whether the command succeeds, and its error output. Nothing if it doesn't end in time.
-pub(crate) fn run(command: &mut Command, patience: Duration) -> Result<Option<(bool, String)>> {
+pub(crate) fn run(command: &mut Command, timeout: Duration) -> Result<Option<(bool, String)>> {
     command.stdin(Stdio::null()).process_group(0);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let pipe = child.stderr.take().context("no pipe for errors")?;
@@ -57,7 +57,7 @@ pub(crate) fn run(command: &mut Command, patience: Duration) -> Result<Option<(b
         let mut bytes = Vec::new();
         pipe.take(ERRORS_BYTES).read_to_end(&mut bytes).map(|_| String::from_utf8_lossy(&bytes).into())
     });
-    let end = Instant::now() + patience;
+    let end = Instant::now() + timeout;
     while Instant::now() < end {
         if let Some(status) = child.try_wait()? {
             let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);

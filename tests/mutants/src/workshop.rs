@@ -104,21 +104,21 @@ impl Workshop {
         }
         let (mut programs, mut names, mut errors) = (Vec::<Program>::new(), BTreeSet::new(), String::new());
         for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let told: Value = serde_json::from_slice(line)?;
-            if let Some(path) = told["executable"].as_str()
+            let message: Value = serde_json::from_slice(line)?;
+            if let Some(path) = message["executable"].as_str()
                 && programs.iter().all(|known| known.path != Path::new(path))
             {
-                let folder = Path::new(told["manifest_path"].as_str().unwrap_or_default()).parent();
+                let folder = Path::new(message["manifest_path"].as_str().unwrap_or_default()).parent();
                 programs.push(Program {
                     path: path.into(),
                     folder: folder.unwrap_or(&self.copy).into(),
-                    name: told["target"]["name"].as_str().unwrap_or_default().into(),
-                    is_test: told["profile"]["test"] == true,
+                    name: message["target"]["name"].as_str().unwrap_or_default().into(),
+                    is_test: message["profile"]["test"] == true,
                 });
             }
-            if told["message"]["level"] == "error" {
-                errors += told["message"]["rendered"].as_str().unwrap_or_default();
-                let spans = told["message"]["spans"].as_array().into_iter().flatten();
+            if message["message"]["level"] == "error" {
+                errors += message["message"]["rendered"].as_str().unwrap_or_default();
+                let spans = message["message"]["spans"].as_array().into_iter().flatten();
                 let lines = spans.filter_map(|span| span["text"].as_array()).flatten();
                 names.extend(lines.filter_map(|line| line["text"].as_str()).flat_map(switch::names));
             }

@@ -23,7 +23,7 @@ use synod_protocol::message::{Consistency, KeyValue};
 use crate::coverage::Happening;
 use crate::node::{Input, Timer};
 use crate::plan::Us;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 use leases::Holding;
@@ -109,9 +109,9 @@ impl ClientProcess {
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Starts a client with all its callers.
-    pub(crate) fn new_client(&mut self, place: usize, is_probe: bool) -> ClientProcess {
+    pub(crate) fn new_client(&mut self, index: usize, is_probe: bool) -> ClientProcess {
         let deadline = Duration::from_micros(self.plan.workload.deadline_us.1);
         let seed = self.random.nodes.bits();
         let nonce = u128::from(self.random.nodes.bits()) << 64 | u128::from(self.random.nodes.bits());
@@ -128,27 +128,27 @@ impl<T: Teller> World<T> {
             watcher: Watcher::new(self.plan.caps.is_some(), &mut self.random.workload),
             accounts: Vec::new(),
             lease: None,
-            is_bound: self.is_bound(self.nodes[place].id),
+            is_bound: self.is_bound(self.nodes[index].id),
             is_leaving: false,
             probe,
         };
-        client.watch(self.ledger.told());
+        client.watch(self.ledger.highest_replied());
         client
     }
 
     /// Handles everything that has arrived, then what is due.
     pub(crate) fn step_client(
         &mut self,
-        place: usize,
+        index: usize,
         client: &mut ClientProcess,
         inputs: &mut Vec<Input>,
     ) -> Check {
         if inputs.is_empty() {
             return Ok(());
         }
-        let now = Duration::from_micros(self.nodes[place].clock.local(self.now));
+        let now = Duration::from_micros(self.nodes[index].clock.local(self.now));
         for input in inputs.drain(..) {
-            self.story.input(self.now, self.nodes[place].id, &input);
+            self.story.input(self.now, self.nodes[index].id, &input);
             match input {
                 Input::Message { from, message, .. } => {
                     let synod_protocol::message::Message::Client(message) = message else { continue };
@@ -157,10 +157,10 @@ impl<T: Teller> World<T> {
                 Input::Up { peer } => client.session.on_link_up(peer, now),
                 Input::Ended { peer, .. } => client.session.on_link_down(peer, "simulated".into(), now),
                 Input::Answered { peer, .. } => client.session.on_keepalive_reply(peer, now),
-                Input::Members(told) => {
-                    client.session.on_members(&self.plan.cluster.with_rosters(&told, None), now);
+                Input::Members(rosters) => {
+                    client.session.on_members(&self.plan.cluster.with_rosters(&rosters, None), now);
                 }
-                Input::Timer(Timer::Think(caller)) => self.call(place, client, caller, now),
+                Input::Timer(Timer::Think(caller)) => self.call(index, client, caller, now),
                 Input::Timer(_)
                 | Input::Control { .. }
                 | Input::Start
@@ -175,50 +175,50 @@ impl<T: Teller> World<T> {
             if effects.is_empty() {
                 break;
             }
-            effects.into_iter().try_for_each(|effect| self.client_effect(place, client, effect, now))?;
+            effects.into_iter().try_for_each(|effect| self.client_effect(index, client, effect, now))?;
         }
         if let Some(wake) = client.session.next_wake(now) {
             let local_us = wake.saturating_sub(now).as_micros() as u64 + 1;
-            let us = self.nodes[place].clock.really(local_us);
-            self.set_timer(place, Timer::Alarm, us);
+            let us = self.nodes[index].clock.really(local_us);
+            self.set_timer(index, Timer::Alarm, us);
         }
         Ok(())
     }
 
     fn client_effect(
         &mut self,
-        place: usize,
+        index: usize,
         client: &mut ClientProcess,
         effect: Effect<u64>,
         now: Duration,
     ) -> Check {
-        let id = self.nodes[place].id;
+        let id = self.nodes[index].id;
         match effect {
-            Effect::Dial(peer) => self.dial(place, self.place(peer)),
-            Effect::HangUp(peer) => self.hang_up(place, self.place(peer)),
+            Effect::Dial(peer) => self.dial(index, self.index_of(peer)),
+            Effect::HangUp(peer) => self.hang_up(index, self.index_of(peer)),
             Effect::Send(to, message) => return self.send(id, to, self.signed(id, message), self.now),
-            Effect::Ask(peer) => self.ask_whether_there(place, self.place(peer)),
+            Effect::Ask(peer) => self.ask_whether_there(index, self.index_of(peer)),
             Effect::Ended(LEAVE, ended) => {
                 self.coverage.add(Happening::ClientLeft, u64::from(ended.is_ok()));
-                self.after(0, Event::Left { place });
+                self.after(0, Event::Left { index });
             }
             Effect::Ended(WATCH, _) if client.is_leaving => {}
-            Effect::Ended(WATCH, ended) => return self.client_hears(place, client, ended),
-            Effect::Ended(ticket, ended) => return self.client_ended(place, client, ticket, ended, now),
+            Effect::Ended(WATCH, ended) => return self.client_hears(index, client, ended),
+            Effect::Ended(ticket, ended) => return self.client_ended(index, client, ticket, ended, now),
         }
         Ok(())
     }
 
     /// A caller has paused long enough: it calls again.
-    fn call(&mut self, place: usize, client: &mut ClientProcess, caller: u64, now: Duration) {
+    fn call(&mut self, index: usize, client: &mut ClientProcess, caller: u64, now: Duration) {
         if client.is_leaving || client.probe.map_or(!self.is_calling, |probe| probe.left == 0) {
             return;
         }
         client.probe.iter_mut().for_each(|probe| probe.left -= 1);
         let random = &mut self.random.workload;
         let workload = &self.plan.workload;
-        let (least, most) = workload.deadline_us;
-        let timeout_us = client.probe.map_or_else(|| random.between(least, most), |probe| probe.timeout_us);
+        let (min, max) = workload.deadline_us;
+        let timeout_us = client.probe.map_or_else(|| random.between(min, max), |probe| probe.timeout_us);
         let deadline = now + Duration::from_micros(timeout_us);
         let age = self.now / KEY_LIFETIME_US;
         let key = Bytes::from(format!("k{age:04}.{}", random.between(1, workload.keys)));
@@ -241,7 +241,7 @@ impl<T: Teller> World<T> {
             client.session.call(ticket, heaps::change(client.lease.map(|held| held.lease), random), deadline);
             What::Heap
         } else if is(workload.puts) {
-            let value = Bytes::from(format!("v{}.{ticket}", self.nodes[place].id));
+            let value = Bytes::from(format!("v{}.{ticket}", self.nodes[index].id));
             let has_condition = client.probe.is_none() && random.happens(200);
             let put = if has_condition {
                 txns::put_if(&key, &value, random)
@@ -261,16 +261,16 @@ impl<T: Teller> World<T> {
             client.session.call(ticket, operation, deadline);
             What::Lease(held)
         } else if is(workload.lists) {
-            let told = self.ledger.told();
+            let rosters = self.ledger.highest_replied();
             if random.happens(50) {
-                client.session.call(ticket, Operation::Compact { revision: told }, deadline);
+                client.session.call(ticket, Operation::Compact { revision: rosters }, deadline);
                 What::Compaction
             } else {
-                let mut listing = Listing::new(age, told, random);
+                let mut listing = Listing::new(age, rosters, random);
                 if has_heaps && random.happens(700) {
                     listing.vary(random);
                 }
-                client.session.query(ticket, Question::Look(listing.look.clone()), deadline);
+                client.session.query(ticket, QueryRequest::Look(listing.query.clone()), deadline);
                 What::List(listing.into())
             }
         } else {
@@ -283,7 +283,7 @@ impl<T: Teller> World<T> {
         if let What::Single(call, number) = &mut what
             && !stale
         {
-            *number = Some(self.history.call(place as u64, key.clone(), call.clone(), tick));
+            *number = Some(self.history.call(index as u64, key.clone(), call.clone(), tick));
         }
         let began = if stale { Slot::ZERO } else { self.ledger.prefix() };
         client.under_way.insert(ticket, UnderWay { caller, key, what, began });
@@ -291,7 +291,7 @@ impl<T: Teller> World<T> {
 
     fn client_ended(
         &mut self,
-        place: usize,
+        index: usize,
         client: &mut ClientProcess,
         ticket: u64,
         ended: CallResult,
@@ -300,20 +300,20 @@ impl<T: Teller> World<T> {
         let Some(mut call) = client.under_way.remove(&ticket) else {
             return Err(Violation { rule: "I9", what: "a call has ended twice".to_string() });
         };
-        self.story.ended(self.now, self.nodes[place].id, &call.key, &ended);
+        self.story.ended(self.now, self.nodes[index].id, &call.key, &ended);
         if let (Ok(At { value: Response::Part(part), .. }), What::List(listing)) = (&ended, &mut call.what)
             && listing.go_on(part)
         {
             let deadline = now + Duration::from_micros(self.plan.workload.deadline_us.1);
-            client.session.query(ticket, Question::Look(listing.look.clone()), deadline);
+            client.session.query(ticket, QueryRequest::Look(listing.query.clone()), deadline);
             client.under_way.insert(ticket, call);
             return Ok(());
         }
         if client.watcher.is_denied {
-            client.watch(self.ledger.told());
+            client.watch(self.ledger.highest_replied());
         }
         let think = self.random.workload.between(0, self.plan.workload.think_us);
-        self.set_timer(place, Timer::Think(call.caller), think);
+        self.set_timer(index, Timer::Think(call.caller), think);
         let tick = self.tick();
         if let Some(probe) = &mut client.probe {
             probe.answered += 1;

@@ -71,7 +71,7 @@ counters! {
     TreeRecovered: "learners that continued from an LSM tree";
     OlderCheckpoint: "learners that continued from an older checkpoint, the newer one damaged";
     StoreRotFound: "rotten checkpoints set aside";
-    StoreFull: "checkpoints for which the disk had no room";
+    StoreFull: "checkpoints for which the disk was full";
     StoreLost: "learners' disks lost";
     LastStoreLeft: "losses after which one learner's disk had what acceptors dropped";
     StoreAudit: "checks of what a loss of power would leave of a learner's store";
@@ -147,10 +147,10 @@ counters! {
     ListInOnePart: "lists in one part";
     ListInParts: "lists in several parts";
     ListOfPast: "lists at an older revision";
-    Swept: "sweeps of removed keys";
-    SweptOnDisk: "sweeps in an LSM tree";
-    SweptWithAll: "sweeps in runs with an archive, a budget that binds, and new addresses";
-    AppliedInSweep: "slots applied while a sweep was under way";
+    Swept: "tombstone collections";
+    SweptOnDisk: "tombstone collections in an LSM tree";
+    SweptWithAll: "tombstone collections in runs with an archive, a budget that binds, and new addresses";
+    AppliedInSweep: "slots applied during a tombstone collection";
     TooManyKeys: "transactions refused for their number of keys";
     LeaseFull: "keys refused because their lease was full";
     TooManyLeases: "leases refused because there were too many";
@@ -159,8 +159,8 @@ counters! {
     ChangeHeard: "changes that watchers heard of";
     ChangesInParts: "answers to watchers that ended within a revision";
     ChangesForgotten: "watchers that began anew because changes were forgotten";
-    PastRecovered: "learners that started with their past";
-    PastUnwritten: "failed writes of a learner's past";
+    PastRecovered: "learners that started with their history";
+    PastUnwritten: "failed writes of a learner's history";
     Restored: "moments restored from an archive";
     RestoredWithLease: "restored moments in which a key had a lease";
     RightsChanged: "changes of what a user may do";

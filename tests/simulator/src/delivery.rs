@@ -11,16 +11,16 @@ use synod_protocol::{Control, NodeId, Value, wire};
 use crate::coverage::Happening;
 use crate::network::End;
 use crate::node::Input;
+use crate::node_indexes::OPERATOR;
 use crate::plan::Us;
-use crate::seating::OPERATOR;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 
 /// Messages that are encoded and decoded on their way, per thousand.
 const ENCODED: u64 = 20;
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// A message leaves at `at`, which may be in the future. The ledger checks what it claims; then
     /// it is delivered, delayed, repeated or lost.
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, message: Message, at: Us) -> Check {
@@ -30,20 +30,20 @@ impl<T: Teller> World<T> {
             self.on_operator_reply(&message);
             return self.check_health(from, &message);
         }
-        let (place, target) = (self.place(from), self.place(to));
-        self.steps.on_sent(&self.nodes[place], to, &message, &self.plan.cluster.tuning)?;
-        self.spring_ambush(place, &message);
+        let (index, target) = (self.index_of(from), self.index_of(to));
+        self.steps.on_sent(&self.nodes[index], to, &message, &self.plan.cluster.tuning)?;
+        self.spring_ambush(index, &message);
         // A process that isn't there has no connection, nor has one whose id has changed.
-        let Some(End { connection, .. }) = self.network.end(place, target).filter(|end| end.peer == to)
+        let Some(End { connection, .. }) = self.network.end(index, target).filter(|end| end.peer == to)
         else {
             return Ok(());
         };
         let ordered = self.weather.ordered || needs_order(&message);
-        if self.network.is_cut(place, target) {
+        if self.network.is_cut(index, target) {
             self.see(Happening::MessageCut);
             if ordered {
                 self.hold(
-                    place,
+                    index,
                     target,
                     Event::Arrive { from, to, message: Box::new(message), connection, outlives: false },
                 );
@@ -78,13 +78,13 @@ impl<T: Teller> World<T> {
                 Event::Arrive { from, to, message: Box::new(message.clone()), connection, outlives },
             );
         }
-        let mut at = at + self.way_us(place, target);
+        let mut at = at + self.way_us(index, target);
         if self.random.network.happens(self.weather.late) {
             self.see(Happening::MessageLate);
             at += self.random.network.between(0, self.weather.late_us);
         }
         if ordered {
-            at = self.network.in_order(place, target, at);
+            at = self.network.in_order(index, target, at);
         }
         self.arrive(at, Event::Arrive { from, to, message: Box::new(message), connection, outlives });
         Ok(())
@@ -93,8 +93,8 @@ impl<T: Teller> World<T> {
     /// A control message is never lost on an open connection, and is read before later messages. It
     /// waits for its receiver's next step.
     pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
-        let (place, target) = (self.place(from), self.place(to));
-        let end = self.network.end(place, target).filter(|end| end.peer == to);
+        let (index, target) = (self.index_of(from), self.index_of(to));
+        let end = self.network.end(index, target).filter(|end| end.peer == to);
         if let Some(socket) = end.and_then(|end| self.network.socket(target, end.connection)) {
             self.nodes[target].inbox.push(Input::Control { from, on: socket.id, control: control.into() });
         }
@@ -112,7 +112,7 @@ impl<T: Teller> World<T> {
         connection: u64,
         outlives: bool,
     ) {
-        let (place, target) = (self.place(from), self.place(to));
+        let (index, target) = (self.index_of(from), self.index_of(to));
         let socket = self.network.socket(target, connection);
         // No server's message reaches a role that doesn't know its cluster yet.
         let outlives =
@@ -125,7 +125,7 @@ impl<T: Teller> World<T> {
             self.put_in(target, Input::Message { from, message, on });
         }
         if socket.is_none() {
-            self.refuse_stale(place, target, connection);
+            self.refuse_stale(index, target, connection);
         }
     }
 
@@ -193,14 +193,14 @@ impl<T: Teller> World<T> {
     /// The operator asks one of the servers for its status.
     pub(crate) fn ask(&mut self) -> Check {
         self.after(100_000, Event::Ask);
-        let place = self.random.nodes.below(self.seating.count() - 1);
-        let message = match self.nodes[place].id {
+        let index = self.random.nodes.below(self.node_indexes.count() - 1);
+        let message = match self.nodes[index].id {
             NodeId::Acceptor(_) => Message::Acceptor(ToAcceptor::Status { request: 0 }),
             NodeId::Proposer(_) => Message::Proposer(ToProposer::Status { request: 0 }),
             NodeId::Learner(_) => Message::Learner(ToLearner::Status { request: 0 }),
             NodeId::Client(_) => return Ok(()),
         };
-        self.put_in(place, Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
+        self.put_in(index, Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl<T: Teller> World<T> {
         self.see(Happening::Healthy);
         let (tuning, limits) = (&self.plan.cluster.tuning, &self.plan.cluster.limits);
         // Long round trips allow more in flight.
-        let quorum_ms = self.nodes[self.place(from)].longest_trip_ms;
+        let quorum_ms = self.nodes[self.index_of(from)].longest_trip_ms;
         let times = Timeouts::new(tuning.election_timeout_ms, RoundTrips { quorum_ms, farthest_ms: 0 });
         let widest = Tuning { times, ..tuning.clone() };
         // One command may be larger than a batch that is drawn small.
@@ -223,7 +223,7 @@ impl<T: Teller> World<T> {
                     && status.retained_bytes <= tuning.retained_bytes + in_flight_bytes
             }
             Status::Learner(status) => {
-                check(!status.in_doubt, "S7", || format!("{from} doubts its state: {status:?}"))?;
+                check(!status.in_doubt, "S7", || format!("{from} suspects divergence: {status:?}"))?;
                 status.waiting_reads <= tuning.waiting_reads && status.sessions <= limits.sessions
             }
         };

@@ -15,7 +15,7 @@ use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
 
 use crate::coverage::Happening;
 use crate::node::{Driven, Input, Recorder, Running, Timer, Votes};
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation};
 use crate::world::{Event, World};
 
@@ -25,74 +25,74 @@ const LARGE: usize = 100;
 /// Whether the process still runs.
 pub(crate) type GoesOn = Result<bool, Violation>;
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Puts an event into a process's inbox.
-    pub(crate) fn put_in(&mut self, place: usize, input: Input) {
-        if self.nodes[place].is_up() {
-            self.nodes[place].inbox.push(input);
-            self.wake_when_ready(place);
+    pub(crate) fn put_in(&mut self, index: usize, input: Input) {
+        if self.nodes[index].is_up() {
+            self.nodes[index].inbox.push(input);
+            self.wake_when_ready(index);
         }
     }
 
     /// Schedules a process's next event-loop step as early as possible.
-    pub(crate) fn wake_when_ready(&mut self, place: usize) {
-        let node = &self.nodes[place];
+    pub(crate) fn wake_when_ready(&mut self, index: usize) {
+        let node = &self.nodes[index];
         if node.wake_at.is_some() {
             return;
         }
         let at = self.now.max(node.busy_until).max(node.paused_until);
         let at = at + self.random.nodes.between(0, self.plan.hosts.load_us);
-        self.nodes[place].wake_at = Some(at);
-        self.after(at - self.now, Event::Wake { place });
+        self.nodes[index].wake_at = Some(at);
+        self.after(at - self.now, Event::Wake { index });
     }
 
-    pub(crate) fn on_wake(&mut self, place: usize) -> Check {
-        let node = &mut self.nodes[place];
+    pub(crate) fn on_wake(&mut self, index: usize) -> Check {
+        let node = &mut self.nodes[index];
         if node.wake_at != Some(self.now) {
             return Ok(());
         }
         node.wake_at = None;
         if self.now < node.busy_until.max(node.paused_until) {
-            self.wake_when_ready(place);
+            self.wake_when_ready(index);
             return Ok(());
         }
         let Some(mut running) = node.process.take() else { return Ok(()) };
         let mut inputs = std::mem::take(&mut node.inbox);
         self.coverage.add(Happening::LargeBatch, u64::from(inputs.len() >= LARGE));
         let goes_on = match &mut running {
-            Running::Acceptor(process, votes) => self.step_acceptor(place, process, votes, &mut inputs)?,
+            Running::Acceptor(process, votes) => self.step_acceptor(index, process, votes, &mut inputs)?,
             Running::Proposer(process) => {
                 process.role.on_clock(&|| self.now);
-                self.step_in_parts(place, process, &mut inputs, Self::inspect_proposer)?
+                self.step_in_parts(index, process, &mut inputs, Self::inspect_proposer)?
             }
-            Running::Learner(process) => self.step_learner(place, process, &mut inputs)?,
+            Running::Learner(process) => self.step_learner(index, process, &mut inputs)?,
             Running::Client(client) => {
-                self.step_client(place, client, &mut inputs)?;
+                self.step_client(index, client, &mut inputs)?;
                 // The events just handled may have put off a timer that was due.
-                inputs.extend(self.nodes[place].due(self.now));
-                self.step_client(place, client, &mut inputs).map(|()| true)?
+                inputs.extend(self.nodes[index].due(self.now));
+                self.step_client(index, client, &mut inputs).map(|()| true)?
             }
         };
         if goes_on {
-            (self.nodes[place].process, self.nodes[place].inbox) = (Some(running), inputs);
+            (self.nodes[index].process, self.nodes[index].inbox) = (Some(running), inputs);
         }
         Ok(())
     }
 
     /// What a server's clock shows once its disk is done.
-    pub(crate) fn clock(&self, place: usize) -> Duration {
-        let node = &self.nodes[place];
+    pub(crate) fn clock(&self, index: usize) -> Duration {
+        let node = &self.nodes[index];
         Duration::from_micros(node.clock.local(self.now.max(node.busy_until)))
     }
 
     fn take_in<R: Driven>(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<R>,
         input: Input,
         batch: &mut Batch<R>,
     ) -> Check {
-        let id = self.nodes[place].id;
+        let id = self.nodes[index].id;
         self.story.input(self.now, id, &input);
         let event = match input {
             Input::Message { from, message, on } => {
@@ -105,7 +105,7 @@ impl<T: Teller> World<T> {
                 return Ok(());
             }
             Input::Control { on, control, .. } => {
-                process.handle_control(self.clock(place), on, *control, batch);
+                process.handle_control(self.clock(index), on, *control, batch);
                 return Ok(());
             }
             Input::Start => Arrived::Start,
@@ -117,30 +117,30 @@ impl<T: Teller> World<T> {
             Input::Ended { connection, .. } => Arrived::Ended { connection, why: String::new() },
             Input::Timer(_) | Input::Up { .. } | Input::Members(_) => unreachable!("only for clients"),
         };
-        process.handle_event(self.clock(place), event, batch);
+        process.handle_event(self.clock(index), event, batch);
         Ok(())
     }
 
     fn step_acceptor(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<Acceptor>,
         votes: &mut Votes,
         inputs: &mut Vec<Input>,
     ) -> GoesOn {
-        let NodeId::Acceptor(id) = self.nodes[place].id else { return Ok(true) };
+        let NodeId::Acceptor(id) = self.nodes[index].id else { return Ok(true) };
         let messages = inputs.iter().filter(|input| matches!(input, Input::Message { .. })).count();
         let mut batch = Effects::default();
-        inputs.drain(..).try_for_each(|input| self.take_in(place, process, input, &mut batch))?;
+        inputs.drain(..).try_for_each(|input| self.take_in(index, process, input, &mut batch))?;
         process.role.end_of_batch(&mut batch);
-        let node = &self.nodes[place];
+        let node = &self.nodes[index];
         let (busy_until, sync_us) = (Cell::new(self.now), self.plan.disks.sync_us);
         let mut recorder = Recorder::new(votes, node, sync_us, &busy_until);
         let done = process
             .release(batch, &mut recorder, || Duration::from_micros(node.clock.local(busy_until.get())));
         let Recorder { records, error, has_failed_to_read, .. } = recorder;
-        self.nodes[place].busy_until = busy_until.get() + self.disk_time(place);
-        self.nodes[place].fails_to_read &= !has_failed_to_read;
+        self.nodes[index].busy_until = busy_until.get() + self.disk_time(index);
+        self.nodes[index].fails_to_read &= !has_failed_to_read;
         self.coverage.add(Happening::ReadFailed, u64::from(has_failed_to_read));
         if error.is_none() && !records.is_empty() {
             self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
@@ -150,26 +150,26 @@ impl<T: Teller> World<T> {
         }
         let error = error.or_else(|| done.as_ref().err().map(ToString::to_string));
         if let Ok(done) = done
-            && !self.carry_out(place, process, Some(done))?
+            && !self.carry_out(index, process, Some(done))?
         {
             return Ok(false);
         }
         if let Some(error) = error {
-            return self.end_by_disk(place, &error).map(|()| false);
+            return self.end_by_disk(index, &error).map(|()| false);
         }
         let wake =
             |process: &mut Process<_>, now| process.wake(now, votes, || now).expect("timers write nothing");
-        let done = self.wake(place, process, wake);
-        if !self.carry_out(place, process, done)? {
+        let done = self.wake(index, process, wake);
+        if !self.carry_out(index, process, done)? {
             return Ok(false);
         }
-        if let Err(error) = process.maintain(self.clock(place), votes) {
-            return self.end_by_disk(place, &error.to_string()).map(|()| false);
+        if let Err(error) = process.maintain(self.clock(index), votes) {
+            return self.end_by_disk(index, &error.to_string()).map(|()| false);
         }
         if !records.is_empty() {
-            self.audit(place, id)?;
+            self.audit(index, id)?;
         }
-        self.set_alarm(place, process);
+        self.set_alarm(index, process);
         Ok(true)
     }
 
@@ -177,35 +177,35 @@ impl<T: Teller> World<T> {
     /// and events in the order in which they happen. `inspect` checks the role before each release.
     pub(crate) fn step_in_parts<R: Driven<Record = Never>>(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<R>,
         inputs: &mut Vec<Input>,
-        look: impl Fn(&mut Self, usize, &mut R) -> Check,
+        inspect: impl Fn(&mut Self, usize, &mut R) -> Check,
     ) -> GoesOn {
-        let (now, disk) = (self.clock(place), &mut NothingToPersist);
+        let (now, disk) = (self.clock(index), &mut NothingToPersist);
         let end = (!inputs.is_empty()).then_some(None);
         for input in inputs.drain(..).map(Some).chain(end) {
             let mut batch = Effects::default();
             match input {
-                Some(input) => self.take_in(place, process, input, &mut batch)?,
+                Some(input) => self.take_in(index, process, input, &mut batch)?,
                 None => process.role.end_of_batch(&mut batch),
             }
-            look(self, place, &mut process.role)?;
+            inspect(self, index, &mut process.role)?;
             let Ok(done) = process.release(batch, disk, || now);
-            if !self.carry_out(place, process, Some(done))? {
+            if !self.carry_out(index, process, Some(done))? {
                 return Ok(false);
             }
         }
-        let Ok(done) = self.wake(place, process, |process, now| process.wake(now, disk, || now));
+        let Ok(done) = self.wake(index, process, |process, now| process.wake(now, disk, || now));
         if done.is_some() {
-            look(self, place, &mut process.role)?;
+            inspect(self, index, &mut process.role)?;
         }
         let Ok(()) = process.maintain(now, disk);
-        self.set_alarm(place, process);
-        self.carry_out(place, process, done)
+        self.set_alarm(index, process);
+        self.carry_out(index, process, done)
     }
 
-    fn inspect_proposer(&mut self, _place: usize, role: &mut Proposer) -> Check {
+    fn inspect_proposer(&mut self, _index: usize, role: &mut Proposer) -> Check {
         let Some((ballot, rosters)) = role.leadership() else { return Ok(()) };
         self.steps.on_leads(ballot, rosters)?;
         self.ledger.on_leads(ballot, rosters, &mut self.coverage)
@@ -214,46 +214,46 @@ impl<T: Teller> World<T> {
     /// Wakes a server, and records and counts the timers that were due.
     fn wake<R: Role, D>(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<R>,
         wake: impl FnOnce(&mut Process<R>, Duration) -> D,
     ) -> D {
-        let (now, silent) = (self.clock(place), process.network.complaints.silent);
+        let (now, silent) = (self.clock(index), process.network.complaints.silent);
         let due = process.timers.all().filter(|(at, _)| *at <= now).map(|(_, timer)| timer);
-        self.story.timers(self.now, self.nodes[place].id, due);
+        self.story.timers(self.now, self.nodes[index].id, due);
         let done = wake(process, now);
         self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
         done
     }
 
     /// Like the daemon, keeps an alarm that rings early enough, and no sooner than in a moment.
-    fn set_alarm<R: Role>(&mut self, place: usize, process: &Process<R>) {
-        let node = &mut self.nodes[place];
+    fn set_alarm<R: Role>(&mut self, index: usize, process: &Process<R>) {
+        let node = &mut self.nodes[index];
         let local_us =
             (process.wake_at().as_nanos() as u64).div_ceil(1_000).saturating_sub(node.clock.local(self.now));
         let us = if local_us == 0 { 1_000 } else { node.clock.really(local_us) };
         if node.timers.get(&Timer::Alarm).is_none_or(|(_, at)| *at <= self.now || self.now + us < *at) {
-            self.set_timer(place, Timer::Alarm, us);
+            self.set_timer(index, Timer::Alarm, us);
         }
     }
 
     /// Carries out a server's output: host commands, messages, or the end of the process.
     fn carry_out<R: Role>(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<R>,
         done: Option<StepOutput>,
     ) -> GoesOn {
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[index];
         let (id, at) = (node.id, self.now.max(node.busy_until));
         node.longest_trip_ms = node.longest_trip_ms.max(process.network.round_trips().quorum_ms);
-        process.commands().try_for_each(|order| self.obey(place, order, at))?;
+        process.commands().try_for_each(|order| self.obey(index, order, at))?;
         for (to, control) in process.controls().unwrap_or_default() {
             self.send_control(id, to, control);
         }
         let Some(StepOutput { messages, halt, .. }) = done else { return Ok(true) };
         if let Some(why) = halt {
-            return self.on_halt(place, &why).map(|()| false);
+            return self.on_halt(index, &why).map(|()| false);
         }
         messages.into_iter().try_for_each(|(to, message)| self.send(id, to, message, at)).map(|()| true)
     }

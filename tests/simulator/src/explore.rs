@@ -82,7 +82,7 @@ pub fn explore(file: &Path, threads: usize) -> io::Result<Outcome> {
     let mut begun = known.clone();
     begun.sort_unstable();
     let search = Mutex::new(Search { known, features: BTreeMap::new(), kept: 0, runs: 0, events: 0, random });
-    let (told, found, is_over) = (Mutex::new(began), Mutex::new(None), AtomicBool::new(false));
+    let (printed_at, found, is_over) = (Mutex::new(began), Mutex::new(None), AtomicBool::new(false));
     let work = || {
         while !is_over.load(Ordering::Relaxed) {
             let seed = search.lock().expect("a run's panics don't come out of it").next();
@@ -96,9 +96,9 @@ pub fn explore(file: &Path, threads: usize) -> io::Result<Outcome> {
                 let result = written.map(|()| outcome);
                 found.lock().expect("nobody panics with it").get_or_insert(result);
             }
-            let mut told = told.lock().expect("nobody panics with it");
-            if told.elapsed() > OFTEN {
-                *told = Instant::now();
+            let mut printed_at = printed_at.lock().expect("nobody panics with it");
+            if printed_at.elapsed() > OFTEN {
+                *printed_at = Instant::now();
                 let Search { runs, events, kept, features, .. } = &*search;
                 let rate = *events as f64 / began.elapsed().as_secs_f64();
                 eprintln!(

@@ -289,8 +289,8 @@ impl fmt::Display for Fault {
             Fault::RestoreDisk { acceptor } => write!(f, "the disk of {acceptor} is copied, to be restored"),
             Fault::ChangeMembers { choice } => write!(f, "members change ({choice})"),
             Fault::WipeDisk { learner, .. } => write!(f, "the disk of {learner} is lost"),
-            Fault::CutShort { is_giver, chunks, .. } => {
-                let who = if *is_giver { "giver" } else { "receiver" };
+            Fault::CutShort { is_giver: is_sender, chunks, .. } => {
+                let who = if *is_sender { "sender" } else { "receiver" };
                 write!(f, "the {who} of a snapshot crashes {chunks} chunks from here")
             }
             Fault::RestartAll { addresses, .. } => write!(f, "all servers restart ({addresses:?} addresses)"),

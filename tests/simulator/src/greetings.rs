@@ -10,7 +10,7 @@ use crate::coverage::Happening;
 use crate::network::{End, Socket};
 use crate::node::Input;
 use crate::plan::Us;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, check};
 use crate::world::{Event, World};
 
@@ -18,22 +18,23 @@ use crate::world::{Event, World};
 /// attempt.
 const UNANSWERED_US: Us = 1_000_000;
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Carries out a host command at `at`, which may be in the future.
-    pub(crate) fn obey(&mut self, place: usize, order: HostCommand, at: Us) -> Check {
-        let own = self.nodes[place].id;
+    pub(crate) fn obey(&mut self, index: usize, order: HostCommand, at: Us) -> Check {
+        let own = self.nodes[index].id;
         match order {
             HostCommand::Call { connection: id, to, address, greeting } => {
                 let listener = self.nodes.iter().position(|node| node.address == address);
-                let (peer, connection) = (listener.unwrap_or(self.place(to)), self.network.next_connection());
-                self.network.sockets[place].push(Socket { connection, id, peer, greeted_at: 0 });
+                let (peer, connection) =
+                    (listener.unwrap_or(self.index_of(to)), self.network.next_connection());
+                self.network.sockets[index].push(Socket { connection, id, peer, greeted_at: 0 });
                 // One round trip for TCP, then the greeting.
-                let us = at - self.now + 3 * self.way_us(place, peer);
-                self.after(us, Event::Call { place, connection, call: Box::new((to, address, greeting)) });
+                let us = at - self.now + 3 * self.way_us(index, peer);
+                self.after(us, Event::Call { index, connection, call: Box::new((to, address, greeting)) });
             }
             HostCommand::Welcome { connection, greeting } => {
                 check(!self.namesakes.contains(&connection), "S12", || format!("{own} lets a namesake in"))?;
-                self.reply(place, connection, greeting, at);
+                self.reply(index, connection, greeting, at);
             }
             HostCommand::Reply { connection, greeting } => {
                 let is_unmasked = matches!(*greeting, Greeting::Refused(HandshakeRefusal::Namesake { .. }));
@@ -41,103 +42,103 @@ impl<T: Teller> World<T> {
                     Happening::NamesakeRefused,
                     u64::from(self.namesakes.remove(&connection) && is_unmasked),
                 );
-                self.reply(place, connection, greeting, at);
-                self.network.sockets[place].retain(|socket| socket.id != connection);
+                self.reply(index, connection, greeting, at);
+                self.network.sockets[index].retain(|socket| socket.id != connection);
             }
             HostCommand::Close { connection } => {
-                if let Some(Socket { peer, connection, .. }) = self.network.named(place, connection).copied()
+                if let Some(Socket { peer, connection, .. }) = self.network.named(index, connection).copied()
                 {
-                    self.close(place, peer, connection);
+                    self.close(index, peer, connection);
                 }
             }
             HostCommand::Open { connection, node } => {
                 if let Some(Socket { peer, connection, greeted_at, .. }) =
-                    self.network.named(place, connection).copied()
+                    self.network.named(index, connection).copied()
                 {
-                    self.network.connect(place, peer, End { connection, peer: node }, greeted_at);
+                    self.network.connect(index, peer, End { connection, peer: node }, greeted_at);
                 }
             }
-            HostCommand::Ask(node) => self.ask_whether_there(place, self.place(node)),
+            HostCommand::Ask(node) => self.ask_whether_there(index, self.index_of(node)),
             HostCommand::HangUp(node) => {
                 self.story.note(self.now, || format!("{own} closes its connection with {node}"));
                 self.ledger.on_hung_up(own, node);
-                if self.network.end(place, self.place(node)).is_some_and(|end| end.peer == node) {
-                    self.hang_up(place, self.place(node));
+                if self.network.end(index, self.index_of(node)).is_some_and(|end| end.peer == node) {
+                    self.hang_up(index, self.index_of(node));
                 }
             }
         }
         Ok(())
     }
 
-    fn reply(&mut self, place: usize, id: ConnectionId, greeting: Box<Greeting>, at: Us) {
-        let Some(Socket { peer, connection, .. }) = self.network.named(place, id).copied() else { return };
-        let reply = Event::Reply { place: peer, peer: place, connection, greeting };
-        if self.network.is_cut(place, peer) {
-            return self.hold(place, peer, reply);
+    fn reply(&mut self, index: usize, id: ConnectionId, greeting: Box<Greeting>, at: Us) {
+        let Some(Socket { peer, connection, .. }) = self.network.named(index, id).copied() else { return };
+        let reply = Event::Reply { index: peer, peer: index, connection, greeting };
+        if self.network.is_cut(index, peer) {
+            return self.hold(index, peer, reply);
         }
-        let at = at + self.way_us(place, peer);
-        self.network.named(place, id).into_iter().for_each(|socket| socket.greeted_at = at);
+        let at = at + self.way_us(index, peer);
+        self.network.named(index, id).into_iter().for_each(|socket| socket.greeted_at = at);
         self.after(at - self.now, reply);
     }
 
-    pub(crate) fn on_reply(&mut self, place: usize, peer: usize, connection: u64, greeting: Box<Greeting>) {
-        match self.network.socket(place, connection) {
+    pub(crate) fn on_reply(&mut self, index: usize, peer: usize, connection: u64, greeting: Box<Greeting>) {
+        match self.network.socket(index, connection) {
             Some(Socket { id, .. }) => {
-                self.put_in(place, Input::Replied { peer: self.nodes[peer].id, connection: id, greeting })
+                self.put_in(index, Input::Replied { peer: self.nodes[peer].id, connection: id, greeting })
             }
-            None => self.refuse_stale(peer, place, connection),
+            None => self.refuse_stale(peer, index, connection),
         }
     }
 
     /// A server's call arrives, unless it was given up.
     pub(crate) fn on_call(
         &mut self,
-        place: usize,
+        index: usize,
         connection: u64,
         call: Box<(NodeId, String, Box<Greeting>)>,
     ) {
-        let Some(Socket { peer, .. }) = self.network.socket(place, connection) else { return };
+        let Some(Socket { peer, .. }) = self.network.socket(index, connection) else { return };
         let is_there = self.nodes[peer].address == call.1;
-        let is_cut = self.network.is_cut(place, peer) || self.network.is_cut(peer, place);
+        let is_cut = self.network.is_cut(index, peer) || self.network.is_cut(peer, index);
         if if is_there { is_cut } else { self.silent_addresses.contains(&call.1) } {
             if is_there || matches!(*call.2, Greeting::Hello(_)) {
                 self.held_until = self.held_until.max(self.now + UNANSWERED_US);
             }
-            self.after(UNANSWERED_US, Event::Call { place, connection, call });
+            self.after(UNANSWERED_US, Event::Call { index, connection, call });
             return;
         }
         let (to, _, greeting) = *call;
-        let is_uncertified = [place, peer].iter().any(|one| self.now < self.nodes[*one].uncertified_until);
+        let is_uncertified = [index, peer].iter().any(|one| self.now < self.nodes[*one].uncertified_until);
         let is_other = self.nodes[peer].id != to;
         self.coverage.add(Happening::CertificateRefused, u64::from(is_uncertified));
         self.coverage.add(Happening::OtherAtAddress, u64::from(is_other));
-        let is_refused = is_uncertified || (is_other && self.plan.has_certificates()) || peer == place;
+        let is_refused = is_uncertified || (is_other && self.plan.has_certificates()) || peer == index;
         if !is_there || !self.nodes[peer].is_up() || is_refused {
-            return self.on_down(place, peer, connection);
+            return self.on_down(index, peer, connection);
         }
-        self.accept(peer, place, connection, greeting);
+        self.accept(peer, index, connection, greeting);
     }
 
-    fn accept(&mut self, place: usize, peer: usize, connection: u64, greeting: Box<Greeting>) {
+    fn accept(&mut self, index: usize, peer: usize, connection: u64, greeting: Box<Greeting>) {
         let id = ConnectionId::inbound(connection);
-        self.network.sockets[place].push(Socket { connection, id, peer, greeted_at: 0 });
-        self.put_in(place, Input::Called { connection: id, greeting });
+        self.network.sockets[index].push(Socket { connection, id, peer, greeted_at: 0 });
+        self.put_in(index, Input::Called { connection: id, greeting });
     }
 
     /// A client connects: one round trip for TCP, and another for the hello.
     pub(crate) fn dial(&mut self, dialer: usize, peer: usize) {
-        let (life, us) = (self.nodes[dialer].life, 4 * self.way_us(dialer, peer));
-        self.after(us, Event::Dial { dialer, life, peer, is_lost: false });
+        let (incarnation, us) = (self.nodes[dialer].incarnation, 4 * self.way_us(dialer, peer));
+        self.after(us, Event::Dial { dialer, incarnation, peer, is_lost: false });
     }
 
-    pub(crate) fn on_dial(&mut self, dialer: usize, life: u64, peer: usize, is_lost: bool) {
+    pub(crate) fn on_dial(&mut self, dialer: usize, incarnation: u64, peer: usize, is_lost: bool) {
         let (client, server) = (&self.nodes[dialer], self.nodes[peer].id);
-        if client.life != life || !client.is_up() || self.network.end(dialer, peer).is_some() {
+        if client.incarnation != incarnation || !client.is_up() || self.network.end(dialer, peer).is_some() {
             return;
         }
         if !is_lost && (self.network.is_cut(dialer, peer) || self.network.is_cut(peer, dialer)) {
             self.held_until = self.held_until.max(self.now + UNANSWERED_US);
-            self.after(UNANSWERED_US, Event::Dial { dialer, life, peer, is_lost: true });
+            self.after(UNANSWERED_US, Event::Dial { dialer, incarnation, peer, is_lost: true });
             return;
         }
         let (hello, connection) = (Hello::new(client.id, server, &self.file), self.network.next_connection());
@@ -145,9 +146,9 @@ impl<T: Teller> World<T> {
         let Some(network) = self.nodes[peer].network().filter(|_| !is_lost) else {
             return self.put_in(dialer, Input::Ended { peer: server, connection: id });
         };
-        let told = network.members().rosters;
-        if told.now.number > 1 {
-            self.put_in(dialer, Input::Members(told));
+        let rosters = network.members().rosters;
+        if rosters.now.number > 1 {
+            self.put_in(dialer, Input::Members(rosters));
         }
         // A real client has a new name for each connection. Here it keeps one, so its older
         // connection must end first.

@@ -19,7 +19,7 @@ use crate::coverage::Happening;
 use crate::learner::StoredLearner;
 use crate::plan::{Us, stream};
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::World;
 use disk::Numbered;
@@ -28,23 +28,23 @@ use disk::Numbered;
 const RESTORES: u64 = 3;
 
 /// One learner's history store.
-struct Kept {
+struct LearnerHistory {
     disk: Numbered,
     files: Option<Arc<HistoryFiles<Numbered>>>,
     /// The learner has applied every slot from here on itself, so its history must contain them.
     owed: EntryOffset,
 }
 
-impl Drop for Kept {
+impl Drop for LearnerHistory {
     fn drop(&mut self) {
         self.disk.free();
     }
 }
 
 /// The histories of all learners, by node index, and the archive.
-pub(crate) struct Pasts {
+pub(crate) struct Histories {
     random: Random,
-    kept: BTreeMap<usize, Kept>,
+    kept: BTreeMap<usize, LearnerHistory>,
     pub(crate) has_archive: bool,
     /// The slot of the archive's base, and the pages after it.
     base: Slot,
@@ -52,11 +52,11 @@ pub(crate) struct Pasts {
     away_until: Us,
 }
 
-impl Pasts {
-    pub(crate) fn new(seed: u64) -> Pasts {
+impl Histories {
+    pub(crate) fn new(seed: u64) -> Histories {
         let mut random = Random::new(seed, stream::PASTS);
         let has_archive = random.happens(500);
-        Pasts {
+        Histories {
             random,
             kept: BTreeMap::new(),
             has_archive,
@@ -71,50 +71,53 @@ impl Pasts {
     }
 
     /// A learner's disk is lost.
-    pub(crate) fn lose(&mut self, place: usize) {
-        self.kept.remove(&place);
+    pub(crate) fn lose(&mut self, index: usize) {
+        self.kept.remove(&index);
     }
 
     /// A learner has installed a peer's snapshot, and may have applied slots since.
-    pub(crate) fn on_installed(&mut self, place: usize, applied: Slot) {
-        self.kept.entry(place).and_modify(|kept| kept.owed = (applied.next(), 0));
+    pub(crate) fn on_installed(&mut self, index: usize, applied: Slot) {
+        self.kept.entry(index).and_modify(|stored| stored.owed = (applied.next(), 0));
     }
 }
 
 fn broken(error: std::io::Error) -> Violation {
-    Violation { rule: "I22", what: format!("the past fails on a sound disk: {error}") }
+    Violation { rule: "I22", what: format!("the history fails on a sound disk: {error}") }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Opens the history of a learner that starts, and checks all of it.
-    pub(crate) fn open_history(&mut self, place: usize, learner: &mut dyn StoredLearner) -> Check {
-        let (archived, present) = (self.pasts.archived(), (learner.applied().next(), 0));
-        let Pasts { random, kept, has_archive, .. } = &mut self.pasts;
-        let kept =
-            kept.entry(place).or_insert_with(|| Kept { disk: Numbered::new(), files: None, owed: present });
+    pub(crate) fn open_history(&mut self, index: usize, learner: &mut dyn StoredLearner) -> Check {
+        let (archived, present) = (self.histories.archived(), (learner.applied().next(), 0));
+        let Histories { random, kept: stored, has_archive, .. } = &mut self.histories;
+        let stored = stored.entry(index).or_insert_with(|| LearnerHistory {
+            disk: Numbered::new(),
+            files: None,
+            owed: present,
+        });
         let share = *random.pick(&[0, 500, 1_000]);
-        kept.disk.get().power_loss(|| random.happens(share));
-        let most_bytes = self.plan.cluster.tuning.history_bytes;
-        let (files, bookmark) =
-            HistoryFiles::open(kept.disk, (learner.applied(), learner.chain()), most_bytes, || {})
+        stored.disk.get().power_loss(|| random.happens(share));
+        let max_bytes = self.plan.cluster.tuning.history_bytes;
+        let (files, resume_state) =
+            HistoryFiles::open(stored.disk, (learner.applied(), learner.chain()), max_bytes, || {})
                 .map_err(broken)?;
         // In later incarnations, the learner must remember the archive by itself.
-        if *has_archive && kept.files.is_none() {
+        if *has_archive && stored.files.is_none() {
             files.hold(1, archived.0);
             files.write(0).map_err(broken)?;
         }
-        learner.write_history_on(kept.files.insert(Arc::new(files)).clone(), bookmark);
-        kept.owed = kept.owed.min(present);
+        learner.write_history_on(stored.files.insert(Arc::new(files)).clone(), resume_state);
+        stored.owed = stored.owed.min(present);
         // No run fills a large budget. Of a small one, only what the archive lacks must be kept.
-        let owed = match (most_bytes > 1 << 24, *has_archive) {
-            (true, _) => kept.owed,
-            (false, true) => kept.owed.max(archived).min(present),
+        let owed = match (max_bytes > 1 << 24, *has_archive) {
+            (true, _) => stored.owed,
+            (false, true) => stored.owed.max(archived).min(present),
             (false, false) => present,
         };
-        let (id, found) = (self.nodes[place].id, learner.past().archive_page(owed, u64::MAX));
+        let (id, found) = (self.nodes[index].id, learner.past().archive_page(owed, u64::MAX));
         let page = found.map_err(|_| Violation {
             rule: "I22",
-            what: format!("{id} has lost its past from {owed:?} on"),
+            what: format!("{id} has lost its history from {owed:?} on"),
         })?;
         self.coverage.add(Happening::PastRecovered, u64::from(!page.body.is_empty()));
         self.ledger.is_page(&page)
@@ -123,41 +126,45 @@ impl<T: Teller> World<T> {
     /// What other threads and the archiver do after a learner's event-loop step.
     pub(crate) fn write_history(
         &mut self,
-        place: usize,
+        index: usize,
         learner: &dyn StoredLearner,
         begins_checkpoint: bool,
     ) -> Check {
-        let (archived, pasts) = (self.pasts.archived(), &mut self.pasts);
-        let Some(Kept { disk, files: Some(files), owed }) = pasts.kept.get(&place) else { return Ok(()) };
+        let (archived, histories) = (self.histories.archived(), &mut self.histories);
+        let Some(LearnerHistory { disk, files: Some(files), owed }) = histories.kept.get(&index) else {
+            return Ok(());
+        };
         if begins_checkpoint {
             return files.sync(0).map_err(broken);
         }
-        if !pasts.random.happens(30) {
+        if !histories.random.happens(30) {
             return Ok(());
         }
-        disk.get().plant(pasts.random.between(0, 30), Fault::Fails);
+        disk.get().plant(histories.random.between(0, 30), Fault::Fails);
         self.coverage.add(Happening::PastUnwritten, u64::from(files.write(0).is_err()));
         disk.get().clear_faults();
-        if !pasts.has_archive || self.now < pasts.away_until || archived >= learner.past().end_position().spot
+        if !histories.has_archive
+            || self.now < histories.away_until
+            || archived >= learner.past().end_position().spot
         {
             return Ok(());
         }
-        pasts.away_until = self.now + pasts.random.magnitude(1, 2_000_000);
+        histories.away_until = self.now + histories.random.magnitude(1, 2_000_000);
         files.hold(1, archived.0);
-        match learner.past().archive_page(archived, pasts.random.magnitude(30, 100_000)) {
+        match learner.past().archive_page(archived, histories.random.magnitude(30, 100_000)) {
             Ok(page) => {
                 self.ledger.is_page(&page)?;
-                pasts.pages.push(page);
+                histories.pages.push(page);
             }
             // Keys under a range tombstone aren't in the history until they are collected.
-            Err(HistoryReadError::Failed) if !learner.is_swept() => {}
+            Err(HistoryReadError::Failed) if !learner.has_no_tombstones() => {}
             Err(why) => {
                 check(why == HistoryReadError::Forgotten && archived < *owed, "I23", || {
-                    format!("{} has dropped {archived:?}, which the archive lacks", self.nodes[place].id)
+                    format!("{} has dropped {archived:?}, which the archive lacks", self.nodes[index].id)
                 })?;
-                if pasts.random.happens(100) {
+                if histories.random.happens(100) {
                     self.restore_archive()?;
-                    (self.pasts.base, self.pasts.pages) = (learner.applied(), Vec::new());
+                    (self.histories.base, self.histories.pages) = (learner.applied(), Vec::new());
                 }
             }
         }
@@ -166,8 +173,8 @@ impl<T: Teller> World<T> {
 
     /// Restores some moments of the archive, each from some base before it.
     pub(crate) fn restore_archive(&mut self) -> Check {
-        let last = self.pasts.archived().0.previous();
-        let Pasts { random, base, pages, .. } = &mut self.pasts;
+        let last = self.histories.archived().0.previous();
+        let Histories { random, base, pages, .. } = &mut self.histories;
         for _ in (0..RESTORES).filter(|_| last > *base) {
             let base = Slot(random.between(base.0, last.0));
             self.ledger.restore(base, last, pages, random, &mut self.coverage)?;

@@ -25,7 +25,7 @@ use crate::coverage::Happening;
 use crate::event_loop::GoesOn;
 use crate::folder::Folder;
 use crate::node::{Input, Running};
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 pub(crate) use engines::StoredLearner;
@@ -43,7 +43,7 @@ pub(crate) struct Learner {
     /// Number of installed states that were compared.
     compared_installs: u64,
     /// Whether tombstones awaited collection when the state was last inspected.
-    sweeps: bool,
+    has_tombstones: bool,
 }
 
 /// What the thread that writes checkpoints is doing.
@@ -104,20 +104,20 @@ impl Role for Learner {
         self.stored.role().on_cluster_version(version);
     }
     fn cluster_version(&self) -> Option<ClusterVersion> {
-        self.stored.shown().cluster_version()
+        self.stored.as_role().cluster_version()
     }
     fn standing(&self) -> NodeIdentity {
-        self.stored.shown().standing()
+        self.stored.as_role().standing()
     }
     fn rosters(&self) -> &Rosters {
-        self.stored.shown().rosters()
+        self.stored.as_role().rosters()
     }
     fn positions(&self) -> Option<&DiskPositions> {
-        self.stored.shown().positions()
+        self.stored.as_role().positions()
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Opens a learner's store: what lies in `folder`, if it has one, or else on `disk`.
     fn open_store(
         &self,
@@ -133,53 +133,53 @@ impl<T: Teller> World<T> {
     }
 
     /// Opens a learner's store as its daemon does: again after a read that failed.
-    fn open_patiently(&mut self, place: usize, config: Config) -> Result<Opened, String> {
-        let disk = self.nodes[place].disk.clone();
+    fn open_patiently(&mut self, index: usize, config: Config) -> Result<Opened, String> {
+        let disk = self.nodes[index].disk.clone();
         while let Some(disk) = disk.as_ref().filter(|disk| disk.planted() == 0 && !disk.is_off())
-            && let Some(reads) = self.nodes[place].failing_reads.pop()
+            && let Some(reads) = self.nodes[index].failing_reads.pop()
         {
             disk.plant_on(Operation::Read, reads, Fault::Fails);
             let opened = open_files(disk.clone(), config.clone(), self.plan.stores.chunk_bytes);
             disk.clear_faults();
             match opened {
-                Err(trouble) if trouble.meaning == ErrorClass::Passing => {
-                    self.story.note(self.now, || format!("{} tries again: {trouble}", config.id));
+                Err(error) if error.meaning == ErrorClass::Passing => {
+                    self.story.note(self.now, || format!("{} tries again: {error}", config.id));
                     self.see(Happening::CheckpointUnread);
                 }
                 opened => return Ok(opened?),
             }
         }
-        self.open_store(disk, self.nodes[place].folder.as_ref(), config)
+        self.open_store(disk, self.nodes[index].folder.as_ref(), config)
     }
 
     /// Reads a learner's checkpoints. `None` if they can't be read for a reason that the run
     /// explains.
     pub(crate) fn recover_learner(
         &mut self,
-        place: usize,
+        index: usize,
         id: LearnerId,
-        life: u64,
+        incarnation: u64,
     ) -> Result<Option<Learner>, Violation> {
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[index];
         if self.plan.stores.on_disk == Some(id) {
             node.folder.get_or_insert_with(|| Folder::new(format!("{}-{id}", self.plan.seed)));
         } else {
             node.disk.get_or_insert_default();
         }
-        let config = Config::new(id, life, &self.plan.cluster);
+        let config = Config::new(id, incarnation, &self.plan.cluster);
         let is_observer = self.plan.cluster.is_observer(id);
-        let opened = self.open_patiently(place, config);
-        let us = self.disk_time(place);
-        self.nodes[place].busy_until = self.now + us;
+        let opened = self.open_patiently(index, config);
+        let us = self.disk_time(index);
+        self.nodes[index].busy_until = self.now + us;
         let Opened { mut learner, is_found, set_aside } = match opened {
             Ok(opened) => opened,
-            Err(error) => return self.not_recovered(place, &error).map(|()| None),
+            Err(error) => return self.not_recovered(index, &error).map(|()| None),
         };
-        let is_rotten = std::mem::take(&mut self.nodes[place].is_rotten);
+        let is_rotten = std::mem::take(&mut self.nodes[index].is_rotten);
         check(set_aside.is_empty() || is_rotten, "I12", || {
             format!("{id} can't use what it has written: {set_aside:?}")
         })?;
-        let files = self.nodes[place].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
+        let files = self.nodes[index].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
         let removed = set_aside.iter().find(|aside| !files.contains(&aside.renamed));
         check(removed.is_none(), "I12", || {
             format!("{id} has removed what it can't use, and says that it set it aside: {removed:?}")
@@ -190,24 +190,24 @@ impl<T: Teller> World<T> {
         let state = learner.state()?;
         self.coverage.add(Happening::StoreRecovered, u64::from(is_found));
         self.coverage
-            .add(Happening::TreeRecovered, u64::from(is_found && self.nodes[place].folder.is_some()));
+            .add(Happening::TreeRecovered, u64::from(is_found && self.nodes[index].folder.is_some()));
         self.coverage.add(Happening::OlderCheckpoint, u64::from(is_found && !set_aside.is_empty()));
         self.story.note(self.now, || format!("{id} recovers slot {}", state.applied()));
         self.ledger.on_store_recovered(id, &state, is_rotten)?;
         self.coverage.add(Happening::ObserverJoined, u64::from(is_observer && !self.is_calm));
-        self.open_history(place, &mut *learner)?;
+        self.open_history(index, &mut *learner)?;
         Ok(Some(Learner {
             applied: learner.applied(),
             stored: learner,
             thread: Thread::Idle,
             compared_installs: 0,
-            sweeps: false,
+            has_tombstones: false,
         }))
     }
 
     fn on_swept(&mut self, id: LearnerId) {
         let has = |seen| self.coverage.count(seen) > 0;
-        let has_all = self.pasts.has_archive
+        let has_all = self.histories.has_archive
             && has(Happening::CallersReported)
             && (has(Happening::Moved) || has(Happening::AllMoved));
         self.see(Happening::Swept);
@@ -215,41 +215,41 @@ impl<T: Teller> World<T> {
         self.coverage.add(Happening::SweptWithAll, u64::from(has_all));
     }
 
-    fn on_installed(&mut self, place: usize) {
-        let trouble = self.transfers.installed(self.nodes[place].id);
+    fn on_installed(&mut self, index: usize) {
+        let error = self.transfers.installed(self.nodes[index].id);
         if self.is_calm {
             return;
         }
         self.see(Happening::SnapshotInstalled);
-        self.coverage.add(Happening::GiverCrashed, u64::from(trouble.giver_crashed));
-        self.coverage.add(Happening::ReceiverCrashed, u64::from(trouble.receiver_crashed));
+        self.coverage.add(Happening::GiverCrashed, u64::from(error.sender_crashed));
+        self.coverage.add(Happening::ReceiverCrashed, u64::from(error.receiver_crashed));
     }
 
     /// A learner handles what has arrived.
     pub(crate) fn step_learner(
         &mut self,
-        place: usize,
+        index: usize,
         process: &mut Process<Learner>,
         inputs: &mut Vec<Input>,
     ) -> GoesOn {
-        if !self.step_in_parts(place, process, inputs, Self::inspect_state)? {
+        if !self.step_in_parts(index, process, inputs, Self::inspect_state)? {
             return Ok(false);
         }
         // Without checkpoints, not even installed states are written: floors would rest on learners
         // that the plan may lose.
         let begins = process.role.after_batch(self.plan.stores.checkpoints);
-        self.write_history(place, &*process.role.stored, begins == Ok(true))?;
+        self.write_history(index, &*process.role.stored, begins == Ok(true))?;
         match begins {
-            Ok(true) => self.step_later(place, 0),
+            Ok(true) => self.step_later(index, 0),
             Ok(false) => {}
-            Err(error) => return self.end_by_disk(place, &error).map(|()| false),
+            Err(error) => return self.end_by_disk(index, &error).map(|()| false),
         }
         Ok(true)
     }
 
     /// Checks a learner's state after a step.
-    fn inspect_state(&mut self, place: usize, role: &mut Learner) -> Check {
-        let NodeId::Learner(id) = self.nodes[place].id else { return Ok(()) };
+    fn inspect_state(&mut self, index: usize, role: &mut Learner) -> Check {
+        let NodeId::Learner(id) = self.nodes[index].id else { return Ok(()) };
         let learner = &role.stored;
         let applied = learner.applied();
         let before = std::mem::replace(&mut role.applied, applied);
@@ -257,11 +257,11 @@ impl<T: Teller> World<T> {
             format!("{id} had applied slot {before}, and goes back to {applied}")
         })?;
         self.ledger.on_applied(id, applied, learner.chain())?;
-        let swept = std::mem::replace(&mut role.sweeps, !learner.is_swept());
-        if !role.sweeps && (swept || role.compared_installs < learner.installed()) {
+        let swept = std::mem::replace(&mut role.has_tombstones, !learner.has_no_tombstones());
+        if !role.has_tombstones && (swept || role.compared_installs < learner.installed()) {
             self.ledger.is_state(id, &learner.state()?)?;
         }
-        if swept && role.sweeps {
+        if swept && role.has_tombstones {
             self.coverage.add(Happening::AppliedInSweep, applied.0 - before.0);
         } else if swept {
             self.on_swept(id);
@@ -269,67 +269,67 @@ impl<T: Teller> World<T> {
         if role.compared_installs < learner.installed() {
             role.compared_installs = learner.installed();
             self.ledger.on_installed(id);
-            self.pasts.on_installed(place, applied);
-            self.on_installed(place);
+            self.histories.on_installed(index, applied);
+            self.on_installed(index);
         }
         Ok(())
     }
 
     /// The thread goes on after the disk's time for its last step, and a pause of its own.
-    fn step_later(&mut self, place: usize, disk_us: u64) {
-        let (least, most) = self.plan.stores.step_us;
-        let us = disk_us + self.random.stores.between(least, most);
-        let life = self.nodes[place].life;
-        self.after(us, Event::Checkpoint { place, life });
+    fn step_later(&mut self, index: usize, disk_us: u64) {
+        let (min, max) = self.plan.stores.step_us;
+        let us = disk_us + self.random.stores.between(min, max);
+        let incarnation = self.nodes[index].incarnation;
+        self.after(us, Event::Checkpoint { index, incarnation });
     }
 
     /// A learner's checkpoint thread does one step.
-    pub(crate) fn on_checkpoint_step(&mut self, place: usize, life: u64) -> Check {
-        let node = &mut self.nodes[place];
-        if node.life != life {
+    pub(crate) fn on_checkpoint_step(&mut self, index: usize, incarnation: u64) -> Check {
+        let node = &mut self.nodes[index];
+        if node.incarnation != incarnation {
             return Ok(());
         }
         if self.now < node.paused_until {
             let us = node.paused_until - self.now;
-            self.after(us, Event::Checkpoint { place, life });
+            self.after(us, Event::Checkpoint { index, incarnation });
             return Ok(());
         }
         let NodeId::Learner(id) = node.id else { return Ok(()) };
         let Some(Running::Learner(mut process)) = node.process.take() else { return Ok(()) };
         let stepped = process.role.stored.step();
-        let us = self.disk_time(place);
+        let us = self.disk_time(index);
         match stepped {
-            Ok(CheckpointStep::Wrote(_)) => self.step_later(place, us),
+            Ok(CheckpointStep::Wrote(_)) => self.step_later(index, us),
             Ok(CheckpointStep::Over(Some(slot))) => {
                 self.story.note(self.now, || format!("{id} has synced a checkpoint of slot {slot}"));
                 self.see(Happening::Checkpoint);
-                let files = self.nodes[place].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
+                let files = self.nodes[index].disk.as_ref().map(MemoryDisk::files).unwrap_or_default();
                 let parts = files.iter().filter(|name| name.starts_with("checkpoint-")).count();
                 self.coverage.add(Happening::CheckpointOfChanges, u64::from(parts > 1));
                 self.ledger.on_synced(id, slot);
                 process.role.thread = Thread::Done(Some(slot));
             }
             Ok(CheckpointStep::Over(None)) => {
-                self.story.note(self.now, || format!("{id} has no room for a checkpoint"));
+                self.story.note(self.now, || format!("{id} has no space for a checkpoint"));
                 self.see(Happening::StoreFull);
                 process.role.thread = Thread::Done(None);
             }
-            Err(error) => return self.end_by_disk(place, &error),
+            Err(error) => return self.end_by_disk(index, &error),
         }
-        self.nodes[place].process = Some(Running::Learner(process));
-        self.audit_store(place, id)
+        self.nodes[index].process = Some(Running::Learner(process));
+        self.audit_store(index, id)
     }
 
     /// Now and then, checks that a crash would leave a correct state, as new as what is called
     /// synced; and that reading it twice gives the same result (I16). A disk in memory loses power
     /// too.
-    fn audit_store(&mut self, place: usize, id: LearnerId) -> Check {
+    fn audit_store(&mut self, index: usize, id: LearnerId) -> Check {
         if self.random.stores.between(1, AUDIT_EVERY) != 1 {
             return Ok(());
         }
         let random = &mut self.random.stores;
         let kept = *random.pick(&[0, 0, 500, 1_000]);
-        let node = &self.nodes[place];
+        let node = &self.nodes[index];
         let disk = node.disk.as_ref().map(|disk| disk.after_power_loss(|| random.happens(kept)));
         let folder = node.folder.as_ref().map(Folder::copy);
         self.see(Happening::StoreAudit);
@@ -350,16 +350,16 @@ impl<T: Teller> World<T> {
 
     /// A learner's disk is lost, and replaced by an empty one.
     pub(crate) fn wipe_disk(&mut self, learner: LearnerId, down_us: u64) {
-        let place = self.place(learner.into());
-        if self.nodes[place].gone {
+        let index = self.index_of(learner.into());
+        if self.nodes[index].gone {
             return;
         }
-        self.end(place, false);
-        let node = &mut self.nodes[place];
+        self.end(index, false);
+        let node = &mut self.nodes[index];
         (node.disk, node.folder) = (None, None);
         (node.is_full, node.is_failing, node.is_rotten) = (false, false, false);
-        self.pasts.lose(place);
+        self.histories.lose(index);
         self.ledger.on_store_lost(learner);
-        self.start_later(place, down_us, down_us);
+        self.start_later(index, down_us, down_us);
     }
 }

@@ -77,7 +77,7 @@ pub(crate) struct Ledger {
     /// Each key's records over time.
     records: Records,
     /// The highest revision in any reply to a client.
-    told: Revision,
+    highest_replied: Revision,
     /// The revisions at which clients have compacted.
     compactions: BTreeSet<Revision>,
     /// What learners have synced, and so what acceptors may drop.
@@ -110,7 +110,7 @@ impl Ledger {
             replies: HashMap::new(),
             renewed: HashMap::new(),
             records: Records::default(),
-            told: Revision::ZERO,
+            highest_replied: Revision::ZERO,
             compactions: BTreeSet::new(),
             held: Held::default(),
             rights: Rights::default(),
@@ -298,7 +298,7 @@ impl Ledger {
                 let call = match command {
                     Command::Call(call) => call,
                     Command::Lapse { lease, renewed } => {
-                        self.held.lapsed.extend(self.records.lapse(slot, lease, renewed).then_some(lease));
+                        self.held.expired.extend(self.records.expire(slot, lease, renewed).then_some(lease));
                         continue;
                     }
                     Command::Open { nonce } => {

@@ -170,16 +170,16 @@ fn print_reduced(outcome: &Outcome, plan: &Plan) {
 fn run_batch(flags: &Flags) -> bool {
     let end = flags.from + flags.seeds;
     let began = Instant::now();
-    let told = Mutex::new(began);
+    let printed_at = Mutex::new(began);
     let every =
         if std::io::stderr().is_terminal() { Duration::from_secs(1) } else { Duration::from_secs(30) };
     let summary = batch::run_all(flags.from..end, flags.threads(), |outcome, summary| {
         if let Some(violation) = &outcome.violation {
             eprintln!("seed {}: VIOLATION of {violation}", outcome.seed);
         }
-        let mut told = told.lock().expect("nobody panics while telling");
-        if told.elapsed() >= every {
-            *told = Instant::now();
+        let mut printed_at = printed_at.lock().expect("nobody panics while telling");
+        if printed_at.elapsed() >= every {
+            *printed_at = Instant::now();
             let rate = summary.events as f64 / began.elapsed().as_secs_f64();
             eprintln!(
                 "{} of {} seeds, {} events ({rate:.0}/s), {} failed",

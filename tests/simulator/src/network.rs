@@ -61,13 +61,13 @@ impl Network {
     }
 
     /// The connection that the node at `index` has with the node at `other`.
-    pub(crate) fn end(&self, place: usize, other: usize) -> Option<End> {
-        self.ends[self.pair(place, other)]
+    pub(crate) fn end(&self, index: usize, other: usize) -> Option<End> {
+        self.ends[self.pair(index, other)]
     }
 
     /// Whether the node at `index` still has this connection.
-    pub(crate) fn has(&self, place: usize, other: usize, connection: u64) -> bool {
-        self.end(place, other).is_some_and(|end| end.connection == connection)
+    pub(crate) fn has(&self, index: usize, other: usize, connection: u64) -> bool {
+        self.end(index, other).is_some_and(|end| end.connection == connection)
     }
 
     /// The number of the next connection.
@@ -77,27 +77,27 @@ impl Network {
     }
 
     /// The socket that the node at `index` has of this connection.
-    pub(crate) fn socket(&self, place: usize, connection: u64) -> Option<Socket> {
-        self.sockets[place].iter().find(|socket| socket.connection == connection).copied()
+    pub(crate) fn socket(&self, index: usize, connection: u64) -> Option<Socket> {
+        self.sockets[index].iter().find(|socket| socket.connection == connection).copied()
     }
 
     /// The socket to which the node at `index` has given this id.
-    pub(crate) fn named(&mut self, place: usize, id: ConnectionId) -> Option<&mut Socket> {
-        self.sockets[place].iter_mut().rfind(|socket| socket.id == id)
+    pub(crate) fn named(&mut self, index: usize, id: ConnectionId) -> Option<&mut Socket> {
+        self.sockets[index].iter_mut().rfind(|socket| socket.id == id)
     }
 
     /// Opens a connection at the node at `index`. Messages that keep the order arrive after
     /// `greeted_at`.
-    pub(crate) fn connect(&mut self, place: usize, other: usize, end: End, greeted_at: Us) {
-        let pair = self.pair(place, other);
+    pub(crate) fn connect(&mut self, index: usize, other: usize, end: End, greeted_at: Us) {
+        let pair = self.pair(index, other);
         (self.arrival[pair], self.ends[pair]) = (greeted_at, Some(end));
     }
 
     /// Removes the socket that the node at `index` has of this connection. Returns it.
-    pub(crate) fn disconnect(&mut self, place: usize, connection: u64) -> Option<Socket> {
-        let at = self.sockets[place].iter().rposition(|socket| socket.connection == connection)?;
-        let socket = self.sockets[place].remove(at);
-        let pair = self.pair(place, socket.peer);
+    pub(crate) fn disconnect(&mut self, index: usize, connection: u64) -> Option<Socket> {
+        let at = self.sockets[index].iter().rposition(|socket| socket.connection == connection)?;
+        let socket = self.sockets[index].remove(at);
+        let pair = self.pair(index, socket.peer);
         self.ends[pair].take_if(|end| end.connection == connection);
         Some(socket)
     }

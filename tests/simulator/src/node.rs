@@ -108,7 +108,7 @@ pub(crate) struct Node {
     /// Whether an acceptor has ended itself because it is no member any more.
     pub(crate) is_out: bool,
     /// Its incarnation: the number of its starts.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) inbox: Vec<Input>,
     /// When its next event-loop step begins.
     pub(crate) wake_at: Option<Us>,
@@ -145,7 +145,7 @@ impl Node {
             has_old_disk: false,
             gone: false,
             is_out: false,
-            life: 0,
+            incarnation: 0,
             inbox: Vec::new(),
             wake_at: None,
             busy_until: 0,

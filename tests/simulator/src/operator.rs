@@ -16,10 +16,10 @@ use synod_protocol::{AcceptorId, DiskId, LearnerId, NodeId, QuorumSystem, Roster
 
 use crate::coverage::Happening;
 use crate::node::{Input, Running};
+use crate::node_indexes::OPERATOR;
 use crate::plan::Us;
 use crate::process::FORMATION;
-use crate::seating::OPERATOR;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::surroundings::address_of;
 use crate::world::{Event, World};
 
@@ -44,7 +44,7 @@ impl fmt::Display for Edit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.joins, self.leaves) {
             (Some(joins), Some(leaves)) if joins == leaves => write!(f, "{joins} gets a new disk"),
-            (Some(joins), Some(leaves)) => write!(f, "{joins} takes the place of {leaves}"),
+            (Some(joins), Some(leaves)) => write!(f, "{joins} replaces {leaves}"),
             (Some(joins), None) => write!(f, "{joins} joins"),
             (None, Some(leaves)) => write!(f, "{leaves} leaves"),
             (None, None) => write!(f, "a member moves"),
@@ -52,7 +52,7 @@ impl fmt::Display for Edit {
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Whether an acceptor is a member, or has been one until a moment ago.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         self.ledger.newest().now.contains(node)
@@ -71,25 +71,25 @@ impl<T: Teller> World<T> {
     }
 
     /// Whether the acceptor's disk in use is left out of the members in force.
-    pub(crate) fn is_left_out(&self, place: usize) -> bool {
-        let NodeId::Acceptor(id) = self.nodes[place].id else { return false };
+    pub(crate) fn is_left_out(&self, index: usize) -> bool {
+        let NodeId::Acceptor(id) = self.nodes[index].id else { return false };
         let disk = self.ledger.disk_of(id);
         disk.is_some_and(|disk| self.ledger.newest().now.disks.get(&id) != Some(&disk))
     }
 
     /// An acceptor has ended itself, since it is no member any more.
-    pub(crate) fn is_removed(&mut self, place: usize) {
-        self.story.note(self.now, || format!("{} was removed, and ends", self.nodes[place].id));
+    pub(crate) fn is_removed(&mut self, index: usize) {
+        self.story.note(self.now, || format!("{} was removed, and ends", self.nodes[index].id));
         self.see(Happening::RemovedEnds);
-        self.nodes[place].is_out = true;
-        self.end(place, false);
+        self.nodes[index].is_out = true;
+        self.end(index, false);
     }
 
     /// Replaces an acceptor's disk by an empty one. `back_us` later, the old disk is put in again
     /// for a while.
     pub(crate) fn replace_disk(&mut self, acceptor: AcceptorId, down_us: Us, back_us: Option<Us>) {
-        let place = self.place(acceptor.into());
-        let node = &self.nodes[place];
+        let index = self.index_of(acceptor.into());
+        let node = &self.nodes[index];
         let quorums = &self.ledger.newest().now.quorums;
         let left = quorums.count() - 1;
         let bearable = self.lost_disks() < self.spare_disks() || node.gone || node.is_rotten;
@@ -106,21 +106,21 @@ impl<T: Teller> World<T> {
             return;
         }
         let edit = Edit { joins: Some(acceptor.into()), leaves: Some(acceptor.into()) };
-        self.give_empty_disk(place, back_us.is_some());
-        self.nodes[place].is_replaced = true;
-        let number = self.nodes[place].replacements;
+        self.give_empty_disk(index, back_us.is_some());
+        self.nodes[index].is_replaced = true;
+        let number = self.nodes[index].replacements;
         self.see(Happening::DiskReplaced);
-        self.start_later(place, down_us, down_us);
+        self.start_later(index, down_us, down_us);
         self.begin_edit(edit, down_us);
         if let Some(us) = back_us {
-            self.after(us, Event::SwapDisk { place, number, old: true });
-            self.after(us + down_us.max(500_000), Event::SwapDisk { place, number, old: false });
+            self.after(us, Event::SwapDisk { index, number, old: true });
+            self.after(us + down_us.max(500_000), Event::SwapDisk { index, number, old: false });
         }
     }
 
-    fn give_empty_disk(&mut self, place: usize, keeps_old: bool) {
-        self.end(place, false);
-        let node = &mut self.nodes[place];
+    fn give_empty_disk(&mut self, index: usize, keeps_old: bool) {
+        self.end(index, false);
+        let node = &mut self.nodes[index];
         let old = node.disk.replace(MemoryDisk::default());
         // A rotten disk would be refused whenever it came back, so it isn't kept.
         node.old_disk = old.filter(|_| !node.gone && !node.went_back && keeps_old);
@@ -135,8 +135,8 @@ impl<T: Teller> World<T> {
     }
 
     /// Puts the replaced disk in again (`old`), or takes it out.
-    pub(crate) fn swap_disk(&mut self, place: usize, old: bool) {
-        let node = &mut self.nodes[place];
+    pub(crate) fn swap_disk(&mut self, index: usize, old: bool) {
+        let node = &mut self.nodes[index];
         let NodeId::Acceptor(id) = node.id else { return };
         if node.gone || node.old_disk.is_none() || node.has_old_disk == old {
             return;
@@ -149,21 +149,21 @@ impl<T: Teller> World<T> {
         node.free_space();
         node.is_failing = false;
         self.story.note(self.now, || format!("{id} gets its {} disk", if old { "old" } else { "new" }));
-        self.end(place, false);
+        self.end(index, false);
         self.ledger.on_disk_swapped(id);
         self.coverage.add(Happening::OldDiskBack, u64::from(old));
-        self.start_later(place, 1_000, 100_000);
+        self.start_later(index, 1_000, 100_000);
     }
 
     /// Begins one of the reconfigurations that are possible now.
     pub(crate) fn change_members(&mut self, choice: u64) {
         let now = self.ledger.newest().now.clone();
-        let places = 0..self.nodes.len();
-        let acceptors = places.clone().filter(|place| is_acceptor(self.nodes[*place].id));
+        let indexes = 0..self.nodes.len();
+        let acceptors = indexes.clone().filter(|index| is_acceptor(self.nodes[*index].id));
         let (inside, outside): (Vec<usize>, Vec<usize>) =
-            acceptors.partition(|place| now.contains(self.nodes[*place].id));
-        let id = |place: &usize| Some(self.nodes[*place].id);
-        let is_sound = |place: &&usize| !self.nodes[**place].gone && !self.nodes[**place].is_replaced;
+            acceptors.partition(|index| now.contains(self.nodes[*index].id));
+        let id = |index: &usize| Some(self.nodes[*index].id);
+        let is_sound = |index: &&usize| !self.nodes[**index].gone && !self.nodes[**index].is_replaced;
         let mut all: Vec<Edit> = Vec::new();
         for joins in outside.iter().map(id) {
             all.push(Edit { joins, leaves: None });
@@ -173,8 +173,8 @@ impl<T: Teller> World<T> {
         all.extend(self.learner_edits(&now));
         let bearable = |edit: &Edit| {
             let lost = self.lost_disks();
-            self.heir(&now, edit, DiskId(0)).is_some_and(|heir| {
-                let quorums = &heir.quorums;
+            self.next_roster(&now, edit, DiskId(0)).is_some_and(|next_roster| {
+                let quorums = &next_roster.quorums;
                 quorums.failures_survived().min(quorums.phase2() - 1) >= self.plan.spare_disks().max(lost)
             })
         };
@@ -184,9 +184,9 @@ impl<T: Teller> World<T> {
         }
         let edit = all[choice as usize % all.len()];
         if let Some(joins @ NodeId::Acceptor(_)) = edit.joins {
-            let place = self.place(joins);
-            self.give_empty_disk(place, false);
-            self.start_later(place, 1_000, 100_000);
+            let index = self.index_of(joins);
+            self.give_empty_disk(index, false);
+            self.start_later(index, 1_000, 100_000);
         }
         self.begin_edit(edit, 0);
     }
@@ -231,27 +231,27 @@ impl<T: Teller> World<T> {
     }
 
     /// The next roster, which results from this edit.
-    fn heir(&self, now: &Roster, edit: &Edit, disk: DiskId) -> Option<Roster> {
-        let mut heir = Roster { number: now.number + 1, ..now.clone() };
-        heir.addresses.extend(self.moving.clone());
+    fn next_roster(&self, now: &Roster, edit: &Edit, disk: DiskId) -> Option<Roster> {
+        let mut next_roster = Roster { number: now.number + 1, ..now.clone() };
+        next_roster.addresses.extend(self.moving.clone());
         if let Some(leaves) = edit.leaves {
-            heir.addresses.remove(&leaves);
+            next_roster.addresses.remove(&leaves);
             if let NodeId::Acceptor(id) = leaves {
-                heir.disks.remove(&id);
+                next_roster.disks.remove(&id);
             }
         }
         if let Some(joins) = edit.joins {
-            heir.addresses.insert(joins, self.nodes[self.place(joins)].address.clone());
+            next_roster.addresses.insert(joins, self.nodes[self.index_of(joins)].address.clone());
             if let NodeId::Acceptor(id) = joins {
-                heir.disks.insert(id, disk);
+                next_roster.disks.insert(id, disk);
             }
         }
-        let acceptors: Vec<AcceptorId> = heir.disks.keys().copied().collect();
-        heir.quorums = match acceptors.len() == now.quorums.count() {
+        let acceptors: Vec<AcceptorId> = next_roster.disks.keys().copied().collect();
+        next_roster.quorums = match acceptors.len() == now.quorums.count() {
             true => QuorumSystem::flexible(acceptors, now.quorums.phase1(), now.quorums.phase2()).ok()?,
             false => QuorumSystem::majority(acceptors).ok()?,
         };
-        Some(heir).filter(|heir| heir.validation_error().is_none())
+        Some(next_roster).filter(|next_roster| next_roster.validation_error().is_none())
     }
 
     /// Goes on with the reconfiguration under way, until it is done.
@@ -262,8 +262,8 @@ impl<T: Teller> World<T> {
         let now = &newest.now;
         let mut disk = DiskId(0);
         if let Some(NodeId::Acceptor(id)) = edit.joins {
-            let place = self.place(id.into());
-            let node = &self.nodes[place];
+            let index = self.index_of(id.into());
+            let node = &self.nodes[index];
             if node.has_old_disk {
                 return;
             }
@@ -292,15 +292,16 @@ impl<T: Teller> World<T> {
             self.edit = None;
             self.end_move();
             if let Some(joins) = edit.joins {
-                let place = self.place(joins);
-                self.nodes[place].is_replaced = false;
+                let index = self.index_of(joins);
+                self.nodes[index].is_replaced = false;
             }
             return;
         }
-        let Some(heir) = self.heir(now, &edit, disk) else { return };
+        let Some(next_roster) = self.next_roster(now, &edit, disk) else { return };
         for proposer in now.proposers().collect::<Vec<_>>() {
-            let wish = Box::new(ReconfigRequest { heir: heir.clone(), without: self.silent(&heir) });
-            self.say(proposer.into(), Message::Proposer(ToProposer::Change { request: 0, wish }));
+            let request =
+                Box::new(ReconfigRequest { heir: next_roster.clone(), without: self.silent(&next_roster) });
+            self.say(proposer.into(), Message::Proposer(ToProposer::Change { request: 0, wish: request }));
         }
     }
 
@@ -312,25 +313,26 @@ impl<T: Teller> World<T> {
             let known = self.ledger.durable(*id).map(|durable| durable.head().rosters.now.number);
             known.is_some_and(|number| number >= now.number)
         };
-        let (told, untold): (Vec<AcceptorId>, Vec<AcceptorId>) = now.quorums.acceptors().partition(knows);
-        let is_up = |id: &AcceptorId| self.nodes[self.place((*id).into())].is_up();
-        told.len() >= now.quorums.phase2() && !untold.iter().any(is_up)
+        let (informed, uninformed): (Vec<AcceptorId>, Vec<AcceptorId>) =
+            now.quorums.acceptors().partition(knows);
+        let is_up = |id: &AcceptorId| self.nodes[self.index_of((*id).into())].is_up();
+        informed.len() >= now.quorums.phase2() && !uninformed.iter().any(is_up)
     }
 
     /// Acceptors that nobody waits for: they may never come back.
-    fn silent(&self, heir: &Roster) -> std::collections::BTreeSet<AcceptorId> {
+    fn silent(&self, next_roster: &Roster) -> std::collections::BTreeSet<AcceptorId> {
         let is_lost = |id: &AcceptorId| {
-            let node = &self.nodes[self.place((*id).into())];
+            let node = &self.nodes[self.index_of((*id).into())];
             node.gone || node.is_rotten || (!node.is_up() && self.is_calm)
         };
-        heir.quorums.acceptors().filter(is_lost).collect()
+        next_roster.quorums.acceptors().filter(is_lost).collect()
     }
 
     fn say(&mut self, to: NodeId, message: Message) {
         if !self.is_calm && self.random.network.happens(LOST) {
             return;
         }
-        self.put_in(self.place(to), Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
+        self.put_in(self.index_of(to), Input::Message { from: NodeId::Client(OPERATOR), message, on: None });
     }
 
     /// A proposer has answered the operator.

@@ -19,8 +19,8 @@ use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{ClientId, DiskId, LearnerId, NodeId, Roster};
 
 use crate::fault::{self, Fault};
+use crate::node_indexes::NodeIndexes;
 use crate::random::Random;
-use crate::seating::Seating;
 pub use hosts::{Hosts, Way};
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
@@ -57,7 +57,7 @@ pub(crate) const SEEDS: u64 = 1 << 40;
 
 /// A client's id modulo this is its position among the clients. When a client has crashed, another
 /// takes its position.
-pub(crate) const SEATS: u64 = 64;
+pub(crate) const CLIENT_POSITIONS: u64 = 64;
 
 /// A session outlasts the time to notice a silent connection, and one or two renewals.
 const SHORTEST_SESSION_MS: u64 = 1_300;
@@ -255,7 +255,9 @@ impl Plan {
     /// All processes. Clients have the first id of their position.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         let observers = self.cluster.observers.keys().copied().map(NodeId::from);
-        self.servers().chain(observers).chain((1..=self.clients).map(|seat| NodeId::Client(ClientId(seat))))
+        self.servers()
+            .chain(observers)
+            .chain((1..=self.clients).map(|position| NodeId::Client(ClientId(position))))
     }
 
     /// The first roster: everybody but the spare acceptors.
@@ -291,7 +293,7 @@ impl Plan {
 
     /// The longest round trip between two processes.
     pub fn longest_trip_us(&self) -> Us {
-        self.hosts.longest_us(Seating::new(self).count())
+        self.hosts.longest_us(NodeIndexes::new(self).count())
     }
 
     /// The timeouts of a process whose round trips to all others are the longest in the plan.
@@ -309,7 +311,7 @@ impl Plan {
 }
 
 fn draw_weather(random: &mut Random) -> Weather {
-    let storm = |random: &mut Random, most| if random.happens(600) { random.magnitude(1, most) } else { 0 };
+    let storm = |random: &mut Random, max| if random.happens(600) { random.magnitude(1, max) } else { 0 };
     match random.below(4) {
         0 => Weather::FAIR,
         1 => Weather { late: storm(random, 100), late_us: random.magnitude(1_000, 300_000), ..Weather::FAIR },
@@ -326,10 +328,10 @@ fn draw_weather(random: &mut Random) -> Weather {
 fn draw_ending(random: &mut Random, cluster: &Cluster) -> Ending {
     let mut ending = Ending { dead: Vec::new(), cut: Vec::new() };
     let spare = cluster.quorums.failures_survived() as u64;
-    let mut some = |all: Vec<NodeId>, most: u64| {
+    let mut some = |all: Vec<NodeId>, max: u64| {
         let mut all = all;
         random.shuffle(&mut all);
-        let count = if random.happens(400) { random.between(0, most) } else { 0 };
+        let count = if random.happens(400) { random.between(0, max) } else { 0 };
         all.into_iter().take(count as usize).collect::<Vec<_>>()
     };
     let proposers: Vec<NodeId> = cluster.proposers.keys().map(|id| NodeId::Proposer(*id)).collect();

@@ -9,7 +9,7 @@ use synod_protocol::{AcceptorId, ClusterVersion, NodeId, Rosters};
 use crate::coverage::Happening;
 use crate::node::{Input, Node, Running, Timer, Votes};
 use crate::plan::Us;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 
@@ -23,50 +23,50 @@ impl From<ProtocolViolation> for Violation {
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// A process starts.
-    pub(crate) fn start(&mut self, place: usize) -> Check {
-        self.nodes[place].life += 1;
-        if self.nodes[place].life > 1 {
-            self.nodes[place].id = self.next_client(place);
+    pub(crate) fn start(&mut self, index: usize) -> Check {
+        self.nodes[index].incarnation += 1;
+        if self.nodes[index].incarnation > 1 {
+            self.nodes[index].id = self.next_client(index);
         }
-        let id = self.nodes[place].id;
-        let life = self.random.nodes.bits();
+        let id = self.nodes[index].id;
+        let incarnation = self.random.nodes.bits();
         let cluster = &self.plan.cluster;
         let process = match id {
             NodeId::Acceptor(id) => {
-                let Some((role, votes)) = self.recover(place, id)? else { return Ok(()) };
-                Running::Acceptor(self.around(place, role), Box::new(votes))
+                let Some((role, votes)) = self.recover(index, id)? else { return Ok(()) };
+                Running::Acceptor(self.around(index, role), Box::new(votes))
             }
             NodeId::Proposer(id) => {
                 self.ledger.on_proposer_started(id);
-                let role = Proposer::new(synod_proposer::Config::new(id, life, cluster));
-                Running::Proposer(self.around(place, role))
+                let role = Proposer::new(synod_proposer::Config::new(id, incarnation, cluster));
+                Running::Proposer(self.around(index, role))
             }
             NodeId::Learner(id) => {
-                let Some(role) = self.recover_learner(place, id, life)? else { return Ok(()) };
-                Running::Learner(self.around(place, role))
+                let Some(role) = self.recover_learner(index, id, incarnation)? else { return Ok(()) };
+                Running::Learner(self.around(index, role))
             }
             NodeId::Client(_) => {
                 for caller in 0..self.plan.workload.at_once {
                     let think = self.random.workload.between(0, self.plan.workload.think_us);
-                    self.set_timer(place, Timer::Think(caller), think);
+                    self.set_timer(index, Timer::Think(caller), think);
                 }
-                let probe = place == self.place(self.seating.probe());
-                Running::Client(Box::new(self.new_client(place, probe)))
+                let probe = index == self.index_of(self.node_indexes.probe());
+                Running::Client(Box::new(self.new_client(index, probe)))
             }
         };
         self.story.note(self.now, || format!("{id} starts"));
-        self.nodes[place].process = Some(process);
-        self.put_in(place, Input::Start);
+        self.nodes[index].process = Some(process);
+        self.put_in(index, Input::Start);
         Ok(())
     }
 
     /// The process around a role. It knows only what the cluster file says at this moment.
-    fn around<R: Role>(&mut self, place: usize, role: R) -> Box<Process<R>> {
+    fn around<R: Role>(&mut self, index: usize, role: R) -> Box<Process<R>> {
         let seed = self.random.nodes.bits().into();
         let mut process =
-            Process::new(self.nodes[place].id, self.file.clone(), role, seed, self.clock(place));
+            Process::new(self.nodes[index].id, self.file.clone(), role, seed, self.clock(index));
         if self.plan.upgrade_us().is_some_and(|at| at <= self.now) {
             process.network.raise_cluster_version(ClusterVersion::NEWEST);
         }
@@ -74,20 +74,20 @@ impl<T: Teller> World<T> {
     }
 
     /// A server ends itself. That is right only if it was removed, or if its disk went back.
-    pub(crate) fn on_halt(&mut self, place: usize, why: &str) -> Check {
-        let id = self.nodes[place].id;
-        if why.starts_with("M10") && self.is_left_out(place) {
-            self.is_removed(place);
+    pub(crate) fn on_halt(&mut self, index: usize, why: &str) -> Check {
+        let id = self.nodes[index].id;
+        if why.starts_with("M10") && self.is_left_out(index) {
+            self.is_removed(index);
         } else if why.starts_with("M10") && self.removed_learners.contains(&id) {
             self.story.note(self.now, || format!("{id} was removed, and ends; it comes back as an observer"));
             self.see(Happening::RemovedLearnerEnds);
-            self.end(place, false);
-            self.start_later(place, 1_000, 100_000);
-        } else if why.contains("S12") && self.nodes[place].went_back {
+            self.end(index, false);
+            self.start_later(index, 1_000, 100_000);
+        } else if why.contains("S12") && self.nodes[index].went_back {
             self.story.note(self.now, || format!("{id} ends, since its disk went back"));
             self.see(Happening::WentBackEnds);
-            self.end(place, false);
-            self.give_disk_up(place);
+            self.end(index, false);
+            self.give_disk_up(index);
         } else {
             let rule = if why.contains("S12") { "S12" } else { "S7" };
             return Err(Violation { rule, what: format!("{id} ends itself: {why}") });
@@ -96,43 +96,43 @@ impl<T: Teller> World<T> {
     }
 
     /// How long the disk was busy since the last call.
-    pub(crate) fn disk_time(&self, place: usize) -> Us {
-        self.nodes[place].disk_time(self.plan.disks.sync_us)
+    pub(crate) fn disk_time(&self, index: usize) -> Us {
+        self.nodes[index].disk_time(self.plan.disks.sync_us)
     }
 
     /// Reads an acceptor's journal. `None` if it can't be read for a reason that the run explains.
-    fn recover(&mut self, place: usize, id: AcceptorId) -> Result<Option<(Acceptor, Votes)>, Violation> {
-        let fresh = self.nodes[place].disk.is_none();
-        let disk = self.nodes[place].disk.get_or_insert_default().clone();
+    fn recover(&mut self, index: usize, id: AcceptorId) -> Result<Option<(Acceptor, Votes)>, Violation> {
+        let fresh = self.nodes[index].disk.is_none();
+        let disk = self.nodes[index].disk.get_or_insert_default().clone();
         if fresh {
-            self.nodes[place].free_space();
+            self.nodes[index].free_space();
         }
         let config = synod_acceptor::Config::new(id, &self.plan.cluster);
         let files = disk.files().len();
         let opened =
             VoteLog::open(disk.clone(), self.plan.journal.clone(), id, config.limits.digest(), u64::MAX);
-        let us = self.disk_time(place);
-        self.nodes[place].busy_until = self.now + us;
+        let us = self.disk_time(index);
+        self.nodes[index].busy_until = self.now + us;
         self.coverage.add(Happening::TailRewritten, u64::from(!fresh && disk.files().len() > files));
-        let (mut keeper, mut durable) = match opened {
+        let (mut vote_log, mut durable) = match opened {
             Ok(opened) => opened,
-            Err(error) => return self.not_recovered(place, &error.to_string()).map(|()| None),
+            Err(error) => return self.not_recovered(index, &error.to_string()).map(|()| None),
         };
         if fresh {
             let records = self.formed(id);
             records.iter().for_each(|record| durable.apply(record));
-            let persisted = keeper.persist(records);
+            let persisted = vote_log.persist(records);
             persisted.map_err(|error| Violation { rule: "disk", what: error.to_string() })?;
         }
         self.ledger.on_recovered(id, &durable, &mut self.coverage)?;
-        if std::mem::take(&mut self.nodes[place].is_rotten) {
+        if std::mem::take(&mut self.nodes[index].is_rotten) {
             self.see(Happening::RotHarmless);
         }
         let mut role = Acceptor::new(config, durable);
-        keeper
+        vote_log
             .update_acceptor(&mut role)
             .map_err(|error| Violation { rule: "disk", what: error.to_string() })?;
-        Ok(Some((role, keeper)))
+        Ok(Some((role, vote_log)))
     }
 
     /// The records that formation wrote to an acceptor's journal.
@@ -146,9 +146,9 @@ impl<T: Teller> World<T> {
     }
 
     /// An acceptor's disk can't be used any more. In half of the cases, it is replaced later.
-    fn give_disk_up(&mut self, place: usize) {
-        self.nodes[place].gone = true;
-        if let NodeId::Acceptor(acceptor) = self.nodes[place].id
+    fn give_disk_up(&mut self, index: usize) {
+        self.nodes[index].gone = true;
+        if let NodeId::Acceptor(acceptor) = self.nodes[index].id
             && self.random.disks.happens(500)
         {
             let us = self.random.disks.magnitude(1_000, 1_000_000);
@@ -156,20 +156,20 @@ impl<T: Teller> World<T> {
         }
     }
 
-    pub(crate) fn not_recovered(&mut self, place: usize, error: &str) -> Check {
-        let id = self.nodes[place].id;
-        let node = &self.nodes[place];
+    pub(crate) fn not_recovered(&mut self, index: usize, error: &str) -> Check {
+        let id = self.nodes[index].id;
+        let node = &self.nodes[index];
         let Some(disk) = node.disk.clone() else { return Err(of_folder(node, error)) };
         if node.is_rotten && matches!(id, NodeId::Acceptor(_)) {
             self.story.note(self.now, || format!("{id} refuses its rotten journal: {error}"));
             self.see(Happening::RotRefused);
-            self.give_disk_up(place);
+            self.give_disk_up(index);
             return Ok(());
         }
         if disk.is_off() {
             self.story.note(self.now, || format!("{id} loses power while it recovers"));
             self.see(Happening::InterruptedRecovery);
-            self.lose_power(place);
+            self.lose_power(index);
         } else {
             // A small disk keeps space for one restart: a reserve as large as a segment. If the
             // next one comes before learners' next checkpoint, the operator must free some space.
@@ -182,60 +182,60 @@ impl<T: Teller> World<T> {
             check(explained, "I16", || format!("{id} can't read its journal: {error}"))?;
             self.story.note(self.now, || format!("{id} doesn't start: {error}"));
             if is_used_up {
-                self.nodes[place].disk_bytes = None;
-                self.nodes[place].free_space();
+                self.nodes[index].disk_bytes = None;
+                self.nodes[index].free_space();
             }
-            let full = self.nodes[place].is_full;
+            let full = self.nodes[index].is_full;
             self.see(if full { Happening::FullDiskRecovery } else { Happening::DiskError });
             disk.clear_faults();
-            self.nodes[place].is_failing = false;
+            self.nodes[index].is_failing = false;
         }
-        self.start_later(place, 1_000, 300_000);
+        self.start_later(index, 1_000, 300_000);
         Ok(())
     }
 
     /// A process ends by itself because its disk can't be written (S3).
-    pub(crate) fn end_by_disk(&mut self, place: usize, error: &str) -> Check {
-        let id = self.nodes[place].id;
-        let node = &self.nodes[place];
+    pub(crate) fn end_by_disk(&mut self, index: usize, error: &str) -> Check {
+        let id = self.nodes[index].id;
+        let node = &self.nodes[index];
         let Some(disk) = node.disk.clone() else { return Err(of_folder(node, error)) };
         self.story.note(self.now, || format!("{id} ends: {error}"));
         let power = disk.is_off();
-        self.end(place, power);
+        self.end(index, power);
         if power {
             self.see(Happening::PowerLossInWrite);
-            self.lose_power(place);
-        } else if self.nodes[place].is_full {
+            self.lose_power(index);
+        } else if self.nodes[index].is_full {
             self.see(Happening::FullDisk);
         } else {
-            check(self.nodes[place].is_failing, "S3", || {
+            check(self.nodes[index].is_failing, "S3", || {
                 format!("nothing is wrong with its disk, and {id} ends: {error}")
             })?;
             self.see(Happening::DiskError);
             disk.clear_faults();
-            self.nodes[place].is_failing = false;
+            self.nodes[index].is_failing = false;
         }
-        self.start_later(place, 1_000, 1_000_000);
+        self.start_later(index, 1_000, 1_000_000);
         Ok(())
     }
 
-    pub(crate) fn start_later(&mut self, place: usize, least_us: Us, most_us: Us) {
-        let us = self.random.nodes.between(least_us, most_us);
-        let life = self.nodes[place].life;
-        self.after(us, Event::Start { place, life });
+    pub(crate) fn start_later(&mut self, index: usize, min_us: Us, max_us: Us) {
+        let us = self.random.nodes.between(min_us, max_us);
+        let incarnation = self.nodes[index].incarnation;
+        self.after(us, Event::Start { index, incarnation });
     }
 
     /// A process ends, and its connections with it.
-    pub(crate) fn end(&mut self, place: usize, power: bool) {
-        self.transfers.ended(self.nodes[place].id);
-        self.nodes[place].end();
-        self.drop_connections(place, power);
+    pub(crate) fn end(&mut self, index: usize, power: bool) {
+        self.transfers.ended(self.nodes[index].id);
+        self.nodes[index].end();
+        self.drop_connections(index, power);
     }
 
     /// Each unsynced piece of the disk is kept or lost.
-    pub(crate) fn lose_power(&mut self, place: usize) {
+    pub(crate) fn lose_power(&mut self, index: usize) {
         let random = &mut self.random.disks;
-        let Some(disk) = &self.nodes[place].disk else { return };
+        let Some(disk) = &self.nodes[index].disk else { return };
         // Sometimes all pieces or none are lost; otherwise each is drawn by itself.
         let kept = *random.pick(&[0, 1000, 500, 900, 100]);
         let loss = disk.power_loss(|| random.happens(kept));
@@ -247,9 +247,9 @@ impl<T: Teller> World<T> {
 
     /// Now and then, checks that everything sent would be there if the power went off now (I4,
     /// without a crash), and sometimes that reading the journal twice gives the same result (I16).
-    pub(crate) fn audit(&mut self, place: usize, id: AcceptorId) -> Check {
+    pub(crate) fn audit(&mut self, index: usize, id: AcceptorId) -> Check {
         let every = self.plan.disks.audit_every;
-        let Some(disk) = self.nodes[place].disk.as_ref().filter(|_| self.random.disks.between(1, every) == 1)
+        let Some(disk) = self.nodes[index].disk.as_ref().filter(|_| self.random.disks.between(1, every) == 1)
         else {
             return Ok(());
         };

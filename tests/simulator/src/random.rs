@@ -21,8 +21,8 @@ impl Random {
     }
 
     /// A number from `min` to `max`, both included; `min` if `max` isn't above it.
-    pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
-        if most <= least { least } else { least + self.0.below(most - least + 1) }
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> u64 {
+        if max <= min { min } else { min + self.0.below(max - min + 1) }
     }
 
     /// A number below `end`, which must not be 0.
@@ -37,11 +37,11 @@ impl Random {
 
     /// A number from `min` to `max`, drawn evenly over orders of magnitude: small numbers are
     /// likelier.
-    pub(crate) fn magnitude(&mut self, least: u64, most: u64) -> u64 {
-        let (least, most) = (least.max(1), most.max(1));
-        let octaves = u64::from(most.ilog2() - least.ilog2());
-        let top = (least << self.between(0, octaves)).min(most);
-        self.between(top, (top * 2).min(most))
+    pub(crate) fn magnitude(&mut self, min: u64, max: u64) -> u64 {
+        let (min, max) = (min.max(1), max.max(1));
+        let octaves = u64::from(max.ilog2() - min.ilog2());
+        let top = (min << self.between(0, octaves)).min(max);
+        self.between(top, (top * 2).min(max))
     }
 
     /// One of the choices.

@@ -28,7 +28,7 @@ pub(crate) struct Records {
     done: HashMap<(SessionId, u64), (Revision, Vec<StepResult>)>,
     leases: Leases,
     /// The limit of all bytes; 0 for none.
-    most_bytes: u64,
+    max_bytes: u64,
 }
 
 impl Records {
@@ -46,9 +46,9 @@ impl Records {
     /// The record that a key's last change has left, among the changes that satisfy `counts`. These
     /// come before all others.
     fn last(&self, key: &[u8], counts: impl Fn(&(Slot, WatchEvent)) -> bool) -> Option<&Record> {
-        let places = self.keys.get(key)?;
-        let count = places.partition_point(|place| counts(&self.changes[*place]));
-        self.changes[*places[..count].last()?].1.after.as_ref()
+        let indexes = self.keys.get(key)?;
+        let count = indexes.partition_point(|index| counts(&self.changes[*index]));
+        self.changes[*indexes[..count].last()?].1.after.as_ref()
     }
 
     /// The record of a key after `slot`.
@@ -119,7 +119,7 @@ impl Records {
         };
         let rule = if matches!(outcome, Outcome::Txn { .. }) { "I18" } else { "S7" };
         check(outcome == right, rule, || {
-            format!("a call at slot {slot} is told to have come to {outcome:?}, not to {right:?}: {call:?}")
+            format!("a call at slot {slot} has the outcome {outcome:?}, not to {right:?}: {call:?}")
         })
     }
 
@@ -137,12 +137,13 @@ impl Records {
         if value.is_none() && before.is_none() {
             return false;
         }
-        let stamp = KeyMetadata {
+        let metadata = KeyMetadata {
             created: before.as_ref().map_or(revision, |before| before.stamp.created),
             modified: revision,
             version: before.as_ref().map_or(1, |before| before.stamp.version + 1),
         };
-        let after = value.map(|value| Record { stamp, value: Bytes::copy_from_slice(value), lease });
+        let after =
+            value.map(|value| Record { stamp: metadata, value: Bytes::copy_from_slice(value), lease });
         let key = Bytes::copy_from_slice(key);
         match lease {
             Some(lease) => drop(self.leases.of_keys.insert(key.clone(), lease)),

@@ -14,7 +14,7 @@ use synod_protocol::{AcceptorId, NodeId};
 
 use crate::coverage::Happening;
 use crate::plan::Us;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::world::{Event, World};
 
 /// Records that the disk may get before it reports its position: they could hide what it has lost.
@@ -32,10 +32,10 @@ pub(crate) struct DiskCopy {
     durable: Durable,
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Copies an acceptor's disk, and puts the copy in its place later.
     pub(crate) fn copy_disk(&mut self, acceptor: AcceptorId) {
-        let node = &self.nodes[self.place(acceptor.into())];
+        let node = &self.nodes[self.index_of(acceptor.into())];
         let (Some(disk), Some(durable)) = (&node.disk, self.ledger.durable(acceptor)) else { return };
         let copy = DiskCopy { disk: disk.after_power_loss(|| false), durable: durable.clone() };
         self.after(POLL_INTERVAL_US, Event::Restore { acceptor, copy: Box::new(copy) });
@@ -61,7 +61,7 @@ impl<T: Teller> World<T> {
                 self.crash(server, true, down_us, None);
             }
         }
-        let node_at = self.place(acceptor.into());
+        let node_at = self.index_of(acceptor.into());
         let node = &mut self.nodes[node_at];
         (node.disk, node.went_back, node.is_failing) = (Some(copy.disk), true, false);
         node.free_space();
@@ -73,8 +73,9 @@ impl<T: Teller> World<T> {
         let Some(disk) = copy.head().formation.disk() else { return false };
         let knows = |id: AcceptorId| {
             let known = self.ledger.durable(id).map(|durable| &durable.head().positions);
-            let is_later =
-                |told: DiskPosition| told.id == disk && told.position > copy.head().position + FRESH;
+            let is_later = |reported: DiskPosition| {
+                reported.id == disk && reported.position > copy.head().position + FRESH
+            };
             known.is_some_and(|positions| positions.all().any(is_later))
         };
         let mut others = self.ledger.newest().now.quorums.acceptors().filter(|id| *id != acceptor);

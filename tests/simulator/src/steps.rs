@@ -22,14 +22,14 @@ use crate::violation::{Check, check};
 #[derive(Default)]
 struct Lead {
     /// The incarnation of the proposer that has prepared the ballot.
-    life: u64,
+    incarnation: u64,
     /// The acceptors whose promises are complete, and the newest rosters in any promise.
     promised: BTreeSet<Voter>,
-    told: Option<Rosters>,
+    reported: Option<Rosters>,
     /// The rosters in which it counts votes, once it leads.
     rosters: Option<Rosters>,
     /// The acceptors that have reported a vote for the successor of the roster with this number.
-    for_heir: BTreeSet<(u64, Voter)>,
+    for_next_roster: BTreeSet<(u64, Voter)>,
     /// The last slot that it has proposed or called chosen; the same when the next roster began to
     /// count.
     opened: Slot,
@@ -68,14 +68,18 @@ impl Steps {
             (_, NodeId::Acceptor(id), Message::Proposer(ToProposer::Promise(promise))) => {
                 let lead = self.leads.entry(promise.ballot).or_default();
                 lead.promised.extend(promise.complete.then_some((id, promise.disk.id)));
-                if lead.told.as_ref().is_none_or(|told| told.version() < promise.rosters.version()) {
-                    lead.told = Some((*promise.rosters).clone());
+                if lead
+                    .reported
+                    .as_ref()
+                    .is_none_or(|reported| reported.version() < promise.rosters.version())
+                {
+                    lead.reported = Some((*promise.rosters).clone());
                 }
             }
             (_, NodeId::Acceptor(id), Message::Proposer(ToProposer::Accepted(accepted))) => {
                 let (lead, voter) = (self.leads.entry(accepted.ballot).or_default(), (id, accepted.disk.id));
                 raise(self.held.entry(voter).or_default(), accepted.held);
-                lead.for_heir
+                lead.for_next_roster
                     .extend((accepted.known.1 == accepted.ballot).then_some((accepted.known.0, voter)));
                 for range in &accepted.slots {
                     for (_, voters) in lead.open.range_mut(range.first..=range.last) {
@@ -134,7 +138,7 @@ impl Steps {
         }
         if rosters.now.number > self.in_force.number {
             let old = std::mem::replace(&mut self.in_force, Arc::clone(&rosters.now));
-            let votes = members(&old, |voter| lead.for_heir.contains(&(old.number, voter)));
+            let votes = members(&old, |voter| lead.for_next_roster.contains(&(old.number, voter)));
             check(votes >= old.quorums.phase2(), "M2", || {
                 format!("{ballot:?} puts other members in force with {votes} votes")
             })?;
@@ -149,8 +153,11 @@ impl Steps {
     pub(crate) fn on_sent(&mut self, from: &Node, to: NodeId, message: &Message, tuning: &Tuning) -> Check {
         match (to, message) {
             (_, Message::Acceptor(ToAcceptor::Prepare { ballot, .. })) => {
-                let lead = self.leads.entry(*ballot).or_insert(Lead { life: from.life, ..Lead::default() });
-                check(lead.life == from.life && lead.rosters.is_none(), "S5", || {
+                let lead = self
+                    .leads
+                    .entry(*ballot)
+                    .or_insert(Lead { incarnation: from.incarnation, ..Lead::default() });
+                check(lead.incarnation == from.incarnation && lead.rosters.is_none(), "S5", || {
                     format!("{ballot:?} is prepared for a second leadership")
                 })
             }
@@ -174,8 +181,8 @@ impl Steps {
             }
             (_, Message::Acceptor(ToAcceptor::Rosters(rosters))) => self.may_ask_for(rosters),
             (_, Message::Acceptor(ToAcceptor::QuorumRead { round, known })) => {
-                let first = *self.rounds.entry((from.id, *round)).or_insert((from.life, *known));
-                check(first == (from.life, *known), "S10", || {
+                let first = *self.rounds.entry((from.id, *round)).or_insert((from.incarnation, *known));
+                check(first == (from.incarnation, *known), "S10", || {
                     format!("{} goes on with round {round} after a restart, or with other members", from.id)
                 })
             }
@@ -186,18 +193,25 @@ impl Steps {
     /// M3, M9: the next roster is voted on only when its members have all that was chosen without
     /// them.
     fn may_ask_for(&self, rosters: &Rosters) -> Check {
-        let Some((ballot, heir)) = &rosters.heir else { return Ok(()) };
+        let Some((ballot, next_roster)) = &rosters.heir else { return Ok(()) };
         let mark = self.leads[ballot].mark;
-        let holders = members(heir, |voter| self.held.get(&voter).copied().unwrap_or_default() >= mark);
-        check(holders >= heir.quorums.phase2(), "M3", || {
-            format!("{ballot:?} asks for an heir of which {holders} acceptors hold slot {mark}")
+        let holders =
+            members(next_roster, |voter| self.held.get(&voter).copied().unwrap_or_default() >= mark);
+        check(holders >= next_roster.quorums.phase2(), "M3", || {
+            format!("{ballot:?} asks for a next roster of which {holders} acceptors hold slot {mark}")
         })?;
-        let synced =
-            heir.learners().filter(|id| self.synced.get(id).copied().unwrap_or_default() >= mark).count();
+        let synced = next_roster
+            .learners()
+            .filter(|id| self.synced.get(id).copied().unwrap_or_default() >= mark)
+            .count();
         check(
-            heir.learners().eq(rosters.now.learners()) || 2 * synced >= heir.learners().count(),
+            next_roster.learners().eq(rosters.now.learners()) || 2 * synced >= next_roster.learners().count(),
             "M9",
-            || format!("{ballot:?} asks for an heir of which {synced} learners have synced slot {mark}"),
+            || {
+                format!(
+                    "{ballot:?} asks for a next roster of which {synced} learners have synced slot {mark}"
+                )
+            },
         )
     }
 }
@@ -212,9 +226,10 @@ impl Lead {
         check(rosters.all().all(has_promised), "S4", || {
             format!("{ballot:?} leads in {rosters:?} with the promises of {:?}", self.promised)
         })?;
-        let is_heeded = |told: &Rosters| told.now.number < rosters.now.number || told.all().eq(rosters.all());
-        check(self.told.as_ref().is_some_and(is_heeded), "M5", || {
-            format!("{ballot:?} leads in {rosters:?}, and was told of {:?}", self.told)
+        let is_heeded =
+            |reported: &Rosters| reported.now.number < rosters.now.number || reported.all().eq(rosters.all());
+        check(self.reported.as_ref().is_some_and(is_heeded), "M5", || {
+            format!("{ballot:?} leads in {rosters:?}, and has received {:?}", self.reported)
         })?;
         check(rosters.since <= ballot, "M7", || format!("{ballot:?} leads in members of {:?}", rosters.since))
     }
@@ -264,6 +279,6 @@ fn promised(id: AcceptorId, ledger: &Ledger) -> Ballot {
     ledger.durable(id).map_or(Ballot::NONE, |durable| durable.head().promised)
 }
 
-fn raise(known: &mut Slot, told: Slot) {
-    *known = told.max(*known);
+fn raise(known: &mut Slot, reported: Slot) {
+    *known = reported.max(*known);
 }

@@ -16,7 +16,7 @@ use crate::node::Input;
 use crate::plan::Us;
 
 /// Observes everything that happens in a run.
-pub(crate) trait Teller {
+pub(crate) trait Tracer {
     /// A process handles an event from its inbox.
     fn input(&mut self, now: Us, to: NodeId, input: &Input);
     /// A server's timers fire.
@@ -31,13 +31,13 @@ pub(crate) trait Teller {
 /// take time.
 pub(crate) struct Story<F> {
     hash: Xxh3,
-    tell: Option<F>,
+    print: Option<F>,
 }
 
 impl<F: FnMut(String)> Story<F> {
     /// A story that is printed line by line, or not at all.
-    pub(crate) fn new(tell: Option<F>) -> Story<F> {
-        Story { hash: Xxh3::new(), tell }
+    pub(crate) fn new(print: Option<F>) -> Story<F> {
+        Story { hash: Xxh3::new(), print }
     }
 
     /// The hash of everything so far.
@@ -46,15 +46,15 @@ impl<F: FnMut(String)> Story<F> {
     }
 
     fn line(&mut self, now: Us, text: impl FnOnce() -> String) {
-        if let Some(tell) = &mut self.tell {
-            tell(format!("{:>10}.{:03} ms  {}", now / 1000, now % 1000, text()));
+        if let Some(print) = &mut self.print {
+            print(format!("{:>10}.{:03} ms  {}", now / 1000, now % 1000, text()));
         }
     }
 }
 
-impl<F: FnMut(String)> Teller for Story<F> {
+impl<F: FnMut(String)> Tracer for Story<F> {
     fn input(&mut self, now: Us, to: NodeId, input: &Input) {
-        if self.tell.is_none() {
+        if self.print.is_none() {
             return;
         }
         now.hash(&mut self.hash);
@@ -62,7 +62,7 @@ impl<F: FnMut(String)> Teller for Story<F> {
         input.hash(&mut self.hash);
         self.line(now, || match input {
             Input::Message { from, message, .. } => {
-                format!("{from:>4} -> {to:<4} {}", tell(*from, to, message))
+                format!("{from:>4} -> {to:<4} {}", describe(*from, to, message))
             }
             Input::Control { from, control, .. } => format!("{from:>4} -> {to:<4} {control:?}"),
             Input::Timer(timer) => format!("        {to:<4} timer {timer:?}"),
@@ -72,12 +72,12 @@ impl<F: FnMut(String)> Teller for Story<F> {
             Input::Up { peer } => format!("        {to:<4} connection with {peer} is up"),
             Input::Ended { peer, .. } => format!("        {to:<4} connection with {peer} is gone"),
             Input::Answered { peer, .. } => format!("        {to:<4} hears that {peer} is there"),
-            Input::Members(told) => format!("        {to:<4} is told members number {}", told.now.number),
+            Input::Members(reported) => format!("        {to:<4} gets roster number {}", reported.now.number),
         });
     }
 
     fn timers(&mut self, now: Us, of: NodeId, due: impl Iterator<Item: Debug>) {
-        if self.tell.is_some() {
+        if self.print.is_some() {
             due.for_each(|timer| self.line(now, || format!("        {of:<4} timer {timer:?}")));
         }
     }
@@ -98,9 +98,9 @@ impl<F: FnMut(String)> Teller for Story<F> {
 }
 
 /// The sentences about a message, and how many commands its values hold.
-fn tell(from: NodeId, to: NodeId, message: &Message) -> String {
+fn describe(from: NodeId, to: NodeId, message: &Message) -> String {
     let mut text = Vec::new();
-    message.brief(&mut |brief| text.push(explain(from, to, brief, "").what));
+    message.brief(&mut |summary| text.push(explain(from, to, summary, "").what));
     let mut counts = Vec::new();
     wire::values(message, &mut |value| counts.extend(command::count(value)));
     let is_read = matches!(message, Message::Learner(ToLearner::Read(_)) | Message::Client(_));
@@ -121,6 +121,6 @@ fn greeted(greeting: &Greeting) -> String {
         Greeting::AskBack(question) => format!("has {} called {}?", question.to, question.from),
         Greeting::Made(calls) => format!("has made {} of these calls", calls.len()),
         Greeting::AskRosters { from } => format!("{from} wants to know the members"),
-        Greeting::Rosters(told) => format!("knows members number {}", told.rosters.now.number),
+        Greeting::Rosters(reported) => format!("knows members number {}", reported.rosters.now.number),
     }
 }

@@ -9,11 +9,11 @@ use crate::coverage::Happening;
 use crate::fault::Addresses;
 use crate::node::Input;
 use crate::plan::Us;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::Check;
 use crate::world::World;
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Stops all servers. Each starts again within `down_us`, and reads the cluster file anew.
     pub(crate) fn restart_all(&mut self, addresses: Addresses, down_us: Us) -> Check {
         let listed = self.file.nodes().chain(self.file.observers());
@@ -42,22 +42,22 @@ impl<T: Teller> World<T> {
             NodeId::Client(_) => None,
         };
         entry.into_iter().for_each(|entry| entry.clone_from(&address));
-        let old = std::mem::replace(&mut self.nodes[self.seating.place(node)].address, address);
+        let old = std::mem::replace(&mut self.nodes[self.node_indexes.index_of(node)].address, address);
         self.silent_addresses.extend(self.random.network.happens(500).then_some(old));
     }
 
     /// A server's connections break, and no new one with another server works for a while.
     pub(crate) fn replace_certificate(&mut self, node: NodeId, us: Us) {
-        let place = self.place(node);
-        self.nodes[place].uncertified_until = (self.now + us).min(self.plan.faulty_us);
-        (0..self.nodes.len()).for_each(|peer| self.reset(place, peer));
+        let index = self.index_of(node);
+        self.nodes[index].uncertified_until = (self.now + us).min(self.plan.faulty_us);
+        (0..self.nodes.len()).for_each(|peer| self.reset(index, peer));
     }
 
     /// A process at an unknown address says hello to every server with a member's id, and orders
     /// acceptors to stop. It knows all but the numbers of the member's calls.
     pub(crate) fn call_as(&mut self, name: NodeId) {
-        for place in 0..self.nodes.len() {
-            let Some(network) = self.nodes[place].network() else { continue };
+        for index in 0..self.nodes.len() {
+            let Some(network) = self.nodes[index].network() else { continue };
             let (standing, call) = (network.identity(), self.random.network.bits());
             let hello = Hello { standing, call, ..Hello::new(name, network.node, &self.file) };
             let stop = |(cluster, disk)| {
@@ -68,7 +68,7 @@ impl<T: Teller> World<T> {
             {
                 let connection = ConnectionId::inbound(self.network.next_connection());
                 self.namesakes.insert(connection);
-                self.put_in(place, Input::Called { connection, greeting: greeting.into() });
+                self.put_in(index, Input::Called { connection, greeting: greeting.into() });
             }
         }
     }

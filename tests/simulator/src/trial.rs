@@ -12,7 +12,7 @@ use crate::client::{PROBES, Probe};
 use crate::coverage::{Coverage, Happening};
 use crate::node::{Node, Running, Timer};
 use crate::plan::{Plan, Us, Weather};
-use crate::story::{Story, Teller};
+use crate::story::{Story, Tracer};
 use crate::violation::{Check, Violation, check};
 use crate::world::{Event, World};
 
@@ -42,10 +42,10 @@ pub struct Outcome {
 }
 
 /// Runs a plan. Passes every line of its story to `print`, if given.
-pub fn run(plan: &Plan, tell: Option<&mut dyn FnMut(String)>) -> Outcome {
+pub fn run(plan: &Plan, print: Option<&mut dyn FnMut(String)>) -> Outcome {
     silence_panics();
     let _caps = plan.caps.map(|small| small.in_thread());
-    let mut world = World::new(plan.clone(), Story::new(tell));
+    let mut world = World::new(plan.clone(), Story::new(print));
     RUNS.set(true);
     let result = catch_unwind(AssertUnwindSafe(|| phases(&mut world)));
     RUNS.set(false);
@@ -92,7 +92,7 @@ fn silence_panics() {
     });
 }
 
-fn phases<T: Teller>(world: &mut World<T>) -> Check {
+fn phases<T: Tracer>(world: &mut World<T>) -> Check {
     let faulty_us = world.plan.faulty_us;
     world.coverage.add(Happening::FarApart, u64::from(world.plan.longest_trip_us() >= 50_000));
     world.run(faulty_us, |_| false)?;
@@ -111,7 +111,7 @@ fn phases<T: Teller>(world: &mut World<T>) -> Check {
 }
 
 /// Ends the faults, or makes them permanent for a minority.
-fn end_faults<T: Teller>(world: &mut World<T>) -> Check {
+fn end_faults<T: Tracer>(world: &mut World<T>) -> Check {
     world.story.note(world.now, || "the faults end".to_string());
     world.is_calm = true;
     world.is_calling = false;
@@ -120,64 +120,64 @@ fn end_faults<T: Teller>(world: &mut World<T>) -> Check {
     world.network.heal();
     world.let_through();
     world.weather = Weather { ordered: world.weather.ordered, ..Weather::FAIR };
-    for place in 0..world.nodes.len() {
-        if world.nodes[place].has_old_disk {
-            world.swap_disk(place, false);
+    for index in 0..world.nodes.len() {
+        if world.nodes[index].has_old_disk {
+            world.swap_disk(index, false);
         }
     }
     let dead = lost_for_good(world);
     let cut: Vec<(usize, usize)> =
-        world.plan.ending.cut.iter().map(|(from, to)| (world.place(*from), world.place(*to))).collect();
+        world.plan.ending.cut.iter().map(|(from, to)| (world.index_of(*from), world.index_of(*to))).collect();
     world.network.cut(&cut, true);
     world.coverage.add(Happening::PermanentDead, u64::from(!dead.is_empty()));
     world.coverage.add(Happening::PermanentCut, u64::from(!cut.is_empty()));
-    for place in 0..world.nodes.len() {
+    for index in 0..world.nodes.len() {
         let now = world.now;
-        let node = &mut world.nodes[place];
+        let node = &mut world.nodes[index];
         node.clock.set_rate(now, 1000);
         node.slowness = 1;
         node.free_space();
         node.is_failing = false;
         node.disk.iter().for_each(|disk| disk.clear_faults());
-        if dead.contains(&place) {
+        if dead.contains(&index) {
             node.gone = true;
-            world.end(place, false);
+            world.end(index, false);
         } else if !node.is_up() && !node.gone && !matches!(node.id, NodeId::Client(_)) {
-            world.start_later(place, 0, 1_000);
+            world.start_later(index, 0, 1_000);
         }
     }
     world.ledger.watch();
-    let probe = world.place(world.seating.probe());
-    let life = world.nodes[probe].life;
-    world.after(1_000, Event::Start { place: probe, life });
+    let probe = world.index_of(world.node_indexes.probe());
+    let incarnation = world.nodes[probe].incarnation;
+    world.after(1_000, Event::Start { index: probe, incarnation });
     Ok(())
 }
 
 /// The processes that never come back: those of the plan, but acceptors whose disk is lost count in
 /// place of others.
-fn lost_for_good<T: Teller>(world: &World<T>) -> Vec<usize> {
-    let is_acceptor = |place: &usize| matches!(world.nodes[*place].id, NodeId::Acceptor(_));
+fn lost_for_good<T: Tracer>(world: &World<T>) -> Vec<usize> {
+    let is_acceptor = |index: &usize| matches!(world.nodes[*index].id, NodeId::Acceptor(_));
     let gone: Vec<usize> = (0..world.nodes.len())
-        .filter(|place| is_acceptor(place) && world.is_member(world.nodes[*place].id))
-        .filter(|place| world.nodes[*place].is_disk_lost())
+        .filter(|index| is_acceptor(index) && world.is_member(world.nodes[*index].id))
+        .filter(|index| world.nodes[*index].is_disk_lost())
         .collect();
     // The processes that a reconfiguration under way needs must come back.
     let spare = if world.edit.is_some() { 0 } else { world.spare_disks() };
     let mut spare = spare.saturating_sub(gone.len());
     let mut dead = Vec::new();
-    for place in world.plan.ending.dead.iter().map(|node| world.place(*node)) {
-        if !is_acceptor(&place) {
-            dead.push(place);
-        } else if spare > 0 && !gone.contains(&place) {
+    for index in world.plan.ending.dead.iter().map(|node| world.index_of(*node)) {
+        if !is_acceptor(&index) {
+            dead.push(index);
+        } else if spare > 0 && !gone.contains(&index) {
             spare -= 1;
-            dead.push(place);
+            dead.push(index);
         }
     }
     dead
 }
 
 /// I15: after the faults, a new command is chosen within ten election timeouts, and calls succeed.
-fn resume<T: Teller>(world: &mut World<T>) -> Check {
+fn resume<T: Tracer>(world: &mut World<T>) -> Check {
     // The first calls may only read.
     let reads_us = PROBES * world.plan.workload.think_us;
     let end = world.now.max(world.held_until) + world.timeout_us() + reads_us + world.checkpoints_us();
@@ -185,7 +185,7 @@ fn resume<T: Teller>(world: &mut World<T>) -> Check {
     check(resumed, "I15", || "nothing was chosen within ten election timeouts after the faults".to_string())?;
     let end = world.now + SLACK * world.timeout_us();
     let answered = world.run(end, |world| {
-        let probe = world.place(world.seating.probe());
+        let probe = world.index_of(world.node_indexes.probe());
         let idle = |process: &Running| match process {
             Running::Client(client) => client.probe.is_some() || client.is_idle(),
             Running::Acceptor(..) | Running::Proposer(_) | Running::Learner(_) => true,
@@ -197,9 +197,9 @@ fn resume<T: Teller>(world: &mut World<T>) -> Check {
 
 /// I15: a client's connection to the leader goes silent. The client must find another way, and each
 /// of its calls succeeds within ten election timeouts.
-fn go_round<T: Teller>(world: &mut World<T>) -> Check {
-    let probe = world.place(world.seating.probe());
-    let Some(leader) = world.ballots.last().map(|ballot| world.place(ballot.proposer.into())) else {
+fn go_round<T: Tracer>(world: &mut World<T>) -> Check {
+    let probe = world.index_of(world.node_indexes.probe());
+    let Some(leader) = world.ballots.last().map(|ballot| world.index_of(ballot.proposer.into())) else {
         return Ok(());
     };
     world.coverage.add(Happening::SilentLeader, u64::from(world.network.end(probe, leader).is_some()));
@@ -219,7 +219,7 @@ fn go_round<T: Teller>(world: &mut World<T>) -> Check {
 }
 
 /// I20: in the end, every watcher has received every change.
-fn hear<T: Teller>(world: &mut World<T>) -> Check {
+fn hear<T: Tracer>(world: &mut World<T>) -> Check {
     let lacking = |world: &World<T>| {
         let lacks = |process: &Running| match process {
             Running::Client(client) => !world.has_heard_all(client),
@@ -233,7 +233,7 @@ fn hear<T: Teller>(world: &mut World<T>) -> Check {
 }
 
 /// Learners and acceptors catch up with what they missed.
-fn catch_up<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
+fn catch_up<T: Tracer>(world: &mut World<T>, target: Slot) -> Check {
     // Healing is limited to a rate: with the smallest chunks, one slot takes several rounds.
     let healing_us = target.0 * ROUNDS_OF_A_SLOT * world.plan.times().heal_ms * 1_000;
     let end = world.now + SLACK * world.timeout_us() + healing_us;
@@ -264,7 +264,7 @@ fn catch_up<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
 
 /// I15: without faults and without calls, the leader stays the same. Takes long, so only some runs
 /// do it, and none in which a lost disk isn't replaced yet.
-fn lead_on<T: Teller>(world: &mut World<T>) -> Check {
+fn lead_on<T: Tracer>(world: &mut World<T>) -> Check {
     if !world.plan.seed.is_multiple_of(4) || world.nodes.iter().any(|node| node.is_replaced) {
         return Ok(());
     }
@@ -278,7 +278,7 @@ fn lead_on<T: Teller>(world: &mut World<T>) -> Check {
 }
 
 /// The floor must rise to what all learners have synced. The dead hold it only within the budget.
-fn truncate<T: Teller>(world: &mut World<T>) -> Check {
+fn truncate<T: Tracer>(world: &mut World<T>) -> Check {
     let alive: Vec<LearnerId> = world
         .nodes
         .iter()
@@ -302,15 +302,15 @@ fn truncate<T: Teller>(world: &mut World<T>) -> Check {
 /// I8: every chosen value can be learned again. If no acceptor has dropped a slot, learners without
 /// any state must learn everything. Otherwise, learners continue from their checkpoints, an
 /// observer joins, and then one learner loses its disk (I10).
-fn relearn<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
-    let latecomer = world.place(world.plan.latecomer().into());
-    let mut learners: Vec<usize> = (0..world.nodes.len()).filter(|place| world.is_learning(*place)).collect();
+fn relearn<T: Tracer>(world: &mut World<T>, target: Slot) -> Check {
+    let latecomer = world.index_of(world.plan.latecomer().into());
+    let mut learners: Vec<usize> = (0..world.nodes.len()).filter(|index| world.is_learning(*index)).collect();
     // The leader may know already that acceptors can drop slots.
     let (now, coming) = (world.plan.cluster.learners.keys(), world.plan.cluster.observers.keys());
     let ids: Vec<LearnerId> = now.chain(coming).copied().collect();
     let is_kept = world.ledger.floor() == Slot::FIRST && world.ledger.droppable(&ids) == Slot::ZERO;
-    for place in learners.clone() {
-        world.restart_learner(place, is_kept);
+    for index in learners.clone() {
+        world.restart_learner(index, is_kept);
     }
     world.nodes[latecomer].gone = false;
     world.start_later(latecomer, 0, 1_000);
@@ -323,31 +323,33 @@ fn relearn<T: Teller>(world: &mut World<T>, target: Slot) -> Check {
         world.restart_learner(learners[0], true);
         learn(world, &learners, |_| target)?;
     }
-    for place in learners {
-        let sweeps = |world: &World<T>| matches!(&world.nodes[place].process, Some(Running::Learner(it)) if !it.role.stored.is_swept());
-        if sweeps(world) {
-            world.run(world.now + SLACK * world.timeout_us(), |world| !sweeps(world))?;
+    for index in learners {
+        let has_tombstones = |world: &World<T>| matches!(&world.nodes[index].process, Some(Running::Learner(it)) if !it.role.stored.has_no_tombstones());
+        if has_tombstones(world) {
+            world.run(world.now + SLACK * world.timeout_us(), |world| !has_tombstones(world))?;
         }
-        check(!sweeps(world), "I15", || format!("the sweep of {} doesn't end", world.nodes[place].id))?;
-        let Some(Running::Learner(process)) = &world.nodes[place].process else { continue };
-        world.ledger.is_state(world.nodes[place].id, &process.role.stored.state()?)?;
+        check(!has_tombstones(world), "I15", || {
+            format!("the tombstone collection of {} doesn't end", world.nodes[index].id)
+        })?;
+        let Some(Running::Learner(process)) = &world.nodes[index].process else { continue };
+        world.ledger.is_state(world.nodes[index].id, &process.role.stored.state()?)?;
     }
     Ok(())
 }
 
-fn learn<T: Teller>(world: &mut World<T>, learners: &[usize], target: impl Fn(&World<T>) -> Slot) -> Check {
+fn learn<T: Tracer>(world: &mut World<T>, learners: &[usize], target: impl Fn(&World<T>) -> Slot) -> Check {
     let end = world.now + SLACK * world.timeout_us();
-    let lacks = |world: &World<T>, place: &usize| !matches!(&world.nodes[*place].process, Some(Running::Learner(process)) if process.role.stored.applied() >= target(world));
-    let done = world.run(end, |world| !learners.iter().any(|place| lacks(world, place)))?;
+    let lacks = |world: &World<T>, index: &usize| !matches!(&world.nodes[*index].process, Some(Running::Learner(process)) if process.role.stored.applied() >= target(world));
+    let done = world.run(end, |world| !learners.iter().any(|index| lacks(world, index)))?;
     check(done, "I8", || {
         let lacking: Vec<_> =
-            learners.iter().filter(|place| lacks(world, place)).map(|place| world.nodes[*place].id).collect();
+            learners.iter().filter(|index| lacks(world, index)).map(|index| world.nodes[*index].id).collect();
         format!("{lacking:?} can't learn again the {} slots that were chosen", target(world))
     })
 }
 
 /// I9: what clients saw is linearizable. Two independent checkers must agree.
-fn check_history<T: Teller>(world: &mut World<T>) -> Check {
+fn check_history<T: Tracer>(world: &mut World<T>) -> Check {
     let files = world
         .nodes
         .iter()
@@ -362,23 +364,23 @@ fn check_history<T: Teller>(world: &mut World<T>) -> Check {
     Ok(())
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Whether the probe has made all its calls.
-    fn has_probed(&self, place: usize) -> bool {
-        let Some(Running::Client(client)) = &self.nodes[place].process else { return false };
+    fn has_probed(&self, index: usize) -> bool {
+        let Some(Running::Client(client)) = &self.nodes[index].process else { return false };
         client.probe.is_some_and(|probe| probe.answered >= PROBES)
     }
 
-    fn is_learning(&self, place: usize) -> bool {
-        matches!(self.nodes[place].process, Some(Running::Learner(_)))
+    fn is_learning(&self, index: usize) -> bool {
+        matches!(self.nodes[index].process, Some(Running::Learner(_)))
     }
 
-    fn restart_learner(&mut self, place: usize, without_disk: bool) {
-        match self.nodes[place].id {
+    fn restart_learner(&mut self, index: usize, without_disk: bool) {
+        match self.nodes[index].id {
             NodeId::Learner(id) if without_disk => self.wipe_disk(id, 1_000),
             NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Learner(_) | NodeId::Client(_) => {
-                self.end(place, false);
-                self.start_later(place, 0, 1_000);
+                self.end(index, false);
+                self.start_later(index, 0, 1_000);
             }
         }
     }

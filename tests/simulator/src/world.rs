@@ -19,17 +19,17 @@ use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, NodeId, Slot};
 
 use crate::coverage::{Coverage, Happening};
 use crate::fault::Ambush;
-use crate::history::Pasts;
+use crate::history::Histories;
 use crate::ledger::Ledger;
 use crate::network::Network;
 use crate::node::{Node, Running, Timer};
+use crate::node_indexes::NodeIndexes;
 use crate::operator::Edit;
-use crate::plan::{Plan, SEATS, Us, Weather, stream};
+use crate::plan::{CLIENT_POSITIONS, Plan, Us, Weather, stream};
 use crate::random::Random;
 use crate::restored::DiskCopy;
-use crate::seating::Seating;
 use crate::steps::Steps;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::transfers::Transfers;
 use crate::violation::{Check, Violation, check};
 
@@ -43,47 +43,47 @@ pub(crate) enum Event {
     /// connection always arrives.
     Arrive { from: NodeId, to: NodeId, message: Box<Message>, connection: u64, outlives: bool },
     /// A timer fires, unless it was set again or cancelled.
-    Timer { place: usize, timer: Timer },
+    Timer { index: usize, timer: Timer },
     /// A process runs an event-loop step.
-    Wake { place: usize },
+    Wake { index: usize },
     /// A client's attempt to connect arrives, or is given up as lost.
-    Dial { dialer: usize, life: u64, peer: usize, is_lost: bool },
+    Dial { dialer: usize, incarnation: u64, peer: usize, is_lost: bool },
     /// A server's call arrives: for whom, at which address, and with which greeting.
-    Call { place: usize, connection: u64, call: Box<(NodeId, String, Box<Greeting>)> },
+    Call { index: usize, connection: u64, call: Box<(NodeId, String, Box<Greeting>)> },
     /// The reply to a call arrives.
-    Reply { place: usize, peer: usize, connection: u64, greeting: Box<Greeting> },
+    Reply { index: usize, peer: usize, connection: u64, greeting: Box<Greeting> },
     /// One end of a connection is notified that the connection is gone.
-    Down { place: usize, peer: usize, connection: u64 },
+    Down { index: usize, peer: usize, connection: u64 },
     /// One end still has a connection whose other end lost power.
-    KeepAlive { place: usize, peer: usize, connection: u64 },
+    KeepAlive { index: usize, peer: usize, connection: u64 },
     /// A ping arrives after a delay.
-    Question { place: usize, peer: usize, connection: u64 },
+    Question { index: usize, peer: usize, connection: u64 },
     /// A peer has answered a ping.
-    Answer { place: usize, connection: u64 },
+    Answer { index: usize, connection: u64 },
     /// A process starts, unless it was started meanwhile.
-    Start { place: usize, life: u64 },
+    Start { index: usize, incarnation: u64 },
     /// A planned fault.
     Fault(usize),
     /// A partition ends.
     Heal(Vec<(usize, usize)>),
     /// A full disk has free space again.
-    Room { place: usize },
+    FreeSpace { index: usize },
     /// The operator goes on with its reconfiguration.
     Operate,
     /// An acceptor's old disk is put in instead of its new one, or the other way round.
-    SwapDisk { place: usize, number: u64, old: bool },
+    SwapDisk { index: usize, number: u64, old: bool },
     /// A disk that can't be used any more is replaced.
     Replace { acceptor: AcceptorId },
     /// An acceptor's disk is restored from a copy, if that is old enough.
     Restore { acceptor: AcceptorId, copy: Box<DiskCopy> },
     /// A learner's checkpoint thread does one step.
-    Checkpoint { place: usize, life: u64 },
+    Checkpoint { index: usize, incarnation: u64 },
     /// A client has closed its session, and ends.
-    Left { place: usize },
+    Left { index: usize },
     /// A process crashes.
     Crash { node: NodeId, down_us: Us },
     /// A slow disk has its usual speed again.
-    Speed { place: usize },
+    Speed { index: usize },
     /// The operator asks a process for its status.
     Ask,
 }
@@ -100,7 +100,7 @@ pub(crate) struct Streams {
 /// A run with its present state.
 pub(crate) struct World<T> {
     pub(crate) plan: Plan,
-    pub(crate) seating: Seating,
+    pub(crate) node_indexes: NodeIndexes,
     pub(crate) now: Us,
     /// What is planned: when, its number, and where it is in `planned`.
     queue: BinaryHeap<Reverse<(Us, u64, usize)>>,
@@ -134,7 +134,7 @@ pub(crate) struct World<T> {
     /// The member that this reconfiguration moves, and its new address.
     pub(crate) moving: Option<(NodeId, String)>,
     pub(crate) transfers: Transfers,
-    pub(crate) pasts: Pasts,
+    pub(crate) histories: Histories,
     pub(crate) history: History,
     pub(crate) coverage: Coverage,
     /// Ballots at which something was proposed.
@@ -146,10 +146,10 @@ pub(crate) struct World<T> {
     pub(crate) story: T,
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// A world before its first event: all processes are about to start.
     pub(crate) fn new(plan: Plan, story: T) -> World<T> {
-        let seating = Seating::new(&plan);
+        let node_indexes = NodeIndexes::new(&plan);
         let draw = |stream| Random::new(plan.seed, stream);
         let random = Streams {
             network: draw(stream::NETWORK),
@@ -158,10 +158,11 @@ impl<T: Teller> World<T> {
             disks: draw(stream::DISKS),
             stores: draw(stream::CHECKPOINTS),
         };
-        let mut nodes: Vec<NodeId> = plan.nodes().chain([plan.latecomer().into(), seating.probe()]).collect();
-        nodes.sort_by_key(|node| seating.place(*node));
+        let mut nodes: Vec<NodeId> =
+            plan.nodes().chain([plan.latecomer().into(), node_indexes.probe()]).collect();
+        nodes.sort_by_key(|node| node_indexes.index_of(*node));
         let mut world = World {
-            seating,
+            node_indexes,
             now: 0,
             queue: BinaryHeap::new(),
             planned: Slab::new(),
@@ -169,7 +170,7 @@ impl<T: Teller> World<T> {
             ticks: 0,
             events: 0,
             nodes: nodes.iter().map(|node| Node::new(*node, plan.disks.small.get(node).copied())).collect(),
-            network: Network::new(seating.count()),
+            network: Network::new(node_indexes.count()),
             file: plan.cluster.clone(),
             silent_addresses: BTreeSet::new(),
             namesakes: BTreeSet::new(),
@@ -184,7 +185,7 @@ impl<T: Teller> World<T> {
             edit: None,
             moving: None,
             transfers: Transfers::default(),
-            pasts: Pasts::new(plan.seed),
+            histories: Histories::new(plan.seed),
             history: History::new(),
             coverage: Coverage::default(),
             ballots: BTreeSet::new(),
@@ -195,32 +196,32 @@ impl<T: Teller> World<T> {
         };
         for node in nodes {
             let joins_later = matches!(node, NodeId::Learner(id) if world.plan.cluster.is_observer(id));
-            if joins_later || node == seating.probe() {
+            if joins_later || node == node_indexes.probe() {
                 continue;
             }
             let us = world.random.nodes.between(0, 20_000);
-            world.after(us, Event::Start { place: seating.place(node), life: 0 });
+            world.after(us, Event::Start { index: node_indexes.index_of(node), incarnation: 0 });
         }
         for fault in 0..world.plan.faults.len() {
             let at = world.plan.faults[fault].0;
             world.after(at, Event::Fault(fault));
         }
         world.after(100_000, Event::Ask);
-        let latecomer = world.place(world.plan.latecomer().into());
+        let latecomer = world.index_of(world.plan.latecomer().into());
         world.nodes[latecomer].gone = true;
         for spare in world.plan.cluster.acceptors.keys().copied().collect::<Vec<_>>() {
             if !world.plan.cluster.quorums.contains(spare) {
-                let place = world.place(spare.into());
-                world.nodes[place].disk = Some(MemoryDisk::default());
-                world.nodes[place].free_space();
+                let index = world.index_of(spare.into());
+                world.nodes[index].disk = Some(MemoryDisk::default());
+                world.nodes[index].free_space();
             }
         }
         world
     }
 
     /// The node index of a process.
-    pub(crate) fn place(&self, node: NodeId) -> usize {
-        self.seating.place(node)
+    pub(crate) fn index_of(&self, node: NodeId) -> usize {
+        self.node_indexes.index_of(node)
     }
 
     /// Plans an event. Returns its number.
@@ -244,11 +245,11 @@ impl<T: Teller> World<T> {
     ) -> Result<bool, Violation> {
         while !done(self) {
             let next = self.queue.peek_mut().filter(|next| next.0.0 <= end);
-            let Some(Reverse((at, number, place))) = next.map(PeekMut::pop) else {
+            let Some(Reverse((at, number, index))) = next.map(PeekMut::pop) else {
                 self.now = end;
                 return Ok(false);
             };
-            let event = self.planned.remove(place);
+            let event = self.planned.remove(index);
             self.now = at;
             self.events += 1;
             check(self.planned.len() <= MAX_PLANNED, "I14", || {
@@ -261,13 +262,13 @@ impl<T: Teller> World<T> {
 
     fn on_event(&mut self, number: u64, event: Event) -> Check {
         match event {
-            Event::Wake { place } => return self.on_wake(place),
-            Event::Checkpoint { place, life } => return self.on_checkpoint_step(place, life),
+            Event::Wake { index } => return self.on_wake(index),
+            Event::Checkpoint { index, incarnation } => return self.on_checkpoint_step(index, incarnation),
             Event::Ask => return self.ask(),
-            Event::Start { place, life } => {
-                let node = &self.nodes[place];
-                if node.life == life && !node.is_up() && !node.gone {
-                    return self.start(place);
+            Event::Start { index, incarnation } => {
+                let node = &self.nodes[index];
+                if node.incarnation == incarnation && !node.is_up() && !node.gone {
+                    return self.start(index);
                 }
             }
             Event::Fault(fault) if !self.is_calm => return self.inject(self.plan.faults[fault].1.clone()),
@@ -275,24 +276,26 @@ impl<T: Teller> World<T> {
             Event::Arrive { from, to, message, connection, outlives } => {
                 self.on_arrive(from, to, *message, connection, outlives);
             }
-            Event::Timer { place, timer } => {
-                if self.nodes[place].timers.get(&timer).is_some_and(|(running, _)| *running == number) {
-                    self.wake_when_ready(place);
+            Event::Timer { index, timer } => {
+                if self.nodes[index].timers.get(&timer).is_some_and(|(running, _)| *running == number) {
+                    self.wake_when_ready(index);
                 }
             }
-            Event::Dial { dialer, life, peer, is_lost } => self.on_dial(dialer, life, peer, is_lost),
-            Event::Call { place, connection, call } => self.on_call(place, connection, call),
-            Event::Reply { place, peer, connection, greeting } => {
-                self.on_reply(place, peer, connection, greeting)
+            Event::Dial { dialer, incarnation, peer, is_lost } => {
+                self.on_dial(dialer, incarnation, peer, is_lost)
             }
-            Event::Down { place, peer, connection } => self.on_down(place, peer, connection),
-            Event::KeepAlive { place, peer, connection } => self.keep_alive(place, peer, connection),
-            Event::Question { place, peer, connection } => {
-                if self.network.has(place, peer, connection) {
-                    self.ask_whether_there(place, peer);
+            Event::Call { index, connection, call } => self.on_call(index, connection, call),
+            Event::Reply { index, peer, connection, greeting } => {
+                self.on_reply(index, peer, connection, greeting)
+            }
+            Event::Down { index, peer, connection } => self.on_down(index, peer, connection),
+            Event::KeepAlive { index, peer, connection } => self.keep_alive(index, peer, connection),
+            Event::Question { index, peer, connection } => {
+                if self.network.has(index, peer, connection) {
+                    self.ask_whether_there(index, peer);
                 }
             }
-            Event::Answer { place, connection } => self.on_answer(place, connection),
+            Event::Answer { index, connection } => self.on_answer(index, connection),
             Event::Heal(pairs) => {
                 if !self.is_calm {
                     self.story.note(self.now, || "a partition ends".to_string());
@@ -300,19 +303,19 @@ impl<T: Teller> World<T> {
                     self.let_through();
                 }
             }
-            Event::Room { place } => self.nodes[place].free_space(),
-            Event::Speed { place } => self.nodes[place].slowness = 1,
+            Event::FreeSpace { index } => self.nodes[index].free_space(),
+            Event::Speed { index } => self.nodes[index].slowness = 1,
             Event::Operate => self.operate(),
-            Event::SwapDisk { place, number, old } => {
-                if !self.is_calm && self.nodes[place].replacements == number {
-                    self.swap_disk(place, old);
+            Event::SwapDisk { index, number, old } => {
+                if !self.is_calm && self.nodes[index].replacements == number {
+                    self.swap_disk(index, old);
                 }
             }
             Event::Replace { acceptor } => self.replace_disk(acceptor, 1_000, None),
             Event::Restore { acceptor, copy } => self.restore_disk(acceptor, copy),
-            Event::Left { place } => {
-                self.end(place, false);
-                self.start_later(place, 0, 100_000);
+            Event::Left { index } => {
+                self.end(index, false);
+                self.start_later(index, 0, 100_000);
             }
             Event::Crash { node, down_us } => self.crash(node, false, down_us, None),
         }
@@ -320,15 +323,15 @@ impl<T: Teller> World<T> {
     }
 
     /// Sets a timer to fire after this much real time. It replaces the timer of the same name.
-    pub(crate) fn set_timer(&mut self, place: usize, timer: Timer, us: Us) {
-        let number = self.after(us, Event::Timer { place, timer });
-        self.nodes[place].timers.insert(timer, (number, self.now + us));
+    pub(crate) fn set_timer(&mut self, index: usize, timer: Timer, us: Us) {
+        let number = self.after(us, Event::Timer { index, timer });
+        self.nodes[index].timers.insert(timer, (number, self.now + us));
     }
 
     /// The id of the next client at this node index.
-    pub(crate) fn next_client(&self, place: usize) -> NodeId {
-        match self.nodes[place].id {
-            NodeId::Client(ClientId(id)) => NodeId::Client(ClientId(id + SEATS)),
+    pub(crate) fn next_client(&self, index: usize) -> NodeId {
+        match self.nodes[index].id {
+            NodeId::Client(ClientId(id)) => NodeId::Client(ClientId(id + CLIENT_POSITIONS)),
             server => server,
         }
     }

@@ -24,12 +24,12 @@ const MEMORY_PER_VALUE: usize = 16 << 10;
 fn cut_and_join(value: &Value) {
     let counted = count(value);
     let found = commands(value.bytes()).count();
-    for (most_commands, most_bytes) in [(1, usize::MAX), (3, 64), (u32::MAX, 1)] {
-        let cut = split_batch(value, most_commands, most_bytes);
+    for (max_commands, max_bytes) in [(1, usize::MAX), (3, 64), (u32::MAX, 1)] {
+        let cut = split_batch(value, max_commands, max_bytes);
         assert_eq!(cut.is_some(), counted.is_some());
         let Some(cut) = cut else { continue };
         assert_eq!(cut.iter().map(|(_, count)| *count as usize).sum::<usize>(), found);
-        assert!(cut.iter().all(|(piece, own)| count(piece) == Some(*own) && *own <= most_commands));
+        assert!(cut.iter().all(|(piece, own)| count(piece) == Some(*own) && *own <= max_commands));
         assert_eq!(join(cut.into_iter().map(|(piece, _)| piece).collect()), *value);
     }
     match counted {

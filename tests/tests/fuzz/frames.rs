@@ -39,19 +39,23 @@ fn check<P: wire::Payload + PartialEq + Debug>(body: &[u8], wrap: fn(P) -> Messa
         })
     };
     let Ok(message) = decode(body) else { return };
-    assert!(decode(&[body, &[0]].concat()).is_err(), "a byte behind {} is passed over", brief(&message));
+    assert!(
+        decode(&[body, &[0]].concat()).is_err(),
+        "a byte behind {} is passed over",
+        abbreviated(&message)
+    );
     let shorter = decode(&body[..body.len() - 1]);
-    assert!(shorter.is_err(), "the last byte of {} isn't needed", brief(&message));
+    assert!(shorter.is_err(), "the last byte of {} isn't needed", abbreviated(&message));
     let (mut head, mut tail) = (Vec::new(), Vec::new());
     let message = wrap(message);
     wire::encode_frame(&message, &mut head, &mut |value: &Value| tail.extend_from_slice(value.bytes()));
     let length = u32::try_from(body.len()).unwrap().to_le_bytes();
     let same = [&head[..], &tail].concat() == [&length, body].concat();
-    assert!(same, "{} is encoded otherwise", brief(&message));
+    assert!(same, "{} is encoded otherwise", abbreviated(&message));
 }
 
 /// The beginning of a message as text.
-fn brief(message: &impl Debug) -> String {
+fn abbreviated(message: &impl Debug) -> String {
     format!("{message:?}").chars().take(200).collect()
 }
 
@@ -86,14 +90,18 @@ fn viewers_questions_and_answers() {
     check!().with_iterations(RANDOM_INPUTS).for_each(|text: &[u8]| {
         let decode = |text: &[u8]| {
             let body = [&[0; 4], text].concat();
-            let most = text.len() * MEMORY_PER_BYTE + MEMORY_PER_FRAME;
-            within(most, || wire::decode_trace(&body, Release::Same).expect("its head has no bytes"))
+            let max_bytes = text.len() * MEMORY_PER_BYTE + MEMORY_PER_FRAME;
+            within(max_bytes, || wire::decode_trace(&body, Release::Same).expect("its head has no bytes"))
         };
         let Ok(aside) = decode(text) else { return };
-        assert!(decode(&[text, &[0]].concat()).is_err(), "a byte behind {} is passed over", brief(&aside));
+        assert!(
+            decode(&[text, &[0]].concat()).is_err(),
+            "a byte behind {} is passed over",
+            abbreviated(&aside)
+        );
         let mut frame = Vec::new();
         wire::encode_trace(&aside, &mut frame);
-        assert_eq!(&frame[8..], text, "{} is encoded otherwise", brief(&aside));
+        assert_eq!(&frame[8..], text, "{} is encoded otherwise", abbreviated(&aside));
     });
 }
 

@@ -32,8 +32,8 @@ fn recover(disk: &MemoryDisk) -> Option<(Recovery<MemoryDisk>, Batches)> {
     let limit = on_disk as usize * MEMORY_PER_BYTE + MEMORY_PER_JOURNAL;
     let recovery = within(limit, || {
         Recovery::read(disk.clone(), OPTIONS, |replayed| {
-            if let Replayed::Record { place, record } = replayed {
-                let batch = place.batch();
+            if let Replayed::Record { place: location, record } = replayed {
+                let batch = location.batch();
                 assert!(
                     batches.last_key_value().is_none_or(|(last, _)| *last <= batch),
                     "{batch} comes late"
@@ -49,10 +49,10 @@ fn recover(disk: &MemoryDisk) -> Option<(Recovery<MemoryDisk>, Batches)> {
 /// Starts the recovered journal, and recovers it again: it must be the same (I16).
 fn starts_and_is_the_same(recovery: Recovery<MemoryDisk>, disk: &MemoryDisk, mut batches: Batches) {
     let Summary { batches: last, .. } = *recovery.summary();
-    let mut journal = recovery.start(b"blob").expect("the disk has room and works");
+    let mut journal = recovery.start(b"blob").expect("the disk has free space and works");
     assert_eq!(journal.position(), last);
     journal.append(b"one more", []);
-    journal.commit(|| b"blob").expect("the disk has room and works");
+    journal.commit(|| b"blob").expect("the disk has free space and works");
     journal.seal().expect("the disk works");
     batches.insert(last + 1, vec![Bytes::from_static(b"one more")]);
     let (_, again) = recover(disk).expect("it was sound, and was sealed");
@@ -106,7 +106,8 @@ fn damaged() {
 
 fn write(disk: &MemoryDisk, script: &[u8]) -> Written {
     let (recovery, _) = recover(disk).expect("an empty disk is sound");
-    let mut journal: Journal<MemoryDisk> = recovery.start(b"blob").expect("the disk has room and works");
+    let mut journal: Journal<MemoryDisk> =
+        recovery.start(b"blob").expect("the disk has free space and works");
     let (mut written, mut staged) = (Written::default(), Vec::new());
     for byte in script {
         match byte % 8 {
@@ -116,7 +117,9 @@ fn write(disk: &MemoryDisk, script: &[u8]) -> Written {
                 staged.push(record);
             }
             3 | 4 if !staged.is_empty() => {
-                journal.commit(|| vec![*byte; usize::from(byte / 2)]).expect("the disk has room and works");
+                journal
+                    .commit(|| vec![*byte; usize::from(byte / 2)])
+                    .expect("the disk has free space and works");
                 written.proved = written.batches.len() as u64;
                 written.batches.insert(written.proved + 1, std::mem::take(&mut staged));
             }
@@ -126,11 +129,11 @@ fn write(disk: &MemoryDisk, script: &[u8]) -> Written {
                 written.proved = written.batches.len() as u64;
             }
             6 => {
-                journal.prepare_step().expect("the disk has room and works");
+                journal.prepare_step().expect("the disk has free space and works");
             }
             _ => {
                 let (recovery, _) = recover(disk).expect("nothing is damaged yet");
-                journal = recovery.start(b"blob").expect("the disk has room and works");
+                journal = recovery.start(b"blob").expect("the disk has free space and works");
                 staged.clear();
             }
         }

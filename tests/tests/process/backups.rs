@@ -218,13 +218,13 @@ async fn a_backup_goes_on_with_another_learner() {
     let mut synod = command("synod");
     synod.arg("--cluster").arg(&daemons.file).arg("backup").arg(&file);
     let backup = tokio::task::spawn_blocking(move || synod.output().unwrap());
-    let giver = daemons
+    let source_learner = daemons
         .wait_for("a learner to give a snapshot", async |daemons| {
             let gives = |id: &&LearnerId| daemons.log(**id).contains("keeps a snapshot");
             daemons.cluster.learners.keys().find(gives).copied()
         })
         .await;
-    daemons.kill(NodeId::from(giver));
+    daemons.kill(NodeId::from(source_learner));
     let said = ended(&backup.await.unwrap(), 0);
     println!("{said}");
     assert_eq!(read(&file).0.len(), 3_000);

@@ -84,7 +84,7 @@ impl Browser {
 
     /// Drops a file on the page.
     pub(crate) fn drop_file(&self, name: &str, text: &str) {
-        self.look(&format!(
+        self.evaluate(&format!(
             "(() => {{ const data = new DataTransfer(); data.items.add(new File([{}], '{name}')); \
              dispatchEvent(new DragEvent('drop', {{ dataTransfer: data }})) }})()",
             json!(text)
@@ -92,7 +92,7 @@ impl Browser {
     }
 
     /// The value of a JavaScript expression in the page.
-    pub(crate) fn look(&self, expression: &str) -> Value {
+    pub(crate) fn evaluate(&self, expression: &str) -> Value {
         let script = format!("return {expression}");
         self.ask("/execute/sync", Some(json!({ "script": script, "args": [] }))).unwrap()
     }
@@ -100,8 +100,8 @@ impl Browser {
     /// Waits until an expression is true. Fails with what the page says then.
     pub(crate) fn wait_until(&self, expression: &str) {
         let began = Instant::now();
-        while self.look(&format!("Boolean({expression})")) != true {
-            let page = || self.look("document.body.innerText");
+        while self.evaluate(&format!("Boolean({expression})")) != true {
+            let page = || self.evaluate("document.body.innerText");
             assert!(began.elapsed() < DEADLINE, "waited for {expression}; the page says:\n{}", page());
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -62,9 +62,9 @@ async fn exit_codes_0_to_3() {
 
     let status = run(&["status"], b"").await;
     assert_eq!(status.status.code(), Some(0), "{status:?}");
-    let told = String::from_utf8_lossy(&status.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&status.stdout).into_owned();
     for node in daemons.nodes() {
-        assert!(told.contains(&node.to_string()), "{node} isn't in:\n{told}");
+        assert!(printed.contains(&node.to_string()), "{node} isn't in:\n{printed}");
     }
 
     // 3: no quorum, and nothing was done.

@@ -90,8 +90,8 @@ async fn a_supervisor_that_nobody_reads_stops_its_processes() {
         child.wait().unwrap()
     });
     assert_eq!(read.await.unwrap().code(), Some(0), "stopped as asked");
-    let told = std::fs::read_to_string(data.join("timeline.jsonl")).unwrap();
-    assert!(told.lines().last().unwrap().contains("\"event\":\"stopped\""), "{told}");
+    let timeline = std::fs::read_to_string(data.join("timeline.jsonl")).unwrap();
+    assert!(timeline.lines().last().unwrap().contains("\"event\":\"stopped\""), "{timeline}");
 }
 
 #[tokio::test]
@@ -107,14 +107,14 @@ async fn a_workload_that_is_interrupted_reports_and_leaves_no_keys() {
     daemons.wait_for("keys", async |daemons| keys(daemons).await.filter(|keys| *keys > 100)).await;
     interrupt(&child);
     let output = output(child).await;
-    let told = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{told}");
-    assert!(told.contains(" ok, 0 failed") && told.contains("wrong answers  0"), "{told}");
+    let timeline = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{timeline}");
+    assert!(timeline.contains(" ok, 0 failed") && timeline.contains("wrong answers  0"), "{timeline}");
     assert_eq!(keys(&daemons).await, Some(0));
 }
 
 #[tokio::test]
-async fn a_cluster_file_that_does_not_match_is_told_at_once() {
+async fn a_cluster_file_that_does_not_match_is_reported_at_once() {
     let daemons = Daemons::formed("mismatch", (1, 1, 2)).await;
     let other = daemons.folder.join("other.toml");
     let text = std::fs::read_to_string(&daemons.file).unwrap();

@@ -62,7 +62,7 @@ async fn d14_a_range_is_read_as_it_was_at_one_moment() {
         if let Some((found, revision)) = earlier.replace((found, revision)) {
             assert!(
                 read(Some(revision)).await.0 == found,
-                "the past of revision {revision} has changed, seed {seed}"
+                "the history of revision {revision} has changed, seed {seed}"
             );
         }
     }

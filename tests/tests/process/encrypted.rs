@@ -160,8 +160,11 @@ async fn an_older_tls_and_recorded_bytes_are_refused() {
 
     let mut stream = connect(cluster, &keys, &own, ALL_VERSIONS);
     exchange(&mut stream, &greeting(cluster)).unwrap();
-    let (told, again) = (stream.sock.received, stream.sock.replay(cluster));
-    assert!(again < told, "recorded bytes are answered like the first time: {told} bytes");
+    let (received_bytes, again) = (stream.sock.received, stream.sock.replay(cluster));
+    assert!(
+        again < received_bytes,
+        "recorded bytes are answered like the first time: {received_bytes} bytes"
+    );
 
     // Without encryption they are answered, so this test can detect an answer.
     let mut plain = Daemons::prepare("replay-plain", SIZES, "");
@@ -177,7 +180,7 @@ async fn an_older_tls_and_recorded_bytes_are_refused() {
 }
 
 #[tokio::test]
-async fn nobody_is_heard_without_the_certificate_of_whom_he_says_he_is() {
+async fn no_caller_is_served_without_the_certificate_of_its_name() {
     let (mut daemons, keys) = formed("certificates").await;
     let (cluster, folder) = (daemons.cluster.clone(), daemons.folder.clone());
     let steady = Steady::start(&daemons).await;

@@ -90,7 +90,10 @@ async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
 
 /// How many times longer than usual the tests of `faults` and `bounded` run.
 fn times() -> usize {
-    std::env::var("SYNOD_DOORS_TIMES").map_or(1, |times| times.parse().unwrap())
+    // The second variable is the released name.
+    std::env::var("SYNOD_ENTRY_POINTS_TIMES")
+        .or_else(|_| std::env::var("SYNOD_DOORS_TIMES"))
+        .map_or(1, |times| times.parse().unwrap())
 }
 
 fn text(bytes: &[u8]) -> String {

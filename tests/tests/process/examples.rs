@@ -14,11 +14,11 @@ async fn visitors_who_come_at_once_are_all_counted() {
         visitor.arg(&daemons.file).stdout(Stdio::piped()).spawn().unwrap()
     };
     let visitors: Vec<_> = (0..VISITORS).map(visit).collect();
-    let told = tokio::task::spawn_blocking(|| {
-        let told = visitors.into_iter().map(|visitor| visitor.wait_with_output().unwrap().stdout);
-        told.map(|told| String::from_utf8(told).unwrap()).collect::<Vec<_>>()
+    let output = tokio::task::spawn_blocking(|| {
+        let output = visitors.into_iter().map(|visitor| visitor.wait_with_output().unwrap().stdout);
+        output.map(|output| String::from_utf8(output).unwrap()).collect::<Vec<_>>()
     });
-    let mut told = told.await.unwrap();
-    told.sort();
-    assert_eq!(told, (1..=VISITORS).map(|visit| format!("visit {visit}\n")).collect::<Vec<_>>());
+    let mut output = output.await.unwrap();
+    output.sort();
+    assert_eq!(output, (1..=VISITORS).map(|visit| format!("visit {visit}\n")).collect::<Vec<_>>());
 }

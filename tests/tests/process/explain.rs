@@ -18,10 +18,10 @@ async fn a_put_is_explained_and_an_election_is_remembered() {
     let file = daemons.file.clone();
     let (leader, ballot) = daemons.wait_for_leader().await;
     let put = synod(&file, &["put", "--explain", "tea", "hot"], b"").await;
-    let (way, told) = (String::from_utf8(put.stdout).unwrap(), String::from_utf8(put.stderr).unwrap());
-    assert_eq!(put.status.code(), Some(0), "{told}");
-    println!("{told}{way}");
-    let slot = told.strip_prefix("ok, slot ").and_then(|rest| rest.split_once(',')).unwrap().0;
+    let (way, explanation) = (String::from_utf8(put.stdout).unwrap(), String::from_utf8(put.stderr).unwrap());
+    assert_eq!(put.status.code(), Some(0), "{explanation}");
+    println!("{explanation}{way}");
+    let slot = explanation.strip_prefix("ok, slot ").and_then(|rest| rest.split_once(',')).unwrap().0;
     // A quorum is asked first, whichever that is.
     let asked = way.matches(&format!("to vote for slot {slot} at {ballot}.")).count();
     let chosen = format!("{leader} tells l1 that slot {slot} is chosen.");
@@ -45,8 +45,8 @@ async fn a_put_is_explained_and_an_election_is_remembered() {
     assert!(next > ballot);
     let mut promises = 0;
     for id in 1..=3 {
-        let told = events(&daemons, AcceptorId(id)).await.unwrap();
-        let whats: Vec<TraceEventKind> = told.events.iter().map(|event| event.what).collect();
+        let explanation = events(&daemons, AcceptorId(id)).await.unwrap();
+        let whats: Vec<TraceEventKind> = explanation.events.iter().map(|event| event.what).collect();
         let is_promise = |what: &TraceEventKind| matches!(what, TraceEventKind::Sent(MessageSummary::Promise { ballot, .. }) if *ballot == next);
         promises += usize::from(whats.iter().any(is_promise));
         assert!(

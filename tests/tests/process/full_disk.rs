@@ -68,7 +68,7 @@ async fn an_acceptor_whose_disk_is_full_votes_on_nothing_new_and_goes_on_when_th
     println!("full after {put} puts of {VALUE_BYTES} bytes");
     let last = client.put("last", vec![1; VALUE_BYTES]).await.unwrap();
     let full = a1(&daemons).await.unwrap();
-    assert!(full.full && full.held < last.slot, "it voted on what it has no room for: {full:?}");
+    assert!(full.full && full.held < last.slot, "it voted on what it has no space for: {full:?}");
     assert!(daemons.log(A1).contains("the disk is full"), "{}", daemons.log(A1));
 
     // With free space again, a1 catches up by itself.
@@ -120,7 +120,7 @@ async fn status_line(daemons: &Daemons, node: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_learner_without_room_serves_reads_and_makes_checkpoints_again_when_there_is_space() {
+async fn a_learner_with_a_full_disk_serves_reads_and_makes_checkpoints_again_when_there_is_space() {
     let tuning = "[tuning]\nsegment_bytes = 1048576\ncheckpoint_bytes = 262144\n";
     let mut daemons = Daemons::prepare("full-learner", (1, 1, 2), tuning);
     daemons.start_all();
@@ -210,7 +210,7 @@ async fn i14_with_a_full_disk_the_disk_engine_serves_reads_and_puts_are_busy() {
     daemons.wait_for("puts to be Busy", is_busy).await;
     assert!(patient.get("k0").await.unwrap().value.is_some());
     std::fs::remove_file(&ballast).unwrap();
-    patient.put("last", "with room again").await.unwrap();
+    patient.put("last", "with free space again").await.unwrap();
     daemons.kill_all();
     drop(mounted);
 }

@@ -82,7 +82,7 @@ async fn i22_older_revisions_and_their_times_outlive_stops_and_kills() {
         std::fs::write(oldest, bytes).unwrap();
         daemons.start_with(l1, &flags);
         let Err(CallError::Failed(Failure::Compacted { oldest })) = changes(&client, 0, 1).await else {
-            panic!("I12: damage is told")
+            panic!("I12: damage is reported")
         };
         assert!(oldest.0 <= 200 && changes(&client, oldest.0, 500).await.is_ok());
 

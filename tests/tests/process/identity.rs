@@ -32,7 +32,7 @@ async fn s12_an_acceptor_with_an_empty_directory_does_not_vote_and_says_what_to_
     let mut daemons = Daemons::formed("empty-directory", (3, 1, 1)).await;
     daemons.kill(A1);
     std::fs::remove_dir_all(daemons.data_dir(A1)).unwrap();
-    let told_before = daemons.log(A1).len();
+    let logged_before = daemons.log(A1).len();
     daemons.start(A1);
     let status = daemons.wait_for("a1 to answer", async |daemons| daemons.status(A1).await).await;
     assert!(
@@ -41,7 +41,7 @@ async fn s12_an_acceptor_with_an_empty_directory_does_not_vote_and_says_what_to_
     );
     daemons
         .wait_for("a1 to say what to do", async |daemons| {
-            let log = daemons.log(A1)[told_before..].to_lowercase();
+            let log = daemons.log(A1)[logged_before..].to_lowercase();
             (log.contains("form") && log.contains("vote")).then_some(())
         })
         .await;

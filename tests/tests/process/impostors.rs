@@ -96,11 +96,11 @@ async fn attack_acceptor(daemons: &Daemons, acceptor: AcceptorId) {
     say(synod_link::dial(cluster, &pretending(cluster, P1.into(), to), TIMEOUT).await, vec![prepare]).await;
     // A disk that nobody has.
     let now = membership::discover(cluster, TIMEOUT).await.unwrap().rosters.now;
-    let mut heir = Roster { number: now.number + 1, ..(*now).clone() };
-    heir.disks.insert(acceptor, DiskId(9));
-    let wish = Box::new(ReconfigRequest { heir, without: [acceptor].into() });
+    let mut next_roster = Roster { number: now.number + 1, ..(*now).clone() };
+    next_roster.disks.insert(acceptor, DiskId(9));
+    let reconfig = Box::new(ReconfigRequest { heir: next_roster, without: [acceptor].into() });
     for proposer in cluster.proposers.keys() {
-        let change = ToProposer::Change { request: 1, wish: wish.clone() };
+        let change = ToProposer::Change { request: 1, wish: reconfig.clone() };
         say(connect(cluster, (*proposer).into()).await, vec![Message::Proposer(change)]).await;
     }
 }
@@ -144,10 +144,13 @@ async fn no_word_of_a_stranger_stops_a_process_moves_a_floor_or_ends_a_connectio
     let (pids, floors_before) = (daemons.pids(), floors(&daemons).await);
     let hash = daemons.cluster.limits_hash().to_le_bytes();
     for node in daemons.nodes() {
-        let told = refusal_of_a_guess(&daemons.cluster, node).await;
-        let (refused, _) = wire::decode_greeting(&told[4..]).unwrap();
+        let refusal = refusal_of_a_guess(&daemons.cluster, node).await;
+        let (refused, _) = wire::decode_greeting(&refusal[4..]).unwrap();
         assert_eq!(refused, Greeting::Refused(HandshakeRefusal::Limits { refused_by: node }));
-        assert!(!told.windows(hash.len()).any(|part| part == hash), "{node} tells what it wasn't told");
+        assert!(
+            !refusal.windows(hash.len()).any(|part| part == hash),
+            "{node} reveals what the caller didn't know"
+        );
     }
     for acceptor in daemons.cluster.acceptors.keys() {
         attack_acceptor(&daemons, *acceptor).await;
@@ -185,7 +188,7 @@ async fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
             std::fs::read_to_string(&log).unwrap().contains("another one runs as p1").then_some(())
         })
         .await;
-    let told = daemons
+    let refusal = daemons
         .wait_for("the first to say that there is a second", async |daemons| {
             let status = synod::status::status(&daemons.cluster).await.to_string();
             let line = status.lines().find(|line| line.contains("says that it is p1 too"))?.to_string();
@@ -193,7 +196,7 @@ async fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
         })
         .await;
     let here = daemons.cluster.address(P1.into()).unwrap();
-    assert!(told.contains(here) && told.contains("another process at 127.0.0.1:"), "{told}");
+    assert!(refusal.contains(here) && refusal.contains("another process at 127.0.0.1:"), "{refusal}");
     client.go_on(&daemons, 40).await;
     assert!(second.try_wait().unwrap().is_none());
     let log = std::fs::read_to_string(&log).unwrap();

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use synod_protocol::random::Random;
 use synod_tests::{SEED, seed};
 
-use How::{Away, Calls, Crowd, Moved, Stopped, Unconfigured, Unlocked};
+use How::{Away, Calls, Flood, Moved, Stopped, Unconfigured, Unlocked};
 use Meanwhile::{Ends, Returns, RunsOn, Serves};
 use Victim::{Acceptor, DiskLearner, Gateway, Learner, Proposer};
 use When::{AtManyStarts, AtStart, InService};
@@ -47,7 +47,7 @@ enum How {
     /// The lock file is deleted.
     Unlocked,
     /// The process may open few files, and many callers connect.
-    Crowd,
+    Flood,
     /// Its name means another address, for good.
     Moved,
     /// SIGSTOP.
@@ -109,7 +109,7 @@ const IO_ERRORS: &[(&str, How, When, &[Victim], Meanwhile)] = &[
     ("the lock file is deleted", Unlocked, InService, DISKS, Serves),
     ("the process has no files", fail("open socket", Errno::MFILE), InService, ALL, RunsOn),
     ("the system has no files", fail("open socket", Errno::NFILE), AtStart, ALL, Returns),
-    ("more callers than files", Crowd, InService, ALL, RunsOn),
+    ("more callers than files", Flood, InService, ALL, RunsOn),
     ("no memory", fail("malloc", Errno::NOMEM), InService, ALL, Ends),
     ("no memory for sockets", fail("socket send", Errno::NOBUFS), InService, ALL, RunsOn),
     ("no threads", fail("thread", Errno::AGAIN), AtStart, ALL, Returns),
@@ -130,14 +130,15 @@ const IO_ERRORS: &[(&str, How, When, &[Victim], Meanwhile)] = &[
 ];
 
 #[test]
-fn a_trouble_that_passes_passes() {
+fn the_cluster_recovers_from_transient_errors() {
     let mut cells = Vec::new();
     for &(name, how, when, victims, meanwhile) in IO_ERRORS {
         for &victim in victims {
             cells.push((format!("{name}: {victim:?}"), move || cell::run(victim, how, when, meanwhile)));
         }
     }
-    match std::env::var("SYNOD_TROUBLES") {
+    // The second variable is the released name.
+    match std::env::var("SYNOD_IO_ERRORS").or_else(|_| std::env::var("SYNOD_TROUBLES")) {
         Ok(text) => cells.retain(|(name, _)| text == "all" || name.contains(&text)),
         Err(_) => {
             let seed = seed();
@@ -147,7 +148,7 @@ fn a_trouble_that_passes_passes() {
             cells.truncate(DRAWN);
         }
     }
-    assert!(!cells.is_empty(), "SYNOD_TROUBLES must be `all`, or a part of a cell's name");
+    assert!(!cells.is_empty(), "SYNOD_IO_ERRORS must be `all`, or a part of a cell's name");
     let (waiting, failed) = (Mutex::new(cells.iter()), Mutex::new(Vec::new()));
     let work = || {
         for (name, run) in std::iter::from_fn(|| waiting.lock().unwrap().next()) {

@@ -51,7 +51,7 @@ async fn d24_learners_that_restart_in_turn_go_on_counting_the_age_of_a_lease() {
         daemons.wait_until_serving().await;
         // A learner that counted from its own start would find both leases about equally old.
         let young = client.grant(DEADLINE * 100).await.unwrap();
-        daemons.wait_for("some sweeps", async |_| (age_ms(young).await >= 1_000).then_some(())).await;
+        daemons.wait_for("some expiry ticks", async |_| (age_ms(young).await >= 1_000).then_some(())).await;
         daemons.stop(other).await;
         let (young_ms, old_ms) = (age_ms(young).await, age_ms(old).await);
         assert!(old_ms >= young_ms + HEAD_START_MS, "{restarted} counts {old_ms} ms and {young_ms} ms");

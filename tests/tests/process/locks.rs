@@ -50,16 +50,16 @@ impl Drop for Running {
 }
 
 /// The tickets of a wait queue: the lease of each, and the revision that created it, in order.
-async fn places(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
+async fn tickets(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
     let mut list = client.list(KeyRange::prefix(format!("{line}/")));
-    let mut places = Vec::new();
+    let mut tickets = Vec::new();
     while let Some(found) = list.next().await.unwrap() {
         let lease = std::str::from_utf8(&found.key[line.len() + 1..]).unwrap();
         let lease = u64::from_str_radix(lease, 16).unwrap().try_into().unwrap();
-        places.push((LeaseId(lease), found.record.stamp.created.0));
+        tickets.push((LeaseId(lease), found.record.stamp.created.0));
     }
-    places.sort_by_key(|(_, made)| *made);
-    places
+    tickets.sort_by_key(|(_, made)| *made);
+    tickets
 }
 
 #[tokio::test]
@@ -70,9 +70,10 @@ async fn a_lock_whose_holder_is_killed_passes_on_after_its_lease_and_not_before(
     let lock = ["lock", "job", "--ttl", "2", "--", "sh", "-c", "echo $SYNOD_FENCING_TOKEN; exec cat"];
     let (mut first, first_token, _) = Running::start(&daemons, &lock).line().await;
     let second = Running::start(&daemons, &lock);
-    let waiting = async |_: &Daemons| Some(places(&client, "job").await).filter(|places| places.len() == 2);
+    let waiting =
+        async |_: &Daemons| Some(tickets(&client, "job").await).filter(|tickets| tickets.len() == 2);
     let both = daemons.wait_for("somebody to wait for the lock", waiting).await;
-    assert_eq!(both[0].1.to_string(), first_token, "the token is the revision that made the place");
+    assert_eq!(both[0].1.to_string(), first_token, "the token is the revision that created the ticket");
 
     // The holder lives, so its lease does too. This renewal is the last but for the holder's own.
     let renewed = Instant::now();
@@ -81,14 +82,14 @@ async fn a_lock_whose_holder_is_killed_passes_on_after_its_lease_and_not_before(
     let (mut second, second_token, passed_on) = second.line().await;
     assert!(passed_on - renewed >= TTL, "D24: the lock passed on {:?} after a renewal", passed_on - renewed);
     assert_eq!(second_token, both[1].1.to_string(), "fencing tokens rise");
-    assert_eq!(places(&client, "job").await, both[1..]);
+    assert_eq!(tickets(&client, "job").await, both[1..]);
     println!("a lock with a lease of {TTL:?} passed on after {:?}", passed_on - renewed);
 
     // A command's exit code is passed on. Its end passes the lock on at once.
     drop(second.child.stdin.take());
     let free = synod(&daemons.file, &["lock", "job", "--", "sh", "-c", "exit 7"], b"").await;
     assert_eq!(free.status.code(), Some(7), "{free:?}");
-    assert_eq!(places(&client, "job").await, [], "nobody holds it any more");
+    assert_eq!(tickets(&client, "job").await, [], "nobody holds it any more");
 }
 
 #[tokio::test]
@@ -121,23 +122,24 @@ async fn a_lease_takes_its_keys_with_it_and_candidates_lead_in_turn() {
     assert_eq!(run(&["get", "service/1"]).await.0, 1, "the key ended with its lease");
     assert_eq!(run(&["put", "--lease", &lease, "service/1", "here"]).await.0, 1, "the lease has ended");
 
-    let (mut one, told, _) = Running::start(&daemons, &["elect", "boss", "one", "--ttl", "2"]).line().await;
-    assert!(told.ends_with("\tone"), "{told}");
+    let (mut one, printed, _) =
+        Running::start(&daemons, &["elect", "boss", "one", "--ttl", "2"]).line().await;
+    assert!(printed.ends_with("\tone"), "{printed}");
     let (observer, seen, _) = Running::start(&daemons, &["elect", "boss"]).line().await;
-    assert_eq!(seen, told);
+    assert_eq!(seen, printed);
     let two = Running::start(&daemons, &["elect", "boss", "two", "--ttl", "2"]);
     one.child.kill().unwrap();
-    let (_two, told, _) = two.line().await;
-    assert!(told.ends_with("\ttwo"), "{told}");
+    let (_two, printed, _) = two.line().await;
+    assert!(printed.ends_with("\ttwo"), "{printed}");
     let (mut observer, seen, _) = observer.line().await;
-    assert_eq!(seen, told);
+    assert_eq!(seen, printed);
     observer.child.kill().unwrap();
     assert_eq!(observer.lines.read_to_end(&mut Vec::new()).unwrap(), 0);
 }
 
 /// The holders leave at once, so a waiter must not miss a change between two queries.
 #[tokio::test]
-async fn those_in_a_line_come_first_one_by_one_in_the_order_of_arrival() {
+async fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
     let daemons = Daemons::formed("line", (3, 2, 2)).await;
     let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
     // A wait queue with a longer name is another one.
@@ -151,16 +153,16 @@ async fn those_in_a_line_come_first_one_by_one_in_the_order_of_arrival() {
         }
         let (last_lease, last) = arrived.pop().unwrap();
         let came_first = RefCell::new(Vec::new());
-        let others = join_all(arrived.iter().map(async |(lease, turn)| {
-            turn.first().await.unwrap();
-            came_first.borrow_mut().push(turn.made);
+        let others = join_all(arrived.iter().map(async |(lease, ticket)| {
+            ticket.first().await.unwrap();
+            came_first.borrow_mut().push(ticket.made);
             client.revoke(*lease).await.unwrap();
         }));
         let seen = async { while observer.next().await.unwrap().token != last.made {} };
         let all = async { futures::join!(others, last.first(), seen) };
         let ended = tokio::time::timeout(DEADLINE, all).await;
         assert!(ended.is_ok(), "somebody missed a change: round {round}, {came_first:?} came first");
-        let arrived: Vec<_> = arrived.iter().map(|(_, turn)| turn.made).collect();
+        let arrived: Vec<_> = arrived.iter().map(|(_, ticket)| ticket.made).collect();
         assert_eq!(came_first.into_inner(), arrived, "round {round}");
         client.revoke(last_lease).await.unwrap();
     }

@@ -71,12 +71,12 @@ async fn s8_any_two_disks_of_five_acceptors_and_three_learners_may_vanish() {
 async fn may_lose(daemons: &Daemons, acceptors: usize, learners: usize, words: &str) {
     let gauges =
         format!("{{kind=\"acceptor\"}} {acceptors}\nsynod_spare_disks{{kind=\"learner\"}} {learners}\n");
-    let told = async |daemons: &Daemons| {
+    let is_reported = async |daemons: &Daemons| {
         let status = synod::status::status(&daemons.cluster).await.to_string();
         let (_, metrics) = get(daemons, ProposerId(1).into(), "/metrics").await;
         (status.contains(&format!("may lose   {words}\n")) && metrics.contains(&gauges)).then_some(())
     };
-    daemons.wait_for(words, told).await;
+    daemons.wait_for(words, is_reported).await;
 }
 
 #[tokio::test]
@@ -102,8 +102,8 @@ async fn a_lone_learner_is_called_what_it_is() {
     let words = "1 acceptor's disk and no learner's disk: with a lone learner, one disk has everything";
     for _ in ["new", "formed"] {
         let form = command("synod").arg("--cluster").arg(&daemons.file).args(["admin", "form"]).output();
-        let told = String::from_utf8(form.unwrap().stderr).unwrap();
-        assert!(told.contains(words), "{told}");
+        let is_reported = String::from_utf8(form.unwrap().stderr).unwrap();
+        assert!(is_reported.contains(words), "{is_reported}");
         daemons.wait_until_serving().await;
         may_lose(&daemons, 1, 0, words).await;
     }

@@ -146,7 +146,7 @@ fn taken(daemons: &Daemons, step: &str) -> usize {
 }
 
 #[tokio::test]
-async fn whoever_is_killed_at_any_step_the_same_command_finishes_the_change() {
+async fn after_a_kill_at_any_step_the_same_command_finishes_the_reconfiguration() {
     let mut daemons = Daemons::formed("members-interrupted", (3, 2, 1)).await;
     let clients = Steady::start(&daemons).await;
     let victims = [Victim::Command, Victim::Leader, Victim::Newcomer, Victim::Leaver];

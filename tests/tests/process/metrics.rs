@@ -66,15 +66,15 @@ fn promtool(arguments: &[&str], file: Option<&Path>, input: Stdio) -> bool {
             false
         }
         Ok(output) => {
-            let told = [output.stdout, output.stderr].concat();
-            assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&told));
+            let reported = [output.stdout, output.stderr].concat();
+            assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&reported));
             true
         }
     }
 }
 
 #[tokio::test]
-async fn processes_tell_how_they_are_and_whether_they_work() {
+async fn processes_report_their_metrics_and_readiness() {
     let mut daemons = Daemons::prepare("metrics", (3, 2, 1), "");
     daemons.start_all();
     let (a1, p1, l1) = (AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into());
@@ -88,7 +88,7 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     for _ in 0..10 {
         client.put(SECRET, SECRET).await.unwrap();
     }
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for node in daemons.nodes() {
         let ready = async |daemons: &Daemons| (get(daemons, node, "/readyz").await.0 == 200).then_some(());
         daemons.wait_for(&format!("{node} to be ready"), ready).await;
@@ -100,7 +100,7 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
         let file = daemons.folder.join(format!("{node}.metrics"));
         std::fs::write(&file, &page).unwrap();
         promtool(&["check", "metrics"], None, std::fs::File::open(&file).unwrap().into());
-        told.extend(names(&page));
+        reported.extend(names(&page));
     }
     let page = get(&daemons, l1, "/metrics").await.1;
     assert!(page.contains("\nsynod_learner_writes_total 10\n"), "{page}");
@@ -112,9 +112,9 @@ async fn processes_tell_how_they_are_and_whether_they_work() {
     // What alerts and dashboard ask for exists. Only processes with certificates report their
     // expiry.
     let asked = queries().join("\n") + &std::fs::read_to_string(deploy("alerts.yml")).unwrap();
-    told.insert("synod_certificate_end_seconds".into());
-    let missing: Vec<_> = names(&asked).difference(&told).cloned().collect();
-    assert!(missing.is_empty(), "no process tells {missing:?}");
+    reported.insert("synod_certificate_end_seconds".into());
+    let missing: Vec<_> = names(&asked).difference(&reported).cloned().collect();
+    assert!(missing.is_empty(), "no process exports {missing:?}");
     daemons.kill(AcceptorId(1));
     daemons.kill(AcceptorId(2));
     for node in [p1, l1] {
@@ -165,16 +165,16 @@ async fn a_process_that_still_loads_lives_and_asks_for_time_and_keeps_its_caller
         compile(SLOW, &["clap", "synod_daemon", "synod_proposer", "synod_protocol"], &daemons.folder);
     // The path of a socket must be short.
     let folder = std::fs::File::open(&daemons.folder).unwrap();
-    let told = UnixDatagram::bind(format!("/proc/self/fd/{}/told", folder.as_raw_fd())).unwrap();
-    told.set_read_timeout(Some(DEADLINE)).unwrap();
+    let reported = UnixDatagram::bind(format!("/proc/self/fd/{}/told", folder.as_raw_fd())).unwrap();
+    reported.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut slow = Command::new(program);
     slow.args(["--id", "1", "--lifeline", "--log", "error", "--cluster", "cluster.toml"])
         .current_dir(&daemons.folder);
     let mut slow = slow.env("NOTIFY_SOCKET", "told").stdin(Stdio::piped()).spawn().unwrap();
     let mut state = [0; 64];
-    told.recv(&mut state).unwrap();
+    reported.recv(&mut state).unwrap();
     assert!(state.starts_with(b"EXTEND_TIMEOUT_USEC="));
-    drop(told);
+    drop(reported);
     let probes = async {
         assert_eq!(get(&daemons, p1, "/livez").await.0, 200);
         let (code, text) = get(&daemons, p1, "/readyz").await;

@@ -30,8 +30,8 @@ impl Mounted {
         shell.args(["-c", HOLD, "sh"]).arg(&image).arg(directory).process_group(0);
         let shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut shell = shell.map_err(|error| format!("sh: {error}"))?;
-        let told = shell.stdout.take().and_then(|stdout| BufReader::new(stdout).lines().next());
-        if told.is_none() {
+        let first_line = shell.stdout.take().and_then(|stdout| BufReader::new(stdout).lines().next());
+        if first_line.is_none() {
             let why = shell.wait_with_output().map(|output| output.stderr).unwrap_or_default();
             return Err(String::from_utf8_lossy(&why).trim().to_string());
         }

@@ -126,7 +126,7 @@ fn learn(browser: &Browser, view: &View) {
     browser.wait_until("document.querySelector('.where').textContent.startsWith('moment 8 ')");
     browser.click("[data-move='p1-a2']");
     browser.wait_until(DONE);
-    let (solved, sentence) = (browser.look("location.href"), browser.look(SENTENCE));
+    let (solved, sentence) = (browser.evaluate("location.href"), browser.evaluate(SENTENCE));
     assert!(sentence.as_str().unwrap().contains("tea is chosen"), "{sentence}");
     browser.click("#back");
     browser.wait_until(&format!("!{DONE}"));
@@ -138,7 +138,7 @@ fn learn(browser: &Browser, view: &View) {
     browser.press(&[LEFT; 6]);
     browser.wait_until("document.querySelector('.where').textContent.startsWith('moment 8 ')");
     for _ in 0..80 {
-        if browser.look("document.activeElement.dataset.move") == "p1-a2" {
+        if browser.evaluate("document.activeElement.dataset.move") == "p1-a2" {
             break;
         }
         browser.press(&[TAB]);
@@ -150,7 +150,7 @@ fn learn(browser: &Browser, view: &View) {
     browser.go("about:blank");
     browser.go(solved.as_str().unwrap());
     browser.wait_until(DONE);
-    assert_eq!(browser.look(SENTENCE), sentence);
+    assert_eq!(browser.evaluate(SENTENCE), sentence);
 
     // At every width the page fits, and no choice covers another.
     browser.go(&format!("{}#learn/highest", view.address));
@@ -168,14 +168,14 @@ fn learn(browser: &Browser, view: &View) {
     // A dropped lesson travels in the address.
     browser.drop_file("short.toml", teachers_lesson());
     browser.wait_until("location.hash.startsWith('#learn/@')");
-    let dropped = browser.look("location.href");
+    let dropped = browser.evaluate("location.href");
     browser.go("about:blank");
     browser.go(dropped.as_str().unwrap());
     browser.click("[data-move='p1-a2']");
     browser.wait_until(DONE);
 
     let elsewhere = "performance.getEntriesByType('resource').map(entry => entry.name).filter(name => !name.startsWith(location.origin))";
-    assert_eq!(browser.look(elsewhere), serde_json::json!([]), "the page asks other hosts");
+    assert_eq!(browser.evaluate(elsewhere), serde_json::json!([]), "the page asks other hosts");
 }
 
 #[test]
@@ -220,10 +220,10 @@ fn the_minute_in_which_the_leader_was_killed_is_stepped_through_and_saved() {
     browser.click(".switch input");
     let leader = "document.querySelector('.figures span:last-child b').textContent";
     browser.wait_until(&format!("{leader} !== 'nobody'"));
-    let killed = browser.look(leader).as_str().unwrap().to_string();
+    let killed = browser.evaluate(leader).as_str().unwrap().to_string();
     browser.click(&format!("[aria-label='Kill {killed}']"));
     browser.wait_until(&format!("!['nobody', '{killed}'].includes({leader})"));
-    let elected = browser.look(leader).as_str().unwrap().to_string();
+    let elected = browser.evaluate(leader).as_str().unwrap().to_string();
     browser.click("#minute");
 
     let step = "document.querySelector('.where').textContent";
@@ -231,33 +231,33 @@ fn the_minute_in_which_the_leader_was_killed_is_stepped_through_and_saved() {
     for wanted in [format!("{killed} stops answering."), format!("have promised: {elected} leads.")] {
         let found = format!("{SENTENCE}.endsWith('{wanted}')");
         browser.wait_until("document.querySelector('#next')");
-        while browser.look(&found) != true {
+        while browser.evaluate(&found) != true {
             assert_eq!(
-                browser.look("document.querySelector('#next').disabled"),
+                browser.evaluate("document.querySelector('#next').disabled"),
                 false,
                 "no moment says: {wanted}"
             );
-            let step = browser.look(step);
+            let step = browser.evaluate(step);
             browser.press(&[RIGHT]);
             browser.wait_until(&format!("document.querySelector('.where').textContent !== {step}"));
         }
     }
     assert_eq!(
-        browser.look("document.querySelectorAll('[aria-haspopup]').length"),
+        browser.evaluate("document.querySelectorAll('[aria-haspopup]').length"),
         0,
         "nothing can be changed"
     );
 
     // The saved file shows the same where no cluster is.
     let list = "[...document.querySelectorAll('.stop title')].map(title => title.textContent).join()";
-    let told = browser.look(list);
-    browser.look(
+    let text = browser.evaluate(list);
+    browser.evaluate(
         "(() => { HTMLAnchorElement.prototype.click = () => {}; \
          URL.createObjectURL = blob => { blob.text().then(text => (window.saved = text)); return '' } })()",
     );
     browser.click("#save");
     browser.wait_until("window.saved");
-    let saved = browser.look("window.saved");
+    let saved = browser.evaluate("window.saved");
     let other = View::start(&["play", "--port", "0"]);
     let drop = |text: &str| browser.drop_file("minute.json", text);
     browser.go(&other.address);
@@ -266,5 +266,5 @@ fn the_minute_in_which_the_leader_was_killed_is_stepped_through_and_saved() {
     browser.wait_until("document.querySelector('.trouble')?.textContent.includes('saved minute of Synod')");
     drop(saved.as_str().unwrap());
     browser.wait_until("document.querySelector('#save')");
-    assert_eq!(browser.look(list), told);
+    assert_eq!(browser.evaluate(list), text);
 }

@@ -89,8 +89,8 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     std::fs::copy(&daemons.file, root.join("etc/synod/cluster.toml")).unwrap();
     // A socket's name is short, but the directory's may be long.
     let directory = File::open(root).unwrap();
-    let told = UnixDatagram::bind(format!("/proc/self/fd/{}/told", directory.as_raw_fd())).unwrap();
-    told.set_read_timeout(Some(DEADLINE)).unwrap();
+    let notify_socket = UnixDatagram::bind(format!("/proc/self/fd/{}/told", directory.as_raw_fd())).unwrap();
+    notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut running = Running(Vec::new());
     let units = [
         ("synod-acceptor@.service", "1"),
@@ -110,7 +110,8 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
         running.0.push(service.spawn().unwrap());
         let mut state = [0; 64];
         while !state.starts_with(b"READY=1\n") {
-            let length = told.recv(&mut state).unwrap_or_else(|error| panic!("{unit} isn't ready: {error}"));
+            let length =
+                notify_socket.recv(&mut state).unwrap_or_else(|error| panic!("{unit} isn't ready: {error}"));
             assert!(matches!(&state[..length], b"READY=1\n" | b"EXTEND_TIMEOUT_USEC=60000000\n"), "{unit}");
         }
     }

@@ -70,11 +70,11 @@ async fn m1_an_acceptor_gets_an_empty_disk_and_two_others_may_then_be_killed() {
     daemons.kill(A2);
     let kept: PathBuf = daemons.folder.join("old-a2");
     std::fs::rename(daemons.data_dir(A2), &kept).unwrap();
-    let told_before = daemons.log(A2).len();
+    let logged_before = daemons.log(A2).len();
     daemons.start(A2);
     daemons
         .wait_for("a2 to say what to do", async |daemons| {
-            daemons.log(A2)[told_before..].contains("change --replace a2").then_some(())
+            daemons.log(A2)[logged_before..].contains("change --replace a2").then_some(())
         })
         .await;
     put(&daemons, "meanwhile", "2").await;
@@ -181,9 +181,9 @@ async fn m2_a_lost_disk_that_was_needed_is_not_replaced() {
     daemons.start(A1);
     daemons.wait_for("a1 to answer", async |daemons| daemons.status(A1).await).await;
     let edit = Edit { replace: vec![(A1, None)], ..Edit::default() };
-    let patience = Duration::from_secs(3);
+    let timeout = Duration::from_secs(3);
     let refused =
-        membership::reconfigure(&daemons.cluster, &edit, patience, |_| {}).await.unwrap_err().to_string();
+        membership::reconfigure(&daemons.cluster, &edit, timeout, |_| {}).await.unwrap_err().to_string();
     assert!(
         refused.contains("only a leader changes members") && refused.contains("restore a backup"),
         "{refused}"

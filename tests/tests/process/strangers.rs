@@ -116,7 +116,7 @@ async fn misdirected(daemons: &Daemons, node: NodeId) {
 }
 
 #[tokio::test]
-async fn strangers_are_shown_the_door_while_a_client_goes_on() {
+async fn strangers_are_disconnected_while_a_client_goes_on() {
     let tuning = "[tuning]\nhello_timeout_ms = 700\nsegment_bytes = 1048576\n";
     let mut daemons = Daemons::prepare("strangers", (3, 2, 2), tuning);
     daemons.start_all();

@@ -49,7 +49,7 @@ impl Supervisor {
     }
 
     /// Whether the timeline has this event; with `node`, for that node.
-    fn told(&self, event: &str, node: Option<&str>) -> Option<()> {
+    fn has_event(&self, event: &str, node: Option<&str>) -> Option<()> {
         let lines = std::fs::read_to_string(self.data_dir.join("timeline.jsonl")).unwrap_or_default();
         let lines = lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
         let mut fitting =
@@ -91,22 +91,22 @@ async fn wait_until_free(daemons: &Daemons) {
 async fn up_forms_a_new_cluster_restarts_what_dies_and_stops_on_a_signal() {
     let daemons = Daemons::prepare("supervisor-up", (3, 2, 2), "");
     let mut supervisor = Supervisor::start(&daemons, &["up"]);
-    daemons.wait_for("the first leader", async |_| supervisor.told("elected", None)).await;
-    assert!(supervisor.told("formed", None).is_some());
+    daemons.wait_for("the first leader", async |_| supervisor.has_event("elected", None)).await;
+    assert!(supervisor.has_event("formed", None).is_some());
     let pids = supervisor.pids();
     assert_eq!(
         pids.keys().map(String::as_str).collect::<Vec<_>>(),
         ["a1", "a2", "a3", "l1", "l2", "p1", "p2"]
     );
     send(pids["l2"], Signal::KILL);
-    daemons.wait_for("l2 to be restarted", async |_| supervisor.told("restarted", Some("l2"))).await;
-    assert!(supervisor.told("died", Some("l2")).is_some());
+    daemons.wait_for("l2 to be restarted", async |_| supervisor.has_event("restarted", Some("l2"))).await;
+    assert!(supervisor.has_event("died", Some("l2")).is_some());
     let l2 = NodeId::from(LearnerId(2));
     daemons.wait_for("l2 to answer", async |daemons| daemons.status(l2).await).await;
     supervisor.signal(Signal::TERM);
     let status = tokio::task::block_in_place(|| supervisor.child.wait().unwrap());
     assert_eq!(status.code(), Some(0));
-    assert!(supervisor.told("stopped", None).is_some());
+    assert!(supervisor.has_event("stopped", None).is_some());
     assert!(pids.values().all(|pid| has_ended(*pid)), "{pids:?}");
     for id in pids.keys() {
         assert!(supervisor.data_dir.join("logs").join(format!("{id}.log")).is_file(), "no log of {id}");
@@ -115,8 +115,8 @@ async fn up_forms_a_new_cluster_restarts_what_dies_and_stops_on_a_signal() {
     // The same again: the cluster exists, and isn't formed again.
     std::fs::remove_file(supervisor.data_dir.join("timeline.jsonl")).unwrap();
     let mut supervisor = Supervisor::start(&daemons, &["up"]);
-    daemons.wait_for("a leader", async |_| supervisor.told("elected", None)).await;
-    assert!(supervisor.told("formed", None).is_none());
+    daemons.wait_for("a leader", async |_| supervisor.has_event("elected", None)).await;
+    assert!(supervisor.has_event("formed", None).is_none());
     supervisor.signal(Signal::INT);
     let status = tokio::task::block_in_place(|| supervisor.child.wait().unwrap());
     assert_eq!(status.code(), Some(0));
@@ -126,7 +126,7 @@ async fn up_forms_a_new_cluster_restarts_what_dies_and_stops_on_a_signal() {
 async fn a_supervisor_killed_with_kill_9_leaves_no_orphan() {
     let daemons = Daemons::prepare("supervisor-killed", (3, 1, 1), "");
     let supervisor = Supervisor::start(&daemons, &["chaos", "--interval-ms", "300", "--downtime-ms", "100"]);
-    daemons.wait_for("a restart", async |_| supervisor.told("restarted", None)).await;
+    daemons.wait_for("a restart", async |_| supervisor.has_event("restarted", None)).await;
     let pids = supervisor.pids();
     assert_eq!(pids.len(), 5);
     supervisor.signal(Signal::KILL);
@@ -174,7 +174,9 @@ async fn chaos_kills_and_restarts_for_a_while_and_ends() {
     let mut supervisor = Supervisor::start(&daemons, &arguments);
     let status = tokio::task::block_in_place(|| supervisor.child.wait().unwrap());
     assert_eq!(status.code(), Some(0));
-    assert!(supervisor.told("fault", None).is_some() && supervisor.told("restarted", None).is_some());
+    assert!(
+        supervisor.has_event("fault", None).is_some() && supervisor.has_event("restarted", None).is_some()
+    );
     assert!(supervisor.printed().contains("--seed "));
     wait_until_free(&daemons).await;
 }
@@ -189,7 +191,7 @@ async fn a_small_demo_passes() {
     let printed = supervisor.printed();
     assert!(printed.lines().any(|line| line == "verdict: PASS"), "{printed}");
     assert_eq!(status.code(), Some(0), "{printed}");
-    assert!(supervisor.told("fault", None).is_some());
+    assert!(supervisor.has_event("fault", None).is_some());
     println!("{printed}");
 }
 
@@ -209,7 +211,9 @@ async fn a_short_soak_passes_and_one_with_bounds_too_small_fails() {
         assert!(printed.lines().any(|line| line.starts_with(verdict)), "{printed}");
         assert_eq!(status.code(), Some(code), "{printed}");
         assert!(printed.contains("the hash chains of 3 learners are equal"), "{printed}");
-        assert!(supervisor.told("sizes", None).is_some() && supervisor.told("fault", None).is_some());
+        assert!(
+            supervisor.has_event("sizes", None).is_some() && supervisor.has_event("fault", None).is_some()
+        );
     }
 }
 

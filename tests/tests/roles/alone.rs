@@ -16,7 +16,7 @@ use synod_protocol::{
     AcceptorId, Ballot, ClientId, ClusterId, LearnerId, ProposerId, QuorumSystem, Rosters, Slot, Value,
 };
 
-use super::proposer::{disk, hear, phase, probed, promise, roster, stands};
+use super::proposer::{campaigning, disk, hear, phase, probed, promise, roster};
 
 /// S11: whatever three learners and two observers report, in any order, the floor is what two
 /// configured learners have synced, within pins and the chosen prefix.
@@ -25,7 +25,7 @@ fn s11_the_floor_follows_enough_learners() {
     let learners: Vec<LearnerId> = (1..=5).map(LearnerId).collect();
     let rosters = Rosters::formed(roster(1, QuorumSystem::majority([AcceptorId(1)]).unwrap(), 3));
     for case in 0..5_u64.pow(5) {
-        let slots: Vec<u64> = (0..5).map(|place| case / 5_u64.pow(place) % 5 * 10).collect();
+        let slots: Vec<u64> = (0..5).map(|digit| case / 5_u64.pow(digit) % 5 * 10).collect();
         let mut reports = LearnerReports::default();
         for (learner, slot) in learners.iter().zip(&slots) {
             reports.record(*learner, Slot(*slot), (learner.0 == 1).then_some(Slot(25)));
@@ -88,19 +88,19 @@ fn s11_only_an_accepted_floor_counts() {
     accept(&mut role, 5, 0, 1, &[1, 2, 3]);
     assert_eq!(accept(&mut role, 4, 3, 3, &[]), None);
     assert_eq!(role.durable().head().floor, Slot(1), "the floor of a refused accept");
-    let told = accept(&mut role, 5, 9, 8, &[]).unwrap();
-    assert_eq!((told.floor, told.held), (Slot(8), Slot(7)), "held prefix after the floor");
-    let told = accept(&mut role, 5, 9, 8, &[8, 9]).unwrap();
-    assert_eq!(told.held, Slot(9), "held prefix after the floor");
+    let reply = accept(&mut role, 5, 9, 8, &[]).unwrap();
+    assert_eq!((reply.floor, reply.held), (Slot(8), Slot(7)), "held prefix after the floor");
+    let reply = accept(&mut role, 5, 9, 8, &[8, 9]).unwrap();
+    assert_eq!(reply.held, Slot(9), "held prefix after the floor");
 }
 
 /// S2: an acceptor doesn't vote without free space for the vote.
 #[test]
-fn s2_no_vote_without_room() {
+fn s2_no_vote_without_free_space() {
     let mut role = acceptor();
     role.set_free_space(Space::DiskFull(500));
-    let told = accept(&mut role, 5, 0, 1, &[1, 2, 3, 4]).unwrap();
-    assert!(told.is_full() && role.durable().head().highest == Slot(2), "voted on {:?}", told.slots);
+    let reply = accept(&mut role, 5, 0, 1, &[1, 2, 3, 4]).unwrap();
+    assert!(reply.is_full() && role.durable().head().highest == Slot(2), "voted on {:?}", reply.slots);
 }
 
 /// S9: a leader that steps down refuses only proposals that it hasn't begun: a client relies on a
@@ -109,7 +109,7 @@ fn s2_no_vote_without_room() {
 fn s9_a_proposal_that_is_begun_is_not_refused() {
     let quorums = QuorumSystem::majority((1..=3).map(AcceptorId)).unwrap();
     let tuning = Tuning { batch_commands: 1, window_slots: 1, thrifty_ms: 0, ..Tuning::default() };
-    let (mut leader, ballot) = stands(quorums, tuning);
+    let (mut leader, ballot) = campaigning(quorums, tuning);
     promise(&mut leader, 1, ballot, 0);
     promise(&mut leader, 2, ballot, 0);
     for tag in 1..=2 {
@@ -130,9 +130,9 @@ fn s9_a_proposal_that_is_begun_is_not_refused() {
 /// In a partial partition, proposers that reached a Phase-1 quorum but no Phase-2 quorum won every
 /// election, and chose nothing.
 #[test]
-fn nobody_stands_without_a_phase_2_quorum() {
+fn nobody_campaigns_without_a_phase_2_quorum() {
     let quorums = QuorumSystem::flexible((1..=5).map(AcceptorId), 2, 4).unwrap();
     let mut cut_off = probed(quorums.clone(), Tuning::default(), 3);
     assert_eq!(phase(&mut cut_off).0, PhaseName::Probing, "it stands without a Phase-2 quorum");
-    stands(quorums, Tuning::default());
+    campaigning(quorums, Tuning::default());
 }

@@ -170,7 +170,7 @@ fn s7_the_odd_one_stops() {
 }
 
 #[test]
-fn s7_in_doubt_nobody_answers() {
+fn s7_no_learner_answers_while_divergence_is_suspected() {
     let mut world = World::diverged();
     (0..12).for_each(|_| world.compare(&[3]));
     for id in [1, 2] {
@@ -245,7 +245,7 @@ fn transfer(overtaken: u64) {
     }
     let applied = world.learners[&1].machine().applied();
     if overtaken > 0 {
-        return assert_eq!(applied.0, overtaken, "S7: an older state took the place of a newer one");
+        return assert_eq!(applied.0, overtaken, "S7: an older state replaced a newer one");
     }
     for _ in 0..2 {
         world.step(2, |learner, effects| learner.on_timer(Timer::Give, effects));
@@ -253,7 +253,7 @@ fn transfer(overtaken: u64) {
     let (_, pinned) = world.synced_and_pinned(2);
     assert_eq!(pinned, Some(Slot(20)), "S11: whoever was given a snapshot needs the log above it");
     let (one, two) = (&world.learners[&1], &world.learners[&2]);
-    assert_eq!(one.machine(), two.machine(), "I10: the state is the giver's");
+    assert_eq!(one.machine(), two.machine(), "I10: the state is the sender's");
     let chain = two.machine().state_hash();
     world.choose(1, 21, &[filler(21)]);
     let asked = StateHashes { told: Vec::new(), asked: vec![Slot(20)] };
@@ -261,7 +261,7 @@ fn transfer(overtaken: u64) {
     let [(_, Message::Learner(ToLearner::Chains(chains)))] = &sent[..] else {
         panic!("S7: no chain of slot 20")
     };
-    assert_eq!(chains.told, [(Slot(20), chain)], "S7: it tells a chain of its former state");
+    assert_eq!(chains.told, [(Slot(20), chain)], "S7: it sends a chain of its former state");
     // l2's tail is empty, so a learner that has slot 20 needs slot 21 from the acceptors.
     world.choose(2, 21, &[filler(21)]);
     world.hear(
@@ -333,9 +333,9 @@ fn nobody_leads_for_an_observer_alone() {
         proposer.on_message(acceptor.into(), reply, &mut effects).unwrap();
     }
     let timers = effects.release(&mut NothingToPersist).unwrap().timers;
-    let stands =
+    let campaigns =
         timers.iter().any(|order| matches!(order, TimerCommand::Set(synod_proposer::Timer::Stand, _)));
-    assert!(!stands, "a proposer stands for the sake of an observer");
+    assert!(!campaigns, "a proposer stands for the sake of an observer");
 }
 
 /// A chunk of another slot's snapshot, itself correct, must change nothing.

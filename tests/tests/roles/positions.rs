@@ -61,7 +61,7 @@ fn acceptor(id: AcceptorId, records: &Records) -> Acceptor {
 }
 
 /// Sends one message to an acceptor. Returns its answers, and why it ends itself, if it does.
-fn tell(
+fn deliver_to(
     role: &mut Acceptor,
     records: &mut Records,
     message: ToAcceptor,
@@ -84,9 +84,9 @@ struct World {
 
 impl World {
     /// All start from what is on their disks.
-    fn start(life: u64, disks: impl IntoIterator<Item = (AcceptorId, Records)>) -> World {
+    fn start(incarnation: u64, disks: impl IntoIterator<Item = (AcceptorId, Records)>) -> World {
         let tuning = Tuning { window_slots: 1, thrifty_ms: 0, ..Tuning::default() };
-        let config = synod_proposer::Config { id: P1, life, tuning };
+        let config = synod_proposer::Config { id: P1, life: incarnation, tuning };
         let acceptors =
             disks.into_iter().map(|(id, records)| (id, (acceptor(id, &records), records))).collect();
         let proposer = Proposer::new(config);
@@ -117,7 +117,7 @@ impl World {
             match (to, message) {
                 (NodeId::Acceptor(id), Message::Acceptor(message)) => {
                     let Some((role, records)) = self.acceptors.get_mut(&id) else { continue };
-                    let (answers, halt) = tell(role, records, message);
+                    let (answers, halt) = deliver_to(role, records, message);
                     self.sent.extend(answers.into_iter().map(|(to, answer)| (id.into(), to, answer)));
                     if let Some(why) = halt {
                         self.ended.insert(id, why);
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Every acceptor calls the leader silent. True if the proposer then leads.
-    fn stands(&mut self) -> bool {
+    fn campaigns(&mut self) -> bool {
         for (role, _) in self.acceptors.values_mut() {
             role.on_timer(synod_acceptor::Timer::LeaderSilent, &mut Effects::default());
         }
@@ -185,7 +185,7 @@ impl World {
 /// The disks of a cluster with over two steps of records, and a3's disk when it had one.
 fn written() -> (BTreeMap<AcceptorId, Records>, Records) {
     let mut world = World::start(1, [A1, A2, A3].map(|id| (id, formed(id))));
-    assert!(world.stands(), "a new cluster has a leader");
+    assert!(world.campaigns(), "a new cluster has a leader");
     world.choose(POSITION_STEP);
     assert!(world.ended.is_empty(), "a sound disk is refused: {:?}", world.ended);
     let copy = world.disks()[&A3].clone();
@@ -199,17 +199,17 @@ fn s12_a_disk_that_went_back_is_noticed_though_everyone_restarted() {
     let (disks, copy) = written();
     for other in [A1, A2] {
         let mut world = World::start(2, [(other, disks[&other].clone()), (A3, copy.clone())]);
-        assert!(!world.stands(), "S12: a leader by the promise of a disk that went back");
-        let why = world.ended.get(&A3).expect("S12: a disk that went back isn't told to stop");
+        assert!(!world.campaigns(), "S12: a leader by the promise of a disk that went back");
+        let why = world.ended.get(&A3).expect("S12: a disk that went back isn't ordered to stop");
         assert!(why.contains("S12") && why.contains("change --replace"), "{why}");
     }
     let with_all = [(A1, disks[&A1].clone()), (A2, disks[&A2].clone()), (A3, copy)];
     let mut world = World::start(2, with_all);
-    assert!(world.stands(), "the others make a quorum");
+    assert!(world.campaigns(), "the others make a quorum");
     assert_eq!(world.ended.keys().collect::<Vec<_>>(), [&A3]);
     // A disk that has all its records, or more, is never refused.
     let mut world = World::start(2, disks);
-    assert!(world.stands());
+    assert!(world.campaigns());
     world.choose(POSITION_STEP);
     assert!(world.ended.is_empty(), "a sound disk is refused: {:?}", world.ended);
 }
@@ -220,7 +220,7 @@ fn at(round: u64) -> Ballot {
 
 fn promise(role: &mut Acceptor, records: &mut Records, round: u64) -> Promise {
     let prepare = ToAcceptor::Prepare { ballot: at(round), after: Slot::ZERO };
-    match tell(role, records, prepare).0.pop() {
+    match deliver_to(role, records, prepare).0.pop() {
         Some((_, Message::Proposer(ToProposer::Promise(promise)))) => promise,
         other => panic!("no promise: {other:?}"),
     }
@@ -233,8 +233,8 @@ fn s12_only_positions_of_the_promised_ballot_are_recorded() {
     let mut positions = DiskPositions::default();
     positions.record(DiskPosition::new(disk(A3), 3 * POSITION_STEP));
     promise(&mut role, &mut records, 2);
-    tell(&mut role, &mut records, ToAcceptor::Reached { ballot: at(3), positions });
+    deliver_to(&mut role, &mut records, ToAcceptor::Reached { ballot: at(3), positions });
     // a3's promise at ballot 2 may arrive late: it was made before a3 reached that position.
-    let told = promise(&mut role, &mut records, 2).positions;
-    assert!(told.is_empty(), "S12: ballot 2 is told of a position reached at ballot 3");
+    let reported = promise(&mut role, &mut records, 2).positions;
+    assert!(reported.is_empty(), "S12: ballot 2 gets a position reached at ballot 3");
 }

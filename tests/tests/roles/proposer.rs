@@ -103,7 +103,7 @@ pub(crate) fn probed(quorums: QuorumSystem, tuning: Tuning, last: u16) -> Propos
 }
 
 /// A proposer in Phase 1 of its first ballot.
-pub(crate) fn stands(quorums: QuorumSystem, tuning: Tuning) -> (Proposer, Ballot) {
+pub(crate) fn campaigning(quorums: QuorumSystem, tuning: Tuning) -> (Proposer, Ballot) {
     let last = quorums.count() as u16;
     let mut proposer = probed(quorums, tuning, last);
     let (phase, ballot) = phase(&mut proposer);

@@ -18,7 +18,7 @@ use synod_protocol::{
 };
 use synod_store::MemoryStorage;
 
-use super::proposer::{ADMIN, Sent, disk, hear, promise, roster, stands};
+use super::proposer::{ADMIN, Sent, campaigning, disk, hear, promise, roster};
 
 const FIRST: [u16; 3] = [1, 2, 3];
 /// a4 replaces a3.
@@ -46,12 +46,12 @@ fn m1_m4_quorums_count_the_disks_of_both_rosters() {
     let (first, both) = (Rosters::formed(members(1, FIRST)), voted(5, NEXT_ROSTER));
     let renewed = [voters(&[1]), vec![(AcceptorId(3), DiskId(99))]].concat();
     assert!(!first.is_phase2(&renewed), "M1: another disk counts under an old name");
-    assert!(!both.is_phase2(&voters(&[1, 4])), "M4: a quorum of the heir alone chooses");
+    assert!(!both.is_phase2(&voters(&[1, 4])), "M4: a quorum of the next roster alone chooses");
     assert!(!both.is_phase2(&voters(&[1, 3])), "M4: a quorum of the old members alone chooses");
     assert!(both.is_phase2(&voters(&[1, 2])));
 }
 
-fn told(from: u16, rosters: &Rosters) -> (AcceptorId, Promise) {
+fn promise_with(from: u16, rosters: &Rosters) -> (AcceptorId, Promise) {
     let promise = Promise {
         ballot: at(9),
         disk: disk(AcceptorId(from)).into(),
@@ -68,27 +68,29 @@ fn told(from: u16, rosters: &Rosters) -> (AcceptorId, Promise) {
 }
 
 #[test]
-fn m5_m6_m7_phase_1_heeds_the_latest_heir() {
+fn m5_m6_m7_phase_1_heeds_the_latest_next_roster() {
     let first = Rosters::formed(members(1, FIRST));
     let begin = || Phase1::new(at(9), &first, DiskPositions::default(), Slot::FIRST);
     let take = |preparing: &mut Phase1, (from, promise)| preparing.on_promise(from, promise);
     let mut preparing = begin();
-    take(&mut preparing, told(1, &voted(5, NEXT_ROSTER)));
-    let step = take(&mut preparing, told(3, &first));
-    assert!(step == Phase1Step::Waiting, "M5: no quorum of an heir was asked");
-    let Phase1Step::Done(found) = take(&mut preparing, told(4, &first)) else { panic!("both have a quorum") };
-    assert!(found.rosters.heir.is_some(), "M6: an heir with one vote is taken as in force");
+    take(&mut preparing, promise_with(1, &voted(5, NEXT_ROSTER)));
+    let step = take(&mut preparing, promise_with(3, &first));
+    assert!(step == Phase1Step::Waiting, "M5: no quorum of a next roster was asked");
+    let Phase1Step::Done(found) = take(&mut preparing, promise_with(4, &first)) else {
+        panic!("both have a quorum")
+    };
+    assert!(found.rosters.heir.is_some(), "M6: a next roster with one vote is taken as in force");
 
     let mut preparing = begin();
-    take(&mut preparing, told(1, &voted(5, NEXT_ROSTER)));
-    take(&mut preparing, told(3, &voted(6, [1, 2, 5])));
-    let heir = preparing.rosters.heir.as_ref().map(|(ballot, _)| *ballot);
-    assert!(heir == Some(at(6)), "M5: an earlier vote for an heir hides a later one");
+    take(&mut preparing, promise_with(1, &voted(5, NEXT_ROSTER)));
+    take(&mut preparing, promise_with(3, &voted(6, [1, 2, 5])));
+    let next_roster = preparing.rosters.heir.as_ref().map(|(ballot, _)| *ballot);
+    assert!(next_roster == Some(at(6)), "M5: an earlier vote for a next roster hides a later one");
 
     let mut preparing = begin();
     let later = Rosters { now: members(2, FIRST).into(), since: at(10), heir: None };
-    take(&mut preparing, told(1, &later));
-    let step = take(&mut preparing, told(2, &later));
+    take(&mut preparing, promise_with(1, &later));
+    let step = take(&mut preparing, promise_with(2, &later));
     assert!(step == Phase1Step::Overtaken, "M7: counts in members that came in force at a higher ballot");
 }
 
@@ -102,7 +104,7 @@ impl Persist<Record> for Memory {
 }
 
 #[test]
-fn m2_a_vote_for_an_heir_is_like_any_vote() {
+fn m2_a_vote_for_a_next_roster_is_like_any_vote() {
     let id = AcceptorId(1);
     let (limits, cluster) = (Limits::default(), ClusterId(1));
     let config =
@@ -111,7 +113,7 @@ fn m2_a_vote_for_an_heir_is_like_any_vote() {
     let rosters = Rosters::formed(members(1, FIRST));
     durable.apply(&Record::Joined { disk: disk(id), cluster, limits: 1, rosters });
     let mut role = Acceptor::new(config, durable);
-    let mut tell = |message| {
+    let mut deliver = |message| {
         let mut effects = Effects::default();
         role.on_message(ProposerId(1).into(), message, &mut effects).unwrap();
         role.end_of_batch(&mut effects);
@@ -121,33 +123,33 @@ fn m2_a_vote_for_an_heir_is_like_any_vote() {
         (refuses, role.durable().head().rosters.heir.is_some())
     };
     let prepare = |round| ToAcceptor::Prepare { ballot: at(round), after: Slot::ZERO };
-    tell(prepare(5));
+    deliver(prepare(5));
     assert!(
-        tell(ToAcceptor::Rosters(voted(4, NEXT_ROSTER).into())) == (true, false),
+        deliver(ToAcceptor::Rosters(voted(4, NEXT_ROSTER).into())) == (true, false),
         "M2: votes below its promise"
     );
-    assert!(tell(ToAcceptor::Rosters(voted(7, NEXT_ROSTER).into())).1);
-    assert!(tell(prepare(6)).0, "M2: a vote for an heir raised no promise");
+    assert!(deliver(ToAcceptor::Rosters(voted(7, NEXT_ROSTER).into())).1);
+    assert!(deliver(prepare(6)).0, "M2: a vote for a next roster raised no promise");
 }
 
 /// A leader whose first slot is chosen, and which was asked for this next roster.
-fn changing(heir: &Roster) -> (Proposer, Ballot) {
+fn changing(next_roster: &Roster) -> (Proposer, Ballot) {
     let quorums = members(1, FIRST).quorums;
     let tuning = Tuning { thrifty_ms: 0, ..Tuning::default() };
-    let (mut leader, ballot) = stands(quorums, tuning);
+    let (mut leader, ballot) = campaigning(quorums, tuning);
     promise(&mut leader, 1, ballot, 0);
     promise(&mut leader, 2, ballot, 0);
     let mut commands = BatchBuilder::default();
     commands.push(&Command::Open { nonce: 1 });
     hear(&mut leader, ADMIN, ToProposer::Propose(Propose { tag: 1, commands: commands.finish().0 }));
     (1..=3).for_each(|id| drop(accepted(&mut leader, ballot, id, 0, Ballot::NONE)));
-    ask(&mut leader, heir);
+    ask(&mut leader, next_roster);
     (leader, ballot)
 }
 
-fn ask(leader: &mut Proposer, heir: &Roster) {
-    let wish = ReconfigRequest { heir: heir.clone(), without: Default::default() };
-    hear(leader, ADMIN, ToProposer::Change { request: 1, wish: Box::new(wish) });
+fn ask(leader: &mut Proposer, next_roster: &Roster) {
+    let reconfig = ReconfigRequest { heir: next_roster.clone(), without: Default::default() };
+    hear(leader, ADMIN, ToProposer::Change { request: 1, wish: Box::new(reconfig) });
 }
 
 /// An acceptor has voted for slot 1, and reports its held prefix and its latest vote for a next
@@ -164,35 +166,35 @@ fn asks_for_votes(sent: &Sent) -> bool {
 }
 
 #[test]
-fn m2_m3_m6_a_leader_finishes_one_heir_step_by_step() {
-    let heir = members(2, NEXT_ROSTER);
-    let (mut leader, ballot) = changing(&heir);
+fn m2_m3_m6_a_leader_finishes_one_reconfiguration_step_by_step() {
+    let next_roster = members(2, NEXT_ROSTER);
+    let (mut leader, ballot) = changing(&next_roster);
     accepted(&mut leader, ballot, 4, 0, Ballot::NONE);
     let sent = accepted(&mut leader, ballot, 1, 1, Ballot::NONE);
-    assert!(!asks_for_votes(&sent), "M3: asks for votes for an heir that lacks slot 1");
+    assert!(!asks_for_votes(&sent), "M3: asks for votes for a next roster that lacks slot 1");
     assert!(asks_for_votes(&accepted(&mut leader, ballot, 4, 1, Ballot::NONE)));
     accepted(&mut leader, ballot, 1, 1, ballot);
     let rosters = |leader: &Proposer| leader.leadership().expect("it leads").1.clone();
-    assert!(rosters(&leader).now.number == 1, "M2: one vote puts an heir in force");
+    assert!(rosters(&leader).now.number == 1, "M2: one vote puts a next roster in force");
     ask(&mut leader, &members(2, [1, 2, 5]));
-    let kept = rosters(&leader).heir.is_some_and(|(_, kept)| *kept == heir);
-    assert!(kept, "M6: offers another heir after acceptors were asked");
+    let kept = rosters(&leader).heir.is_some_and(|(_, kept)| *kept == next_roster);
+    assert!(kept, "M6: offers another next roster after acceptors were asked");
     accepted(&mut leader, ballot, 2, 1, ballot);
     assert!(rosters(&leader).now.number == 2);
 }
 
 #[test]
 fn m9_old_and_new_learners_must_have_synced() {
-    let heir = Roster { number: 2, ..roster(2, members(1, FIRST).quorums, 2) };
-    let (mut leader, ballot) = changing(&heir);
+    let next_roster = Roster { number: 2, ..roster(2, members(1, FIRST).quorums, 2) };
+    let (mut leader, ballot) = changing(&next_roster);
     for id in FIRST {
         let sent = accepted(&mut leader, ballot, id, 1, Ballot::NONE);
-        assert!(!asks_for_votes(&sent), "M9: no learner of the heir has synced slot 1");
+        assert!(!asks_for_votes(&sent), "M9: no learner of the next roster has synced slot 1");
     }
     let mut reports = LearnerReports::default();
     reports.record(LearnerId(1), Slot(9), None);
-    let heir = roster(2, members(1, FIRST).quorums, 3);
-    let both = Rosters { heir: Some((at(5), heir.into())), ..Rosters::formed(members(1, FIRST)) };
+    let next_roster = roster(2, members(1, FIRST).quorums, 3);
+    let both = Rosters { heir: Some((at(5), next_roster.into())), ..Rosters::formed(members(1, FIRST)) };
     let floor = reports.max_floor(Slot::FIRST, Slot(9), &both);
     assert!(floor == Slot::FIRST, "M9: the floor follows the old learners alone");
 }
@@ -205,12 +207,12 @@ fn m8_a_read_begins_anew_with_other_members() {
     let cluster = Cluster::parse(&format!("name = \"x\"\n{}", nodes.map(table).concat()), &[]).unwrap();
     let config = synod_learner::Config::new(LearnerId(1), 100, &cluster);
     let mut learner = Learner::new(config, MemoryStorage::default());
-    let mut turn = |event: &dyn Fn(&mut Learner, &mut Effects<_, _>)| -> Sent {
+    let mut step = |event: &dyn Fn(&mut Learner, &mut Effects<_, _>)| -> Sent {
         let Ok(released) = role::step(&mut learner, &mut NothingToPersist, event);
         released.messages
     };
-    turn(&|learner, effects| learner.on_rosters(&Rosters::formed(members(1, FIRST)), effects));
-    let sent = turn(&|learner, effects| {
+    step(&|learner, effects| learner.on_rosters(&Rosters::formed(members(1, FIRST)), effects));
+    let sent = step(&|learner, effects| {
         let read = Read { id: 1, key: b"k", consistency: Consistency::Linearizable };
         learner.on_message(ADMIN.into(), ToLearner::Read([read].into_iter().collect()), effects).unwrap();
     });
@@ -224,7 +226,7 @@ fn m8_a_read_begins_anew_with_other_members() {
         let (disk, positions) = (disk(AcceptorId(from)).into(), DiskPositions::default());
         let news = news.map(Box::new);
         let reply = ToLearner::QuorumReadReply { round, highest: Slot::ZERO, disk, positions, news };
-        turn(&|learner, effects| {
+        step(&|learner, effects| {
             learner.on_message(AcceptorId(from).into(), reply.clone(), effects).unwrap();
         })
     };
@@ -235,9 +237,9 @@ fn m8_a_read_begins_anew_with_other_members() {
     answer(1, first, None);
     let sent = answer(4, first, Some(voted(5, NEXT_ROSTER)));
     let second = round_of(&sent);
-    assert!(second.is_some(), "M8: keeps answers from before it heard of an heir");
+    assert!(second.is_some(), "M8: keeps answers from before it heard of a next roster");
     answer(1, second.unwrap(), None);
     let sent = answer(3, second.unwrap(), None);
-    assert!(!is_answered(&sent), "M8: asks no quorum of the heir");
+    assert!(!is_answered(&sent), "M8: asks no quorum of the next roster");
     assert!(is_answered(&answer(2, second.unwrap(), None)));
 }

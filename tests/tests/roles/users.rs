@@ -43,11 +43,11 @@ impl Asked {
         self.learner.on_message(from.into(), message, &mut effects).unwrap();
         self.learner.end_of_batch(&mut effects);
         let sent = effects.release(&mut NothingToPersist).unwrap().messages;
-        let told = sent.into_iter().filter_map(|(to, message)| match message {
+        let replies = sent.into_iter().filter_map(|(to, message)| match message {
             Message::Client(message) if to == USER.into() => Some(message),
             _ => None,
         });
-        told.collect()
+        replies.collect()
     }
 
     fn choose(&mut self, command: &Command<'_>) -> Vec<ToClient> {
@@ -79,8 +79,8 @@ impl Asked {
 fn a7_a_read_without_a_right_is_refused() {
     let mut asked = Asked::new();
     let read = Read { id: 1, key: b"b", consistency: Consistency::Stale };
-    let told = asked.hear(USER, ToLearner::Read([read].into_iter().collect()));
-    let [ToClient::ReadReplies(replies)] = &told[..] else { panic!("{told:?}") };
+    let sent = asked.hear(USER, ToLearner::Read([read].into_iter().collect()));
+    let [ToClient::ReadReplies(replies)] = &sent[..] else { panic!("{sent:?}") };
     let denied = ReadOutcome::Refused(Refusal::Denied);
     assert!(replies.iter().all(|reply| reply.outcome == denied), "A7: a read without a right: {replies:?}");
 }
@@ -94,9 +94,12 @@ fn a7_a_watch_ends_with_its_right() {
         ToLearner::Watch(WatchRequest { id: 1, keys: KeyRange::one("a"), after, at_once: false }),
     );
     asked.change(&RightsChange::Take { user: "u".into(), role: "r".into() });
-    let told = asked.call(Operation::Put { key: b"a", value: b"secret" });
+    let replies = asked.call(Operation::Put { key: b"a", value: b"secret" });
     let is_over = |message: &ToClient| {
         matches!(message, ToClient::Seen(QueryReply { sight: QueryResult::Refused(Refusal::Denied), .. }))
     };
-    assert!(told.iter().all(is_over) && !told.is_empty(), "A7: a watch outlives its right: {told:?}");
+    assert!(
+        replies.iter().all(is_over) && !replies.is_empty(),
+        "A7: a watch outlives its right: {replies:?}"
+    );
 }

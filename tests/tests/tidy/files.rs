@@ -99,7 +99,7 @@ pub(crate) fn identifiers(code: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn code_is_told_from_comments_and_strings() {
+fn code_is_distinguished_from_comments_and_strings() {
     let text = concat!(
         "let a = \"b \\\" c\"; // d\nlet e = 'f'; let g: &'h str = r#\"i \" j\"#; /* k\n l */ m('\\'', 'n');\n",
         "for_r\"o\" b\"p\" br\"q\" '\\u{41}' s"

@@ -159,23 +159,23 @@ impl Crate {
         for (from, module) in &self.0 {
             for reference in &module.references {
                 let Some(to) = self.resolve(from, reference, 0) else { continue };
-                let place = format!("{} uses {}", module.file, reference.join("::"));
+                let evidence = format!("{} uses {}", module.file, reference.join("::"));
                 let shared = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
                 if to.is_empty() {
-                    complaints.insert(format!("{place}, which the crate's root defines"));
+                    complaints.insert(format!("{evidence}, which the crate's root defines"));
                 } else if shared < from.len().min(to.len()) {
-                    edges.entry((from[..=shared].to_vec(), to[..=shared].to_vec())).or_insert(place);
+                    edges.entry((from[..=shared].to_vec(), to[..=shared].to_vec())).or_insert(evidence);
                 }
             }
             for own in &module.implements {
-                let home = self.resolve(from, std::slice::from_ref(own), 0);
-                impl_files.entry((home, own)).or_default().push(&module.file);
+                let defining_module = self.resolve(from, std::slice::from_ref(own), 0);
+                impl_files.entry((defining_module, own)).or_default().push(&module.file);
             }
         }
-        for ((from, to), place) in &edges {
+        for ((from, to), evidence) in &edges {
             if reaches(&edges, to, from) {
                 complaints.insert(format!(
-                    "{place}, and {} leads back to {}",
+                    "{evidence}, and {} leads back to {}",
                     to.join("::"),
                     from.join("::")
                 ));

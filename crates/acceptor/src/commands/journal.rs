@@ -66,12 +66,12 @@ pub(crate) fn main(arguments: impl Iterator<Item = std::ffi::OsString>) -> ExitC
             JournalItem::Segment { segment, first_batch, head } if segments => {
                 print_line(json, || segment_text(segment, first_batch, head), || segment_json(segment, first_batch, head));
             }
-            JournalItem::Record { place, record } if records => {
-                let (batch, offset) = (place.batch(), place.offset());
+            JournalItem::Record { place: location, record } if records => {
+                let (batch, offset) = (location.batch(), location.offset());
                 print_line(
                     json,
                     || format!("  batch {batch} at {offset}: {}", record_text(record)),
-                    || json!({ "batch": batch, "segment": place.segment(), "offset": offset, "record": record_json(record) }),
+                    || json!({ "batch": batch, "segment": location.segment(), "offset": offset, "record": record_json(record) }),
                 );
             }
             JournalItem::Segment { .. } | JournalItem::Record { .. } => {}
@@ -145,8 +145,9 @@ fn position_texts(positions: &DiskPositions) -> Vec<String> {
     positions.all().map(one).collect()
 }
 
-fn members(Rosters { now, heir, .. }: &Rosters) -> String {
-    let vote = heir.as_ref().map(|(ballot, next)| format!(", voted for number {} at {ballot}", next.number));
+fn members(Rosters { now, heir: next_roster, .. }: &Rosters) -> String {
+    let vote =
+        next_roster.as_ref().map(|(ballot, next)| format!(", voted for number {} at {ballot}", next.number));
     format!("members number {}{}", now.number, vote.unwrap_or_default())
 }
 

@@ -71,8 +71,8 @@ impl Head {
         disks: &[(AcceptorId, DiskId)],
     ) {
         let (disks, replaced) = (disks.iter().copied().collect(), BTreeMap::new());
-        let founding = LegacyFormation { disk, cluster, formation, disks, replaced };
-        self.formation = Formation::Earlier(Box::new(founding));
+        let legacy = LegacyFormation { disk, cluster, formation, disks, replaced };
+        self.formation = Formation::Earlier(Box::new(legacy));
     }
 
     /// This disk had replaced a lost one.
@@ -92,9 +92,9 @@ impl Head {
 
     /// Records which disks had replaced others. Their positions will be reported again.
     pub(crate) fn apply_rows(&mut self, rows: &Rows) {
-        let Formation::Earlier(founding) = &mut self.formation else { return };
+        let Formation::Earlier(legacy) = &mut self.formation else { return };
         for (acceptor, Row { since, disk, .. }) in rows.iter().filter(|(_, row)| !row.since.is_none()) {
-            let known = founding.replaced.entry(*acceptor).or_insert((*since, *disk));
+            let known = legacy.replaced.entry(*acceptor).or_insert((*since, *disk));
             *known = (*since, *disk).max(*known);
         }
     }

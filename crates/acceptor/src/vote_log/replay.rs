@@ -118,15 +118,15 @@ impl Replay {
     pub(crate) fn apply(&mut self, replayed: Replayed) -> ReplayResult {
         match replayed {
             Replayed::Head { blob, .. } => Ok(self.apply_head(SegmentHead::decode(blob)?)?),
-            Replayed::Record { place, record } => {
+            Replayed::Record { place: location, record } => {
                 let record: Record = wire::decode_frame(record)?;
-                let repeated = self.through.is_some_and(|through| place.batch() <= through);
+                let repeated = self.through.is_some_and(|through| location.batch() <= through);
                 if repeated {
                     self.durable.restore(&record);
                 } else {
                     self.durable.replay(&record);
                 }
-                self.index.apply(&record, place);
+                self.index.apply(&record, location);
                 self.durable.evict(self.cache_bytes);
                 Ok(())
             }

@@ -304,8 +304,8 @@ pub(crate) fn segments_go() {
         known.loads(&mut vote_log).unwrap();
         let segments = disk.files().iter().filter(|name| name.starts_with("segment-")).count();
         // In the first rounds, the segments filled before the floor first rose wait too.
-        let most = if round < 5 { 9 } else { 6 };
-        assert!(segments <= most, "round {round}: {segments} segments for one vote");
+        let max = if round < 5 { 9 } else { 6 };
+        assert!(segments <= max, "round {round}: {segments} segments for one vote");
         if round % 5 == 4 {
             drop(vote_log);
             let (again, found) = open(&disk).unwrap();

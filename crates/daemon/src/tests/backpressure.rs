@@ -16,8 +16,8 @@ const REPLY_BYTES: usize = 128 << 10;
 fn flood(from: NodeId, _message: &ToAcceptor, effects: &mut ToyEffects) -> Result<(), ProtocolViolation> {
     let NodeId::Client(from) = from else { return Err(ProtocolViolation::new(from, "clients only")) };
     for id in 0..REPLIES {
-        let stamp = KeyMetadata { created: Revision(1), modified: Revision(1), version: 1 };
-        let record = Record { stamp, value: Bytes::from(vec![0; REPLY_BYTES]), lease: None };
+        let metadata = KeyMetadata { created: Revision(1), modified: Revision(1), version: 1 };
+        let record = Record { stamp: metadata, value: Bytes::from(vec![0; REPLY_BYTES]), lease: None };
         let outcome = ReadOutcome::Value(Some(record));
         effects.send(
             from,

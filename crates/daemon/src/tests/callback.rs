@@ -47,8 +47,8 @@ async fn an_impostor_replaces_no_connection_and_stops_no_acceptor() {
         "p1's own connection is as it was"
     );
     // The real p1 knows of it, and tells its clients.
-    let told = net.call(net.hello_of(CLIENT, None), P1).await.unwrap().hello.namesake;
-    assert!(told.is_some_and(|address| address.ip().is_loopback()), "{told:?}");
+    let duplicate = net.call(net.hello_of(CLIENT, None), P1).await.unwrap().hello.namesake;
+    assert!(duplicate.is_some_and(|address| address.ip().is_loopback()), "{duplicate:?}");
     assert!(proposer.inspect(|network, _| network.complaints.namesake.count()).await >= 2);
 }
 

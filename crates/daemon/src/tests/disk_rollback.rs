@@ -49,8 +49,8 @@ async fn s12_an_acceptor_with_a_rolled_back_disk_is_not_used() {
     for position in [9, 11] {
         let mut back = answer(&net, &a1, standing(Some(7), 1, position)).await.unwrap();
         assert!(is_closed(&mut back).await, "at {position}");
-        let told = answer(&net, &a1, standing(Some(7), 1, position)).await;
-        assert!(matches!(told, Err(Greeting::Stop(_, StopOrder { known: 10, .. }))), "at {position}");
+        let reported = answer(&net, &a1, standing(Some(7), 1, position)).await;
+        assert!(matches!(reported, Err(Greeting::Stop(_, StopOrder { known: 10, .. }))), "at {position}");
     }
     let _other_disk = answer(&net, &a1, standing(Some(7), 6, 1)).await.unwrap();
     assert_eq!(proposer.next_event().await, Seen::Link(A1.into(), true));

@@ -50,7 +50,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
 
     fn busy_reply_for(&self, message: &Message) -> Option<Message> {
         let Message::Client(ToClient::Seen(shown)) = message else { return None };
-        let sight = QueryResult::Busy { retry_ms: self.cluster.tuning.times.busy_retry_ms };
-        Some(Message::Client(ToClient::Seen(QueryReply { sight, ..*shown })))
+        let result = QueryResult::Busy { retry_ms: self.cluster.tuning.times.busy_retry_ms };
+        Some(Message::Client(ToClient::Seen(QueryReply { sight: result, ..*shown })))
     }
 }

@@ -61,14 +61,14 @@ fn s2_a_killed_process_loses_what_a_loss_of_power_would_take() {
             let mut faulty = with(DiskFaults::default(), &below);
             for count in 0..random.below(40) {
                 let drawn = [8, 3, 3, 4, 256].map(|limit| random.below(limit));
-                let context = format!("seed {seed}, life {incarnation}, step {count}: {drawn:?}");
+                let context = format!("seed {seed}, incarnation {incarnation}, step {count}: {drawn:?}");
                 assert_eq!(step(&mut plain, drawn), step(&mut faulty, drawn), "{context}");
                 assert_eq!(files(&mut plain), files(&mut faulty), "{context}");
             }
             plain.power_loss(|| false);
             drop(faulty);
             let left = files(&mut with(DiskFaults::default(), &below));
-            assert_eq!(files(&mut plain), left, "seed {seed}, life {incarnation}: after the kill");
+            assert_eq!(files(&mut plain), left, "seed {seed}, incarnation {incarnation}: after the kill");
         }
     }
 }

@@ -40,8 +40,8 @@ fn a_full_disk_refuses_cleanly_and_resumes_when_space_is_freed() {
     };
     assert!(error.is_no_space(), "{error}");
     // Batches that fit still work.
-    let room = journal.preallocated_bytes();
-    assert!(room > 500 && room < 1024, "{room}");
+    let preallocated = journal.preallocated_bytes();
+    assert!(preallocated > 500 && preallocated < 1024, "{preallocated}");
     oracle.commit(&mut journal, 1, 300, 1).unwrap();
     assert!(oracle.commit(&mut journal, 1, 900, 1).unwrap_err().is_no_space());
     assert!(journal.staged_bytes() > 900, "it stays staged");
@@ -69,20 +69,20 @@ fn a_restart_on_a_full_disk_changes_nothing() {
     let mut oracle = Oracle::default();
     oracle.run(&mut journal, SCRIPT, 1).unwrap();
     let used: u64 = disk.sizes().iter().map(|(_, size)| size).sum();
-    for room in [0, 1, 500] {
+    for preallocated in [0, 1, 500] {
         disk.kill();
-        disk.limit(Some(used + room));
+        disk.limit(Some(used + preallocated));
         assert!(open(&disk, &options).unwrap_err().is_no_space());
         let (found, _) = read(&disk.after_power_loss(|| false), &options).unwrap();
         assert_eq!(found.records, oracle.acknowledged);
     }
-    for room in [1023, 1024] {
+    for preallocated in [1023, 1024] {
         let disk = disk.copy();
-        disk.limit(Some(used + room));
+        disk.limit(Some(used + preallocated));
         let (found, journal) = open(&disk, &options).unwrap();
         assert_eq!(found.records, oracle.acknowledged);
         let size = disk.content(&format!("segment-{:016x}", journal.segment())).len();
-        assert_eq!(size >= 1024, room == 1024, "without space, the segment is shorter");
+        assert_eq!(size >= 1024, preallocated == 1024, "without space, the segment is shorter");
     }
 }
 
@@ -101,11 +101,11 @@ fn the_reported_preallocated_space_can_be_written() {
                 Ok(_) => assert!(journal.preallocated_bytes() >= wanted, "{capacity} bytes, {wanted} wanted"),
                 Err(_) => full += 1,
             }
-            let room = journal.preallocated_bytes();
+            let preallocated = journal.preallocated_bytes();
             // A batch has a header of 64 bytes, and each record a length of 4.
-            journal.append(&vec![7; room as usize - 68], []);
+            journal.append(&vec![7; preallocated as usize - 68], []);
             let done = journal.commit(|| blob(1));
-            done.unwrap_or_else(|error| panic!("{capacity} bytes of disk, {room} of room: {error}"));
+            done.unwrap_or_else(|error| panic!("{capacity} bytes of disk, {preallocated} of room: {error}"));
         }
     }
     assert!(full > 20, "{full} disks were full");

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use synod_journal::directory::Directory;
 use synod_journal::{Error, Journal, Options, Preparation, Recovery, Replayed, Summary};
 
-struct BatchLocation(PathBuf);
+struct TestDir(PathBuf);
 
-impl BatchLocation {
-    fn new(test: &str) -> BatchLocation {
+impl TestDir {
+    fn new(test: &str) -> TestDir {
         let path =
             Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("journal-{test}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
-        BatchLocation(path)
+        TestDir(path)
     }
 }
 
-impl Drop for BatchLocation {
+impl Drop for TestDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             let _ = fs::remove_dir_all(&self.0);
@@ -47,8 +47,8 @@ fn open(path: &Path) -> (Vec<Bytes>, Summary, Journal<Directory>) {
 
 #[test]
 fn a_second_process_is_refused_by_the_lock() {
-    let place = BatchLocation::new("lock");
-    let path = place.0.join("a/b");
+    let dir = TestDir::new("lock");
+    let path = dir.0.join("a/b");
     let first = Directory::open(&path).unwrap();
     let error = Directory::open(&path).unwrap_err();
     let Error::Locked { directory, pid } = &error else { panic!("{error}") };
@@ -62,10 +62,10 @@ fn a_second_process_is_refused_by_the_lock() {
 
 #[test]
 fn batches_survive_restarts_sealed_or_not() {
-    let place = BatchLocation::new("restart");
+    let dir = TestDir::new("restart");
     let mut expected: Vec<Bytes> = Vec::new();
     for incarnation in 0..4u8 {
-        let (records, summary, mut journal) = open(&place.0);
+        let (records, summary, mut journal) = open(&dir.0);
         assert_eq!(records, expected);
         assert_eq!(summary.rewritten, incarnation % 2 == 0 && incarnation > 0, "life {incarnation}");
         for batch in 0..100u32 {
@@ -84,14 +84,14 @@ fn batches_survive_restarts_sealed_or_not() {
         }
         // Incarnations 1 and 3 end without a seal, as after a kill.
     }
-    let (records, ..) = open(&place.0);
+    let (records, ..) = open(&dir.0);
     assert_eq!(records, expected);
 }
 
 #[test]
 fn segments_are_prepared_dropped_and_recycled() {
-    let place = BatchLocation::new("recycle");
-    let (_, _, mut journal) = open(&place.0);
+    let dir = TestDir::new("recycle");
+    let (_, _, mut journal) = open(&dir.0);
     let value = Bytes::from(vec![5; 200 << 10]);
     for batch in 1..=60u64 {
         journal.append(b"value", [value.clone()]);
@@ -100,27 +100,27 @@ fn segments_are_prepared_dropped_and_recycled() {
         while journal.prepare_step().unwrap() == Preparation::Unfinished {}
     }
     assert!(journal.segment() >= 12);
-    let files = fs::read_dir(&place.0).unwrap().count();
+    let files = fs::read_dir(&dir.0).unwrap().count();
     assert!(files <= 6, "{files} files");
     drop(journal);
-    let (records, summary, _) = open(&place.0);
+    let (records, summary, _) = open(&dir.0);
     assert_eq!(summary.batches, 60);
     assert!((4..30).contains(&records.len()), "{} records", records.len());
 }
 
 #[test]
 fn damage_in_a_real_file_stops_with_a_remedy() {
-    let place = BatchLocation::new("damage");
-    let (_, _, mut journal) = open(&place.0);
+    let dir = TestDir::new("damage");
+    let (_, _, mut journal) = open(&dir.0);
     for _ in 0..3 {
         journal.append(b"record", []);
         journal.commit(|| b"head").unwrap();
     }
     drop(journal);
-    let path = place.0.join("segment-0000000000000001");
+    let path = dir.0.join("segment-0000000000000001");
     let file = OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(b"x", 2 * 4096 + 70).unwrap();
-    let error = Recovery::read(Directory::open(&place.0).unwrap(), small(), |_| Ok(())).unwrap_err();
+    let error = Recovery::read(Directory::open(&dir.0).unwrap(), small(), |_| Ok(())).unwrap_err();
     let text = error.to_string();
     assert!(text.contains("segment-0000000000000001 at offset 8192") && text.contains("--replace"), "{text}");
 }
@@ -128,8 +128,8 @@ fn damage_in_a_real_file_stops_with_a_remedy() {
 /// Bytes that this thread has written.
 #[cfg(target_os = "linux")]
 fn written_bytes() -> u64 {
-    let told = fs::read_to_string("/proc/thread-self/io").unwrap();
-    told.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+    let io_stats = fs::read_to_string("/proc/thread-self/io").unwrap();
+    io_stats.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn only_a_clean_spare_for_large_batches_is_prepared_without_writing() {
 
     for (case, batch_bytes) in [("large", 100_000), ("small", 40_000), ("idle", 100_000), ("dirty", 100_000)]
     {
-        let place = BatchLocation::new(case);
-        let probe = Directory::open(place.0.join("probe")).unwrap().create("file").unwrap().allocate(1);
+        let dir = TestDir::new(case);
+        let probe = Directory::open(dir.0.join("probe")).unwrap().create("file").unwrap().allocate(1);
         if !probe || !Path::new("/proc/thread-self/io").exists() {
             return crate::skip::skip("this system allocates no space, or counts no writes");
         }
-        let (path, record) = (place.0.join("journal"), Bytes::from(vec![7; batch_bytes]));
+        let (path, record) = (dir.0.join("journal"), Bytes::from(vec![7; batch_bytes]));
         let mut journal = open(&path).2;
         let commit = |journal: &mut Journal<Directory>| {
             journal.append(&record, []);

@@ -61,9 +61,9 @@ fn old_bytes_of_a_recycled_segment_never_pass() {
     // Whole blocks are written, over old bytes too: a header, a length, 70 bytes of record, then
     // zeros up to the end of the block.
     let written = oracle.acknowledged.last().map(|(_, record)| record.clone()).unwrap();
-    let place = content.windows(written.len()).rposition(|window| window == written).unwrap();
-    assert_eq!(place % 64, 4);
-    assert_eq!(content[place + 70..].iter().position(|byte| *byte != 0), Some(128 - 4 - 70));
+    let offset = content.windows(written.len()).rposition(|window| window == written).unwrap();
+    assert_eq!(offset % 64, 4);
+    assert_eq!(content[offset + 70..].iter().position(|byte| *byte != 0), Some(128 - 4 - 70));
     drop(journal);
     for _ in 0..3 {
         let (found, mut journal) = open(&disk, &options).unwrap();
@@ -121,15 +121,15 @@ fn segments_released_in_bulk_are_recycled_without_zeroing() {
     let options = options(1024, 64);
     let (_, mut journal) = open(&disk, &options).unwrap();
     let mut oracle = Oracle::default();
-    let mut most = 0;
+    let mut max = 0;
     for round in 0..6 {
         disk.take_cost();
         fill(&mut journal, &mut oracle, 10);
         let written = disk.take_cost().bytes;
         // A head, and a batch of 700 bytes; a segment filled with zeros would add 1024.
         assert!(round < 2 || written <= 10 * (128 + 832), "round {round}: {written} bytes");
-        most = most.max(disk.files().len());
-        assert!(most <= 14, "what waits takes the place of what is needed: {:?}", disk.files());
+        max = max.max(disk.files().len());
+        assert!(max <= 14, "what waits takes the place of what is needed: {:?}", disk.files());
         oracle.run(&mut journal, &[KeepLast(2)], 1).unwrap();
         let (found, _) = read(&disk.after_power_loss(|| false), &options).unwrap();
         oracle.check(&found, &format!("round {round}"));

@@ -143,7 +143,7 @@ fn each_combination_has_its_plan() {
 #[test]
 fn s12_disks_of_an_earlier_release_determine_the_first_roster_together() {
     let since = Ballot { round: 4, proposer: ProposerId(1), life: 1 };
-    let founding = |id: u16, disk: DiskId, replaced: &[u64]| LegacyFormation {
+    let legacy = |id: u16, disk: DiskId, replaced: &[u64]| LegacyFormation {
         disk,
         cluster: ClusterId(70),
         formation: OURS,
@@ -156,7 +156,7 @@ fn s12_disks_of_an_earlier_release_determine_the_first_roster_together() {
     };
     let states = |second: DiskId| -> BTreeMap<AcceptorId, Formation> {
         let disks = [(1, disk(1)), (2, second), (3, disk(3))];
-        disks.map(|(id, disk)| (AcceptorId(id), Formation::Earlier(founding(id, disk, &[99]).into()))).into()
+        disks.map(|(id, disk)| (AcceptorId(id), Formation::Earlier(legacy(id, disk, &[99]).into()))).into()
     };
     let Ok(Plan::Open { formation: OURS, first: roster, prepared }) =
         plan(&cluster(), &states(DiskId(99)), FRESH)

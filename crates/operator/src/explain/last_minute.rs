@@ -91,15 +91,15 @@ impl LastMinute {
         let at = |timestamp: Timestamp| timestamp.corrected(&corrections) - corrections[traces.len()];
 
         self.gone = self.nodes.iter().filter_map(|node| gone(*node, traces, at)).collect();
-        for MatchedMessage { from, to, brief, sent, arrived, .. } in all {
+        for MatchedMessage { from, to, brief: summary, sent, arrived, .. } in all {
             let Some(sent_us) = sent.or(arrived).map(at) else { continue };
             let arrived_us = arrived.map(|arrived| at(arrived).max(sent_us));
             let is_gone = |gone: &Outage| {
                 gone.who == to && gone.from_us <= sent_us && gone.to_us.is_none_or(|back| sent_us < back)
             };
             let is_lost = arrived.is_none()
-                && (self.gone.iter().any(is_gone) || would_have_recorded(to, &brief, sent_us, traces, at));
-            self.messages.push(RecordedMessage { from, to, brief, sent_us, arrived_us, is_lost });
+                && (self.gone.iter().any(is_gone) || would_have_recorded(to, &summary, sent_us, traces, at));
+            self.messages.push(RecordedMessage { from, to, brief: summary, sent_us, arrived_us, is_lost });
         }
         self.messages.sort_by_key(|message| (message.sent_us, message.arrived_us));
         self.drop_older_messages();
@@ -122,31 +122,31 @@ impl LastMinute {
 }
 
 /// Whether a message belongs to the steady-state processing of slots.
-fn is_slot_work(brief: &MessageSummary) -> bool {
-    brief.retention() == Retention::AsWork
+fn is_slot_work(summary: &MessageSummary) -> bool {
+    summary.retention() == Retention::AsWork
 }
 
 fn rare_messages(traces: &[ProcessTrace]) -> Vec<MatchedMessage> {
     let mut matched_messages = Vec::new();
     for (clock, ProcessTrace { node, events, .. }) in traces.iter().enumerate() {
         let rare_messages =
-            events.iter().filter(|event| event.what.summary().is_some_and(|brief| !is_slot_work(brief)));
+            events.iter().filter(|event| event.what.summary().is_some_and(|summary| !is_slot_work(summary)));
         rare_messages
-            .for_each(|event| match_event(&mut matched_messages, (*node, clock), event, |brief| brief));
+            .for_each(|event| match_event(&mut matched_messages, (*node, clock), event, |summary| summary));
     }
     matched_messages
 }
 
 /// The newest slots that acceptors were asked to vote on, of those divisible by `every`.
 fn sample(traces: &[ProcessTrace], every: u64) -> Vec<Slot> {
-    let briefs = traces
+    let summaries = traces
         .iter()
         .flat_map(|process_trace| &process_trace.events)
         .filter_map(|event| event.what.summary());
     let mut slots = BTreeSet::new();
-    for brief in briefs {
+    for summary in summaries {
         let (MessageSummary::Accept { slots: asked, .. } | MessageSummary::Accepted { slots: asked, .. }) =
-            brief
+            summary
         else {
             continue;
         };
@@ -164,11 +164,11 @@ fn filter_by_slot(slot: Slot, traces: &[ProcessTrace]) -> Vec<ProcessTrace> {
     let is_about = |event: &&TraceEvent| match event.what.summary() {
         Some(MessageSummary::Propose | MessageSummary::Forward) => true,
         Some(
-            brief @ (MessageSummary::Accept { .. }
+            summary @ (MessageSummary::Accept { .. }
             | MessageSummary::Accepted { .. }
             | MessageSummary::Chosen { .. }
             | MessageSummary::Replies { .. }),
-        ) => brief.slots().is_some_and(|slots| slots.first <= slot && slot <= slots.last),
+        ) => summary.slots().is_some_and(|slots| slots.first <= slot && slot <= slots.last),
         _ => false,
     };
     let restrict_to_slot = |process_trace: &ProcessTrace| ProcessTrace {
@@ -201,7 +201,7 @@ fn gone(who: NodeId, traces: &[ProcessTrace], at: impl Fn(Timestamp) -> i64) -> 
 /// event of the same retention class, and some later event.
 fn would_have_recorded(
     who: NodeId,
-    brief: &MessageSummary,
+    summary: &MessageSummary,
     sent_us: i64,
     traces: &[ProcessTrace],
     at: impl Fn(Timestamp) -> i64,
@@ -209,7 +209,8 @@ fn would_have_recorded(
     let Some(clock) = traces.iter().position(|process_trace| process_trace.node == who) else { return false };
     let events = &traces[clock].events;
     let time = |event: &TraceEvent| at(Timestamp { clock, us: event.at_us });
-    let is_like = |event: &TraceEvent| event.what.summary().is_some_and(is_slot_work) == is_slot_work(brief);
+    let is_like =
+        |event: &TraceEvent| event.what.summary().is_some_and(is_slot_work) == is_slot_work(summary);
     events.iter().any(|event| is_like(event) && time(event) < sent_us)
         && events.iter().any(|event| time(event) > sent_us)
 }

@@ -58,13 +58,13 @@ impl World {
     fn send(
         &mut self,
         (from, to): (NodeId, NodeId),
-        brief: MessageSummary,
+        summary: MessageSummary,
         sent_us: u64,
         sync_us: u32,
     ) -> u64 {
         let arrived_us = sent_us + self.random.random_range(5..MAX_LATENCY_US);
-        self.note(from, to, TraceEventKind::Sent(brief), sent_us, sync_us);
-        self.note(to, from, TraceEventKind::Received(brief), arrived_us, 0);
+        self.note(from, to, TraceEventKind::Sent(summary), sent_us, sync_us);
+        self.note(to, from, TraceEventKind::Received(summary), arrived_us, 0);
         arrived_us
     }
 
@@ -118,10 +118,10 @@ impl World {
     }
 
     /// When, by the true clock, this message was sent or came.
-    fn truth(&self, node: NodeId, peer: NodeId, brief: MessageSummary, is_sent: bool) -> u64 {
+    fn truth(&self, node: NodeId, peer: NodeId, summary: MessageSummary, is_sent: bool) -> u64 {
         let is_it = |event: &TraceEvent| match event.what {
-            TraceEventKind::Sent(reported) => is_sent && restrict_to_slot(SLOT, reported) == brief,
-            TraceEventKind::Received(reported) => !is_sent && restrict_to_slot(SLOT, reported) == brief,
+            TraceEventKind::Sent(reported) => is_sent && restrict_to_slot(SLOT, reported) == summary,
+            TraceEventKind::Received(reported) => !is_sent && restrict_to_slot(SLOT, reported) == summary,
             TraceEventKind::Connected | TraceEventKind::Disconnected => false,
         };
         let mut events = self.events[&node].iter().filter(|(_, event)| event.peer == peer);
@@ -133,7 +133,7 @@ impl World {
 fn check(world: &World, steps: &[Step], seed: u64) {
     let mut seen: BTreeMap<NodeId, Vec<(u64, u64)>> = BTreeMap::new();
     for step in steps {
-        let Step::Message { from, to, brief, sent_us, arrived_us, .. } = step else { continue };
+        let Step::Message { from, to, brief: summary, sent_us, arrived_us, .. } = step else { continue };
         if let (Some(sent_us), Some(arrived_us)) = (sent_us, arrived_us) {
             assert!(sent_us <= arrived_us, "seed {seed}: an arrow points back: {step:?}");
         }
@@ -141,7 +141,7 @@ fn check(world: &World, steps: &[Step], seed: u64) {
             [(*from, *to, sent_us, true), (*to, *from, arrived_us, false)]
         {
             if let Some(reported_us) = reported_us {
-                let true_us = world.truth(node, peer, *brief, is_sent);
+                let true_us = world.truth(node, peer, *summary, is_sent);
                 seen.entry(node).or_default().push((true_us, *reported_us));
             }
         }
@@ -190,7 +190,8 @@ fn votes_come_before_what_they_chose_though_the_leader_is_dead() {
         let steps = steps(SLOT, &traces, None, QUORUM);
         check(&world, &steps, seed);
         let index = |is_it: fn(&MessageSummary) -> bool| {
-            let message = |step: &Step| matches!(step, Step::Message { brief, .. } if is_it(brief));
+            let message =
+                |step: &Step| matches!(step, Step::Message { brief: summary, .. } if is_it(summary));
             steps
                 .iter()
                 .enumerate()
@@ -198,8 +199,8 @@ fn votes_come_before_what_they_chose_though_the_leader_is_dead() {
                 .map(|(index, _)| index)
                 .collect::<Vec<_>>()
         };
-        let votes = index(|brief| matches!(brief, MessageSummary::Accepted { .. }));
-        let chosen = index(|brief| matches!(brief, MessageSummary::Chosen { .. }));
+        let votes = index(|summary| matches!(summary, MessageSummary::Accepted { .. }));
+        let chosen = index(|summary| matches!(summary, MessageSummary::Chosen { .. }));
         assert!(votes[QUORUM - 1] < chosen[0], "seed {seed}: {steps:#?}");
     }
 }

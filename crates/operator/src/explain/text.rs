@@ -39,7 +39,7 @@ impl SlotTrace {
         let slot = self.slot;
         let first = |is_it: fn(&MessageSummary) -> bool| {
             self.steps.iter().find_map(|step| match step {
-                Step::Message { brief, .. } if is_it(brief) => Some((*brief, step.span_us().0)),
+                Step::Message { brief: summary, .. } if is_it(summary) => Some((*summary, step.span_us().0)),
                 Step::Message { .. } | Step::Disk { .. } => None,
             })
         };

@@ -89,10 +89,10 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
             ];
             let mut words = Description::new("leads", why).timed();
             words.why.extend(process.latencies().and_then(|latencies| {
-                let (half, most) = (latencies.quantile_us(0.5)?, latencies.quantile_us(0.99)?);
-                let (half, most) = (format_milliseconds(half), format_milliseconds(most));
+                let (p50, p99) = (latencies.quantile_us(0.5)?, latencies.quantile_us(0.99)?);
+                let (p50, p99) = (format_milliseconds(p50), format_milliseconds(p99));
                 Some(format!(
-                    "Of the latest slots, half were chosen within {half}, and 99 of 100 within {most}."
+                    "Of the latest slots, half were chosen within {p50}, and 99 of 100 within {p99}."
                 ))
             }));
             words
@@ -140,7 +140,7 @@ fn acceptor(
         Formation::Earlier(_) => {
             return waits(
                 "admin form".into(),
-                "An earlier release wrote its data: it must be told the members.",
+                "An earlier release wrote its data: it must be given the members.",
             );
         }
         Formation::Empty => {
@@ -156,7 +156,7 @@ fn acceptor(
     words.why.insert(0, promised);
     if status.full {
         words.short = "its disk is full".into();
-        words.why.push("It votes on nothing new. Make room: it goes on by itself.".into());
+        words.why.push("It votes on nothing new. Free some space: it goes on by itself.".into());
         words.notable = true;
     }
     words
@@ -167,7 +167,7 @@ fn learner(samples: &Samples, process: &ProcessSamples, status: &LearnerStatus) 
     words.why.push(format!("It holds {}.", counted(status.keys, "key")));
     if status.full {
         words.short = "no room for checkpoints".into();
-        words.why.push("Make room on its disk: until then acceptors keep more.".into());
+        words.why.push("Free some space on its disk: until then acceptors keep more.".into());
         words.notable = true;
     }
     if let Some(transfer) = &status.transfer {

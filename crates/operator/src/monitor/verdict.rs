@@ -76,7 +76,7 @@ fn broken(samples: &Samples, status: &ClusterStatus, now: u64) -> Option<Verdict
         if open >= needed {
             let full = join_names(&status.acceptors.full, "and");
             let reason = format!(
-                "{needed_to_choose} acceptors with room on their disks are needed. Make room: {full}."
+                "{needed_to_choose} acceptors with free disk space are needed. Free some space: {full}."
             );
             return bad("Nothing can be written.", reason);
         }
@@ -89,7 +89,7 @@ fn broken(samples: &Samples, status: &ClusterStatus, now: u64) -> Option<Verdict
     if status.learners.up == 0 {
         let start = join_names(&silent(samples, |node| matches!(node, NodeId::Learner(_))), "or");
         let reason = match start.is_empty() {
-            true => "Every learner is in doubt about its state.".into(),
+            true => "Every learner suspects divergence.".into(),
             false => format!("1 learner is needed. Start {start}."),
         };
         return bad("Nobody can answer clients.", reason);
@@ -152,7 +152,7 @@ fn learners(samples: &Samples, status: &ClusterStatus) -> RoleTolerance {
     let suspect = samples.statuses().filter(|(node, status)| {
         is_learner(*node) && matches!(status, Status::Learner(status) if status.in_doubt)
     });
-    let suspect = suspect.map(|(node, _)| format!("{node} is in doubt about its state"));
+    let suspect = suspect.map(|(node, _)| format!("{node} suspects divergence"));
     let mut reasons: Vec<_> =
         not_answering(&silent(samples, is_learner)).into_iter().chain(suspect).collect();
     let learners = &status.learners;

@@ -32,7 +32,7 @@ pub struct Health {
 
 impl Health {
     /// What is wrong with its disk.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn disk_problem(&self) -> Option<String> {
         let problems = [
             (self.is_read_only, "its disk is read-only"),
             (self.is_in_memory, "its data is in memory (tmpfs), and is lost when its host stops"),

@@ -35,8 +35,8 @@ impl ClusterStatus {
             }
             None => writeln!(f, "leader     none answers")?,
         }
-        if let Some(heir) = self.heir {
-            writeln!(f, "members    about to change, from number {} to {heir}", self.members)?;
+        if let Some(next_roster) = self.heir {
+            writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
         }
         writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
@@ -52,13 +52,13 @@ impl ClusterStatus {
         writeln!(f)?;
         let width = self.processes.iter().map(|process| process.address.len()).max().unwrap_or(0).max(7);
         writeln!(f, "{:<4} {:<width$} {:<5} STATE", "NODE", "ADDRESS", "UP")?;
-        for Process { id, address, up, trouble, state, .. } in &self.processes {
+        for Process { id, address, up, trouble: problem, state, .. } in &self.processes {
             let up = if *up { "yes" } else { "no" };
             write!(f, "{id:<4} {address:<width$} {up:<5} ")?;
-            match (state, trouble) {
-                (Some(state), Some(trouble)) => writeln!(f, "{state}, {trouble}")?,
+            match (state, problem) {
+                (Some(state), Some(problem)) => writeln!(f, "{state}, {problem}")?,
                 (Some(state), None) => writeln!(f, "{state}")?,
-                (None, trouble) => writeln!(f, "{}", trouble.as_deref().unwrap_or("no answer"))?,
+                (None, problem) => writeln!(f, "{}", problem.as_deref().unwrap_or("no answer"))?,
             }
         }
         Ok(())

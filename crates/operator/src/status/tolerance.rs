@@ -133,7 +133,7 @@ impl AcceptorTolerance {
                     but.join("; ")
                 )
             } else {
-                let but: String = but.iter().map(|trouble| format!("; {trouble}")).collect();
+                let but: String = but.iter().map(|problem| format!("; {problem}")).collect();
                 format!("no quorum: {needed} of {count} acceptors needed, {open} up{but}")
             };
         }
@@ -144,7 +144,7 @@ impl AcceptorTolerance {
         }
         match more_failures {
             0 => {
-                let but: String = but.iter().map(|trouble| format!("{trouble}; ")).collect();
+                let but: String = but.iter().map(|problem| format!("{problem}; ")).collect();
                 format!("no more acceptor may fail: {but}{needed} of {count} acceptors needed, {open} up")
             }
             more => {
@@ -176,7 +176,7 @@ pub(super) struct LearnerReport {
     pub(super) id: LearnerId,
     pub(super) synced: Slot,
     /// Whether it suspects divergence, and so serves no client.
-    pub(super) in_doubt: bool,
+    pub(super) suspects_divergence: bool,
 }
 
 /// The fault tolerance of the learners. Observers never count.
@@ -200,7 +200,7 @@ pub struct LearnerTolerance {
 /// Computes the fault tolerance from the learners that answered. `floor` is the highest floor of
 /// the acceptors that answered.
 pub(super) fn learners(count: usize, answering: &[LearnerReport], floor: Slot) -> LearnerTolerance {
-    let serving = answering.iter().filter(|learner| !learner.in_doubt);
+    let serving = answering.iter().filter(|learner| !learner.suspects_divergence);
     let up = serving.clone().count();
     let holders: Vec<_> = serving
         .filter(|learner| learner.synced.next() >= floor)

@@ -49,8 +49,8 @@ const PROCESS_FAULTS: &[FaultKind] = &[
     ("kill every process", |targets, _| targets.kill(targets.daemons())),
     ("kill a process again while it recovers", |targets, random| {
         let node = *targets.daemons().choose(random).expect("a cluster has processes");
-        let lives_ms = (0..random.random_range(1..4)).map(|_| random.random_range(0..250)).collect();
-        Box::new(KillAgain { kill: Kill::new(&targets.supervisor, vec![node]), lives_ms })
+        let uptimes_ms = (0..random.random_range(1..4)).map(|_| random.random_range(0..250)).collect();
+        Box::new(KillAgain { kill: Kill::new(&targets.supervisor, vec![node]), lives_ms: uptimes_ms })
     }),
     ("kill others during an election", |targets, random| {
         let leader = targets.leader();

@@ -133,7 +133,7 @@ impl Rounds {
             );
         }
         if supervisor.counts().deaths > deaths {
-            let why = "a process ended by itself: the timeline tells which, and its log why; the fault was";
+            let why = "a process ended by itself: the timeline says which, and its log why; the fault was";
             self.fail(self.round, &format!("{why}: {what}"));
         }
         if self.workload.missed_deadlines() > missed_deadlines {

@@ -8,11 +8,11 @@ use synod_protocol::message::KeyRange;
 
 use super::{ClientProcess, UnderWay, What};
 use crate::coverage::Happening;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::World;
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     pub(super) fn client_answered(
         &mut self,
         client: &mut ClientProcess,
@@ -21,8 +21,8 @@ impl<T: Teller> World<T> {
         tick: u64,
     ) -> Check {
         self.coverage.see(Happening::CallOk);
-        let At { value: told, slot } = answer;
-        let (number, reply) = match (&call.what, told) {
+        let At { value: response, slot } = answer;
+        let (number, reply) = match (&call.what, response) {
             (What::Single(_, number), Response::Outcome(Outcome::Put { revision })) => {
                 self.ledger.record_reply(*revision);
                 (number, Some(Reply::Put))
@@ -71,7 +71,7 @@ impl<T: Teller> World<T> {
                 self.see(Happening::Compaction);
                 return Ok(());
             }
-            (What::Lease(held), told) => return self.leased(client, *held, told),
+            (What::Lease(held), response) => return self.leased(client, *held, response),
             (_, other) => {
                 return Err(Violation { rule: "I9", what: format!("a caller was answered {other:?}") });
             }

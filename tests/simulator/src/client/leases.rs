@@ -12,7 +12,7 @@ use synod_protocol::{LeaseId, Revision};
 use super::ClientProcess;
 use crate::plan::Us;
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation};
 use crate::world::World;
 
@@ -52,15 +52,15 @@ pub(super) fn step(held: Option<Holding>, now: Us, random: &mut Random) -> (Oper
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Handles the reply to a call about the client's lease.
-    pub(super) fn leased(&mut self, client: &mut ClientProcess, held: Holding, told: &Response) -> Check {
-        match told {
+    pub(super) fn leased(&mut self, client: &mut ClientProcess, held: Holding, response: &Response) -> Check {
+        match response {
             Response::Outcome(Outcome::Granted | Outcome::LeasesRenewed { gone: 0 }) => {
                 // A clock that runs fast by more than that margin ends the lease sooner.
                 let fastest = self.plan.fastest_clock().max(1_000 * COUNTED / 16);
-                let lives_us = held.ttl_ms * 1_000 * COUNTED / 16 * 1_000 / fastest;
-                self.ledger.note_held(held.lease, held.began + lives_us);
+                let ttl_us = held.ttl_ms * 1_000 * COUNTED / 16 * 1_000 / fastest;
+                self.ledger.note_held(held.lease, held.began + ttl_us);
                 client.lease = Some(held);
             }
             Response::Outcome(Outcome::LeasesRenewed { .. }) => client.lease = None,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use synod_client::session::Question;
+use synod_client::session::QueryRequest;
 use synod_client::{CallError, CallResult, Failure, Response};
 use synod_protocol::command::Refusal;
 use synod_protocol::message::{
@@ -14,7 +14,7 @@ use super::txns::{ACCOUNTS, sum_is_preserved};
 use super::{ClientProcess, WATCH, What, heaps};
 use crate::coverage::Happening;
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
 use crate::world::World;
 
@@ -25,7 +25,7 @@ pub(super) struct Listing {
     /// The highest revision in any reply to a client before the list began.
     since: Revision,
     /// The query for the next page.
-    pub(super) look: RangeQuery,
+    pub(super) query: RangeQuery,
     found: Vec<KeyValue>,
     /// Keys that the pages have counted.
     count: u64,
@@ -40,12 +40,12 @@ impl Listing {
     pub(super) fn new(age: u64, since: Revision, random: &mut Random) -> Listing {
         let recent = KeyRange { first: format!("k{:04}", age.saturating_sub(1)).into(), end: None };
         let keys = random.pick(&[KeyRange::prefix(ACCOUNTS), recent]).clone();
-        let look = look(keys, u64::MAX, QueryKind::Records);
+        let query = query(keys, u64::MAX, QueryKind::Records);
         Listing {
-            asked: look.clone(),
+            asked: query.clone(),
             count: 0,
             since,
-            look,
+            query,
             found: Vec::new(),
             parts: 0,
             revision: Revision::ZERO,
@@ -59,12 +59,13 @@ impl Listing {
         if random.happens(200) {
             keys = KeyRange::one(keys.first);
         }
-        self.look = look(keys, limit, *random.pick(&[QueryKind::Records, QueryKind::Keys, QueryKind::Count]));
+        self.query =
+            query(keys, limit, *random.pick(&[QueryKind::Records, QueryKind::Keys, QueryKind::Count]));
         if random.happens(500) {
             self.since = Revision(self.since.0.saturating_sub(random.magnitude(1, 50)));
-            self.look.revision = Some(self.since);
+            self.query.revision = Some(self.since);
         }
-        self.asked = self.look.clone();
+        self.asked = self.query.clone();
     }
 
     /// Adds a page. Returns whether more pages follow.
@@ -73,11 +74,11 @@ impl Listing {
         self.parts += 1;
         self.count += part.count;
         self.revision = part.revision;
-        self.look.next_page(part)
+        self.query.next_page(part)
     }
 }
 
-fn look(keys: KeyRange, limit: u64, want: QueryKind) -> RangeQuery {
+fn query(keys: KeyRange, limit: u64, want: QueryKind) -> RangeQuery {
     RangeQuery { id: 0, consistency: Consistency::Linearizable, revision: None, keys, limit, want }
 }
 
@@ -107,16 +108,16 @@ impl ClientProcess {
     pub(super) fn watch(&mut self, since: Revision) {
         let keys = self.watcher.keys.clone();
         self.watcher = Watcher { keys, since, after: None, is_denied: false };
-        let look = look(self.watcher.keys.clone(), 0, QueryKind::Count);
-        self.session.query(WATCH, Question::Look(look), Duration::MAX);
+        let query = query(self.watcher.keys.clone(), 0, QueryKind::Count);
+        self.session.query(WATCH, QueryRequest::Look(query), Duration::MAX);
     }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// Checks the reply to a client's watch, and sends the next request.
     pub(super) fn client_hears(
         &mut self,
-        place: usize,
+        index: usize,
         client: &mut ClientProcess,
         ended: CallResult,
     ) -> Check {
@@ -131,7 +132,7 @@ impl<T: Teller> World<T> {
         }
         ended.iter().try_for_each(|answer| self.may_know(client, &client.watcher.keys, answer.slot))?;
         let Watcher { keys, since, after, .. } = &mut client.watcher;
-        self.story.ended(self.now, self.nodes[place].id, &keys.first, &ended);
+        self.story.ended(self.now, self.nodes[index].id, &keys.first, &ended);
         let next = match (ended.map(|answer| answer.value), *after) {
             (Ok(Response::Part(part)), None) => {
                 self.ledger.is_fresh("I20", part.revision, *since)?;
@@ -147,18 +148,18 @@ impl<T: Teller> World<T> {
                 if oldest > after.revision =>
             {
                 self.see(Happening::ChangesForgotten);
-                client.watch(self.ledger.told());
+                client.watch(self.ledger.highest_replied());
                 return Ok(());
             }
             (other, after) => {
-                let what = format!("a watcher that has heard everything before {after:?} is told {other:?}");
+                let what = format!("a watcher with the cursor {after:?} gets {other:?}");
                 return Err(Violation { rule: "I20", what });
             }
         };
         self.ledger.record_reply(next.revision);
         *after = Some(next);
         let watch = WatchRequest { id: 0, keys: keys.clone(), after: next, at_once: false };
-        client.session.query(WATCH, Question::Watch(watch), Duration::MAX);
+        client.session.query(WATCH, QueryRequest::Watch(watch), Duration::MAX);
         Ok(())
     }
 
@@ -183,7 +184,7 @@ impl<T: Teller> World<T> {
         let may = match failure {
             Failure::Compacted { .. } => {
                 self.see(Happening::ListForgotten);
-                matches!(what, What::List(listing) if listing.look.revision.is_some())
+                matches!(what, What::List(listing) if listing.query.revision.is_some())
             }
             Failure::Refused(Refusal::FULL) => {
                 self.see(Happening::PutBeyondLimit);

@@ -11,7 +11,7 @@ use synod_protocol::txn::{Action, Comparison, Predicate, Step, StepResult, Txn};
 use super::ClientProcess;
 use crate::coverage::Happening;
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, check};
 use crate::world::World;
 
@@ -78,7 +78,7 @@ pub(super) fn sum_is_preserved(accounts: &[KeyValue]) -> Check {
     })
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     pub(super) fn transferred(&mut self, client: &mut ClientProcess, committed: &Committed) -> Check {
         let Committed { held, revision, seen } = committed;
         self.ledger.record_reply(revision.unwrap_or(Revision::ZERO));

@@ -10,9 +10,9 @@ use synod_protocol::{ClientId, NodeId, Slot, wire};
 
 use super::ClientProcess;
 use crate::coverage::Happening;
-use crate::plan::SEATS;
+use crate::plan::CLIENT_POSITIONS;
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::violation::{Check, check};
 use crate::world::World;
 
@@ -31,11 +31,11 @@ pub(super) fn change(random: &mut Random) -> Operation<Bytes> {
     Operation::Rights { change: wire::encode_opaque(&change) }
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// The user for whom a client acts, if it may not do everything.
     fn actor(&self, client: NodeId) -> Option<Actor> {
         let NodeId::Client(ClientId(id)) = client else { return None };
-        let is_users = self.plan.has_users && id % 2 == 0 && id % SEATS <= self.plan.clients;
+        let is_users = self.plan.has_users && id % 2 == 0 && id % CLIENT_POSITIONS <= self.plan.clients;
         is_users.then(|| Actor::User(USER.into()))
     }
 
@@ -73,7 +73,7 @@ impl<T: Teller> World<T> {
     /// range needs no right.
     pub(super) fn may_know(&self, client: &ClientProcess, keys: &KeyRange, slot: Slot) -> Check {
         check(keys.is_empty() || !client.is_bound || self.ledger.has_rights(slot), "A7", || {
-            format!("a user without a role is told what was there after slot {slot}")
+            format!("a user without a role gets the state after slot {slot}")
         })
     }
 }

@@ -14,7 +14,7 @@ use super::Fault;
 use crate::coverage::Happening;
 use crate::plan::{Plan, Us};
 use crate::random::Random;
-use crate::story::Teller;
+use crate::story::Tracer;
 use crate::world::{Event, World};
 
 /// What the victim sends.
@@ -36,8 +36,8 @@ enum Moment {
 impl Moment {
     fn has_come(self, from: NodeId, message: &Message) -> bool {
         match (self, message) {
-            (Moment::Heir, Message::Acceptor(ToAcceptor::Rosters(told))) => told.heir.is_some(),
-            (Moment::InForce, Message::Acceptor(ToAcceptor::Rosters(told))) => told.heir.is_none(),
+            (Moment::Heir, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_some(),
+            (Moment::InForce, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_none(),
             (Moment::Accept, Message::Acceptor(ToAcceptor::Accept(accept))) => !accept.entries.is_empty(),
             (Moment::Prepare, Message::Acceptor(ToAcceptor::Prepare { .. }))
             | (Moment::Promise, Message::Proposer(ToProposer::Promise(_)))
@@ -103,12 +103,12 @@ pub(crate) fn draw_ambushes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)
     faults
 }
 
-impl<T: Teller> World<T> {
+impl<T: Tracer> World<T> {
     /// A message is about to leave the node at `index`.
-    pub(crate) fn spring_ambush(&mut self, place: usize, message: &Message) {
-        let node = self.nodes[place].id;
+    pub(crate) fn spring_ambush(&mut self, index: usize, message: &Message) {
+        let node = self.nodes[index].id;
         let Some(at) = self.ambushes.iter().position(|it| it.moment.has_come(node, message)) else { return };
-        let pairs: Vec<_> = (0..self.nodes.len()).filter(|to| *to != place).map(|to| (place, to)).collect();
+        let pairs: Vec<_> = (0..self.nodes.len()).filter(|to| *to != index).map(|to| (index, to)).collect();
         if pairs.iter().all(|(from, to)| self.network.is_cut(*from, *to)) {
             return;
         }

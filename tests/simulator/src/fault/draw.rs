@@ -166,8 +166,8 @@ fn absence(random: &mut Random, plan: &Plan) -> Fault {
 }
 
 fn cut_short(random: &mut Random, _plan: &Plan) -> Fault {
-    let (is_giver, chunks) = (random.happens(500), random.magnitude(1, 30));
-    Fault::CutShort { is_giver, chunks, down_us: random.magnitude(1_000, 2_000_000) }
+    let (is_sender, chunks) = (random.happens(500), random.magnitude(1, 30));
+    Fault::CutShort { is_giver: is_sender, chunks, down_us: random.magnitude(1_000, 2_000_000) }
 }
 
 /// A learner or an observer.

@@ -29,11 +29,11 @@ pub(crate) trait StoredLearner {
     fn role(&mut self) -> &mut AnyLearner;
 
     /// The same role, read-only.
-    fn shown(&self) -> &AnyLearner;
+    fn as_role(&self) -> &AnyLearner;
 
-    fn past(&self) -> &History;
+    fn history(&self) -> &History;
 
-    fn write_history_on(&mut self, shelf: Arc<dyn HistoryStore>, bookmark: ResumeState);
+    fn write_history_on(&mut self, history_store: Arc<dyn HistoryStore>, resume_state: ResumeState);
 
     /// The applied slot.
     fn applied(&self) -> Slot;
@@ -45,7 +45,7 @@ pub(crate) trait StoredLearner {
     fn installed(&self) -> u64;
 
     /// Whether all tombstones are collected. Only then can the state be compared.
-    fn is_swept(&self) -> bool;
+    fn has_no_tombstones(&self) -> bool;
     /// The whole state, to compare it.
     fn state(&self) -> Result<StateMachine<MemoryStorage>, Violation>;
 
@@ -77,16 +77,16 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
         &mut self.role
     }
 
-    fn shown(&self) -> &AnyLearner {
+    fn as_role(&self) -> &AnyLearner {
         &self.role
     }
 
-    fn past(&self) -> &History {
+    fn history(&self) -> &History {
         self.role.history()
     }
 
-    fn write_history_on(&mut self, shelf: Arc<dyn HistoryStore>, bookmark: ResumeState) {
-        self.role.keep_history_on(shelf, bookmark);
+    fn write_history_on(&mut self, history_store: Arc<dyn HistoryStore>, resume_state: ResumeState) {
+        self.role.keep_history_on(history_store, resume_state);
     }
 
     fn applied(&self) -> Slot {
@@ -97,7 +97,7 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
         self.role.machine().state_hash()
     }
 
-    fn is_swept(&self) -> bool {
+    fn has_no_tombstones(&self) -> bool {
         self.role.machine().storage().is_collected()
     }
 
@@ -132,8 +132,8 @@ impl<S: Storage + 'static, K: CheckpointWriter<Snapshot = S::Snapshot>> StoredLe
     fn step(&mut self) -> Result<CheckpointStep, String> {
         let stepped = match self.given.take() {
             // The daemon tidies up as soon as a checkpoint is over. Here a crash may come between.
-            Some(Checkpoint { image, cluster, is_other }) => {
-                self.keep.tidy().and_then(|_| self.keep.begin(image, cluster, is_other))
+            Some(Checkpoint { image: snapshot, cluster, is_other }) => {
+                self.keep.tidy().and_then(|_| self.keep.begin(snapshot, cluster, is_other))
             }
             None => self.keep.step(),
         };
@@ -189,7 +189,7 @@ pub(super) fn open_folder(folder: &Folder, config: Config, bounds: Bounds) -> Re
 /// The same state with its keys in memory.
 fn in_memory(machine: &StateMachine<DiskStorage>) -> Result<StateMachine<MemoryStorage>, SnapshotError> {
     let mut builder = SnapshotLoader::new(*machine.limits(), MemoryStorage::default());
-    let image = machine.snapshot().chunk(&Cursor::start(), u64::MAX);
-    builder.push_chunk(&image.bytes)?;
+    let snapshot = machine.snapshot().chunk(&Cursor::start(), u64::MAX);
+    builder.push_chunk(&snapshot.bytes)?;
     builder.finish()
 }

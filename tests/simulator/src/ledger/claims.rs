@@ -19,11 +19,11 @@ impl Ledger {
     fn on_reply(&self, reply: &Reply) -> Check {
         match self.replies.get(&(reply.session, reply.sequence)) {
             Some(first) if !matches!(reply.outcome, Outcome::Refused(_)) => {
-                check(first == reply, "I7", || format!("a client is told {reply:?}, the call did {first:?}"))
+                check(first == reply, "I7", || format!("a client gets {reply:?}, the call did {first:?}"))
             }
             Some(_) => Ok(()),
             None => check(matches!(reply.outcome, Outcome::Refused(_)), "I8", || {
-                format!("a client is told {reply:?} of a call that isn't chosen")
+                format!("a client gets {reply:?} of a call that isn't chosen")
             }),
         }
     }
@@ -77,7 +77,7 @@ impl Ledger {
                 let is_right = right.is_some_and(|(at, right)| (at, right) == (revision, steps));
                 check(is_right, "I18", || {
                     format!(
-                        "the steps of a transaction are told to have come to {steps:?} at revision {revision}, not to {right:?}"
+                        "the steps of a transaction have the results {steps:?} at revision {revision}, not to {right:?}"
                     )
                 })
             }
@@ -94,7 +94,7 @@ impl Ledger {
         let has_come = |disk: DiskPosition| {
             check(head.position >= disk.position, "I4", || {
                 format!(
-                    "{id} tells that its disk has had {disk:?}, but {} records are durable",
+                    "{id} reports that its disk has had {disk:?}, but {} records are durable",
                     head.position
                 )
             })
@@ -110,7 +110,7 @@ impl Ledger {
                 has_come(accepted.disk)?;
                 check(head.rosters.version() >= accepted.known, "M2", || {
                     format!(
-                        "{id} tells that it knows {:?}, but {:?} is durable",
+                        "{id} reports that it knows {:?}, but {:?} is durable",
                         accepted.known, head.rosters
                     )
                 })?;
@@ -121,7 +121,7 @@ impl Ledger {
                     accepted.slots.iter().flat_map(|range| range.slots()).find(|slot| !voted(*slot));
                 check(missing.is_none() && head.held >= accepted.held, "I4", || {
                     format!(
-                        "{id} tells of a vote at {:?} that isn't durable: slot {missing:?}",
+                        "{id} reports a vote at {:?} that isn't durable: slot {missing:?}",
                         accepted.ballot
                     )
                 })
@@ -144,7 +144,7 @@ impl Ledger {
             let heads = self.durable.values().map(|durable| durable.head());
             let head = heads.into_iter().find(|head| head.formation.disk() == Some(disk.id));
             check(head.is_none_or(|head| head.position >= disk.position), "S12", || {
-                format!("{from} tells {disk:?}, of which fewer records are durable: {head:?}")
+                format!("{from} reports {disk:?}, of which fewer records are durable: {head:?}")
             })?;
         }
         Ok(())

@@ -34,7 +34,7 @@ impl Ledger {
                 (made.revision, &made.key, &made.after) == (event.revision, &event.key, &event.after)
             });
             check(is_made && point.time_us == self.time_us(slot), "I22", || {
-                format!("a learner's past has {event:?} at {point:?}")
+                format!("a learner's history has {event:?} at {point:?}")
             })?;
         }
         Ok(())
@@ -111,8 +111,8 @@ fn restored(mut machine: Machine, old: Vec<(Bytes, Record)>, replay: &mut Replay
         .iter()
         .map(|(&lease, &ttl_ms)| Operation::RestoreLease { lease, ttl_ms, backup })
         .collect();
-    for (key, Record { stamp, value, lease }) in &records {
-        calls.push(Operation::Restore { key, value, stamp: *stamp, backup });
+    for (key, Record { stamp: metadata, value, lease }) in &records {
+        calls.push(Operation::Restore { key, value, stamp: *metadata, backup });
         calls.extend(lease.map(|lease| Operation::RestoreAttached { key: &key[..], lease, backup }));
     }
     calls.push(Operation::RestoreEnd { revision: replay.reached.revision, backup });
@@ -121,7 +121,7 @@ fn restored(mut machine: Machine, old: Vec<(Bytes, Record)>, replay: &mut Replay
     for (sequence, operation) in (1..).zip(calls) {
         batch.push(&Command::Call(Call { session, sequence, lowest: sequence, operation }));
     }
-    let heading = BatchHeader { time_us: 1, rules: BatchVersion::NEWEST };
-    machine.apply(Slot::FIRST, &heading.prepend_to(&[batch.finish().0], &mut BytesMut::new()));
+    let header = BatchHeader { time_us: 1, rules: BatchVersion::NEWEST };
+    machine.apply(Slot::FIRST, &header.prepend_to(&[batch.finish().0], &mut BytesMut::new()));
     machine
 }

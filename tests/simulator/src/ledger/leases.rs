@@ -14,7 +14,7 @@ pub(super) struct Held {
     /// For each lease, the time up to which its holder may rely on it.
     until: BTreeMap<LeaseId, Us>,
     /// Leases that have expired, and weren't checked yet.
-    pub(super) lapsed: Vec<LeaseId>,
+    pub(super) expired: Vec<LeaseId>,
 }
 
 impl Ledger {
@@ -26,14 +26,14 @@ impl Ledger {
 
     /// Checks the leases that have just expired. Returns how many there were.
     pub(crate) fn check_expired(&mut self, now: Us) -> Result<u64, crate::violation::Violation> {
-        let lapsed = std::mem::take(&mut self.held.lapsed);
-        for lease in &lapsed {
+        let expired = std::mem::take(&mut self.held.expired);
+        for lease in &expired {
             let until = self.held.until.get(lease).copied().unwrap_or_default();
             let early: Check = check(until <= now, "I21", || {
-                format!("lease {lease} has lapsed {} us before its holder could know", until - now)
+                format!("lease {lease} has expired {} us before its holder could know", until - now)
             });
             early?;
         }
-        Ok(lapsed.len() as u64)
+        Ok(expired.len() as u64)
     }
 }

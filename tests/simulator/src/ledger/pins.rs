@@ -41,8 +41,8 @@ impl Pins {
     }
 
     /// A leader reports the acceptors' free space to learners.
-    pub(super) fn on_free_space(&mut self, room_bytes: u64) {
-        self.were_full |= room_bytes == 0;
+    pub(super) fn on_free_space(&mut self, free_bytes: u64) {
+        self.were_full |= free_bytes == 0;
     }
 
     /// A learner has sent a chunk of a snapshot.
@@ -115,8 +115,8 @@ impl Ledger {
         let heard = self.pins.heard.entry(leader).or_default();
         for (learner, pin) in heard {
             let stated = *pin.stated.get_or_insert(floor);
-            let most = stated.max(pin.slot.next()).max(durable);
-            check(floor <= most, "S11", || {
+            let max = stated.max(pin.slot.next()).max(durable);
+            check(floor <= max, "S11", || {
                 format!(
                     "{leader} drops the slots below {floor}, though {learner} has pinned those above {}",
                     pin.slot

@@ -8,13 +8,13 @@ use crate::violation::{Check, check};
 
 impl Ledger {
     /// The highest revision in any reply to a client.
-    pub(crate) fn told(&self) -> Revision {
-        self.told
+    pub(crate) fn highest_replied(&self) -> Revision {
+        self.highest_replied
     }
 
     /// A reply to a client has this revision. Every read that begins later must see it.
     pub(crate) fn record_reply(&mut self, revision: Revision) {
-        self.told = self.told.max(revision);
+        self.highest_replied = self.highest_replied.max(revision);
     }
 
     /// I19: a list shows all keys of its range as they were at its revision. When it began, clients
@@ -44,7 +44,7 @@ impl Ledger {
     pub(crate) fn is_fresh(&self, rule: &'static str, at: Revision, since: Revision) -> Check {
         check(since <= at && at <= self.records.revision(), rule, || {
             format!(
-                "a client reads at revision {at}, had been told of {since} before, and the last is {}",
+                "a client reads at revision {at}, had seen {since} before, and the last is {}",
                 self.records.revision()
             )
         })

@@ -62,9 +62,9 @@ impl Ledger {
 /// The commands of a slot that its cluster version supports, each with the user for whom it was
 /// signed.
 pub(super) fn commands(value: &Value) -> impl Iterator<Item = (Option<Actor<&str>>, Command<'_>)> {
-    let rules = BatchHeader::parse(value.bytes()).unwrap_or_default().rules;
+    let version = BatchHeader::parse(value.bytes()).unwrap_or_default().rules;
     let all = command::commands(value.bytes()).flatten().filter_map(Command::unsigned);
     all.filter(
-        move |(_, command)| !matches!(command, Command::Call(call) if !call.operation.is_supported_at(rules)),
+        move |(_, command)| !matches!(command, Command::Call(call) if !call.operation.is_supported_at(version)),
     )
 }

@@ -68,8 +68,8 @@ impl Stores {
     }
 
     /// A process reports this much free space on acceptors' disks.
-    pub(super) fn on_free_space(&mut self, room_bytes: u64) {
-        self.budget_bytes = self.budget_bytes.min(room_bytes);
+    pub(super) fn on_free_space(&mut self, free_bytes: u64) {
+        self.budget_bytes = self.budget_bytes.min(free_bytes);
     }
 
     pub(super) fn is_configured(&self, id: LearnerId) -> bool {
@@ -93,10 +93,10 @@ impl Stores {
 impl Ledger {
     /// About how many steps a learner needs to write a checkpoint of everything.
     pub(crate) fn steps_of_checkpoint(&self, chunk_bytes: u64) -> u64 {
-        let image = self.reference.snapshot();
+        let snapshot = self.reference.snapshot();
         let (mut steps, mut next) = (1, Some(Cursor::start()));
         while let Some(cursor) = next {
-            next = image.chunk(&cursor, chunk_bytes).next;
+            next = snapshot.chunk(&cursor, chunk_bytes).next;
             steps += 1;
         }
         steps
@@ -192,9 +192,11 @@ impl Ledger {
     }
 
     /// S11: a learner reports the slot that it has synced.
-    pub(super) fn on_subscribe(&self, id: LearnerId, told: Slot) -> Check {
+    pub(super) fn on_subscribe(&self, id: LearnerId, reported: Slot) -> Check {
         let synced = self.stores.synced.get(&id).copied().unwrap_or(Slot::ZERO);
-        check(told <= synced, "S11", || format!("{id} calls slot {told} synced, but slot {synced} is"))
+        check(reported <= synced, "S11", || {
+            format!("{id} calls slot {reported} synced, but slot {synced} is")
+        })
     }
 
     /// I11: a floor is announced or durable, so enough learners must have synced the slots below

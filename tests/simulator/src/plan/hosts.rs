@@ -1,7 +1,7 @@
 //! Which processes share a host, and how far apart hosts are. A message and its answer take from a
 //! tenth of a millisecond to more than a second.
 
-use super::{Plan, SEATS, Us};
+use super::{CLIENT_POSITIONS, Plan, Us};
 use crate::random::Random;
 
 /// Plans whose hosts may be far apart, per thousand.
@@ -48,7 +48,7 @@ impl Hosts {
         let ways = (0..count).map(|one| (0..=one).map(|other| way(one, other)).collect()).collect();
         let used = 1 + random.below(count);
         let load_us = if random.happens(300) { random.magnitude(100, 10_000) } else { 0 };
-        Hosts { of: (0..SEATS).map(|_| random.below(used)).collect(), ways, load_us }
+        Hosts { of: (0..CLIENT_POSITIONS).map(|_| random.below(used)).collect(), ways, load_us }
     }
 
     /// The delay between two processes, by their node indexes.
@@ -77,7 +77,7 @@ pub(super) fn stretch(plan: &mut Plan) {
     // A hello with a call back takes four round trips.
     tuning.hello_timeout_ms = tuning.hello_timeout_ms.max(6 * trip_us / 1000);
     tuning.snapshot_keep_ms += 4 * trip_us / 1000;
-    let (least, most) = &mut plan.workload.deadline_us;
-    (*least, *most) = (*least + 4 * trip_us, *most + 10 * trip_us);
+    let (min, max) = &mut plan.workload.deadline_us;
+    (*min, *max) = (*min + 4 * trip_us, *max + 10 * trip_us);
     plan.faulty_us += 10 * trip_us;
 }

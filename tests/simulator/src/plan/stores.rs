@@ -103,10 +103,10 @@ fn draw_small_disks(random: &mut Random, plan: &mut Plan) {
     // The shortest segments that an acceptor accepts, with blocks that fill them quickly.
     (plan.journal.block_bytes, plan.journal.segment_bytes) = (64, 256 * 64);
     plan.cluster.tuning.checkpoint_bytes = 10_000 * SLOT_BYTES;
-    let least_bytes = 8 * plan.journal.segment_bytes;
-    let alike = random.happens(700).then(|| random.magnitude(least_bytes, 4 * least_bytes));
+    let min_bytes = 8 * plan.journal.segment_bytes;
+    let alike = random.happens(700).then(|| random.magnitude(min_bytes, 4 * min_bytes));
     for acceptor in plan.cluster.quorums.acceptors() {
-        let bytes = alike.unwrap_or_else(|| random.magnitude(least_bytes, 4 * least_bytes));
+        let bytes = alike.unwrap_or_else(|| random.magnitude(min_bytes, 4 * min_bytes));
         plan.disks.small.insert(acceptor.into(), bytes);
     }
 }

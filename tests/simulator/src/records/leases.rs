@@ -40,11 +40,11 @@ impl Records {
     }
 
     /// A learner has proposed the expiry of a lease. Returns whether the lease ends.
-    pub(crate) fn lapse(&mut self, slot: Slot, lease: LeaseId, renewed: Slot) -> bool {
-        let has_lapsed = self.leases.renewed.get(&lease) == Some(&renewed);
-        if has_lapsed {
+    pub(crate) fn expire(&mut self, slot: Slot, lease: LeaseId, renewed: Slot) -> bool {
+        let has_expired = self.leases.renewed.get(&lease) == Some(&renewed);
+        if has_expired {
             self.end(slot, self.revision().next(), lease);
         }
-        has_lapsed
+        has_expired
     }
 }

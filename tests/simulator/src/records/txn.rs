@@ -63,11 +63,11 @@ impl Records {
     }
 
     fn holds(&self, Condition { keys, test }: &Condition<&[u8]>) -> bool {
-        let is_so = |stamp: KeyMetadata, value: Option<&[u8]>, its: Option<LeaseId>| match test {
+        let is_so = |metadata: KeyMetadata, value: Option<&[u8]>, its: Option<LeaseId>| match test {
             Predicate::Value(is, wanted) => value.is_some_and(|value| is.evaluate(value, *wanted)),
-            Predicate::Version(is, version) => is.evaluate(&stamp.version, version),
-            Predicate::Created(is, revision) => is.evaluate(&stamp.created, revision),
-            Predicate::Modified(is, revision) => is.evaluate(&stamp.modified, revision),
+            Predicate::Version(is, version) => is.evaluate(&metadata.version, version),
+            Predicate::Created(is, revision) => is.evaluate(&metadata.created, revision),
+            Predicate::Modified(is, revision) => is.evaluate(&metadata.modified, revision),
             Predicate::Lease(is, lease) => is.evaluate(&its, lease),
         };
         let found = self.range(keys, self.revision());

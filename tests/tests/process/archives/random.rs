@@ -168,8 +168,8 @@ async fn i23_only_what_is_synced_counts_as_saved_and_learners_then_let_it_go() {
     ended(&failing("backup archive/saved").0.output().unwrap(), 1);
     assert!(File::open(directory.join("saved")).is_err(), "I23: a backup has its name before it is synced");
 
-    let past_bytes = || ResourceUsage::of(0, &daemons.data_dir(LearnerId(1)).join("past")).disk_bytes;
-    daemons.wait_for("the past to be kept", async |_| (past_bytes() > 2_000_000).then_some(())).await;
+    let history_bytes = || ResourceUsage::of(0, &daemons.data_dir(LearnerId(1)).join("past")).disk_bytes;
+    daemons.wait_for("the history to be kept", async |_| (history_bytes() > 2_000_000).then_some(())).await;
     let (archiver, switch) = failing("archive archive");
     let mut running = Command::from(archiver).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(running.stderr.take().unwrap()).lines();
@@ -178,7 +178,7 @@ async fn i23_only_what_is_synced_counts_as_saved_and_learners_then_let_it_go() {
     switch.set(false);
     let is_let_go = async |_: &Daemons| {
         client.put("more", vec![0; 500]).await.unwrap();
-        (past_bytes() < 2_000_000).then_some(())
+        (history_bytes() < 2_000_000).then_some(())
     };
     daemons.wait_for("I14: the learner to let go of what is archived", is_let_go).await;
     stop(running).await;

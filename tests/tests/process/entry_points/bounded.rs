@@ -61,13 +61,13 @@ fn count(site: &Site) -> BTreeMap<String, ResourceUsage> {
 }
 
 /// The resources that have leaked, as sentences.
-async fn kept(site: &Site, before: &BTreeMap<String, ResourceUsage>) -> Vec<String> {
+async fn leaked(site: &Site, before: &BTreeMap<String, ResourceUsage>) -> Vec<String> {
     // Each thread of the gateway has a session, and connections for two clients.
     let cores = std::thread::available_parallelism().unwrap().get() as u64;
-    let mut kept = Vec::new();
+    let mut leaked = Vec::new();
     for (name, now) in count(site) {
         let ResourceUsage { memory_bytes, sockets, threads, .. } = before[&name];
-        let most = ResourceUsage {
+        let max = ResourceUsage {
             memory_bytes: memory_bytes + ((4 + cores) << 20),
             disk_bytes: 10 << 20,
             files: 60,
@@ -75,7 +75,7 @@ async fn kept(site: &Site, before: &BTreeMap<String, ResourceUsage>) -> Vec<Stri
             sockets: sockets + 4 + 4 * cores,
             threads: threads + 8,
         };
-        kept.extend(now.excess_over(&most).map(|excess| format!("{name} has {excess}")));
+        leaked.extend(now.excess_over(&max).map(|excess| format!("{name} has {excess}")));
     }
     let leases = site.operator.leases().await.unwrap().len();
     for id in [1, 2].map(LearnerId) {
@@ -84,14 +84,14 @@ async fn kept(site: &Site, before: &BTreeMap<String, ResourceUsage>) -> Vec<Stri
             .as_ref()
             .is_some_and(|it| it.sessions <= cores + 8 && it.keys == 6 && it.serving.is_none() && leases == 0)
         {
-            kept.push(format!("{id} has {leases} leases, and {status:?}"));
+            leaked.push(format!("{id} has {leases} leases, and {status:?}"));
         }
     }
-    kept
+    leaked
 }
 
 #[tokio::test]
-async fn i14_what_any_door_was_given_comes_back() {
+async fn i14_no_entry_point_leaks_resources() {
     let site = Site::open(Daemons::prepare("bounded", (1, 1, 2), TUNING)).await;
     let (lasting, mut before) = (site.host(0, DEADLINE).await, BTreeMap::new());
     for number in 0..ROUNDS.0 + times() * ROUNDS.1 {
@@ -101,8 +101,8 @@ async fn i14_what_any_door_was_given_comes_back() {
         in_time("I14: a round", round(&site, &lasting, number)).await;
     }
     let ended = Instant::now();
-    while let kept @ [_, ..] = &kept(&site, &before).await[..] {
-        assert!(ended.elapsed() < DEADLINE, "I14: {}", kept.join("; "));
+    while let leaked @ [_, ..] = &leaked(&site, &before).await[..] {
+        assert!(ended.elapsed() < DEADLINE, "I14: {}", leaked.join("; "));
         tokio::time::sleep(4 * AGAIN).await;
     }
     count(&site).iter().for_each(|(name, now)| println!("{name}: from {:?} to {now:?}", before[name]));

@@ -96,10 +96,10 @@ impl EntryPoint for Synod {
     fn watch(&self, keys: Span, after: u64) -> LocalBoxStream<'_, Heard> {
         let watch = self.start(&format!("watch {} --after {after} --output json", range(&keys)));
         let next = async |mut watch: Running| {
-            let told: Value = watch.line().await?.parse().unwrap();
+            let message: Value = watch.line().await?.parse().unwrap();
             let [key, before, after] =
-                ["key", "before", "value"].map(|name| told[name].as_str().map(String::from));
-            let revision = told["revision"].as_u64().unwrap();
+                ["key", "before", "value"].map(|name| message[name].as_str().map(String::from));
+            let revision = message["revision"].as_u64().unwrap();
             Some((Heard::Change(Change { revision, key: key.unwrap(), before, after }), watch))
         };
         stream::unfold(watch, next).boxed_local()
@@ -175,9 +175,9 @@ fn answer(call: &Call, output: &str, said: &str) -> (Answer, bool) {
     }
 }
 
-fn entry(told: &Value) -> Entry {
-    let [key, value] = ["key", "value"].map(|name| told[name].as_str().unwrap().into());
+fn entry(message: &Value) -> Entry {
+    let [key, value] = ["key", "value"].map(|name| message[name].as_str().unwrap().into());
     let [created, modified, version] =
-        ["created", "modified", "version"].map(|name| told[name].as_u64().unwrap());
+        ["created", "modified", "version"].map(|name| message[name].as_u64().unwrap());
     Entry { key, value, created, modified, version }
 }

@@ -19,7 +19,7 @@ use synod_tests::{DEADLINE, Daemons};
 use tokio::time::{sleep, timeout};
 
 use super::gateway::grant;
-use super::library::places;
+use super::library::tickets;
 use super::queue::{TTL_S, acquire};
 use super::site::{HOSTS, Site};
 use super::{End, EntryPoint, LINES, in_time, times, until};
@@ -110,9 +110,9 @@ async fn repeat(referee: &Referee<'_>, gateways: [&EtcdClient; 2], mut random: S
         let line = *LINES.choose(&mut random).unwrap();
         let mut impatient = || {
             let calls = gateways.map(|gateway| (gateway, moment(&mut random), moment(&mut random)));
-            join_all(calls.map(move |(gateway, pause, patience)| async move {
+            join_all(calls.map(move |(gateway, pause, call_timeout)| async move {
                 sleep(pause / 4).await;
-                drop(timeout(patience, acquire(gateway, line, NAME, lease)).await);
+                drop(timeout(call_timeout, acquire(gateway, line, NAME, lease)).await);
             }))
         };
         let (before, during) = (impatient(), impatient());
@@ -149,5 +149,5 @@ async fn a_lock_has_one_holder_however_calls_are_cancelled_repeated_or_undone() 
     );
     let one_lease = join_all((0..2).map(|_| repeat(&referee, gateways, StdRng::from_rng(&mut random))));
     tokio::join!(own_leases, one_lease);
-    until("an empty queue", async || places(operator, NAME).await.is_empty().then_some(())).await;
+    until("an empty queue", async || tickets(operator, NAME).await.is_empty().then_some(())).await;
 }

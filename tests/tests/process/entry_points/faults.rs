@@ -17,7 +17,7 @@ use synod_tests::Daemons;
 use tokio::time::sleep;
 
 use super::calls::{Call, Change, RIGHTS, Span, Unanswered, span};
-use super::library::{change, places};
+use super::library::{change, cursors};
 use super::site::{HOSTS, Site, signal};
 use super::verdict::{Made, judge};
 use super::{AGAIN, End, EntryPoint, Heard, LINES, in_time, times, until};
@@ -35,7 +35,7 @@ struct Visitor<'a> {
     is_over: &'a Cell<bool>,
     answered: Cell<u32>,
     /// The watch cursors: the revisions up to which its watches were reported to be complete.
-    places: RefCell<BTreeSet<u64>>,
+    cursors: RefCell<BTreeSet<u64>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,14 +74,14 @@ async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
         .zip([false, true])
         .flat_map(|(host, is_user)| host.entry_points().map(|entry_point| (entry_point, is_user)));
     let visitors = Vec::from_iter(entry_points.map(|(entry_point, is_user)| {
-        let (answered, places) = Default::default();
-        Visitor { entry_point, is_user, seed: random.random(), is_over, answered, places }
+        let (answered, cursors) = Default::default();
+        Visitor { entry_point, is_user, seed: random.random(), is_over, answered, cursors }
     }));
 
     let work = async {
         let calls = join_all(visitors.iter().map(Visitor::call));
         let locks = join_all(visitors.iter().map(|visitor| visitor.lock(&operator)));
-        let (calls, ..) = tokio::join!(calls, locks, trouble(&mut site, &visitors, &mut random));
+        let (calls, ..) = tokio::join!(calls, locks, inject_faults(&mut site, &visitors, &mut random));
         let (call, began) = (Call::Put("k3".into(), LAST.into()), Instant::now());
         let last = Made {
             entry_point: "library",
@@ -111,7 +111,7 @@ fn is_complete(changes: &[Change]) -> bool {
 }
 
 /// Causes each kind of fault, in a random order. After each, every entry point must answer again.
-async fn trouble(site: &mut Site, visitors: &[Visitor<'_>], random: &mut StdRng) {
+async fn inject_faults(site: &mut Site, visitors: &[Visitor<'_>], random: &mut StdRng) {
     let (nodes, learners) = (site.daemons.nodes(), [1, 2].map(|id| NodeId::from(LearnerId(id))));
     for _ in 0..times() {
         let mut faults = [
@@ -211,14 +211,14 @@ impl Visitor<'_> {
         while !self.is_over.get() {
             let line = *LINES.choose(&mut random).unwrap();
             let hold = until("a turn", async || self.entry_point.hold(line, "line", 3).await).await;
-            let (all, entry_point) = (places(operator, "line").await, self.entry_point.name());
+            let (all, entry_point) = (cursors(operator, "line").await, self.entry_point.name());
             assert!(
                 all.iter().all(|token| *token >= hold.token),
                 "two holders: a {entry_point} has {} in {all:?}",
                 hold.token
             );
             sleep(3 * AGAIN).await;
-            in_time("a place to be given up", (hold.end)(End::GiveUp)).await;
+            in_time("a ticket to be given up", (hold.end)(End::GiveUp)).await;
             sleep(2 * AGAIN * self.cost()).await;
         }
     }
@@ -243,7 +243,7 @@ impl Visitor<'_> {
                     Heard::Change(change) => {
                         assert!(
                             change.revision > upto,
-                            "D18: a {} tells {change:?} after {upto}",
+                            "D18: a {} delivers {change:?} after {upto}",
                             self.entry_point.name()
                         );
                         upto = change.revision - 1;
@@ -253,7 +253,7 @@ impl Visitor<'_> {
                 if is_complete(&heard) {
                     return heard;
                 }
-                self.places.borrow_mut().insert(upto);
+                self.cursors.borrow_mut().insert(upto);
             }
             sleep(AGAIN * self.cost()).await;
         }
@@ -273,12 +273,12 @@ impl Visitor<'_> {
                 .await
         };
         // Only a longer run has the time for every cursor.
-        let places = self.places.take();
-        let step = if times() > 1 { 1 } else { places.len().div_ceil(16 / self.cost() as usize).max(1) };
-        for place in places.into_iter().step_by(step) {
-            let next = right.iter().find(|change| change.revision > place).unwrap();
-            let told = until("a watch", async || first(self.watched(), place).await).await;
-            assert_eq!(told, Heard::Change((*next).clone()), "D18: a {entry_point}, after {place}");
+        let cursors = self.cursors.take();
+        let step = if times() > 1 { 1 } else { cursors.len().div_ceil(16 / self.cost() as usize).max(1) };
+        for cursor in cursors.into_iter().step_by(step) {
+            let next = right.iter().find(|change| change.revision > cursor).unwrap();
+            let delivered = until("a watch", async || first(self.watched(), cursor).await).await;
+            assert_eq!(delivered, Heard::Change((*next).clone()), "D18: a {entry_point}, after {cursor}");
         }
         if self.is_user {
             assert_eq!(in_time("a refusal", first(span("k", "l"), 0)).await, None, "A7: {entry_point}");

@@ -45,12 +45,12 @@ impl EntryPoint for EtcdClient {
         let parts = self.watch(create).map(|changes| {
             stream::unfold(changes.ok(), async |changes| {
                 let mut changes = changes?;
-                let told = changes.next().await.ok()??;
-                if !told.events.is_empty() {
+                let reply = changes.next().await.ok()??;
+                if !reply.events.is_empty() {
                     changes.request_progress();
                 }
-                let upto = (!told.created && !told.fragment).then(|| Heard::Upto(revision(told.header)));
-                Some((stream::iter(told.events.into_iter().map(change).chain(upto)), Some(changes)))
+                let upto = (!reply.created && !reply.fragment).then(|| Heard::Upto(revision(reply.header)));
+                Some((stream::iter(reply.events.into_iter().map(change).chain(upto)), Some(changes)))
             })
         });
         parts.flatten_stream().flatten().boxed_local()
@@ -67,9 +67,9 @@ impl EntryPoint for EtcdClient {
                 let created = self.call(&Call::Get(text(&key))).await.ok()?.found?.pop()?.created;
                 (created, async move { etcd.unary::<_, ()>("/v3lockpb.Lock/Unlock", lock::UnlockRequest { key }).await }.boxed_local())
             } else {
-                let stand = election::CampaignRequest { name, lease, value: "me".into() };
+                let campaign = election::CampaignRequest { name, lease, value: "me".into() };
                 let election::CampaignResponse { leader, .. } =
-                    self.unary("/v3electionpb.Election/Campaign", stand).await.ok()?;
+                    self.unary("/v3electionpb.Election/Campaign", campaign).await.ok()?;
                 let (created, resign) =
                     (leader.as_ref().unwrap().rev as u64 - 1, election::ResignRequest { leader });
                 (
@@ -144,22 +144,22 @@ async fn answer(etcd: &EtcdClient, call: Call) -> Result<Answer> {
         range_end: keys.end.into(),
         ..Default::default()
     };
-    let found = |told: api::RangeResponse| Answer {
+    let found = |reply: api::RangeResponse| Answer {
         changed: None,
-        as_of: Some(revision(told.header)),
-        count: Some(told.count as u64),
-        found: Some(told.kvs.into_iter().map(entry).collect()),
+        as_of: Some(revision(reply.header)),
+        count: Some(reply.count as u64),
+        found: Some(reply.kvs.into_iter().map(entry).collect()),
     };
     Ok(match call {
         Call::Put(key, value) => {
-            let told: api::PutResponse = etcd.unary("/etcdserverpb.KV/Put", put(key, value)).await?;
-            Answer { changed: Some(revision(told.header)), ..Answer::default() }
+            let reply: api::PutResponse = etcd.unary("/etcdserverpb.KV/Put", put(key, value)).await?;
+            Answer { changed: Some(revision(reply.header)), ..Answer::default() }
         }
         Call::Delete(key) => {
-            let told: api::DeleteRangeResponse =
+            let reply: api::DeleteRangeResponse =
                 etcd.unary("/etcdserverpb.KV/DeleteRange", delete(key..String::new())).await?;
-            let as_of = Some(revision(told.header));
-            Answer { changed: as_of.filter(|_| told.deleted == 1), as_of, ..Answer::default() }
+            let as_of = Some(revision(reply.header));
+            Answer { changed: as_of.filter(|_| reply.deleted == 1), as_of, ..Answer::default() }
         }
         Call::Txn { key, below, value, clear, read } => {
             let (result, target_union) =
@@ -173,20 +173,20 @@ async fn answer(etcd: &EtcdClient, call: Call) -> Result<Answer> {
             ];
             let steps = steps.map(|step| api::RequestOp { request: Some(step) });
             let txn = api::TxnRequest { compare, failure: steps[2..].into(), success: steps.into() };
-            let mut told: api::TxnResponse = etcd.unary("/etcdserverpb.KV/Txn", txn).await?;
-            let Some(Response::ResponseRange(read)) = told.responses.pop().unwrap().response else {
+            let mut reply: api::TxnResponse = etcd.unary("/etcdserverpb.KV/Txn", txn).await?;
+            let Some(Response::ResponseRange(read)) = reply.responses.pop().unwrap().response else {
                 panic!("it has read nothing")
             };
-            Answer { changed: told.succeeded.then(|| revision(told.header)), ..found(read) }
+            Answer { changed: reply.succeeded.then(|| revision(reply.header)), ..found(read) }
         }
         Call::Get(key) => found(etcd.unary(RANGE, range(key..String::new())).await?),
         Call::List { keys, limit, reverse, at } => {
             let (limit, revision) = (limit.unwrap_or(0) as i64, at.map_or(0, |at| at as i64 + 1));
             let sort_order = if reverse { SortOrder::Descend } else { SortOrder::None }.into();
-            let told: api::RangeResponse =
+            let reply: api::RangeResponse =
                 etcd.unary(RANGE, api::RangeRequest { limit, revision, sort_order, ..range(keys) }).await?;
-            assert_eq!(told.more, told.count > told.kvs.len() as i64, "{told:?}");
-            found(told)
+            assert_eq!(reply.more, reply.count > reply.kvs.len() as i64, "{reply:?}");
+            found(reply)
         }
         Call::Count(keys) => Answer {
             found: None,

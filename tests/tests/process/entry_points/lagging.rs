@@ -112,10 +112,9 @@ fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
         read!(format!("{call} {ask}"), {
             let address = address.to_string();
             let first = tokio::task::spawn_blocking(move || address.open(call, ask.parse().unwrap()).next());
-            first
-                .await
-                .unwrap()
-                .filter(|told: &Value| told["error"].is_null() && told["result"]["canceled"] != json!(true))?
+            first.await.unwrap().filter(|reply: &Value| {
+                reply["error"].is_null() && reply["result"]["canceled"] != json!(true)
+            })?
         });
     }
     reads
@@ -139,8 +138,8 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
             assert_eq!(host.command.prints("get k --stale").await.unwrap(), "1", "l2 doesn't lag");
             let (address, ask) =
                 (address.clone(), json!({"key": "k", "range_end": "l", "serializable": true}));
-            let told = tokio::task::spawn_blocking(move || address.ask("kv/range", ask)).await.unwrap();
-            assert_eq!(told["count"], "2", "{told}");
+            let reply = tokio::task::spawn_blocking(move || address.ask("kv/range", ask)).await.unwrap();
+            assert_eq!(reply["count"], "2", "{reply}");
         }
         // These reach both learners: one may report what is acknowledged, and the other be copied.
         let synod = site.synod();

@@ -14,7 +14,7 @@ use synod_tests::{DEADLINE, Daemons, command};
 use super::calls::Call;
 use super::command::Running;
 use super::gateway::{grant, renewals};
-use super::library::places;
+use super::library::tickets;
 use super::site::Site;
 use super::{End, EntryPoint, LINES, in_time, until};
 use crate::gateway::servers::{self, Gateway, Server};
@@ -30,7 +30,7 @@ pub(super) async fn outlast(client: &Client) {
 }
 
 #[tokio::test]
-async fn d24_at_every_door_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
+async fn d24_at_every_entry_point_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
     let _caps = synod_tests::small_caps();
     let site = Site::open(Daemons::prepare("lasting", (1, 1, 1), "")).await;
     let (host, operator) = (site.host(0, DEADLINE).await, &site.operator);
@@ -51,9 +51,9 @@ async fn d24_at_every_door_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
         operator.revoke(lease.lease).await.unwrap();
         let (second, ()) =
             in_time(&format!("{name} to hear of its loss"), async { tokio::join!(second, lost) }).await;
-        assert_eq!(places(operator, &name).await, [second.as_ref().unwrap().token], "{name}");
+        assert_eq!(tickets(operator, &name).await, [second.as_ref().unwrap().token], "{name}");
         (second.unwrap().end)(End::GiveUp).await;
-        assert_eq!(places(operator, &name).await, [0; 0], "{name}");
+        assert_eq!(tickets(operator, &name).await, [0; 0], "{name}");
     }))
     .await;
 }
@@ -82,7 +82,7 @@ async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
 }
 
 #[tokio::test]
-async fn d24_a_stream_of_renewals_tells_each_lease_as_it_is_now_like_etcds() {
+async fn d24_a_stream_of_renewals_reports_each_lease_as_it_is_now_like_etcds() {
     let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("renewals", (1, 1, 1)).await;
     let gateways = [(); 2].map(|()| Gateway::start(&daemons.file));

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::calls::{Call, span};
 use super::gateway::grant;
-use super::library::places;
+use super::library::tickets;
 use super::site::{HOSTS, Site};
 use super::{AGAIN, End, Heard, LINES, in_time, until};
 
@@ -31,15 +31,20 @@ async fn first_lease(site: &Site) -> LeaseId {
 }
 
 /// Polls a future until the wait queue has so many tickets.
-pub(super) async fn stand<T>(site: &Site, name: &str, count: usize, waiting: impl Future<Output = T>) {
+pub(super) async fn wait_for_tickets<T>(
+    site: &Site,
+    name: &str,
+    count: usize,
+    waiting: impl Future<Output = T>,
+) {
     tokio::select! {
         _ = waiting => panic!("{name}: it doesn't wait"),
-        () = until(name, async || (places(&site.operator, name).await.len() == count).then_some(())) => {}
+        () = until(name, async || (tickets(&site.operator, name).await.len() == count).then_some(())) => {}
     }
 }
 
 #[tokio::test]
-async fn whoever_leaves_a_line_at_any_entry_point_holds_nobody_up() {
+async fn a_cancelled_waiter_at_any_entry_point_blocks_nobody() {
     let site = Site::open(Daemons::prepare("leaving-lines", (1, 1, 1), "")).await;
     let host = site.host(0, DEADLINE).await;
     for (entry_point, line) in
@@ -48,11 +53,11 @@ async fn whoever_leaves_a_line_at_any_entry_point_holds_nobody_up() {
         let name = format!("{}-{line:?}", entry_point.name());
         let first = in_time(&name, entry_point.hold(line, &name, TTL_S)).await.unwrap();
         let mut second = entry_point.hold(line, &name, TTL_S);
-        stand(&site, &name, 2, &mut second).await;
+        wait_for_tickets(&site, &name, 2, &mut second).await;
         let mut third = entry_point.hold(line, &name, TTL_S);
-        stand(&site, &name, 3, &mut third).await;
+        wait_for_tickets(&site, &name, 3, &mut third).await;
         drop(second);
-        stand(&site, &name, 2, &mut third).await;
+        wait_for_tickets(&site, &name, 2, &mut third).await;
         assert!(timeout(2 * AGAIN, &mut third).await.is_err(), "{name}: two holders");
         in_time(&name, (first.end)(End::GiveUp)).await;
         in_time(&name, third).await.unwrap();
@@ -63,8 +68,8 @@ async fn whoever_leaves_a_line_at_any_entry_point_holds_nobody_up() {
     let lease = grant(&host.gateway, 0, TTL_S as i64).await.unwrap();
     site.hears(HOSTS[0], Conditions { delay_ms: 250, ..Conditions::default() });
     let request = lock::LockRequest { name: "early".into(), lease };
-    stand(&site, "early", 2, host.gateway.unary::<_, ()>("/v3lockpb.Lock/Lock", request)).await;
-    stand(&site, "early", 1, std::future::pending::<()>()).await;
+    wait_for_tickets(&site, "early", 2, host.gateway.unary::<_, ()>("/v3lockpb.Lock/Lock", request)).await;
+    wait_for_tickets(&site, "early", 1, std::future::pending::<()>()).await;
 }
 
 #[tokio::test]
@@ -117,8 +122,8 @@ async fn calls_and_streams_that_are_left_at_any_entry_point_stop_no_others() {
             site.operator.put_leased("w/1", "", lease).await.unwrap();
             in_time("the observer that stays", observer.message()).await.unwrap().unwrap();
         }
-        let told = in_time("a watch", watches.message()).await.unwrap().unwrap();
-        assert_eq!((told.watch_id, told.canceled, told.events.len()), right);
+        let reply = in_time("a watch", watches.message()).await.unwrap().unwrap();
+        assert_eq!((reply.watch_id, reply.canceled, reply.events.len()), right);
     }
 }
 

@@ -86,7 +86,7 @@ async fn answer(client: &Client, call: Call) -> Result<Answer, CallError> {
         Call::List { keys, limit, reverse, at } => {
             let list = at.into_iter().fold(client.list(range(keys)), |list, at| list.at(Revision(at)));
             let mut list =
-                limit.filter(|_| !reverse).into_iter().fold(list, |list, most| list.limit(most as u64));
+                limit.filter(|_| !reverse).into_iter().fold(list, |list, max| list.limit(max as u64));
             let found = answer.found.insert(Vec::new());
             while let Some(next) = list.next().await? {
                 found.push(entry(next));
@@ -103,11 +103,11 @@ async fn answer(client: &Client, call: Call) -> Result<Answer, CallError> {
 }
 
 /// The fencing tokens of a wait queue's tickets, in order.
-pub(super) async fn places(client: &Client, name: &str) -> Vec<u64> {
+pub(super) async fn tickets(client: &Client, name: &str) -> Vec<u64> {
     let list =
         Call::List { keys: format!("{name}/")..format!("{name}0"), limit: None, reverse: false, at: None };
     let found = until("a line", async || client.call(&list).await.ok()?.found).await;
-    let mut tokens = Vec::from_iter(found.iter().map(|place| place.created));
+    let mut tokens = Vec::from_iter(found.iter().map(|ticket| ticket.created));
     tokens.sort_unstable();
     tokens
 }

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 
 use super::gateway::grant;
 use super::lasting::outlast;
-use super::leaving::stand;
-use super::library::places;
+use super::leaving::wait_for_tickets;
+use super::library::tickets;
 use super::site::{HOSTS, Site, signal};
 use super::{AGAIN, End, EntryPoint, LINES, Line, in_time, text, until};
 
@@ -61,7 +61,7 @@ async fn settle(gateway: &EtcdClient) {
 }
 
 async fn until_queued(site: &Site, name: &str, count: usize) {
-    stand(site, name, count, std::future::pending::<()>()).await;
+    wait_for_tickets(site, name, count, std::future::pending::<()>()).await;
 }
 
 #[tokio::test]
@@ -70,13 +70,13 @@ async fn a_holder_that_calls_again_and_gives_up_keeps_its_key() {
     for line in LINES {
         let (name, lease) = (&format!("{line:?}"), new_lease(&gateways[0]).await);
         acquire(&gateways[0], line, name, lease).await.unwrap();
-        let held = places(&site.operator, name).await;
+        let held = tickets(&site.operator, name).await;
         for (host, gateway) in HOSTS.into_iter().zip(&gateways) {
             site.hears(host, Conditions::SILENT);
             timeout(4 * AGAIN, acquire(gateway, line, name, lease)).await.unwrap_err();
             site.heal();
             settle(gateway).await;
-            assert_eq!(places(&site.operator, name).await, held, "{name}: the holder's key is gone");
+            assert_eq!(tickets(&site.operator, name).await, held, "{name}: the holder's key is gone");
         }
     }
 }
@@ -89,7 +89,7 @@ async fn of_two_calls_with_one_lease_either_or_both_may_give_up() {
             let (name, lease) = (&format!("{line:?}-{leaving}"), new_lease(&one).await);
             let holder = site.operator.lock(name, TTL).await.unwrap();
             let mut creator = acquire(&one, line, name, lease).boxed_local();
-            stand(&site, name, 2, &mut creator).await;
+            wait_for_tickets(&site, name, 2, &mut creator).await;
             let mut adopter = acquire(&other, line, name, lease).boxed_local();
             tokio::select! {
                 _ = &mut adopter => panic!("{name}: two holders"),
@@ -132,7 +132,7 @@ async fn a_waiter_that_gives_up_in_an_outage_leaves_the_queue_after_it() {
     for entry_point in [&gateway as &dyn EntryPoint, &library] {
         for line in LINES {
             let mut waiter = entry_point.hold(line, "job", TTL_S);
-            stand(&site, "job", waiters.len() + 2, &mut waiter).await;
+            wait_for_tickets(&site, "job", waiters.len() + 2, &mut waiter).await;
             waiters.push(waiter);
         }
     }
@@ -153,14 +153,14 @@ async fn waiters_leave_the_queue_when_their_gateway_stops_or_their_rights_end() 
     for gateway in &gateways {
         for line in LINES {
             let mut waiter = gateway.hold(line, "job", TTL_S);
-            stand(&site, "job", waiters.len() + 2, &mut waiter).await;
+            wait_for_tickets(&site, "job", waiters.len() + 2, &mut waiter).await;
             waiters.push(waiter);
         }
     }
     signal(site.gateways[0].child.id().unwrap(), Signal::TERM);
     in_time("the gateway's end", site.gateways[0].child.wait()).await.unwrap();
-    assert_eq!(places(&site.operator, "job").await.len(), 3, "its waiters are still in the queue");
-    assert_eq!(places(&site.operator, "held").await.len(), 1, "a reported lock outlives its gateway");
+    assert_eq!(tickets(&site.operator, "job").await.len(), 3, "its waiters are still in the queue");
+    assert_eq!(tickets(&site.operator, "held").await.len(), 1, "a reported lock outlives its gateway");
 
     let (user, role) = (|| ROOT.to_string(), ROOT.to_string());
     for change in [Change::AddUser { user: user(), password: None }, Change::Give { user: user(), role }] {
@@ -197,10 +197,10 @@ async fn holders_and_waiters_hear_that_their_key_is_deleted_overwritten_or_revok
             let name = &format!("{}-{line:?}-{how}", entry_point.name());
             let holder = in_time(name, entry_point.hold(line, name, TTL_S)).await.unwrap();
             let mut waiter = entry_point.hold(line, name, TTL_S);
-            stand(&site, name, 2, &mut waiter).await;
+            wait_for_tickets(&site, name, 2, &mut waiter).await;
             let mut next = entry_point.hold(line, name, TTL_S);
-            stand(&site, name, 3, &mut next).await;
-            remove(how, name, places(operator, name).await[1]).await;
+            wait_for_tickets(&site, name, 3, &mut next).await;
+            remove(how, name, tickets(operator, name).await[1]).await;
             assert!(in_time(&format!("{name}: the waiter to hear"), waiter).await.is_none(), "{name}");
             remove(how, name, holder.token).await;
             // etcd's API has no call that notifies a holder.
@@ -275,7 +275,7 @@ async fn keys_as_etcds_recipes_write_them_hold_the_lock() {
 
     // No Proclaim takes the leader's key out of the queue.
     let key = acquire(&gateway, Line::Election, "e", second as i64).await.unwrap();
-    let rev = places(&site.operator, "e").await[0] as i64 + 1;
+    let rev = tickets(&site.operator, "e").await[0] as i64 + 1;
     for (named, is_done) in [(0, true), (first as i64, false), (second as i64, true)] {
         let leader = Some(election::LeaderKey { name: "e".into(), key: key.clone(), rev, lease: named });
         let request = election::ProclaimRequest { leader, value: "news".into() };
@@ -286,13 +286,13 @@ async fn keys_as_etcds_recipes_write_them_hold_the_lock() {
 }
 
 #[tokio::test]
-async fn close_tells_holders_and_then_revokes_the_leases_that_the_client_renews() {
+async fn close_notifies_holders_and_then_revokes_the_leases_that_the_client_renews() {
     let site = Site::open(Daemons::prepare("queue-close", (1, 1, 1), "")).await;
     let (client, operator) = (site.host(0, DEADLINE).await.library, &site.operator);
     let (lock, leader) = (client.lock("a", TTL).await.unwrap(), client.elect("b", "me", TTL).await.unwrap());
     let (lease, granted) = (client.lease(TTL).await.unwrap(), client.grant(TTL).await.unwrap());
     let mut waiter = client.lock("a", TTL).boxed_local();
-    stand(&site, "a", 2, &mut waiter).await;
+    wait_for_tickets(&site, "a", 2, &mut waiter).await;
 
     let mut closing = client.close().boxed_local();
     assert!((&mut closing).now_or_never().is_none());

@@ -48,7 +48,7 @@ async fn a_leader_of_before_changes_nothing_of_its_successor() {
     let site = Site::open(Daemons::prepare("successor", (1, 1, 1), "")).await;
     let gateway = site.host(0, DEADLINE).await.gateway;
     let lease = grant(&gateway, 0, 3_600).await.unwrap();
-    let stand = async |value: &'static str| {
+    let campaign = async |value: &'static str| {
         let ask = election::CampaignRequest { name: "e".into(), lease, value: value.into() };
         gateway
             .unary::<_, election::CampaignResponse>("/v3electionpb.Election/Campaign", ask)
@@ -68,10 +68,10 @@ async fn a_leader_of_before_changes_nothing_of_its_successor() {
         let record = site.operator.wait_queue("e").leader().await.unwrap().0.unwrap().record;
         assert_eq!((text(&record.value), record.lease.is_some()), (value.into(), true));
     };
-    let old = stand("first").await;
+    let old = campaign("first").await;
     resign(old.clone()).await.unwrap();
-    let new = stand("second").await;
-    assert_eq!(stand("third").await, new, "who stands again keeps its place");
+    let new = campaign("second").await;
+    assert_eq!(campaign("third").await, new, "a repeated campaign keeps its ticket");
     proclaim(old.clone()).await.unwrap_err();
     resign(old).await.unwrap();
     leads("third").await;

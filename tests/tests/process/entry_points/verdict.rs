@@ -21,41 +21,41 @@ pub(super) struct Made {
 type State = BTreeMap<String, Entry>;
 
 /// The keys at each revision.
-struct Past(Vec<State>);
+struct History(Vec<State>);
 
 /// `changes` are those of the calls' keys, up to the newest revision.
 pub(super) fn judge(mut calls: Vec<Made>, changes: &[Change]) -> Result<(), String> {
-    let past = Past::of(changes)?;
+    let history = History::of(changes)?;
     let mut unexplained = BTreeSet::from_iter(changes.iter().map(|change| change.revision));
     let (mut placed, mut unknown) = (Vec::<(Instant, u64)>::new(), Vec::new());
     calls.sort_by_key(|made| made.began);
     for Made { entry_point, call, began, ended, answer } in &calls {
-        let least = placed.iter().filter(|(ended, _)| ended < began).map(|(_, at)| *at).max().unwrap_or(0);
+        let earliest = placed.iter().filter(|(ended, _)| ended < began).map(|(_, at)| *at).max().unwrap_or(0);
         let Ok(answer) = answer else {
-            unknown.extend((*answer == Err(Unanswered::Unknown)).then_some((call, least)));
+            unknown.extend((*answer == Err(Unanswered::Unknown)).then_some((call, earliest)));
             continue;
         };
         let at = match answer.changed {
             Some(at) => Some(at).filter(|at| {
-                *at > least
+                *at > earliest
                     && unexplained.remove(at)
-                    && past.makes(call, *at)
-                    && past.shows(call, answer, *at)
+                    && history.makes(call, *at)
+                    && history.shows(call, answer, *at)
             }),
-            None => (least..past.0.len() as u64)
-                .find(|at| past.shows(call, answer, *at) && past.after(call, *at) == *past.at(*at)),
+            None => (earliest..history.0.len() as u64)
+                .find(|at| history.shows(call, answer, *at) && history.after(call, *at) == *history.at(*at)),
         };
         let wrong = || {
             format!(
-                "I9: not linearizable: after revision {least}, a {entry_point} answers {call:?} with {answer:?}"
+                "I9: not linearizable: after revision {earliest}, a {entry_point} answers {call:?} with {answer:?}"
             )
         };
         placed.push((*ended, at.ok_or_else(wrong)?));
     }
     for at in unexplained {
-        let maker = unknown.iter().position(|(call, least)| *least < at && past.makes(call, at));
-        unknown.remove(maker.ok_or_else(|| {
-            let other = calls.iter().find(|made| past.makes(&made.call, at));
+        let writer = unknown.iter().position(|(call, earliest)| *earliest < at && history.makes(call, at));
+        unknown.remove(writer.ok_or_else(|| {
+            let other = calls.iter().find(|made| history.makes(&made.call, at));
             format!("S9: revision {at} repeats a call, or is one that was said to have failed: {other:?}")
         })?);
     }
@@ -67,8 +67,8 @@ fn set(state: &mut State, key: &str, value: &str, modified: u64) {
     state.insert(key.into(), Entry { key: key.into(), value: value.into(), created, modified, version });
 }
 
-impl Past {
-    fn of(changes: &[Change]) -> Result<Past, String> {
+impl History {
+    fn of(changes: &[Change]) -> Result<History, String> {
         let mut states = vec![State::new()];
         for change in changes {
             let (at, last) = (change.revision as usize, states[states.len() - 1].clone());
@@ -83,7 +83,7 @@ impl Past {
                 None => _ = states[at].remove(&change.key),
             }
         }
-        Ok(Past(states))
+        Ok(History(states))
     }
 
     fn at(&self, revision: u64) -> &State {

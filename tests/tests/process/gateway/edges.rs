@@ -28,7 +28,7 @@ async fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
 
     let creates = [1, 0, 0, 2, 7, 0].map(|id| json!({"create_request": {"key": "a", "watch_id": id}}));
     let numbers =
-        gateway.open("watch", json!(creates)).take(6).map(|mut told| told["result"]["watch_id"].take());
+        gateway.open("watch", json!(creates)).take(6).map(|mut reply| reply["result"]["watch_id"].take());
     assert_eq!(Value::from_iter(numbers), json!(["1", null, "2", "-1", "7", "3"]));
 
     for (filter, revision, count) in [
@@ -74,7 +74,7 @@ async fn a_gateway_serves_with_a_stuck_log_and_more_callers_than_files() {
     daemons.wait_for("the gateway", async |_| served()).await;
     let callers = Vec::from_iter(std::iter::from_fn(served).take(files)).len();
     assert!((65..files).contains(&callers), "{callers} callers");
-    daemons.wait_for("room for another caller", async |_| served()).await;
+    daemons.wait_for("a free connection for another caller", async |_| served()).await;
     assert_eq!(address.ask("kv/put", json!({"key": "a"}))["header"]["revision"], "2");
     gateway.kill().unwrap();
     gateway.wait().unwrap();
@@ -90,7 +90,7 @@ fn flags_that_start_no_gateway_are_answered() {
         command("synod-gateway").args(["--listen", &everywhere, "--cluster"]).arg(&daemons.file).output();
     assert_eq!(open.unwrap().status.code(), Some(2), "others could reach it without TLS");
     for (flag, words) in [("--version", "etcd Version: "), ("-h", "--data-dir")] {
-        let told = command("synod-gateway").args(["--like-etcd", "no-flag", flag]).output().unwrap();
-        assert!(String::from_utf8_lossy(&told.stdout).contains(words), "{told:?}");
+        let reply = command("synod-gateway").args(["--like-etcd", "no-flag", flag]).output().unwrap();
+        assert!(String::from_utf8_lossy(&reply.stdout).contains(words), "{reply:?}");
     }
 }

@@ -19,8 +19,8 @@ async fn cluster(name: &str) -> (Daemons, Gateway) {
 }
 
 #[track_caller]
-fn has(told: impl ToString, words: &str) {
-    assert!(told.to_string().contains(words), "A8: no {words:?} in {:.500}", told.to_string());
+fn has(text: impl ToString, words: &str) {
+    assert!(text.to_string().contains(words), "A8: no {words:?} in {:.500}", text.to_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +45,7 @@ async fn a8_a_full_cluster_says_so_and_its_backup_has_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a8_answers_without_room_take_turns_and_watches_end_at_a_limit() {
+async fn a8_replies_beyond_the_memory_quota_wait_and_watches_end_at_a_limit() {
     let (daemons, gateway) = cluster("held").await;
     let put = async || operate(&daemons, &["put", "k"], &"v".repeat(60_000)).await;
     let watches = |count| Value::Array(vec![json!({"create_request": {"key": "k"}}); count]);

@@ -27,7 +27,7 @@ use super::servers::{Gateway, Server};
 const OBJECTS: usize = 5;
 const WRITERS: usize = 4;
 /// Changes that each writer makes at least.
-const LEAST: u64 = 50;
+const MIN_CHANGES: u64 = 50;
 /// Keys with one lease.
 const EXPIRING: usize = 20;
 const PREFIX: &str = "/registry/";
@@ -140,7 +140,7 @@ fn counts(kv: Option<&KeyValue>) -> Vec<u64> {
 /// Changes objects until it is told to end. Returns how often.
 async fn write(mut api: Api, writer: usize, is_over: Arc<AtomicBool>) -> u64 {
     let mut done = 0;
-    while done < LEAST || !is_over.load(Ordering::Relaxed) {
+    while done < MIN_CHANGES || !is_over.load(Ordering::Relaxed) {
         let key = format!("{PREFIX}pods/{}", (done as usize + writer) % OBJECTS);
         let mut known = api.get(&key).await;
         let goal = counts(known.as_ref())[writer] + 1;
@@ -187,13 +187,13 @@ async fn follow(mut api: Api, mut revision: i64) -> (BTreeMap<Bytes, KeyValue>, 
         // The first reply has the present revision, and earlier changes follow.
         assert!(changes.next().await.unwrap().is_none_or(|answer| answer.created));
         while let Some(answer) = changes.next().await.unwrap() {
-            let told = answer.header.unwrap().revision;
+            let reported = answer.header.unwrap().revision;
             // What comes after the progress must come without another request.
             if !answer.events.is_empty() {
                 changes.request_progress();
             }
             // Everything up to there was delivered, also if the connection breaks now.
-            let earlier = std::mem::replace(&mut revision, told);
+            let earlier = std::mem::replace(&mut revision, reported);
             for event in answer.events {
                 let kv = event.kv.as_ref().unwrap();
                 assert!(kv.mod_revision > earlier, "a change comes twice, or too late");
@@ -207,7 +207,7 @@ async fn follow(mut api: Api, mut revision: i64) -> (BTreeMap<Bytes, KeyValue>, 
             }
             if answer.watch_id == -1 {
                 // So a list from then is the same.
-                assert!(told >= earlier);
+                assert!(reported >= earlier);
                 assert!(api.list(revision).await == all, "what was heard isn't what was there at {revision}");
                 compactions = compact(&mut api, compactions, revision).await;
             }
@@ -286,7 +286,7 @@ async fn kubernetes_loses_nothing_while_processes_are_killed() {
     api.ask::<_, synod_gateway::api::etcdserverpb::PutResponse>("/etcdserverpb.KV/Put", last).await;
     let status: StatusResponse = api.ask("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
     assert!(status.db_size > 0, "{status:?}");
-    let (heard, expired) = timeout(DEADLINE, follower).await.expect("the watch tells all").unwrap();
+    let (heard, expired) = timeout(DEADLINE, follower).await.expect("the watch delivers all").unwrap();
     assert_eq!(expired, EXPIRING, "events that expired");
     let objects: Vec<_> = heard.values().filter(|kv| kv.key.starts_with(b"/registry/pods/")).collect();
     let sums: Vec<u64> =

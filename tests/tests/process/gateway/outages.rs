@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::servers::{Gateway, Server};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_tells_the_same_without_the_learner_that_saw_it() {
+async fn a_transaction_replies_the_same_without_the_learner_that_saw_it() {
     let (calm, troubled) =
         tokio::join!(Daemons::formed("calm", (1, 1, 1)), Daemons::formed("troubled", (1, 1, 2)));
     let gateways = [Gateway::start(&calm.file), Gateway::start(&troubled.file)];
@@ -69,7 +69,7 @@ async fn a_transaction_tells_the_same_without_the_learner_that_saw_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_clients_are_told_so_and_probes_are_answered() {
+async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     let mut daemons = Daemons::formed("gateway-alone", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     // HTTP/2's preface, empty settings, and the receipt for the gateway's.
@@ -154,7 +154,7 @@ async fn long_transactions_go_on_under_a_new_leader_while_a_learner_is_away() {
 
 /// Learners collect one tombstoned key at a time, and their history is too short for these keys.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_delete_tells_its_count_after_all_learners_were_away_beyond_the_deadline() {
+async fn a_large_delete_reports_its_count_after_all_learners_were_away_beyond_the_deadline() {
     let mut daemons =
         Daemons::prepare("gateway-count", (1, 1, 2), "[tuning]\nchunk_bytes = 400\nhistory_bytes = 1\n");
     daemons.start_all();

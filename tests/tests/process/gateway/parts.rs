@@ -14,7 +14,7 @@ use crate::backups::client;
 use crate::history::all;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn d14_no_key_or_lease_is_lost_at_the_edge_of_a_part() {
+async fn d14_no_key_or_lease_is_lost_at_the_edge_of_a_page() {
     const KEYS: usize = 122;
     let _caps = synod_tests::small_caps();
     let (daemons, other) =
@@ -90,7 +90,7 @@ async fn i14_a_gateway_keeps_no_connections_for_users_that_have_gone() {
     let [root, ..] = super::random::log_in(&gateway);
     let sockets = || ResourceUsage::of(gateway.process.id(), &daemons.folder).sockets;
     // Each thread keeps two users, with two connections each.
-    let most = sockets() + 4 * std::thread::available_parallelism().unwrap().get() as u64 + 4;
+    let max_sockets = sockets() + 4 * std::thread::available_parallelism().unwrap().get() as u64 + 4;
     for _ in 0..10 {
         // With each password, it counts as another user.
         let user = json!({"name": "user", "password": "p"});
@@ -98,5 +98,7 @@ async fn i14_a_gateway_keeps_no_connections_for_users_that_have_gone() {
         let token = gateway.ask("auth/authenticate", user)["token"].take();
         assert!(gateway.ask_as(token.as_str().unwrap(), "kv/put", json!({"key": "b"}))["header"].is_object());
     }
-    daemons.wait_for("I14: connections to be closed", async |_| (sockets() <= most).then_some(())).await;
+    daemons
+        .wait_for("I14: connections to be closed", async |_| (sockets() <= max_sockets).then_some(()))
+        .await;
 }

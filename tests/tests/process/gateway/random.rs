@@ -30,13 +30,13 @@ pub(super) fn compare(servers: [&dyn Server; 2], seed: u64) {
         (0..WATCHES).for_each(|_| assert_eq!(stream.next().unwrap()["result"]["created"], true));
         std::thread::spawn(move || events(stream))
     });
-    let lapse = draw.below(CALLS as u32) as usize;
+    let expiry_at = draw.below(CALLS as u32) as usize;
     for number in 0..CALLS {
         let (call, asked) = draw.call();
         let who = [0, 0, 0, 0, 1, 1, 1, 2][draw.below(8) as usize];
         let has_keys = call.starts_with("kv/") && asked.to_string().contains("\"key\"");
         ask(if has_keys && is_judged_alike(&asked) { who } else { 0 }, call, asked);
-        if number == lapse {
+        if number == expiry_at {
             let puts = [draw.key(), "e"].map(|key| json!({"request_put": {"key": key, "lease": 9}}));
             both.iter()
                 .for_each(|(server, tokens)| let_expire(*server, &tokens[0], &json!({"success": puts})));

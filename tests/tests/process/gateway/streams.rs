@@ -49,14 +49,14 @@ async fn progress_ends_no_quiet_watch_and_waits_for_none_from_the_future() {
         put(&etcd, "other".into(), 1).await;
     }
     gateway.ask("kv/compaction", json!({"revision": 5}));
-    let brief =
+    let summary =
         |answer: WatchResponse| (answer.watch_id, answer.header.unwrap().revision, answer.events.len());
     ask(RequestUnion::ProgressRequest(Default::default()));
-    assert_eq!(brief(hear().await), (-1, 5, 0));
+    assert_eq!(summary(hear().await), (-1, 5, 0));
     put(&etcd, "a".into(), 1).await;
-    assert_eq!(brief(hear().await), (0, 6, 1));
+    assert_eq!(summary(hear().await), (0, 6, 1));
     put(&etcd, "a".into(), 1).await;
-    let mut both = [brief(hear().await), brief(hear().await)];
+    let mut both = [summary(hear().await), summary(hear().await)];
     both.sort_unstable();
     assert_eq!(both, [(0, 7, 1), (1, 7, 1)]);
 }
@@ -137,7 +137,7 @@ async fn a_sorted_list_may_be_longer_than_what_the_gateway_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn d18_progress_names_the_last_change_that_was_told_while_others_write() {
+async fn d18_progress_names_the_last_change_that_was_delivered_while_others_write() {
     let daemons = Daemons::formed("gateway-racing", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     let (etcd, writer) =
@@ -145,17 +145,17 @@ async fn d18_progress_names_the_last_change_that_was_told_while_others_write() {
     let (ask, mut hear) = watches(&etcd).await;
     let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
     ask(RequestUnion::CreateRequest(create));
-    let mut told = hear().await.header.unwrap().revision;
+    let mut reported = hear().await.header.unwrap().revision;
     let writing = tokio::spawn(async move { while writer.put("k", "").await.is_ok() {} });
-    while told < 60 {
+    while reported < 60 {
         // They share one query for the newest revision, which the watch passes meanwhile.
         (0..30).for_each(|_| ask(RequestUnion::ProgressRequest(Default::default())));
         for _ in 0..30 {
             let mut answer = hear().await;
             while let Some(last) = answer.events.pop() {
-                (told, answer) = (last.kv.unwrap().mod_revision, hear().await);
+                (reported, answer) = (last.kv.unwrap().mod_revision, hear().await);
             }
-            assert_eq!(answer.header.unwrap().revision, told, "D18: progress");
+            assert_eq!(answer.header.unwrap().revision, reported, "D18: progress");
         }
     }
     writing.abort();

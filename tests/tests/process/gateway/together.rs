@@ -31,6 +31,6 @@ async fn the_changes_of_one_revision_come_in_one_answer() {
     assert!(changes.next().await.unwrap().unwrap().created);
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     let _deleted: DeleteRangeResponse = etcd.unary("/etcdserverpb.KV/DeleteRange", delete).await.unwrap();
-    let told = changes.next().await.unwrap().unwrap();
-    assert_eq!(told.events.len(), KEYS);
+    let reply = changes.next().await.unwrap().unwrap();
+    assert_eq!(reply.events.len(), KEYS);
 }

@@ -82,13 +82,13 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
         (&["backup", backup.to_str().unwrap()], Err("client.pem")),
         (&["admin", "form"], Err("client.pem")),
     ] {
-        let (code, told) = run(arguments).await;
+        let (code, printed) = run(arguments).await;
         let (right, words) = match expected {
             Ok(words) => (0, words),
             Err(words) => (1, words),
         };
-        assert!(code == Some(right) && told.contains(words), "{arguments:?}: {code:?} {told}");
-        assert!(!told.contains(SECRETS[2]), "{arguments:?}: {told}");
+        assert!(code == Some(right) && printed.contains(words), "{arguments:?}: {code:?} {printed}");
+        assert!(!printed.contains(SECRETS[2]), "{arguments:?}: {printed}");
     }
 
     // A right that is taken away counts at once, also for a watch that has begun.

@@ -23,13 +23,13 @@ const FIRST_PUTS: usize = 12;
 /// Returns how long after the fault a put had succeeded, and how often the victim has ended.
 pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) -> (Duration, u32) {
     let (mut site, mut load) = (Site::formed(victim, how), Load::default());
-    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "a put before the trouble"));
+    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "a put before the fault"));
     if when != When::InService {
         site.victim().kill();
     }
-    let crowd = begin(&mut site, how);
+    let flood = begin(&mut site, how);
     let (began, before, mut rounds) = (Instant::now(), load.acknowledged.len(), 0);
-    site.wait_for("the trouble to strike, and to have its effect", |site| {
+    site.wait_for("the fault to strike, and to have its effect", |site| {
         if began.elapsed() >= rounds * PACE {
             rounds += 1;
             load.step(site);
@@ -46,20 +46,20 @@ pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) ->
             Meanwhile::Ends => site.victim().ends > 0,
             Meanwhile::RunsOn | Meanwhile::Returns => true,
         };
-        began.elapsed() >= LASTS && has_effect && has_struck(site, how, &crowd)
+        began.elapsed() >= LASTS && has_effect && has_struck(site, how, &flood)
     });
-    drop(crowd);
+    drop(flood);
     end(&mut site, how);
     let over = Instant::now();
-    load.succeed(&mut site, "a put after the trouble");
+    load.succeed(&mut site, "a put after the fault");
     let (took, ends) = (over.elapsed(), site.victim().ends);
     // The victim writes beyond its preallocated space, and its disk has everything too.
     (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "more puts"));
     site.units.iter_mut().for_each(Unit::kill);
     load.succeed(&mut site, "a put after all were killed");
-    for (place, unit) in site.units.iter().enumerate() {
-        let may_end = place == site.victim && matches!(meanwhile, Meanwhile::Returns | Meanwhile::Ends);
-        assert!(may_end || unit.ends == 0, "process {place} has ended");
+    for (index, unit) in site.units.iter().enumerate() {
+        let may_end = index == site.victim && matches!(meanwhile, Meanwhile::Returns | Meanwhile::Ends);
+        assert!(may_end || unit.ends == 0, "process {index} has ended");
     }
     for entry in fs::read_dir(site.folder.join("l1")).unwrap() {
         let name = entry.unwrap().file_name();
@@ -82,7 +82,7 @@ fn begin(site: &mut Site, how: How) -> Vec<TcpStream> {
             exchange(site);
         }
         How::Unlocked => fs::remove_file(data.join("LOCK")).unwrap(),
-        How::Crowd => return (0..110).map(|_| knock(site).unwrap()).collect(),
+        How::Flood => return (0..110).map(|_| knock(site).unwrap()).collect(),
         How::Moved => {
             symlink("127.0.0.2", data.with_extension("new")).unwrap();
             fs::rename(data.with_extension("new"), data.with_extension("test")).unwrap();
@@ -92,11 +92,11 @@ fn begin(site: &mut Site, how: How) -> Vec<TcpStream> {
     Vec::new()
 }
 
-fn has_struck(site: &Site, how: How, crowd: &[TcpStream]) -> bool {
+fn has_struck(site: &Site, how: How, flood: &[TcpStream]) -> bool {
     match how {
         How::Calls(..) | How::Unconfigured => site.switch.has_struck(),
         How::Away | How::Unlocked => site.data().join("LOCK").exists(),
-        How::Crowd => crowd.iter().any(|mut caller| {
+        How::Flood => flood.iter().any(|mut caller| {
             caller.set_nonblocking(true).unwrap();
             !caller.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
         }),
@@ -111,7 +111,7 @@ fn end(site: &mut Site, how: How) {
         How::Calls(..) | How::Unconfigured => site.switch.set(false),
         How::Away => exchange(site),
         How::Stopped => site.victim().signal(Signal::CONT),
-        How::Unlocked | How::Crowd | How::Moved => {}
+        How::Unlocked | How::Flood | How::Moved => {}
     }
 }
 

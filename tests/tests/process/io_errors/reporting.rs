@@ -44,7 +44,7 @@ fn status(daemons: &Daemons) -> String {
 }
 
 #[tokio::test]
-async fn a_read_only_disk_is_told_and_waited_for() {
+async fn a_read_only_disk_is_reported_and_waited_for() {
     let (mut daemons, switch) = formed(A1, "open-to-write", Errno::ROFS).await;
     switch.set(true);
     assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 isn't ready: its disk is read-only\n".into()));
@@ -54,8 +54,9 @@ async fn a_read_only_disk_is_told_and_waited_for() {
     daemons.kill(A1);
     start(&mut daemons, A1, "open-to-write", Errno::ROFS, true);
     logs(&daemons, A1, "waits for its disk").await;
-    let told = async |daemons: &Daemons| status(daemons).contains("its disk is read-only").then_some(());
-    daemons.wait_for("status to tell it", told).await;
+    let is_reported =
+        async |daemons: &Daemons| status(daemons).contains("its disk is read-only").then_some(());
+    daemons.wait_for("status to show it", is_reported).await;
     assert_eq!(get(&daemons, A1, "/readyz").await, (503, "a1 waits: its disk is read-only\n".into()));
     daemons.stop(A1).await;
 }
@@ -71,7 +72,7 @@ async fn a_failed_read_of_a_certificate_is_no_wrong_start() {
 }
 
 #[tokio::test]
-async fn data_in_memory_is_told() {
+async fn data_in_memory_is_reported() {
     let mut daemons = Daemons::prepare("synod-in-memory", (1, 1, 1), "");
     let memory = Path::new("/dev/shm").join(daemons.folder.file_name().unwrap());
     if let Err(error) = std::fs::create_dir(&memory) {
@@ -116,11 +117,11 @@ async fn a_failed_read_of_a_table_is_tried_again() {
 async fn clients_leave_files_for_segments_checkpoints_and_members() {
     for node in [A1, L1] {
         let (mut daemons, _) = formed(node, "few-files", Errno::MFILE).await;
-        let (client, mut crowd) = (put(&daemons, 2, 1).await, Vec::new());
+        let (client, mut flood) = (put(&daemons, 2, 1).await, Vec::new());
         for _ in 0..100 {
-            crowd.extend(connect(&daemons.cluster, node).await);
+            flood.extend(connect(&daemons.cluster, node).await);
         }
-        assert!((10..100).contains(&crowd.len()), "{} were let in", crowd.len());
+        assert!((10..100).contains(&flood.len()), "{} were let in", flood.len());
         daemons.kill(synod_protocol::ProposerId(1));
         daemons.start_all();
         for _ in 0..40 {
@@ -145,7 +146,7 @@ async fn the_directory_of_another_role_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_that_works_again_tells_of_its_gap() {
+async fn a_log_that_works_again_reports_its_gap() {
     let mut daemons = Daemons::prepare("log-gap", (1, 1, 1), "");
     let switch = start(&mut daemons, A1, "log", Errno::NOSPC, true);
     daemons.wait_for("a line to be lost", async |_| switch.has_struck().then_some(())).await;

@@ -82,7 +82,7 @@ impl Unit {
         kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
     }
 
-    fn look(&mut self) {
+    fn poll(&mut self) {
         if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().unwrap()) {
             assert!(!matches!(status.code(), Some(2 | 3)), "no unit starts a process again after {status}");
             (self.child, self.start_at, self.ends) = (None, Instant::now() + RESTART, self.ends + 1);
@@ -129,28 +129,28 @@ impl Site {
         let mut form = preloaded(command("synod"));
         let log = File::create(local.log_dir().join("form.log")).unwrap();
         form.arg("--cluster").arg(&file).stdout(log.try_clone().unwrap()).stderr(log);
-        let place = match victim {
+        let index = match victim {
             Victim::Acceptor => 0,
             Victim::Proposer => 1,
             Victim::Learner | Victim::DiskLearner => 2,
             Victim::Gateway => GATEWAY,
         };
         if victim == Victim::DiskLearner {
-            commands[place].args(["--engine", "disk"]);
+            commands[index].args(["--engine", "disk"]);
         }
         let (calls, error, path) = match how {
-            How::Calls(calls, error) if DISKS.contains(&victim) => (calls, error, folder.join(NAMES[place])),
+            How::Calls(calls, error) if DISKS.contains(&victim) => (calls, error, folder.join(NAMES[index])),
             How::Calls(calls, error) => (calls, error, file),
             How::Unconfigured => ("read", Errno::IO.raw_os_error(), file),
-            How::Crowd => ("few-files", 0, file),
+            How::Flood => ("few-files", 0, file),
             How::Away | How::Unlocked | How::Moved | How::Stopped => ("", 0, file),
         };
-        let switch = Switch::new(&mut commands[place], calls, error, &path);
+        let switch = Switch::new(&mut commands[index], calls, error, &path);
         let unit = |command| Unit { command, child: None, start_at: Instant::now(), ends: 0 };
         let mut site = Site {
             folder,
             units: commands.into_iter().map(unit).collect(),
-            victim: place,
+            victim: index,
             switch,
             ports,
             _claims: claims,
@@ -170,16 +170,16 @@ impl Site {
     }
 
     /// Where the unit at this index listens at the moment.
-    pub(super) fn address(&self, place: usize) -> String {
-        let host = fs::read_link(self.folder.join(format!("{}.test", NAMES[place]))).unwrap();
-        format!("{}:{}", host.display(), self.ports[place])
+    pub(super) fn address(&self, index: usize) -> String {
+        let host = fs::read_link(self.folder.join(format!("{}.test", NAMES[index]))).unwrap();
+        format!("{}:{}", host.display(), self.ports[index])
     }
 
     /// Keeps the processes running until something holds.
     pub(super) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Site) -> bool) {
         let began = Instant::now();
         loop {
-            self.units.iter_mut().for_each(Unit::look);
+            self.units.iter_mut().for_each(Unit::poll);
             if holds(self) {
                 return;
             }

@@ -13,8 +13,8 @@ fn next_roster(number: u64) -> Roster {
 
 /// Asks for a vote for `next` at a ballot of p1.
 fn vote(round: u64, next: Roster) -> ToAcceptor {
-    let heir = Some((ballot(round, 1), next.into()));
-    ToAcceptor::Rosters(Box::new(Rosters { heir, ..Rosters::formed(first()) }))
+    let next_roster = Some((ballot(round, 1), next.into()));
+    ToAcceptor::Rosters(Box::new(Rosters { heir: next_roster, ..Rosters::formed(first()) }))
 }
 
 fn in_force(roster: Roster) -> ToAcceptor {
@@ -47,7 +47,7 @@ fn m2_a_vote_for_a_next_roster_follows_the_rules_of_a_vote() {
     };
     assert_eq!(reported.known, (1, ballot(4, 1)));
     let reported = promise(world.one(P2, prepare(5, 2, 0)));
-    assert_eq!(reported.rosters.heir.map(|(_, heir)| (*heir).clone()), Some(next_roster(2)));
+    assert_eq!(reported.rosters.heir.map(|(_, next)| (*next).clone()), Some(next_roster(2)));
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(crate) struct Journaled {
     unsealed: Option<(String, Range<usize>)>,
     recycled: bool,
     /// The disk after every step of the script.
-    past: Vec<MemoryDisk>,
+    earlier_disks: Vec<MemoryDisk>,
 }
 
 /// Runs a script on an empty disk. To end unsealed, its last step must be a commit.
@@ -34,15 +34,15 @@ pub(crate) fn journaled(script: &[Step]) -> Journaled {
     let options = options(1024, BLOCK);
     let (_, mut journal) = open(&disk, &options).unwrap();
     let mut oracle = Oracle::default();
-    let mut past = Vec::new();
+    let mut earlier_disks = Vec::new();
     for step in script {
         oracle.run(&mut journal, &[*step], 1).unwrap();
-        past.push(disk.copy());
+        earlier_disks.push(disk.copy());
     }
     let (found, _) = read(&disk, &options).unwrap();
     let unsealed = found.summary.rewritten.then(|| last_batch(&disk));
     assert_eq!(unsealed.is_some(), matches!(script.last(), Some(Commit(..))), "sealed or not");
-    Journaled { disk, options, records: found.records, unsealed, recycled: script == RECYCLED, past }
+    Journaled { disk, options, records: found.records, unsealed, recycled: script == RECYCLED, earlier_disks }
 }
 
 /// The same, after a restart that writes the last batch again to a new segment.
@@ -162,11 +162,17 @@ impl Journaled {
         for from in self.segments() {
             let source = self.disk.content(&from);
             for to in self.segments() {
-                let places = self.disk.content(&to).len() / block;
-                for (place, at) in (0..source.len() / block).flat_map(|a| (0..places).map(move |b| (a, b))) {
-                    let context = format!("block {place} of {from} at {at} of {to}");
-                    let verdict =
-                        self.replace_block(&to, at * block, &source[place * block..][..block], &context);
+                let block_count = self.disk.content(&to).len() / block;
+                for (source_block, at) in
+                    (0..source.len() / block).flat_map(|a| (0..block_count).map(move |b| (a, b)))
+                {
+                    let context = format!("block {source_block} of {from} at {at} of {to}");
+                    let verdict = self.replace_block(
+                        &to,
+                        at * block,
+                        &source[source_block * block..][..block],
+                        &context,
+                    );
                     // In the free space after the last batch, it does no harm.
                     let free = self
                         .unsealed
@@ -186,7 +192,7 @@ impl Journaled {
         for to in self.segments() {
             let sound = self.disk.content(&to);
             let mut stale = vec![("zeros".to_owned(), vec![0; sound.len()])];
-            for (step, disk) in self.past.iter().enumerate() {
+            for (step, disk) in self.earlier_disks.iter().enumerate() {
                 stale.extend(
                     disk.files().iter().map(|file| (format!("{file} of step {step}"), disk.content(file))),
                 );

@@ -66,13 +66,13 @@ pub(crate) const BULK: &[Step] = &[
 
 /// Which unsynced pieces survive: every subset if there are few pieces; otherwise none, all,
 /// prefixes, single pieces, and random subsets.
-fn surviving_subsets(disk: &MemoryDisk, chance: &mut Chance, most: usize) -> Vec<Vec<bool>> {
+fn surviving_subsets(disk: &MemoryDisk, chance: &mut Chance, max: usize) -> Vec<Vec<bool>> {
     let pieces = disk.in_flight();
     if pieces <= 4 {
         let bits = |mask: usize| (0..pieces).map(|piece| mask >> piece & 1 == 1).collect();
         return (0..1 << pieces).map(bits).collect();
     }
-    let step = pieces.div_ceil(most);
+    let step = pieces.div_ceil(max);
     let mut sets = vec![vec![false; pieces], vec![true; pieces]];
     for edge in (0..pieces).step_by(step) {
         sets.push((0..pieces).map(|piece| piece < edge).collect());

@@ -20,30 +20,30 @@ pub(crate) fn every_bit_read_back() {
             journal.append(&record[..record.len() / 2], [record[record.len() / 2..].to_vec().into()])
         });
         journal.commit(|| blob(u64::from(batch) - 1)).unwrap();
-        let place = journal.last_location().unwrap();
-        assert_eq!(place.batch(), u64::from(batch));
-        written.push((place, records.map(Bytes::from).to_vec()));
+        let location = journal.last_location().unwrap();
+        assert_eq!(location.batch(), u64::from(batch));
+        written.push((location, records.map(Bytes::from).to_vec()));
     }
     assert!(journal.segment() > 2);
-    for (place, records) in written.iter().chain(written.iter().rev()) {
-        assert_eq!(journal.read(*place).unwrap(), *records, "in any order");
+    for (location, records) in written.iter().chain(written.iter().rev()) {
+        assert_eq!(journal.read(*location).unwrap(), *records, "in any order");
     }
     journal.seal().unwrap();
     let (mut exact, mut refused) = (0, 0);
-    for (place, records) in [written.first(), written.last()].into_iter().flatten() {
-        let name = format!("segment-{:016x}", place.segment());
-        for bit in place.offset() * 8..(place.offset() + 64 + 192) * 8 {
+    for (location, records) in [written.first(), written.last()].into_iter().flatten() {
+        let name = format!("segment-{:016x}", location.segment());
+        for bit in location.offset() * 8..(location.offset() + 64 + 192) * 8 {
             count_run();
             let rotten = disk.copy();
             let (_, mut journal) = open(&rotten, &options).unwrap();
             rotten.flip_bit(&name, bit);
-            match journal.read(*place) {
+            match journal.read(*location) {
                 Ok(found) => {
                     assert_eq!(found, *records, "bit {bit} of {name} flipped, read back as if it were sound");
                     exact += 1;
                 }
-                Err(Error::Damaged { offset, .. }) if offset == place.offset() => {
-                    assert!(journal.read(*place).is_err(), "the process has to end");
+                Err(Error::Damaged { offset, .. }) if offset == location.offset() => {
+                    assert!(journal.read(*location).is_err(), "the process has to end");
                     refused += 1;
                 }
                 Err(error) => panic!("bit {bit} of {name}: {error}"),

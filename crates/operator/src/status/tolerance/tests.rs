@@ -167,11 +167,11 @@ fn s8_learners_count_if_they_hold_what_acceptors_dropped() {
     ] {
         let answering = (1..).map(LearnerId).zip(synced);
         let answering: Vec<_> = answering
-            .map(|(id, synced)| LearnerReport { id, synced: Slot(*synced), in_doubt: false })
+            .map(|(id, synced)| LearnerReport { id, synced: Slot(*synced), suspects_divergence: false })
             .collect();
         let found = learners(count, &answering, Slot(floor));
         assert_eq!((found.more_failures, found.verdict().as_str()), (more, words));
     }
-    let suspect = LearnerReport { id: LearnerId(1), synced: Slot(99), in_doubt: true };
-    assert_eq!(learners(1, &[suspect], Slot(1)).up, 0, "a learner in doubt serves nobody");
+    let suspect = LearnerReport { id: LearnerId(1), synced: Slot(99), suspects_divergence: true };
+    assert_eq!(learners(1, &[suspect], Slot(1)).up, 0, "a learner that suspects divergence serves nobody");
 }

@@ -3,11 +3,11 @@
 
 use synod_protocol::{ClientId, NodeId};
 
-use crate::plan::{Plan, SEATS};
+use crate::plan::{CLIENT_POSITIONS, Plan};
 
 /// The node indexes of a plan's processes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seating {
+pub(crate) struct NodeIndexes {
     acceptors: usize,
     proposers: usize,
     /// Number of learners, with observers and the latecomer.
@@ -15,9 +15,9 @@ pub(crate) struct Seating {
     clients: usize,
 }
 
-impl Seating {
-    pub(crate) fn new(plan: &Plan) -> Seating {
-        Seating {
+impl NodeIndexes {
+    pub(crate) fn new(plan: &Plan) -> NodeIndexes {
+        NodeIndexes {
             acceptors: plan.cluster.acceptors.len(),
             proposers: plan.cluster.proposers.len(),
             learners: plan.cluster.learners.len() + plan.cluster.observers.len() + 1,
@@ -25,13 +25,13 @@ impl Seating {
         }
     }
 
-    pub(crate) fn place(&self, node: NodeId) -> usize {
+    pub(crate) fn index_of(&self, node: NodeId) -> usize {
         let servers = [0, self.acceptors, self.acceptors + self.proposers];
         match node {
             NodeId::Acceptor(id) => usize::from(id.0) - 1,
             NodeId::Proposer(id) => servers[1] + usize::from(id.0) - 1,
             NodeId::Learner(id) => servers[2] + usize::from(id.0) - 1,
-            NodeId::Client(id) => servers[2] + self.learners + (id.0 % SEATS) as usize - 1,
+            NodeId::Client(id) => servers[2] + self.learners + (id.0 % CLIENT_POSITIONS) as usize - 1,
         }
     }
 
