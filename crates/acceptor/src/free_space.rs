@@ -11,7 +11,7 @@
 
 use synod_protocol::Value;
 
-/// Most bytes that a vote takes on disk beside its value.
+/// Maximum bytes that a vote takes on disk beside its value.
 const VOTE_BYTES: u64 = 128;
 
 /// Free space for votes on a disk.

@@ -80,7 +80,7 @@ pub enum BackUpError {
     /// The cluster file belongs to another cluster.
     #[error("{0}")]
     Mismatch(#[source] RpcError),
-    /// No learner gave a whole snapshot.
+    /// No learner sent a whole snapshot.
     #[error(
         "no learner gives a whole snapshot ({0}); no backup was made, and the cluster is as it was; see with `synod status` which learners are \
          up, then run this again"

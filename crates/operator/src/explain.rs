@@ -1,10 +1,11 @@
 //! Distributed tracing of one slot: which process sent which message when, and how long disk syncs
 //! took.
 //!
-//! Each process reports the slot's events from its flight recorder ([`synod_protocol::events`]). A
-//! send event is matched with its receive event by ballot and slot. Timestamps are trusted only
-//! within a process; `clock_offsets` estimates the offsets between clocks, so that every message
-//! arrives after it was sent. A retransmitted message counts from its first transmission.
+//! Each process reports the slot's events from its flight recorder
+//! ([`synod_protocol::trace::events`]). A send event is matched with its receive event by ballot
+//! and slot. Timestamps are trusted only within a process; `clock_offsets` estimates the offsets
+//! between clocks, so that every message arrives after it was sent. A retransmitted message counts
+//! from its first transmission.
 
 mod clock_offsets;
 mod last_minute;

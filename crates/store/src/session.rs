@@ -1,5 +1,5 @@
-//! Client sessions, which deduplicate retries and so make every call idempotent (S9). The design
-//! follows section 6.3 of Ongaro's dissertation on consensus.
+//! Client sessions: the deduplication of retries, which makes every call idempotent (S9). The
+//! design follows section 6.3 of Ongaro's dissertation on consensus.
 //!
 //! Each call carries the client's low watermark: the lowest sequence number that still waits for a
 //! reply. The session caches the replies from the watermark on, within a window, and refuses

@@ -270,13 +270,13 @@ impl Config {
     }
 
     pub(crate) fn proposer(&self, id: ProposerId, incarnation: u64) -> synod_proposer::Config {
-        synod_proposer::Config { id, incarnation, tuning: self.tuning.clone() }
+        synod_proposer::Config { id, life: incarnation, tuning: self.tuning.clone() }
     }
 
     pub(crate) fn learner(&self, id: LearnerId, incarnation: u64) -> synod_learner::Config {
         synod_learner::Config {
             id,
-            incarnation,
+            life: incarnation,
             observers: BTreeSet::new(),
             engine: "memory",
             limits: Limits::default(),

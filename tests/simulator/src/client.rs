@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use synod_checker::{Call, CallId};
-use synod_client::session::{Effect, Question, Randomness, Session};
+use synod_client::session::{Effect, QueryRequest, Randomness, Session};
 use synod_client::{At, CallError, CallResult, Failure, Response};
 use synod_protocol::Slot;
 use synod_protocol::command::{Operation, Refusal};

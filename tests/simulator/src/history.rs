@@ -114,7 +114,7 @@ impl<T: Tracer> World<T> {
             (false, true) => stored.owed.max(archived).min(present),
             (false, false) => present,
         };
-        let (id, found) = (self.nodes[index].id, learner.past().archive_page(owed, u64::MAX));
+        let (id, found) = (self.nodes[index].id, learner.history().archive_page(owed, u64::MAX));
         let page = found.map_err(|_| Violation {
             rule: "I22",
             what: format!("{id} has lost its history from {owed:?} on"),
@@ -145,13 +145,13 @@ impl<T: Tracer> World<T> {
         disk.get().clear_faults();
         if !histories.has_archive
             || self.now < histories.away_until
-            || archived >= learner.past().end_position().spot
+            || archived >= learner.history().end_position().spot
         {
             return Ok(());
         }
         histories.away_until = self.now + histories.random.magnitude(1, 2_000_000);
         files.hold(1, archived.0);
-        match learner.past().archive_page(archived, histories.random.magnitude(30, 100_000)) {
+        match learner.history().archive_page(archived, histories.random.magnitude(30, 100_000)) {
             Ok(page) => {
                 self.ledger.is_page(&page)?;
                 histories.pages.push(page);

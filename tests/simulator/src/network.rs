@@ -86,7 +86,7 @@ impl Network {
         self.sockets[index].iter_mut().rfind(|socket| socket.id == id)
     }
 
-    /// Opens a connection at the node at `index`. Messages that keep the order arrive after
+    /// Opens the end of the node at `index`. Messages that keep the order arrive after
     /// `greeted_at`.
     pub(crate) fn connect(&mut self, index: usize, other: usize, end: End, greeted_at: Us) {
         let pair = self.pair(index, other);

@@ -4,15 +4,15 @@
 //! cluster with two hosts, each with all three entry points. `verdict` judges the answers. Each of
 //! the other files holds one property, for all entry points.
 
-mod bounded;
 mod calls;
+mod cancellation;
 mod command;
 mod exclusion;
 mod faults;
 mod gateway;
 mod lagging;
-mod lasting;
-mod leaving;
+mod leaks;
+mod lease_renewal;
 mod library;
 mod queue;
 mod racing;
@@ -88,7 +88,7 @@ async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     .await
 }
 
-/// How many times longer than usual the tests of `faults` and `bounded` run.
+/// How many times longer than usual the tests of `faults` and `leaks` run.
 fn times() -> usize {
     // The second variable is the released name.
     std::env::var("SYNOD_ENTRY_POINTS_TIMES")

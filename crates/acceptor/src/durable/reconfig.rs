@@ -28,8 +28,8 @@ impl Head {
             rosters.version(),
             self.rosters.version()
         );
-        // A disk that has never been a member isn't removed by another change: it still waits for
-        // its own, which may be under way already.
+        // A disk that has never been a member isn't removed by another reconfiguration: it still
+        // waits for its own, which may be under way already.
         let is_outside =
             |rosters: &Rosters| rosters.now.disks.get(&self.acceptor).copied() != self.formation.disk();
         if rosters.now.number == self.joined + 1 && is_outside(&self.rosters) && is_outside(rosters) {

@@ -57,7 +57,7 @@ pub(super) enum NextStep {
     GiveUp,
 }
 
-/// Why a learner didn't give the next chunk.
+/// Why a learner didn't send the next chunk.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ChunkError {
     #[error(transparent)]

@@ -228,7 +228,7 @@ pub fn format_milliseconds(us: u64) -> String {
     format!("{:.decimals$} ms", us as f64 / 1_000.0)
 }
 
-/// `a1`, `a1 and a2`, `a1, a2 and a3`; with `or` in the place of `and` if that is `last`.
+/// `a1`, `a1 and a2`, `a1, a2 and a3`; with `or` instead of `and` if that is `last`.
 pub(super) fn join_names(names: &[String], last: &str) -> String {
     match names {
         [] => String::new(),

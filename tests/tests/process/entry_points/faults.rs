@@ -17,7 +17,7 @@ use synod_tests::Daemons;
 use tokio::time::sleep;
 
 use super::calls::{Call, Change, RIGHTS, Span, Unanswered, span};
-use super::library::{change, cursors};
+use super::library::{change, tickets};
 use super::site::{HOSTS, Site, signal};
 use super::verdict::{Made, judge};
 use super::{AGAIN, End, EntryPoint, Heard, LINES, in_time, times, until};
@@ -211,7 +211,7 @@ impl Visitor<'_> {
         while !self.is_over.get() {
             let line = *LINES.choose(&mut random).unwrap();
             let hold = until("a turn", async || self.entry_point.hold(line, "line", 3).await).await;
-            let (all, entry_point) = (cursors(operator, "line").await, self.entry_point.name());
+            let (all, entry_point) = (tickets(operator, "line").await, self.entry_point.name());
             assert!(
                 all.iter().all(|token| *token >= hold.token),
                 "two holders: a {entry_point} has {} in {all:?}",

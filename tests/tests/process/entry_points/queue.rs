@@ -17,9 +17,9 @@ use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;
 
+use super::cancellation::wait_for_tickets;
 use super::gateway::grant;
-use super::lasting::outlast;
-use super::leaving::wait_for_tickets;
+use super::lease_renewal::outlast;
 use super::library::tickets;
 use super::site::{HOSTS, Site, signal};
 use super::{AGAIN, End, EntryPoint, LINES, Line, in_time, text, until};

@@ -1,4 +1,4 @@
-//! What others may not say.
+//! Messages that their senders may not send.
 
 use super::*;
 

@@ -123,7 +123,7 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
     joins.acceptor.on_start(&mut effects);
     let Ok(released) = effects.release(&mut Memory(&mut Vec::new()));
     assert_eq!(released.halt, None, "it waits to become a member");
-    // Another change comes first, then its own, then its removal.
+    // Another reconfiguration comes first, then its own, then its removal.
     for (number, disk, ends) in [(4, 12, false), (5, 44, false), (6, 13, true)] {
         let reported = in_force(roster(number, &[(1, disk), (3, 33)]));
         assert_eq!(joins.batch([(P1, reported)]).halt.is_some(), ends, "members number {number}");
