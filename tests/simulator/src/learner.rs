@@ -90,7 +90,7 @@ impl Role for Learner {
         on_start();
         on_message(from: NodeId, message: ToLearner) -> Result<(), ProtocolViolation>;
         on_cluster(cluster: ClusterId);
-        on_rosters(told: &Rosters);
+        on_rosters(rosters: &Rosters);
         on_timer(timer: Timer);
         on_named_timer(timer: NamedTimer);
         on_control(from: NodeId, control: Control) -> Result<(), ProtocolViolation>;
