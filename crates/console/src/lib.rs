@@ -124,6 +124,16 @@ pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn()
     tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(colours)
 }
 
+/// Makes the C library's allocator reuse buffers of some megabytes. Call it once, at the start.
+///
+/// By default glibc returns each such buffer to the system, and the next one is faulted in page by
+/// page. Once a program has freed a larger block, glibc serves all smaller ones from its heap, and
+/// keeps up to twice that size free there: see the "dynamic mmap threshold" in mallopt(3). The
+/// block is never touched, so it takes no memory.
+pub fn reuse_large_buffers() {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(16 << 20)));
+}
+
 /// In a debug build, makes the [caps](metamorphic) small if a test asks for that.
 pub fn randomize_caps() {
     if cfg!(debug_assertions)

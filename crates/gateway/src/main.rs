@@ -65,6 +65,7 @@ enum Command {
 
 fn main() -> ExitCode {
     synod_console::randomize_caps();
+    synod_console::reuse_large_buffers();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         match like_etcd::etcd_arguments(std::env::args()) {

@@ -78,6 +78,7 @@ impl<S: Storage> synod_daemon::Upkeep<Learner<S>> for CheckpointThread<S> {
 
 fn main() -> ExitCode {
     synod_console::randomize_caps();
+    synod_console::reuse_large_buffers();
     if std::env::args_os().nth(1).is_some_and(|word| word == store::SUBCOMMAND) {
         return store::main(std::env::args_os());
     }

@@ -21,6 +21,7 @@ use synod_protocol::metamorphic::Cap;
 use crate::storage::{Record, RecordRef, Storage};
 
 mod arena;
+mod buffer;
 mod cow_array;
 mod ordered_key;
 mod record;
@@ -276,7 +277,7 @@ impl Storage for MemoryStorage {
         }
         self.order.remove(&LookupKey::new(key));
         let before = std::mem::take(self.cells.get_mut(cell as usize));
-        self.arena.release(before.at);
+        self.arena.delete(before.at);
         self.free.push(cell);
         self.clean_block();
         true

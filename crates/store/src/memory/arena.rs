@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::buffer::Buffer;
 use super::cow_array::CowArray;
 use super::record::{self, PackedRecord};
 use crate::storage::RecordRef;
@@ -21,8 +22,12 @@ const MIN_BLOCK_BYTES: u64 = 4 << 10;
 const MAX_BLOCK_BYTES: u64 = 512 << 10;
 /// With more blocks than this, blocks grow beyond the upper bound.
 const MAX_BLOCKS: u64 = 64 << 10;
-/// The cleaning credit, in bytes, that each appended byte earns: enough to keep up, without a long
-/// pause. A byte that is overwritten in place earns one.
+/// Blocks of this size and more are mapped. In a smaller store, the heap reuses memory faster.
+const MAPPED_BLOCK_BYTES: u64 = 128 << 10;
+/// Bytes of freed blocks that deletes leave for reuse. They return the rest to the system.
+const MIN_RECYCLED_BYTES: u64 = 4 << 20;
+/// The cleaning credit, in bytes, that each appended or deleted byte earns: enough to keep up,
+/// without a long pause. A byte that is overwritten in place earns one.
 const CLEANING_CREDIT: u64 = 4;
 
 /// A record's address: its block's number, and its offset in the block.
@@ -45,7 +50,7 @@ struct BlockUsage {
 }
 
 /// A full block.
-type Block = Arc<Vec<u8>>;
+type Block = Arc<Buffer>;
 
 /// The blocks of a storage.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +66,7 @@ pub(super) struct Arena {
     recycled_bytes: u64,
     /// The block that takes new records, its number, and the bytes at which it is full. Empty if
     /// there is none.
-    open: Vec<u8>,
+    open: Buffer,
     open_number: u32,
     open_bytes: usize,
     /// Bytes of all records in use.
@@ -130,7 +135,7 @@ impl Arena {
 
     /// Memory for a block. Reuses that of a freed block if it fits: the kernel must clear new
     /// memory first.
-    fn allocate(&mut self, bytes: usize) -> Vec<u8> {
+    fn allocate(&mut self, bytes: usize) -> Buffer {
         if let Some(block) = self.recycled.front_mut().and_then(Arc::get_mut) {
             let mut block = std::mem::take(block);
             self.recycled.pop_front();
@@ -140,7 +145,7 @@ impl Arena {
                 return block;
             }
         }
-        Vec::with_capacity(bytes)
+        if self.block_bytes() < MAPPED_BLOCK_BYTES { Buffer::on_heap(bytes) } else { Buffer::mapped(bytes) }
     }
 
     fn block_bytes(&self) -> u64 {
@@ -156,7 +161,7 @@ impl Arena {
         })
     }
 
-    fn close(&mut self, number: u32, block: Vec<u8>, used: u32) {
+    fn close(&mut self, number: u32, block: Buffer, used: u32) {
         self.usages[number as usize] = BlockUsage { used, length: block.len() as u32 };
         *self.full.get_mut(number as usize) = Some(Arc::new(block));
         if used == 0 {
@@ -175,6 +180,22 @@ impl Arena {
         }
     }
 
+    /// Releases the record of a deleted key. The store shrinks, so its memory should too: a few
+    /// blocks at a time, since returning one takes a system call.
+    pub(super) fn delete(&mut self, at: Address) {
+        self.credit_bytes += CLEANING_CREDIT * self.packed(at).length() as u64;
+        self.release(at);
+        for _ in 0..3 {
+            if self.recycled_bytes > MIN_RECYCLED_BYTES {
+                self.drop_recycled();
+            }
+        }
+    }
+
+    fn drop_recycled(&mut self) {
+        self.recycled_bytes -= self.recycled.pop_front().map_or(0, |block| block.len() as u64);
+    }
+
     /// Frees a full block without used records.
     fn free_block(&mut self, number: u32) {
         let BlockUsage { length, .. } = std::mem::take(&mut self.usages[number as usize]);
@@ -183,7 +204,7 @@ impl Arena {
         self.recycled_bytes += u64::from(length);
         self.recycled.extend(self.full.get_mut(number as usize).take());
         while self.recycled_bytes > self.used_bytes / 2 {
-            self.recycled_bytes -= self.recycled.pop_front().map_or(0, |block| block.len() as u64);
+            self.drop_recycled();
         }
     }
 
@@ -235,6 +256,16 @@ impl Arena {
         Some(Bytes::from_owner(SharedBlock(block)).slice(from + part.start..from + part.end))
     }
 
+    /// Bytes of all blocks, also of freed ones that are kept for reuse: on the heap, and mapped.
+    #[cfg(test)]
+    pub(super) fn held_bytes(&self) -> (usize, usize) {
+        let blocks = self.full.iter().flatten().chain(&self.recycled);
+        blocks.fold((0, 0), |(heap, mapped), block| match **block {
+            Buffer::Heap(_) => (heap + block.capacity(), mapped),
+            Buffer::Mapped(..) => (heap, mapped + block.capacity()),
+        })
+    }
+
     /// Bytes in use, and bytes allocated.
     #[cfg(test)]
     pub(super) fn totals(&self) -> (u64, u64) {
@@ -269,7 +300,7 @@ impl Arena {
     }
 }
 
-fn full(blocks: &CowArray<Option<Block>>, number: u32) -> &Vec<u8> {
+fn full(blocks: &CowArray<Option<Block>>, number: u32) -> &Buffer {
     blocks.get(number as usize).as_ref().expect("a cell addresses an existing block")
 }
 

@@ -7,6 +7,7 @@
 use synod_protocol::Revision;
 use synod_protocol::command::KeyMetadata;
 
+use super::buffer::Buffer;
 use crate::storage::RecordRef;
 
 /// Where the metadata begins.
@@ -27,7 +28,7 @@ fn stamp_bytes(stamp: KeyMetadata) -> [u8; 24] {
 }
 
 /// Appends a record to `block`.
-pub(super) fn write(block: &mut Vec<u8>, cell: u32, key: &[u8], record: RecordRef<'_>) {
+pub(super) fn write(block: &mut Buffer, cell: u32, key: &[u8], record: RecordRef<'_>) {
     let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("limits keep keys and values under 4 GiB");
     let mut head = [0; KEY];
     for (at, number) in [cell, length(key), length(record.value)].into_iter().enumerate() {
@@ -136,7 +137,7 @@ mod tests {
         };
         let parts: [(&[u8], &[u8]); 4] =
             [(b"", b""), (b"key", b""), (b"", b"value"), (b"key", &[7; 3 * PREFETCH_BYTES])];
-        let mut block = Vec::new();
+        let mut block = Buffer::mapped(4 * PREFETCH_BYTES);
         for (cell, (key, value)) in (0..).zip(parts) {
             write(&mut block, cell, key, RecordRef { stamp: stamp(1), value });
         }

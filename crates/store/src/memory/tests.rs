@@ -255,3 +255,17 @@ fn patch(keys: &mut Keys, newer: &MemorySnapshot, older: &MemorySnapshot) -> usi
         }
     }
 }
+
+#[test]
+fn scattered_deletes_return_the_memory_of_their_records() {
+    let (mut storage, value) = (MemoryStorage::seeded(1), [7; 20_000]);
+
+    let keys = || (0..5_000_u32).map(|number| (number % 10 == 0, number.to_be_bytes()));
+    keys().for_each(|(_, key)| put(&mut storage, &key, 1, &value));
+    let (heap, mapped) = storage.arena.held_bytes();
+    assert!(heap < 45 << 20 && mapped > 60 << 20, "{heap} bytes on the heap, {mapped} mapped");
+    keys().filter(|(stays, _)| !stays).for_each(|(_, key)| assert!(storage.delete(&key, |_| {})));
+    let (heap, mapped) = storage.arena.held_bytes();
+    assert!(heap + mapped < 25 << 20, "10 MB of records hold {heap} bytes on the heap, {mapped} mapped");
+    assert!(keys().all(|(stays, key)| storage.get(&key).is_some_and(|it| it.value == value[..]) == stays));
+}
