@@ -1,33 +1,45 @@
 //! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts,
 //! for migrating back to etcd. Backups for Synod itself are made with `synod backup`.
+//!
+//! The file is streamed, so its size doesn't matter. Its head names its last pages, so a large
+//! state is read twice at one revision: once to lay the file out, and once to send it.
+//!
+//! etcd sorts its records by the revision that wrote them, but takes a key's revisions from the
+//! record itself. The file is compacted, so a record's place only tells a watch whether it changed
+//! at the last revision. All other records are filed under the revision before, in the order of
+//! their keys, and nothing has to be sorted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_client::rights::Rights;
-use synod_client::{KeyRange, LeaseInfo};
+use synod_client::{CallError, Failure, KeyRange, LeaseInfo, List};
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::authpb::{Role, User, UserAddOptions};
-use crate::api::etcdserverpb::{KeyValue, SnapshotRequest, SnapshotResponse};
+use crate::api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::api::leasepb;
 use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, permission};
 use crate::error::EtcdError;
-use crate::maintenance::bbolt::{self, Entry};
+use crate::maintenance::bbolt::{Entry, PageWriter, TreeWriter};
 use crate::version::VERSION;
 
-/// Maximum bytes of keys and values: they are sorted in memory.
-const MAX_BYTES: usize = 1 << 30;
 /// Bytes of the file in one response.
 const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1_000..=9_000);
+/// A file of at most this many bytes stays in memory, and is read only once.
+const BUFFERED_BYTES: Cap<u64> = Cap::size(16 << 20, 1..=200_000);
+/// How often a snapshot is begun, if its revision is compacted before the first response.
+const ATTEMPTS: usize = 4;
+/// Bytes of the checksum that ends the file.
+const CHECKSUM_BYTES: u64 = 32;
 
 /// Streams the file, which ends with its checksum.
 pub(crate) fn snapshot(
@@ -35,90 +47,175 @@ pub(crate) fn snapshot(
     SnapshotRequest {}: SnapshotRequest,
 ) -> BoxStream<'static, Result<SnapshotResponse, Status>> {
     let responses = async move {
-        match ctx.build_snapshot().await {
-            Ok((revision, file)) => {
-                let (header, mut rest) = (ctx.header(revision), Bytes::from(file));
-                let chunks = std::iter::from_fn(move || {
-                    let blob = rest.split_to(rest.len().min(CHUNK_BYTES.get()));
-                    let remaining_bytes = rest.len() as u64;
-                    let version = VERSION.into();
-                    (!blob.is_empty()).then_some(SnapshotResponse { header, remaining_bytes, blob, version })
-                });
-                stream::iter(chunks.map(Ok)).boxed()
+        ctx.check_root().await?;
+        let mut sender = Sender::begin(&ctx).await;
+        for _ in 1..ATTEMPTS {
+            if let Err(CallError::Failed(Failure::Compacted { .. })) = sender {
+                sender = Sender::begin(&ctx).await;
             }
-            Err(EtcdError(status)) => stream::iter([Err(status)]).boxed(),
         }
+        Ok::<_, EtcdError>(stream::try_unfold((ctx, sender?), |(ctx, mut sender)| async {
+            Ok::<_, EtcdError>(sender.next(&ctx).await?.map(|response| (response, (ctx, sender))))
+        }))
     };
-    stream::once(responses).flatten().boxed()
+    stream::once(responses).try_flatten().map_err(Status::from).boxed()
 }
 
-impl CallContext {
-    /// Reads the whole state, and returns its revision and the snapshot file.
-    async fn build_snapshot(&self) -> Result<(Revision, Vec<u8>), EtcdError> {
-        self.check_root().await?;
-        let mut list = self.client.list(KeyRange::all());
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
-        while let Some(found) = list.next().await? {
-            bytes += found.key.len() + found.record.value.len();
-            if bytes > MAX_BYTES {
-                let text = "there is more than 1 GiB: no etcd should have so much; use synod backup";
-                return Err(EtcdError::new(Code::ResourceExhausted, text));
-            }
-            kvs.push(key_value(found));
-        }
-        let revision = list.revision().unwrap_or_default();
-        let (leases, rights) = (self.client.leases().await?, self.admin_client.rights().await?);
-        let users = auth_buckets(self.logins.bcrypt_cache(), rights);
-        Ok((
-            revision,
-            self.limiter
-                .offload(bytes + kvs.len() * size_of::<KeyValue>(), move || {
-                    encode_snapshot(revision, kvs, &leases, users)
-                })
-                .await?,
-        ))
+/// What a file has beside the keys.
+struct Contents {
+    revision: Revision,
+    /// The ids of the leases. A key whose lease has ended since the revision is left out, since it
+    /// would never expire in etcd.
+    leases: BTreeSet<i64>,
+    buckets: Vec<(&'static str, Vec<Entry>)>,
+}
+
+impl Contents {
+    async fn read(ctx: &CallContext, revision: Revision) -> Result<Contents, CallError> {
+        let (leases, rights) = (ctx.client.leases().await?, ctx.admin_client.rights().await?);
+        let [auth, roles, users] = auth_buckets(ctx.logins.bcrypt_cache(), rights);
+        let compacted = revision_key(etcd_revision(revision), 0);
+        let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
+        let buckets = vec![
+            ("alarm", Vec::new()),
+            ("auth", auth),
+            ("authRoles", roles),
+            ("authUsers", users),
+            ("cluster", Vec::new()),
+            ("lease", leases.iter().map(lease_entry).collect()),
+            ("members", Vec::new()),
+            ("members_removed", Vec::new()),
+            ("meta", meta.into()),
+        ];
+        let leases = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
+        Ok(Contents { revision, leases, buckets })
     }
 }
 
-fn encode_snapshot(
-    revision: Revision,
-    mut kvs: Vec<KeyValue>,
-    leases: &[LeaseInfo],
-    users: [Vec<Entry>; 3],
-) -> Vec<u8> {
-    kvs.sort_by_key(|kv| kv.mod_revision);
-    // A key whose lease has ended since the read would never expire in etcd.
-    let granted: BTreeSet<i64> = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
-    kvs.retain(|kv| kv.lease == 0 || granted.contains(&kv.lease));
-    let [auth, roles, users] = users;
-    let compacted = revision_key(etcd_revision(revision), 0);
-    let meta = ["finishedCompactRev", "scheduledCompactRev"];
-    let meta = meta.map(|name| (Bytes::from_static(name.as_bytes()), compacted.clone()));
-    let mut file = bbolt::encode(vec![
-        ("alarm", Vec::new()),
-        ("auth", auth),
-        ("authRoles", roles),
-        ("authUsers", users),
-        ("cluster", Vec::new()),
-        (
-            "key",
-            kvs.chunk_by(|one, other| one.mod_revision == other.mod_revision)
-                .flat_map(revision_entries)
-                .collect(),
-        ),
-        ("lease", leases.iter().map(lease_entry).collect()),
-        ("members", Vec::new()),
-        ("members_removed", Vec::new()),
-        ("meta", meta.into()),
-    ]);
-    let checksum = Sha256::digest(&file);
-    file.extend_from_slice(&checksum);
-    file
+/// One pass over the keys, which yields the pages behind the file's head.
+struct Pass {
+    contents: Arc<Contents>,
+    list: List,
+    pages: PageWriter,
+    tree: TreeWriter,
+    /// The number of records in the tree.
+    count: i64,
+    /// The records that the last revision wrote, which come last. One transaction bounds them.
+    latest: Vec<Bytes>,
+    /// The file's head, once all pages are written.
+    head: Option<Bytes>,
 }
 
-/// The records of one revision.
-fn revision_entries(kvs: &[KeyValue]) -> impl Iterator<Item = Entry> + '_ {
-    (0..).zip(kvs).map(|(number, kv)| (revision_key(kv.mod_revision, number), kv.encode_to_vec().into()))
+impl Pass {
+    fn new(contents: Arc<Contents>, list: List) -> Pass {
+        let (pages, tree) = Default::default();
+        Pass { contents, list, pages, tree, count: 0, latest: Vec::new(), head: None }
+    }
+
+    fn push(&mut self, found: synod_client::KeyValue) {
+        let (kv, revision) = (key_value(found), etcd_revision(self.contents.revision));
+        if kv.lease != 0 && !self.contents.leases.contains(&kv.lease) {
+            return;
+        }
+        if kv.mod_revision == revision {
+            return self.latest.push(kv.encode_to_vec().into());
+        }
+        self.tree.push(&mut self.pages, (revision_key(revision - 1, self.count), kv.encode_to_vec().into()));
+        self.count += 1;
+    }
+
+    /// The next pages, of about one chunk. Returns `None` after the last.
+    async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+        if self.head.is_some() {
+            return Ok(None);
+        }
+        while self.pages.buffered_bytes() < CHUNK_BYTES.get() && self.head.is_none() {
+            match self.list.next().await? {
+                Some(found) => self.push(found),
+                None => self.head = Some(self.finish()),
+            }
+        }
+        Ok(Some(self.pages.take()))
+    }
+
+    fn finish(&mut self) -> Bytes {
+        let Pass { contents, pages, tree, latest, .. } = self;
+        let keys = (0..).map(|number| revision_key(etcd_revision(contents.revision), number));
+        let mut roots = vec![("key", tree.finish(pages, keys.zip(latest.drain(..))))];
+        let others = contents.buckets.iter();
+        roots.extend(others.map(|(name, entries)| (*name, pages.write_tree(entries.iter().cloned()))));
+        pages.finish(roots)
+    }
+}
+
+/// A file that is being sent.
+struct Sender {
+    revision: Revision,
+    /// The next bytes of the file.
+    buffered: VecDeque<Bytes>,
+    /// The pass that yields the rest.
+    pass: Pass,
+    /// The head that was sent. The pass must end with the same.
+    head: Option<Bytes>,
+    checksum: Sha256,
+    remaining_bytes: u64,
+}
+
+impl Sender {
+    /// Lays out the file for the current revision.
+    async fn begin(ctx: &CallContext) -> Result<Sender, CallError> {
+        let mut list = ctx.client.list(KeyRange::all());
+        let first = list.next().await?;
+        let revision = list.revision().unwrap_or_default();
+        let mut pass = Pass::new(Contents::read(ctx, revision).await?.into(), list);
+        first.into_iter().for_each(|found| pass.push(found));
+        let mut buffered = VecDeque::new();
+        while let Some(pages) = pass.next().await? {
+            buffered.push_back(pages);
+            if pass.pages.file_bytes() > BUFFERED_BYTES.get() {
+                buffered.clear();
+            }
+        }
+        let (head, remaining_bytes) = (pass.head.clone(), pass.pages.file_bytes() + CHECKSUM_BYTES);
+        if buffered.is_empty() {
+            // Once this list has begun, a compaction doesn't end it.
+            pass = Pass::new(pass.contents, ctx.client.list(KeyRange::all()).at(revision));
+            buffered.extend(pass.next().await?);
+        }
+        buffered.push_front(head.clone().unwrap_or_default());
+        Ok(Sender { revision, buffered, pass, head, checksum: Sha256::new(), remaining_bytes })
+    }
+
+    /// The next response. Returns `None` after the last.
+    async fn next(&mut self, ctx: &CallContext) -> Result<Option<SnapshotResponse>, EtcdError> {
+        if self.remaining_bytes == 0 {
+            return Ok(None);
+        }
+        if self.buffered.is_empty() {
+            self.buffered.extend(self.pass.next().await?);
+        }
+        let mut checksum = std::mem::take(&mut self.checksum);
+        let blob = match self.buffered.pop_front() {
+            Some(mut blob) if blob.len() as u64 + CHECKSUM_BYTES <= self.remaining_bytes => {
+                if blob.len() > CHUNK_BYTES.get() {
+                    self.buffered.push_front(blob.split_off(CHUNK_BYTES.get()));
+                }
+                let hashed = blob.clone();
+                let hash = move || {
+                    checksum.update(hashed);
+                    checksum
+                };
+                self.checksum = ctx.limiter.offload(blob.len(), hash).await?;
+                blob
+            }
+            None if self.pass.head == self.head => Bytes::copy_from_slice(&checksum.finalize()),
+            // Only a restore of the cluster gives one revision two states.
+            Some(_) | None => return Err(EtcdError::compacted()),
+        };
+        self.remaining_bytes -= blob.len() as u64;
+        let (header, remaining_bytes) = (ctx.header(self.revision), self.remaining_bytes);
+        Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: VERSION.into() }))
+    }
 }
 
 /// etcd's backend key for a change: its revision, and its index within that revision.
