@@ -86,6 +86,9 @@ pub trait HistoryStore: Debug + Send + Sync {
         false
     }
 
+    /// The history was compacted: no client can read the changes before `revision` any more.
+    fn compact(&self, _revision: Revision) {}
+
     /// Forgets all pages.
     fn clear(&self);
     /// Where the oldest page begins.
@@ -203,6 +206,7 @@ impl History {
     /// Compacts the history: from now on only archives may read versions before `revision`.
     pub fn compact(&mut self, revision: Revision) {
         self.resume.compacted = self.resume.compacted.max(revision);
+        self.store.iter().for_each(|store| store.compact(revision));
     }
 
     /// The revision of the latest compaction. Older versions of keys must not be served.
@@ -294,7 +298,7 @@ impl History {
         max_bytes: u64,
         visit: &mut dyn FnMut(u64, Change<'_>) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
-        self.changes_skipping(after, max_bytes, |_| false, visit)
+        self.changes_skipping(after, max_bytes, |_| false, &mut |at, change| visit(at.time_us, change))
     }
 
     /// Like [`History::changes`], but only for `keys`, and from the watch cursor `after`. Fails
@@ -305,6 +309,17 @@ impl History {
         after: WatchCursor,
         max_bytes: u64,
         visit: &mut dyn FnMut(u64, Change<'_>, &mut KeyRange) -> ControlFlow<()>,
+    ) -> Result<Revision, HistoryReadError> {
+        self.positioned_changes_of(keys, after, max_bytes, |at, change, keys| visit(at.time_us, change, keys))
+    }
+
+    /// Like [`History::changes_of`], with the position before each change.
+    fn positioned_changes_of(
+        &self,
+        keys: &mut KeyRange,
+        after: WatchCursor,
+        max_bytes: u64,
+        mut visit: impl FnMut(HistoryPosition, Change<'_>, &mut KeyRange) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
         if self.has_pending_deletes(keys, after.revision) {
             return Err(HistoryReadError::Failed);
@@ -320,9 +335,9 @@ impl History {
                 keys.first <= span_keys.first && (keys.end.is_none() || span_keys.end <= keys.end);
             !overlaps(span_keys, &keys) || is_within && were_delivered(*revision, to.1 - from.1)
         };
-        self.changes_skipping(after.revision, max_bytes, skips, &mut |time_us, change| {
+        self.changes_skipping(after.revision, max_bytes, skips, &mut |at, change| {
             let is_new = keys.borrow().contains(change.key) && !were_delivered(change.revision, 1);
-            if is_new { visit(time_us, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
+            if is_new { visit(at, change, &mut keys.borrow_mut()) } else { ControlFlow::Continue(()) }
         })
     }
 
@@ -331,7 +346,7 @@ impl History {
         after: Revision,
         max_bytes: u64,
         skips: impl Fn(&KeySpan) -> bool,
-        visit: &mut dyn FnMut(u64, Change<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(HistoryPosition, Change<'_>) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
         if after.next() < self.resume.compacted {
             return Err(HistoryReadError::Forgotten);
@@ -342,7 +357,7 @@ impl History {
                 && change.revision > after
             {
                 let is_enough = bytes > max_bytes && change.revision > position.revision;
-                if is_enough || visit(position.time_us, change).is_break() {
+                if is_enough || visit(position, change).is_break() {
                     upto = Revision(change.revision.0 - 1);
                     return ControlFlow::Break(());
                 }

@@ -213,7 +213,9 @@ impl<S: Storage> RangeQueries<S> {
             effects.set_timer(Timer::Look, Delay::exactly(tuning.snapshot_keep_ms));
         }
         let unchanged = unchanged_until(history, &query.keys, revision, state);
-        let old_records = match self.undo_scans.undo(
+        let undo = if query.want == QueryKind::Records { UndoScans::undo } else { UndoScans::undo_keys };
+        let old_records = match undo(
+            &mut self.undo_scans,
             history,
             &query.keys,
             unchanged,
