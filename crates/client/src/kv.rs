@@ -148,8 +148,8 @@ impl Client {
         self.driver().wait_for_counts(longer);
     }
 
-    /// Discards the history before `revision`. Without this call, each learner keeps as many old
-    /// revisions as fit its `history_bytes`. A list at an older revision, or a watch from one, then
+    /// Discards the history before `revision`. Without this call, each learner keeps ten minutes
+    /// by default, or its `history_bytes`. A list at an older revision, or a watch from one, then
     /// fails with [`Failure::Compacted`].
     ///
     /// ```no_run

@@ -102,8 +102,8 @@ impl ClusterFlags {
     ) -> Result<(Cluster, Settings), ClusterFileError> {
         let path = self.cluster.as_deref().ok_or(ClusterFileError::Unnamed)?;
         let (mut cluster, text) = read(path, overrides)?;
-        let settings =
-            Settings::parse(&text).map_err(|error| ClusterFileError::Wrong { path: path.into(), error })?;
+        let settings = Settings::parse_with(&text, overrides)
+            .map_err(|error| ClusterFileError::Wrong { path: path.into(), error })?;
         if let Some(directory) = &self.tls {
             cluster.protection = Protection::Tls(directory.clone());
         }

@@ -5,27 +5,33 @@
 //! the history ends where the checkpoint does; the learner appends the rest again while it replays
 //! the log.
 //!
+//! The history retains a number of bytes, and optionally all younger changes that no client has
+//! compacted. Either way it takes at most an eighth of the disk, unless an archive needs more.
+//!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
 //! memory while they can't be written. A corrupt page is never served: the history then begins
 //! after its segment (D9). The caller provides threads and clocks.
 
+mod frame;
 mod retention;
 mod writer;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use synod_journal::io_errors::is_missing;
 use synod_journal::{Disk, DiskFile};
-use synod_protocol::Slot;
 use synod_protocol::metamorphic::Cap;
-use synod_store::history::{
-    HistoryPosition, HistoryReadError, HistoryStore, Page, PageHeader, ResumeState, SeekTarget,
-};
+use synod_protocol::{ClusterVersion, Revision, Slot};
+use synod_store::history::{HistoryPosition, HistoryReadError, HistoryStore, Page, ResumeState, SeekTarget};
 use tracing::warn;
 
+use frame::{FrameHeader, Packer};
 use retention::Retention;
 
 /// The subdirectory of a learner's data directory that holds the segments.
@@ -34,6 +40,9 @@ pub const HISTORY_DIR: &str = "past";
 const WRITE_BYTES: u64 = 1 << 20;
 /// The limit on pending bytes. Beyond it, the segments and the oldest pending pages are dropped.
 const MAX_PENDING_BYTES: u64 = 64 << 20;
+/// Once half of that limit is pending, the learner should pause this many nanoseconds for each
+/// further byte, like RocksDB's delayed writes. A disk that hangs costs half a second in all.
+const DELAY_NS_PER_BYTE: u64 = 15;
 /// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
 /// page header after the other.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
@@ -44,12 +53,19 @@ const MAX_CACHED_INDEXES: Cap<usize> = Cap::size(16, 1..=3);
 pub struct HistoryFiles<D> {
     disk: D,
     max_bytes: u64,
+    /// Changes that are younger than this many seconds are retained beyond `max_bytes`.
+    min_age_s: u64,
+    /// Whether pages are packed. Releases that don't know cluster version 3 can't read them.
+    is_packing: AtomicBool,
+    /// The bytes for which the learner has yet to pause.
+    delayed_bytes: AtomicU64,
     /// Signals that [`HistoryFiles::write`] has work.
     wake_writer: Box<dyn Fn() + Send + Sync>,
     /// This lock is never held during disk I/O.
     file_set: Mutex<FileSet>,
-    /// The number of the next segment. Its lock also serializes writers.
-    next: Mutex<u64>,
+    /// The number of the next segment, and the packer of the last. The lock also serializes
+    /// writers.
+    next: Mutex<(u64, Packer)>,
     /// An LRU cache of page headers, keyed by the sparse-index entry at which they begin.
     indexes: Mutex<VecDeque<(PageAddress, PageIndex)>>,
 }
@@ -57,7 +73,7 @@ pub struct HistoryFiles<D> {
 /// The address of a page: its segment's number, and its offset in bytes.
 type PageAddress = (u64, u64);
 /// The offset and header of consecutive pages, from one sparse-index entry on.
-type PageIndex = Vec<(u64, PageHeader)>;
+type PageIndex = Vec<(u64, FrameHeader)>;
 
 #[derive(Default)]
 struct FileSet {
@@ -78,6 +94,12 @@ struct FileSet {
     /// The time up to which retention has dropped pages, and the time of the newest page, in
     /// microseconds since 1970.
     times_us: (u64, u64),
+    /// The revision of the latest compaction.
+    compacted: Revision,
+    /// A leaky bucket that detects bursts: the second of the last write, and its level in bytes.
+    write_rate: (u64, u64),
+    /// The last warning that the disk's size has cut the history short, in seconds since 1970.
+    warned_s: Option<u64>,
     /// Whether the last read has failed.
     is_failing: bool,
 }
@@ -86,13 +108,20 @@ struct FileSet {
 struct Segment {
     number: u64,
     from: HistoryPosition,
+    /// Bytes in the file.
     bytes: u64,
+    /// Bytes of its pages before packing. Those of the file, if an earlier incarnation wrote it.
+    page_bytes: u64,
     /// Whether pages may be appended. False for a segment of an earlier incarnation.
     is_open: bool,
     synced_bytes: u64,
     /// When the file was created, under whichever name, in seconds since 1970. 0 if an earlier
     /// incarnation created it.
     created_s: u64,
+    /// When its last page was written, in seconds since 1970. `u64::MAX` if that is unknown.
+    written_s: u64,
+    /// Whether a part of it was written faster than it should be synced.
+    is_burst: bool,
 }
 
 impl<D: Disk + Clone> HistoryFiles<D> {
@@ -112,26 +141,35 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let (end, mut bookmark) = ((applied.next(), 0), None);
         for &number in numbers.iter().rev() {
             let file = disk.open(&segment_name(number))?;
-            let from = header_at(&file, 0)?.map(|head| head.from);
+            let from = FrameHeader::read(&file, 0)?.map(|frame| frame.page.from);
             let mut offset = 0;
             while bookmark.is_none()
-                && let Some(head) = header_at(&file, offset)?.filter(|head| head.to.spot <= end)
+                && let Some(FrameHeader { page: head, bytes, .. }) = FrameHeader::read(&file, offset)?
+                && head.to.spot <= end
             {
                 bookmark = Some(head.bookmark).filter(|it| head.to.spot == end && it.chain == chain);
-                offset += head.bytes;
+                offset += bytes;
             }
             let fits = |from: &HistoryPosition| {
                 bookmark.is_some() && file_set.files.front().is_none_or(|next| from.spot <= next.from.spot)
             };
             let bytes = file.size()?;
+            // A segment ends no later than the next one with a known time begins.
+            let written_s = file_set.files.front().map_or(u64::MAX, |next| match next.from.time_us {
+                0 => next.written_s,
+                time_us => time_us.div_ceil(1_000_000),
+            });
             match from.filter(fits) {
                 Some(from) => file_set.files.push_front(Segment {
                     number,
                     from,
                     bytes,
+                    page_bytes: bytes,
                     is_open: false,
                     synced_bytes: bytes,
                     created_s: 0,
+                    written_s,
+                    is_burst: false,
                 }),
                 None => file_set.dropped.push(number),
             }
@@ -141,17 +179,40 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             file_set.dropped.drain(..).try_for_each(|number| disk.remove(&segment_name(number)))?;
             disk.sync_directory()?;
         }
-        let (next, wake_writer) =
-            (Mutex::new(numbers.last().map_or(1, |last| last + 1)), Box::new(wake_writer));
+        let resume = bookmark.unwrap_or_default();
+        file_set.compacted = resume.compacted;
         let files = HistoryFiles {
             disk,
             max_bytes,
-            wake_writer,
+            min_age_s: 0,
+            is_packing: false.into(),
+            delayed_bytes: 0.into(),
+            wake_writer: Box::new(wake_writer),
             file_set: file_set.into(),
-            next,
+            next: Mutex::new((numbers.last().map_or(1, |last| last + 1), Packer::default())),
             indexes: Mutex::default(),
         };
-        Ok((files, bookmark.unwrap_or_default()))
+        Ok((files, resume))
+    }
+
+    /// Also retains the changes of the last `seconds`, unless a client compacts them. For them to
+    /// expire, call [`HistoryFiles::write`] now and then even if nothing is pending.
+    #[must_use]
+    pub fn retaining_for(self, seconds: u64) -> HistoryFiles<D> {
+        HistoryFiles { min_age_s: seconds, ..self }
+    }
+
+    /// Sets the cluster version of the state, which decides the format of further pages.
+    #[inline]
+    pub fn set_cluster_version(&self, version: Option<ClusterVersion>) {
+        self.is_packing.store(version >= Some(ClusterVersion::V3), Relaxed);
+    }
+
+    /// How long the learner should pause, so that the writer keeps up and no history is dropped.
+    #[inline]
+    pub fn take_delay(&self) -> Option<Duration> {
+        let bytes = self.delayed_bytes.swap(0, Relaxed);
+        (bytes > 0).then(|| Duration::from_nanos(bytes * DELAY_NS_PER_BYTE))
     }
 
     /// Reads from a segment the page that contains `start`. Returns `None` if that page is corrupt
@@ -163,16 +224,16 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         indexes.push_front(known.unwrap_or((address, PageIndex::new())));
         indexes.truncate(MAX_CACHED_INDEXES.get());
         let index = &mut indexes[0].1;
-        while index.last().is_none_or(|(_, head)| start.is_at_or_after(head.to)) {
-            let offset = index.last().map_or(first, |(offset, head)| offset + head.bytes);
-            let follows =
-                |head: &PageHeader| index.last().is_none_or(|(_, last)| last.to.spot == head.from.spot);
-            let Some(head) = header_at(&file, offset)?.filter(follows) else { return Ok(None) };
-            index.push((offset, head));
+        while index.last().is_none_or(|(_, frame)| start.is_at_or_after(frame.page.to)) {
+            let offset = index.last().map_or(first, |(offset, frame)| offset + frame.bytes);
+            let follows = |frame: &FrameHeader| {
+                index.last().is_none_or(|(_, last)| last.page.to.spot == frame.page.from.spot)
+            };
+            let Some(frame) = FrameHeader::read(&file, offset)?.filter(follows) else { return Ok(None) };
+            index.push((offset, frame));
         }
-        let (offset, head) = index[index.partition_point(|(_, head)| start.is_at_or_after(head.to))];
-        let mut bytes = vec![0; head.bytes as usize];
-        let page = if_exists(file.read_at(offset, &mut bytes))?.and_then(|()| Page::read(&bytes.into()));
+        let (offset, frame) = index[index.partition_point(|(_, frame)| start.is_at_or_after(frame.page.to))];
+        let (page, head) = (frame.read_page(&file, offset)?, frame.page);
         // The file may have been recycled meanwhile.
         Ok(page.filter(|page| page.head == head && start.is_at_or_after(head.from)))
     }
@@ -183,9 +244,14 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         file_set.times_us.1 = file_set.times_us.1.max(page.head.to.time_us);
         file_set.pending_bytes += page.head.bytes;
+        if file_set.pending_bytes > MAX_PENDING_BYTES / 2 && !file_set.files.is_empty() {
+            self.delayed_bytes.fetch_add(page.head.bytes, Relaxed);
+        }
         file_set.pending.push_back(page);
         while file_set.pending_bytes > MAX_PENDING_BYTES {
-            file_set.drop_files(u64::MAX);
+            if file_set.drop_files(u64::MAX) {
+                warn!("its disk doesn't keep up with its history: forgets older revisions; no key is lost");
+            }
             file_set.pop_pending();
         }
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
@@ -195,6 +261,12 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
 
     fn is_behind(&self) -> bool {
         lock(&self.file_set).pending_bytes > 4 * WRITE_BYTES
+    }
+
+    fn compact(&self, revision: Revision) {
+        let mut file_set = lock(&self.file_set);
+        file_set.compacted = file_set.compacted.max(revision);
+        (self.wake_writer)();
     }
 
     fn clear(&self) {
@@ -286,9 +358,4 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if is_missing(&error) => Ok(None),
         result => result.map(Some),
     }
-}
-
-fn header_at(file: &impl DiskFile, offset: u64) -> io::Result<Option<PageHeader>> {
-    let mut bytes = [0; PageHeader::BYTES];
-    Ok(if_exists(file.read_at(offset, &mut bytes))?.and_then(|()| PageHeader::read(&bytes)))
 }

@@ -101,7 +101,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
         &flags.data_dir,
         synod_daemon::CLUSTER_VERSION_FILE,
     ));
-    let history_bytes = config.tuning.history_bytes;
+    let retention = (config.tuning.history_bytes, setup.settings.history_s);
     match flags.engine {
         Engine::Memory => {
             let seed = synod_daemon::random_u64();
@@ -119,7 +119,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
             warn_of_small_disk(&writer);
             let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
             let history =
-                HistoryThread::open(&flags.data_dir, &mut learner, history_bytes).map_err(Failure::fatal)?;
+                HistoryThread::open(&flags.data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(&flags.data_dir, &mut learner).map_err(Failure::fatal)?;
             let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
             setup.run(
@@ -141,7 +141,7 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
             }
             let mut learner = Learner::recovered(config, opened.machine, opened.cluster);
             let history =
-                HistoryThread::open(&flags.data_dir, &mut learner, history_bytes).map_err(Failure::fatal)?;
+                HistoryThread::open(&flags.data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(&flags.data_dir, &mut learner).map_err(Failure::fatal)?;
             let new_storage = move |state: &_| opened.folders.create_empty(state);
             setup.run(

@@ -97,7 +97,8 @@ tuning! {
     /// behind. While it fetches a snapshot, three times the bytes fetched are added.
     pin_bytes = 1 << 30, 1;
     /// Bytes of MVCC history that a learner keeps on disk. It serves reads at older revisions, and
-    /// lets watches resume at another learner.
+    /// lets watches resume at another learner. Unless this is set, the last ten minutes are kept
+    /// too, within an eighth of the disk.
     history_bytes = 128 << 20, 1;
     /// Bytes of the cache of a learner's disk engine. As many again may wait for a checkpoint.
     engine_cache_bytes = 256 << 20, 1;

@@ -1,16 +1,21 @@
 //! The write path of the history: appends pages to segments, syncs them, and enforces the retention
 //! budget (I22, I23).
 
-use std::io::{IoSlice, Result};
+use std::io::Result;
+use std::sync::atomic::Ordering::Relaxed;
 
 use synod_journal::{Capacity, Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
-use synod_store::history::Page;
+use synod_store::history::{Page, PageHeader};
+use tracing::warn;
 
-use super::{FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, if_exists, lock, segment_name};
+use super::frame::{Frame, Packer};
+use super::{
+    FileSet, HistoryFiles, INDEX_INTERVAL_BYTES, Segment, WRITE_BYTES, if_exists, lock, segment_name,
+};
 
 /// The upper bound on the size at which a segment is closed, in bytes.
-const FILE_BYTES: Cap<u64> = Cap::size(16 << 20, 4_000..=40_000);
+const FILE_BYTES: Cap<u64> = Cap::size(64 << 20, 4_000..=40_000);
 /// Bytes of one write. The kernel keeps a long one in fewer and larger pages of its cache.
 const RUN_BYTES: Cap<u64> = Cap::size(1 << 20, 1..=3_000);
 /// A history that turns over completely within this many microseconds is not synced. Syncing would
@@ -20,24 +25,50 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 /// after its first change, and votes would queue behind the whole history. A file that is removed
 /// earlier never reaches the disk.
 const MAX_REUSE_AGE_S: u64 = 15;
+/// More bytes than this per second are a burst, which is left to the kernel's writeback. Syncing
+/// it would take the disk from the votes while they need it most.
+const BURST_BYTES: u64 = 32 << 20;
+/// Seconds after which the kernel has written a burst back, so that syncing it costs little.
+const WRITEBACK_S: u64 = 60;
+/// The number of expired segments that one write removes. Removing takes time, in which pages wait.
+const MAX_REMOVALS: usize = 4;
+
+/// How much history is retained.
+#[derive(Clone, Copy)]
+struct Budget {
+    /// Bytes of pages that are retained, however old they are.
+    bytes: u64,
+    /// Seconds for which further pages are retained.
+    min_age_s: u64,
+    capacity: Capacity,
+}
+
+/// On a small disk, votes and checkpoints need the space more than the history does.
+fn disk_share(capacity: Capacity) -> u64 {
+    capacity.total_bytes / 8
+}
 
 impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes the pending pages, and removes old segments. `now_s` is the time in seconds since
     /// 1970. A failed call should be retried later.
     pub fn write(&self, now_s: u64) -> Result<()> {
-        let (mut next, mut disk) = (lock(&self.next), self.disk.clone());
+        let ((next, packer), mut disk) = (&mut *lock(&self.next), self.disk.clone());
         let capacity = disk.capacity();
-        // On a small disk, votes and checkpoints need the space more than the history does.
-        let max_bytes = self.max_bytes.min(capacity.total_bytes / 8);
+        let max_bytes = self.max_bytes.min(disk_share(capacity));
+        let budget = Budget { bytes: max_bytes, min_age_s: self.min_age_s, capacity };
         let (retention, bytes, dropped, mut pages) = {
             let mut file_set = lock(&self.file_set);
             (
                 file_set.retention.unsaved(now_s),
-                file_set.trim(max_bytes, capacity, now_s),
+                file_set.trim(budget, now_s),
                 file_set.dropped.clone(),
                 file_set.pending.clone(),
             )
         };
+        if dropped.len() >= MAX_REMOVALS - 1 {
+            // More may have expired. One of them may have been kept for recycling.
+            (self.wake_writer)();
+        }
         for number in dropped {
             if_exists(disk.remove(&segment_name(number)))?;
             lock(&self.file_set).dropped.retain(|other| *other != number);
@@ -46,17 +77,21 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
             let last = lock(&self.file_set).files.back().copied();
-            let mut file = last.filter(|last| last.is_open && last.bytes < file_bytes).unwrap_or_else(|| {
-                *next += 1;
-                Segment {
-                    number: *next - 1,
-                    from: page.head.from,
-                    bytes: 0,
-                    is_open: true,
-                    synced_bytes: 0,
-                    created_s: now_s,
-                }
-            });
+            let mut file =
+                last.filter(|last| last.is_open && last.page_bytes < file_bytes).unwrap_or_else(|| {
+                    (*next, *packer) = (*next + 1, Packer::default());
+                    Segment {
+                        number: *next - 1,
+                        from: page.head.from,
+                        bytes: 0,
+                        page_bytes: 0,
+                        is_open: true,
+                        synced_bytes: 0,
+                        created_s: now_s,
+                        written_s: now_s,
+                        is_burst: false,
+                    }
+                });
             let recycled = lock(&self.file_set).recycled.take_if(|_| file.bytes == 0);
             if let Some(recycled) = recycled {
                 match disk.rename(&segment_name(recycled.number), &segment_name(file.number)) {
@@ -64,12 +99,16 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                     Err(_) => lock(&self.file_set).dropped.push(recycled.number),
                 }
             }
-            let (run, rest) = pages
-                .split_at(pages_within(pages, file_bytes.saturating_sub(file.bytes).min(RUN_BYTES.get())));
+            let (run, rest) = pages.split_at(pages_within(
+                pages,
+                file_bytes.saturating_sub(file.page_bytes).min(RUN_BYTES.get()),
+            ));
             pages = rest;
-            let written = append(&mut disk, &mut open, file, run);
+            let run = frames(run, file.bytes, Some(&mut *packer).filter(|_| self.is_packing.load(Relaxed)));
+            let written = append(&mut disk, &mut open, file, &run);
             let mut file_set = lock(&self.file_set);
-            if written.is_err() || !file_set.record_written(file, run) {
+            if written.is_err() || !file_set.record_written(file, &run, now_s) {
+                *packer = Packer::default();
                 file_set.dropped.extend((file.bytes == 0).then_some(file.number));
                 return written;
             }
@@ -84,24 +123,51 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes all pages, and makes them durable.
     pub fn sync(&self, now_s: u64) -> Result<()> {
         self.write(now_s)?;
+        self.sync_segments(now_s, |file| file.synced_bytes < file.bytes)?;
+        let has_files = {
+            let file_set = lock(&self.file_set);
+            !file_set.files.is_empty() && !file_set.is_short_lived()
+        };
+        if has_files { self.disk.clone().sync_directory() } else { Ok(()) }
+    }
+
+    /// Syncs what was written, a megabyte at a time, like RocksDB's `bytes_per_sync`. Call it after
+    /// each write. Otherwise the next checkpoint, or the kernel, writes everything at once, and the
+    /// votes on the same disk queue behind it.
+    pub fn write_back(&self, now_s: u64) -> Result<()> {
+        self.sync_segments(now_s, |file| !file.is_burst && file.synced_bytes + WRITE_BYTES / 2 <= file.bytes)
+    }
+
+    fn sync_segments(&self, now_s: u64, is_due: impl Fn(&Segment) -> bool) -> Result<()> {
         let unsynced: Vec<Segment> = {
             let file_set = lock(&self.file_set);
             if file_set.is_short_lived() {
                 return Ok(());
             }
-            file_set.files.iter().filter(|file| file.synced_bytes < file.bytes).copied().collect()
+            let may_skip = self.min_age_s > 0 && file_set.retention.lowest().is_none();
+            let is_skipped =
+                |file: &Segment| may_skip && file.is_burst && now_s < file.written_s + WRITEBACK_S;
+            file_set.files.iter().filter(|file| is_due(file) && !is_skipped(file)).copied().collect()
         };
         let mut disk = self.disk.clone();
         for Segment { number, bytes, .. } in &unsynced {
             if_exists(disk.open(&segment_name(*number)))?.map_or(Ok(()), |mut file| file.sync())?;
             let files = &mut lock(&self.file_set).files;
-            files
-                .iter_mut()
-                .filter(|file| file.number == *number)
-                .for_each(|file| file.synced_bytes = *bytes);
+            let synced = files.iter_mut().rfind(|file| file.number == *number);
+            synced.into_iter().for_each(|file| file.synced_bytes = file.synced_bytes.max(*bytes));
         }
-        if unsynced.is_empty() { Ok(()) } else { disk.sync_directory() }
+        Ok(())
     }
+}
+
+/// The frames of pages that are written from `offset` on.
+fn frames<'a>(pages: &'a [Page], mut offset: u64, mut packer: Option<&mut Packer>) -> Vec<Frame<'a>> {
+    let frame = |page| {
+        let frame = packer.as_mut().map_or_else(|| Frame::plain(page, offset), |it| it.pack(page, offset));
+        offset += frame.bytes();
+        frame
+    };
+    pages.iter().map(frame).collect()
 }
 
 /// The number of pages that begin within the first `max_bytes`, and at least one.
@@ -111,12 +177,10 @@ fn pages_within(pages: &[Page], max_bytes: u64) -> usize {
 }
 
 /// Writes pages at the end of `file`. `open` is the file of the page before, if there was one.
-fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: Segment, run: &[Page]) -> Result<()> {
+fn append<D: Disk>(disk: &mut D, open: &mut Option<D::File>, file: Segment, run: &[Frame<'_>]) -> Result<()> {
     let known = open.take().filter(|_| file.bytes > 0);
     let open = open.insert(known.map_or_else(|| disk.create(&segment_name(file.number)), Ok)?);
-    let heads: Vec<_> = run.iter().map(Page::header_bytes).collect();
-    let parts = heads.iter().zip(run).flat_map(|(head, page)| [IoSlice::new(head), IoSlice::new(&page.body)]);
-    open.write_at(file.bytes, &mut parts.collect::<Vec<_>>())
+    open.write_at(file.bytes, &mut run.iter().flat_map(Frame::parts).collect::<Vec<_>>())
 }
 
 impl FileSet {
@@ -125,17 +189,46 @@ impl FileSet {
         oldest_us > 0 && newest_us < oldest_us + SHORT_LIVED_US && self.retention.lowest().is_none()
     }
 
-    /// Drops the oldest pages beyond the budget. Pages that an archive lacks are retained, as long
-    /// as the history is no larger than the free space on the disk. Returns the bytes that remain.
-    fn trim(&mut self, max_bytes: u64, capacity: Capacity, now_s: u64) -> u64 {
-        let mut bytes = self.pending_bytes + self.files.iter().map(|file| file.bytes).sum::<u64>();
+    /// Drops the oldest pages beyond the budget. Young pages and pages that an archive lacks are
+    /// retained, as long as the history is no larger than the free space on the disk. Returns the
+    /// bytes of the pages that remain.
+    fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
+        let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
+        for file in &mut self.files {
+            // The time is unknown after a restart, and lies ahead if the clock was set back.
+            file.written_s = file.written_s.min(now_s);
+            (bytes, disk_bytes) = (bytes + file.page_bytes, disk_bytes + file.bytes);
+        }
+        let mut removals = 0;
         while bytes > max_bytes {
-            let files = self.files.iter().map(|file| (file.from, file.bytes));
-            let mut parts = files.chain(self.pending.iter().map(|page| (page.head.from, page.head.bytes)));
-            let Some(((_, oldest_bytes), (next, _))) = parts.next().zip(parts.next()) else { break };
+            let files = self.files.iter().map(|it| (it.from, it.page_bytes, it.bytes, it.written_s));
+            let pending = self.pending.iter().map(|it| (it.head.from, it.head.bytes, it.head.bytes, now_s));
+            let mut parts = files.chain(pending);
+            let Some((oldest, (next, ..))) = parts.next().zip(parts.next()) else { break };
+            let (_, oldest_bytes, oldest_disk_bytes, written_s) = oldest;
             let is_retained = self.retention.lowest().is_some_and(|slot| (slot, 0) < next.spot);
-            if is_retained && bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
+            if is_retained && disk_bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
                 break;
+            }
+            if min_age_s > 0 {
+                // A watch may begin with the changes at the revision of the compaction.
+                let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
+                let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
+                // A segment of a long history is large. Without it, too little could remain.
+                let is_needed = bytes - oldest_bytes < max_bytes;
+                if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
+                    break;
+                }
+                if is_young && self.warned_s.is_none_or(|last_s| now_s.abs_diff(last_s) >= min_age_s) {
+                    self.warned_s = Some(now_s);
+                    warn!(
+                        kept_s = now_s - written_s,
+                        wanted_s = min_age_s,
+                        bytes = disk_bytes,
+                        "its history has reached an eighth of its disk, or the size of the free space: forgets revisions \
+                         early, so lists and watches may fail as \"compacted\"; give it a larger disk"
+                    );
+                }
             }
             match self.files.pop_front() {
                 Some(oldest) => {
@@ -145,30 +238,38 @@ impl FileSet {
                         && now_s < oldest.created_s + MAX_REUSE_AGE_S;
                     let unused = [self.recycled.replace(oldest), self.recycled.take_if(|_| !is_useful)];
                     self.dropped.extend(unused.into_iter().flatten().map(|file| file.number));
+                    removals += 1;
                 }
                 None => self.pop_pending(),
             }
-            (bytes, self.times_us.0) = (bytes - oldest_bytes, next.time_us);
+            (bytes, disk_bytes) = (bytes - oldest_bytes, disk_bytes - oldest_disk_bytes);
+            self.times_us.0 = next.time_us;
         }
         bytes
     }
 
     /// Records that `run` was written at the end of `file`. Returns false if the pages or the file
     /// were dropped meanwhile.
-    fn record_written(&mut self, file: Segment, run: &[Page]) -> bool {
-        if self.pending.front().is_none_or(|first| first.head != run[0].head) {
+    fn record_written(&mut self, file: Segment, run: &[Frame<'_>], now_s: u64) -> bool {
+        if self.pending.front().is_none_or(|first| first.head != run[0].page.head) {
             return false;
         }
         self.files.extend((file.bytes == 0).then_some(file));
         let Some(last) = self.files.back_mut() else { return false };
-        for page in run {
-            if (last.bytes + page.head.bytes) / INDEX_INTERVAL_BYTES.get()
-                > last.bytes / INDEX_INTERVAL_BYTES.get()
+        for frame in run {
+            let PageHeader { from, bytes, .. } = frame.page.head;
+            if (last.page_bytes + bytes) / INDEX_INTERVAL_BYTES.get()
+                > last.page_bytes / INDEX_INTERVAL_BYTES.get()
             {
-                self.sparse_index.push_back(((file.number, last.bytes), page.head.from));
+                self.sparse_index.push_back(((file.number, last.bytes), from));
             }
-            last.bytes += page.head.bytes;
+            (last.bytes, last.page_bytes) = (last.bytes + frame.bytes(), last.page_bytes + bytes);
         }
+        let (second, bytes) = self.write_rate;
+        let drained = now_s.abs_diff(second).saturating_mul(BURST_BYTES);
+        let level = bytes.saturating_sub(drained) + last.bytes - file.bytes;
+        self.write_rate = (now_s, level.min(3 * BURST_BYTES));
+        (last.written_s, last.is_burst) = (now_s, last.is_burst || self.write_rate.1 > BURST_BYTES);
         self.sparse_index
             .drain(..self.sparse_index.partition_point(|((number, _), _)| *number < self.files[0].number));
         run.iter().for_each(|_| self.pop_pending());

@@ -10,6 +10,7 @@ mod crash;
 mod differential;
 mod full_disk;
 mod history;
+mod long_history;
 mod range_delete;
 #[path = "../../../../tests/src/skip.rs"]
 mod skip;

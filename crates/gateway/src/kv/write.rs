@@ -56,7 +56,7 @@ impl CallContext {
     }
 
     /// Compacts the MVCC history before a revision. That is optional here: each learner keeps only
-    /// as much history as fits its `history_bytes`. A revision that was dropped that way can't be
+    /// a limited history, by default ten minutes. A revision that was dropped that way can't be
     /// compacted again.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
         self.check_login(Consistency::Linearizable).await?;

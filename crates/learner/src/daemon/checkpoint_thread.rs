@@ -42,6 +42,7 @@ pub(crate) struct CheckpointThread<S: Storage> {
     /// Batches until `new_storage` is called again.
     storage_retry_batches: u32,
     divergence: DivergenceFile,
+    history: HistoryThread,
 }
 
 impl<S: Storage> CheckpointThread<S> {
@@ -57,14 +58,14 @@ impl<S: Storage> CheckpointThread<S> {
         let (jobs, inbox) = channel();
         let (outbox, done) = channel();
         let rate = RateLimiter::new(1);
-        let throttled = rate.clone();
+        let (throttled, synced_history) = (rate.clone(), history.clone());
         std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
             lower_priority();
             while let Some(checkpoint) = next_job(&mut writer, &inbox).unwrap_or_else(|error| {
                 let _gone = outbox.send(Err(error.to_string()));
                 None
             }) {
-                history.sync();
+                synced_history.sync();
                 let result =
                     write_checkpoint(&mut writer, checkpoint, &throttled).map_err(|error| error.to_string());
                 let has_failed = result.is_err();
@@ -80,6 +81,7 @@ impl<S: Storage> CheckpointThread<S> {
             new_storage: Box::new(new_storage),
             storage_retry_batches: 0,
             divergence,
+            history,
         })
     }
 
@@ -91,6 +93,7 @@ impl<S: Storage> CheckpointThread<S> {
             Err(TryRecvError::Disconnected) => return Err(THREAD_ENDED.into()),
         }
         self.divergence.update(learner);
+        self.history.after_batch(learner);
         self.rate.set(learner.checkpoint_bytes_per_s());
         if learner.needs_storage() {
             self.supply_storage(learner)?;

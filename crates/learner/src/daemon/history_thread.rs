@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, UNIX_EPOCH};
 
 use synod_engine::history::{HISTORY_DIR, HistoryFiles};
@@ -18,17 +18,22 @@ use tracing::{info, warn};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a write has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The longest time between two writes, each of which also removes what has expired.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause of the event loop for a writer that is behind.
+const MAX_DELAY: Duration = Duration::from_millis(50);
 
 /// The history files, which are shared with the writing thread.
+#[derive(Clone)]
 pub(crate) struct HistoryThread(Arc<HistoryFiles<Folder>>);
 
 impl HistoryThread {
     /// Opens the history in the data directory for a learner that hasn't started, and starts the
-    /// thread.
+    /// thread. It retains `max_bytes`, and the last `min_age_s` seconds.
     pub(crate) fn open<S: Storage>(
         data_dir: &Path,
         learner: &mut Learner<S>,
-        max_bytes: u64,
+        (max_bytes, min_age_s): (u64, u64),
     ) -> io::Result<HistoryThread> {
         let (wake, wakeups) = sync_channel(1);
         let state = (learner.machine().applied(), learner.machine().state_hash());
@@ -40,10 +45,10 @@ impl HistoryThread {
         let advice = "if that stays so, remove this folder: it has only older revisions";
         let (files, resume) =
             opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
-        let files = Arc::new(files);
+        let files = Arc::new(files.retaining_for(min_age_s));
         let written = Arc::clone(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
-            for () in wakeups {
+            while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
                 if let Err(error) = written.write(now_s()) {
                     warn!(%error, "can't write its history: keeps the latest changes in memory, and tries again");
                     while written.write(now_s()).is_err() {
@@ -51,10 +56,21 @@ impl HistoryThread {
                     }
                     info!("writes its history again");
                 }
+                // The sync before the next checkpoint tries again, and reports an error.
+                let _tried = written.write_back(now_s());
             }
         })?;
         learner.keep_history_on(files.clone(), resume);
         Ok(HistoryThread(files))
+    }
+
+    /// Passes on the cluster version, and pauses the event loop if the writer is far behind.
+    #[inline]
+    pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
+        self.0.set_cluster_version(learner.machine().cluster_version());
+        if let Some(delay) = self.0.take_delay() {
+            std::thread::sleep(delay.min(MAX_DELAY));
+        }
     }
 
     /// Makes the history durable, up to the checkpoint that is about to be written.

@@ -6,7 +6,7 @@
 
 use serde::Deserialize;
 
-use super::{ClusterError, File};
+use super::{ClusterError, File, Override};
 use crate::version::ClusterVersion;
 
 /// The values of `[settings]`. Missing ones have their defaults.
@@ -16,18 +16,30 @@ use crate::version::ClusterVersion;
 pub struct Settings {
     /// The cluster version at which `synod admin form` starts a new cluster.
     pub initial_cluster_version: ClusterVersion,
+    /// Seconds for which a learner retains its history even beyond `history_bytes`: ten minutes, or
+    /// 0 if `history_bytes` is given. It has no key of its own.
+    #[serde(skip)]
+    pub history_s: u64,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { initial_cluster_version: ClusterVersion::NEWEST }
+        Settings { initial_cluster_version: ClusterVersion::NEWEST, history_s: 600 }
     }
 }
 
 impl Settings {
     /// Reads the settings from a cluster file's text.
     pub fn parse(text: &str) -> Result<Settings, ClusterError> {
-        let settings = toml::from_str::<File>(text)?.settings;
+        Settings::parse_with(text, &[])
+    }
+
+    /// Like [`Settings::parse`], for a process that has these overrides of `[tuning]`.
+    pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
+        let File { mut settings, tuning, .. } = toml::from_str(text)?;
+        if tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == "history_bytes") {
+            settings.history_s = 0;
+        }
         settings.check().map(|()| settings)
     }
 
@@ -49,6 +61,17 @@ impl Settings {
 mod tests {
     use super::*;
     use crate::Cluster;
+
+    #[test]
+    fn an_explicit_history_bytes_is_the_only_limit_even_if_it_equals_the_default() {
+        let history_s = |tuning: &str, key: &str| {
+            let overrides = [Override { source_name: "--set".into(), key: key.into(), value: "9".into() }];
+            Settings::parse_with(&format!("name = \"x\"\n[tuning]\n{tuning}"), &overrides).unwrap().history_s
+        };
+        assert_eq!(history_s("heal_bytes = 9", "pin_bytes"), 600);
+        assert_eq!(history_s("history_bytes = 134217728", "pin_bytes"), 0);
+        assert_eq!(history_s("", "history_bytes"), 0);
+    }
 
     #[test]
     fn settings_have_defaults_and_are_checked_with_the_rest_of_the_file() {

@@ -17,8 +17,8 @@ use crate::output::{self, Format};
 
 /// Print a key's revisions with their times, the newest first
 ///
-/// It reaches as far back as the learners' history (history_bytes). An unknown time is printed as
-/// -.
+/// It reaches as far back as the learners' history, by default ten minutes or more. An unknown
+/// time is printed as -.
 #[derive(Debug, Args)]
 pub(crate) struct Log {
     /// The key

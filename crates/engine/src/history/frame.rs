@@ -1,0 +1,249 @@
+//! How a page lies in a segment file: as it is (format 1), or packed (format 2).
+//!
+//! An update has its old and its new value, so a history of plain pages writes each byte twice.
+//! Packing is LZ77 with the segment as its window, and with the entries as its only source of
+//! matches: an old value is what the key's last change wrote, or it shares its two ends with the
+//! new value. No search is needed, and no hash of a value.
+//!
+//! ```text
+//! frame   magic, bytes of the frame, number of copies; the page's header; literals; copies
+//! copy    offset in the page's body, length, offset in the file
+//! ```
+//!
+//! Numbers have 8 bytes, little-endian. The literals are the body without the copied ranges. A copy
+//! refers to literals of its own segment, so segments are dropped independently. The checksum in
+//! the page's header covers the unpacked body, and so finds any damage to a frame or its sources.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::io::{IoSlice, Result};
+use std::ops::Range;
+
+use synod_journal::DiskFile;
+use synod_protocol::command::KeyMetadata;
+use synod_protocol::metamorphic::Cap;
+use synod_store::history::{Page, PageHeader};
+use synod_store::{Change, HistoryEntry};
+
+use super::if_exists;
+
+/// Its last letter is the version of this format.
+const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG2");
+/// Bytes of a packed frame before the page's header, and bytes of a copy.
+const TRIPLE_BYTES: usize = 3 * 8;
+/// Fewer bytes than this are not worth a copy, which costs a read.
+const MIN_COPY_BYTES: Cap<usize> = Cap::size(512, 25..=60);
+/// The two ends of values are compared in steps of this many bytes.
+const STEP_BYTES: usize = 32;
+
+/// The header of a page, and the form that the page has in its file.
+#[derive(Clone, Copy)]
+pub(super) struct FrameHeader {
+    pub(super) page: PageHeader,
+    /// Bytes in the file.
+    pub(super) bytes: u64,
+    /// 0 for a page that isn't packed.
+    copies: u64,
+}
+
+impl FrameHeader {
+    /// Returns `None` if the frame at `offset` is missing, or its header is corrupt.
+    pub(super) fn read(file: &impl DiskFile, offset: u64) -> Result<Option<FrameHeader>> {
+        let mut bytes = [0; TRIPLE_BYTES + PageHeader::BYTES];
+        let Some(()) = if_exists(file.read_at(offset, &mut bytes[..PageHeader::BYTES]))? else {
+            return Ok(None);
+        };
+        let [MAGIC, frame_bytes, copies] = decode_triple(&bytes) else {
+            return Ok(PageHeader::read(&bytes).map(|page| FrameHeader {
+                page,
+                bytes: page.bytes,
+                copies: 0,
+            }));
+        };
+        let rest = file.read_at(offset + PageHeader::BYTES as u64, &mut bytes[PageHeader::BYTES..]);
+        let page = if_exists(rest)?.and_then(|()| PageHeader::read(&bytes[TRIPLE_BYTES..]));
+        let min_bytes = copies.saturating_mul(TRIPLE_BYTES as u64).saturating_add(bytes.len() as u64);
+        let is_sound = |page: &PageHeader| {
+            copies > 0 && (min_bytes..=page.bytes + TRIPLE_BYTES as u64).contains(&frame_bytes)
+        };
+        Ok(page.filter(is_sound).map(|page| FrameHeader { page, bytes: frame_bytes, copies }))
+    }
+
+    /// Reads the page of the frame at `offset`. Returns `None` if it is truncated or corrupt.
+    pub(super) fn read_page(&self, file: &impl DiskFile, offset: u64) -> Result<Option<Page>> {
+        let mut frame = vec![0; self.bytes as usize];
+        let Some(()) = if_exists(file.read_at(offset, &mut frame))? else { return Ok(None) };
+        if self.copies == 0 {
+            return Ok(Page::read(&frame.into()));
+        }
+        let (literals, copies) = frame.split_at(frame.len() - self.copies as usize * TRIPLE_BYTES);
+        let (mut literals, mut page) =
+            (&literals[TRIPLE_BYTES..], Vec::with_capacity(self.page.bytes as usize));
+        for [at, length, source] in copies.chunks(TRIPLE_BYTES).map(decode_triple) {
+            let at = at.saturating_add(PageHeader::BYTES as u64);
+            let is_within = at.saturating_add(length) <= self.page.bytes && source < offset + self.bytes;
+            let before = (at as usize).checked_sub(page.len()).filter(|_| is_within);
+            let Some(before) = before.and_then(|length| literals.split_off(..length)) else {
+                return Ok(None);
+            };
+            page.extend_from_slice(before);
+            page.resize((at + length) as usize, 0);
+            let Some(()) = if_exists(file.read_at(source, &mut page[at as usize..]))? else {
+                return Ok(None);
+            };
+        }
+        page.extend_from_slice(literals);
+        Ok(Page::read(&page.into()))
+    }
+}
+
+/// A page that is ready to be written.
+pub(super) struct Frame<'a> {
+    pub(super) page: &'a Page,
+    prefix: [u8; TRIPLE_BYTES],
+    header: [u8; PageHeader::BYTES],
+    /// The ranges of the body that are written.
+    literals: Vec<Range<usize>>,
+    /// The encoded copies.
+    copies: Vec<u8>,
+    /// Where the literals begin in the file if the page is packed.
+    offset: u64,
+    /// How much of the body the literals and copies cover so far, and the bytes that copies cover.
+    covered: usize,
+    copied: usize,
+}
+
+impl<'a> Frame<'a> {
+    /// A page as it is, which will be written at `offset`.
+    pub(super) fn plain(page: &'a Page, offset: u64) -> Frame<'a> {
+        Frame {
+            page,
+            prefix: [0; TRIPLE_BYTES],
+            header: page.header_bytes(),
+            literals: Vec::new(),
+            copies: Vec::new(),
+            offset: offset + (TRIPLE_BYTES + PageHeader::BYTES) as u64,
+            covered: 0,
+            copied: 0,
+        }
+    }
+
+    /// Bytes in the file.
+    pub(super) fn bytes(&self) -> u64 {
+        self.page.head.bytes + (self.prefix().len() + self.copies.len()) as u64 - self.copied as u64
+    }
+
+    /// The bytes to write, in order.
+    pub(super) fn parts(&self) -> impl Iterator<Item = IoSlice<'_>> {
+        let literals = self.literals.iter().map(|range| &self.page.body[range.clone()]);
+        let rest = [&self.page.body[self.covered..], &self.copies];
+        let parts = [self.prefix(), &self.header].into_iter().chain(literals).chain(rest);
+        parts.filter(|part| !part.is_empty()).map(IoSlice::new)
+    }
+
+    fn prefix(&self) -> &[u8] {
+        if self.copies.is_empty() { &[] } else { &self.prefix }
+    }
+
+    /// The offset in the body of `part`, which is a slice of it.
+    fn offset_in_body(&self, part: &[u8]) -> usize {
+        part.as_ptr().addr() - self.page.body.as_ptr().addr()
+    }
+
+    /// Where a packed frame has `part`, which lies behind all copies so far and stays a literal.
+    fn offset_in_file(&self, part: &[u8]) -> u64 {
+        self.offset + (self.offset_in_body(part) - self.copied) as u64
+    }
+
+    /// Replaces `part`, which lies behind all copies so far, by the bytes at `source` in the file.
+    fn copy(&mut self, part: &[u8], source: u64) {
+        if part.len() < MIN_COPY_BYTES.get() {
+            return;
+        }
+        let at = self.offset_in_body(part);
+        self.literals.push(self.covered..at);
+        self.copies.extend(encode_triple([at as u64, part.len() as u64, source]));
+        (self.covered, self.copied) = (at + part.len(), self.copied + part.len());
+        self.prefix = encode_triple([MAGIC, self.bytes(), (self.copies.len() / TRIPLE_BYTES) as u64]);
+    }
+}
+
+/// Packs the consecutive pages of one segment.
+#[derive(Default)]
+pub(super) struct Packer {
+    /// Where the segment has the current value of a key, by the key's hash. The metadata tells
+    /// whether a later change replaces that very record.
+    values: HashMap<u64, (KeyMetadata, u64)>,
+}
+
+impl Packer {
+    /// Packs a page that will be written at `offset`. If that write fails, drop the packer.
+    pub(super) fn pack<'a>(&mut self, page: &'a Page, offset: u64) -> Frame<'a> {
+        let (mut frame, PageHeader { from, to, bytes, .. }) = (Frame::plain(page, offset), page.head);
+        // A page of small changes isn't read, except for the end of a revision that has begun
+        // before: within one revision, a key may have the same metadata twice.
+        let is_worthwhile = bytes / (2 * MIN_COPY_BYTES.get() as u64) >= to.revision.0 - from.revision.0;
+        let mut written = Vec::new();
+        for (_, entry) in page.entries().take_while(|(at, _)| is_worthwhile || at.revision == from.revision) {
+            if let HistoryEntry::Change(change) = entry {
+                written.extend(self.pack_change(&mut frame, change));
+            }
+        }
+        if frame.copies.is_empty() {
+            // A plain page has no prefix, so its values lie that much earlier.
+            written.sort_unstable();
+            written.dedup();
+            for key in written {
+                self.values.entry(key).and_modify(|(_, source)| *source -= TRIPLE_BYTES as u64);
+            }
+        }
+        frame
+    }
+
+    /// Returns the key's hash if its new value is remembered.
+    fn pack_change(
+        &mut self,
+        frame: &mut Frame<'_>,
+        Change { key, before, after, .. }: Change<'_>,
+    ) -> Option<u64> {
+        let key = self.values.hasher().hash_one(key);
+        let known = self.values.remove(&key);
+        // A key that is only created costs no entry.
+        let before = before?;
+        let old_at = known.filter(|(stamp, _)| *stamp == before.stamp).map(|(_, source)| source);
+        let after = after.filter(|after| after.value.len() >= MIN_COPY_BYTES.get());
+        let new = after.map(|after| match old_at.filter(|_| after.value == before.value) {
+            Some(source) => {
+                frame.copy(after.value, source);
+                (after, source)
+            }
+            None => (after, frame.offset_in_file(after.value)),
+        });
+        match (old_at, new) {
+            (Some(source), _) => frame.copy(before.value, source),
+            (None, Some((after, source))) => {
+                let (old, new) = (before.value, after.value);
+                let front = common_bytes(old.chunks(STEP_BYTES), new.chunks(STEP_BYTES));
+                let back = common_bytes(old[front..].rchunks(STEP_BYTES), new.rchunks(STEP_BYTES));
+                frame.copy(&old[..front], source);
+                frame.copy(&old[old.len() - back..], source + (new.len() - back) as u64);
+            }
+            (None, None) => {}
+        }
+        self.values.insert(key, new.map(|(after, source)| (after.stamp, source))?);
+        Some(key)
+    }
+}
+
+/// The bytes of the leading chunks that are equal.
+fn common_bytes<'a>(one: impl Iterator<Item = &'a [u8]>, other: impl Iterator<Item = &'a [u8]>) -> usize {
+    one.zip(other).take_while(|(one, other)| one == other).map(|(chunk, _)| chunk.len()).sum()
+}
+
+fn encode_triple(numbers: [u64; 3]) -> [u8; TRIPLE_BYTES] {
+    std::array::from_fn(|at| numbers[at / 8].to_le_bytes()[at % 8])
+}
+
+fn decode_triple(bytes: &[u8]) -> [u64; 3] {
+    std::array::from_fn(|number| u64::from_le_bytes(std::array::from_fn(|at| bytes[8 * number + at])))
+}
