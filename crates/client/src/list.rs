@@ -20,6 +20,8 @@ pub struct List {
     query: RangeQuery,
     /// The keys of the latest page that weren't returned yet.
     buffered: VecDeque<KeyValue>,
+    /// Whether a page has arrived, whose revision fixes all later ones.
+    has_begun: bool,
     /// Whether the last page has arrived.
     is_complete: bool,
 }
@@ -48,7 +50,7 @@ impl List {
     fn new(client: Client, keys: KeyRange) -> List {
         let (consistency, want) = (Consistency::Linearizable, QueryKind::Records);
         let query = RangeQuery { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
-        List { client, query, buffered: VecDeque::new(), is_complete: false }
+        List { client, query, buffered: VecDeque::new(), has_begun: false, is_complete: false }
     }
 
     /// Lists the keys as they were at this revision.
@@ -207,9 +209,18 @@ impl List {
 
     /// Fetches the next page, and returns how many keys it has.
     async fn fetch_page(&mut self) -> Result<u64, CallError> {
-        let Response::Part(page) = self.client.driver().query(self.query.clone()).await? else {
-            return Err(Failure::Closed.into());
-        };
+        // Once the list has begun, any learner that has its revision answers alike. A quorum read
+        // is then needed only to wait for a learner that lags.
+        let consistency = if self.has_begun { Consistency::Stale } else { self.query.consistency };
+        let mut response = self.client.driver().query(RangeQuery { consistency, ..self.query.clone() }).await;
+        if consistency != self.query.consistency
+            && matches!(response, Err(CallError::Failed(Failure::Future)))
+        {
+            response = self.client.driver().query(self.query.clone()).await;
+        }
+        let Response::Part(page) = response? else { return Err(Failure::Closed.into()) };
+        // The keys of a lease are listed as they are, not at a revision.
+        self.has_begun = !matches!(self.query.want, QueryKind::Attached(_));
         self.is_complete = !self.query.next_page(&page);
         self.buffered.extend(page.found);
         Ok(page.count)

@@ -52,6 +52,21 @@ impl Client {
     pub fn watch(&self, keys: KeyRange) -> Watch {
         Watch::new(self.clone(), keys)
     }
+
+    /// How often this client has found that another cluster has replaced its own, as after a
+    /// restore. When the number changes, forget all revisions: the new cluster counts its own.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let before = client.cluster_generation();
+    /// client.get("greeting").await?;
+    /// assert_eq!(client.cluster_generation(), before);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn cluster_generation(&self) -> u64 {
+        self.driver().cluster_generation()
+    }
 }
 
 impl Watch {
@@ -84,6 +99,27 @@ impl Watch {
     #[must_use]
     pub fn after(mut self, revision: Revision) -> Watch {
         self.cursor = Some(WatchCursor { revision, more: 0 });
+        self
+    }
+
+    /// Continues where an earlier watch of the same keys has stopped: at its [`Watch::cursor`],
+    /// which may lie between two changes of one revision.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// use synod_client::KeyRange;
+    ///
+    /// let mut watch = client.watch(KeyRange::prefix("config/"));
+    /// let events = watch.next_batch(false).await?;
+    /// if let Some(cursor) = watch.cursor() {
+    ///     let later = client.watch(KeyRange::prefix("config/")).resume(cursor).next().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn resume(mut self, cursor: WatchCursor) -> Watch {
+        self.cursor = Some(cursor);
         self
     }
 

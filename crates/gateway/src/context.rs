@@ -15,9 +15,11 @@ use synod_protocol::Revision;
 use crate::api::etcdserverpb::ResponseHeader;
 use crate::authentication::Logins;
 use crate::convert::etcd_revision;
+use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::limits::CallerLimiter;
 use crate::membership::Membership;
+use crate::shared_watch::PollRegistry;
 use crate::version::RAFT_TERM;
 
 /// How long a request that can do without a quorum waits for one.
@@ -35,6 +37,10 @@ pub(crate) struct CallContext {
     pub(crate) client: Client,
     /// Acts with the gateway's own rights: it may do everything.
     pub(crate) admin_client: Client,
+    /// The watch polls that `client` has in flight.
+    pub(crate) watch_polls: Arc<PollRegistry>,
+    /// The ranges that `client` has counted lately.
+    pub(crate) counts: Arc<CountCache>,
     /// For whom `client` acts.
     pub(crate) actor: Actor,
     pub(crate) membership: Arc<Membership>,
@@ -70,8 +76,9 @@ impl CallContext {
     }
 
     /// Whether permissions may hide some keys from this caller.
-    pub(crate) async fn is_restricted(&self) -> Result<bool, EtcdError> {
-        Ok(self.actor != Actor::Nobody || self.admin_client.rights().await?.login)
+    pub(crate) async fn is_restricted(&self) -> bool {
+        // On the caller's own connection, this shares a quorum read with its other requests.
+        self.actor != Actor::Nobody || !self.client.rights().await.is_ok_and(|rights| !rights.login)
     }
 
     /// The users and roles that the caller may see, and whether it may see all of them.

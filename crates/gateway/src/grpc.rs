@@ -6,7 +6,9 @@
 
 pub(crate) mod gzip;
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
@@ -29,6 +31,8 @@ use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, txn_memory_
 
 /// Size of the prefix before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
+/// Messages of a stream are joined up to this size, the usual maximum of a frame in HTTP/2.
+const COALESCED_BYTES: usize = 16 << 10;
 pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// The messages of a client's stream. They end with the first error.
@@ -211,7 +215,25 @@ pub(crate) fn unary_charged(
 pub(crate) fn streaming<A: Message>(
     messages: impl Stream<Item = Result<A, Status>> + Send + 'static,
 ) -> Response<Body> {
-    streaming_frames(messages.map(|message| encode_frame(&message?, 0)).boxed())
+    streaming_frames(coalesce(messages.map(|message| encode_frame(&message?, 0)).boxed()).boxed())
+}
+
+/// Joins small frames that are ready together, since both ends pay for each frame of HTTP/2.
+fn coalesce(frames: BoxStream<'static, Result<Bytes, Status>>) -> impl Stream<Item = Result<Bytes, Status>> {
+    let mut frames = frames.peekable();
+    stream::poll_fn(move |context| {
+        let mut joined = match ready!(frames.poll_next_unpin(context)) {
+            Some(Ok(first)) if first.len() < COALESCED_BYTES => Vec::from(first),
+            other => return Poll::Ready(other),
+        };
+        while let Poll::Ready(Some(Ok(next))) = Pin::new(&mut frames).poll_peek(context)
+            && joined.len() + next.len() <= COALESCED_BYTES
+        {
+            joined.extend_from_slice(next);
+            let _taken = frames.poll_next_unpin(context);
+        }
+        Poll::Ready(Some(Ok(joined.into())))
+    })
 }
 
 /// Responds with bytes that are already framed.

@@ -11,7 +11,7 @@
 //! | ports, HTTP, JSON, routing | `server` |
 //! | etcd's services | `kv`, `watch`, `lease`, `lock`, `election`, `auth`, `cluster`, `maintenance` |
 //! | one call | `grpc`, `context`, `metrics` |
-//! | state that calls share | `authentication`, `membership`, `limits` |
+//! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache` |
 //! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
 
 pub mod api;
@@ -21,6 +21,7 @@ mod cluster;
 mod compat;
 mod context;
 mod convert;
+mod count_cache;
 mod election;
 mod error;
 pub mod etcd_client;
@@ -35,6 +36,7 @@ mod membership;
 mod metrics;
 mod server;
 pub mod settings;
+mod shared_watch;
 mod util;
 mod version;
 mod watch;

@@ -2,12 +2,13 @@
 //!
 //! Each watch has its own task, which fetches more events only once the stream has taken the
 //! earlier ones. With this backpressure, a client that doesn't read costs about one response per
-//! watch.
+//! watch. Watches of the same keys [share](crate::shared_watch) their requests to the learner.
 //!
 //! A progress notification speaks for all watches of a stream: each has sent every event up to its
 //! revision, and none beyond. To get there, all of them pause at the same revision
 //! ([`WatcherCommand::Pause`]).
 
+mod response_queue;
 mod watcher;
 
 use std::collections::HashMap;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt};
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{mpsc, oneshot};
@@ -25,7 +26,8 @@ use tonic::Status;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use watcher::{ResponseSender, Watcher, WatcherCommand, cancel_reason_of};
+use response_queue::{ResponseSender, response_queue};
+use watcher::{Watcher, WatcherCommand, cancel_reason_of};
 
 use crate::context::{CallContext, current_revision};
 use crate::convert::key_range;
@@ -33,8 +35,6 @@ use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 
-/// Capacity of the queue of responses that wait for the client to read.
-const RESPONSE_QUEUE: Cap<usize> = Cap::size(16, 1..=3);
 /// Maximum number of requests that are handled as one batch.
 const REQUEST_BATCH: Cap<usize> = Cap::size(1_024, 1..=3);
 /// The watch id in a response about no watch, or about all.
@@ -60,7 +60,7 @@ pub(crate) fn watch(
     ctx: Arc<CallContext>,
     requests: Requests<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> {
-    let (sender, mut responses) = mpsc::channel(RESPONSE_QUEUE.get());
+    let (sender, responses) = response_queue();
     let (watchers, tasks, next_id, revision, overdraft) = Default::default();
     let mut session =
         WatchSession { ctx, sender: sender.clone(), overdraft, watchers, tasks, next_id, revision };
@@ -71,8 +71,7 @@ pub(crate) fn watch(
             () = sender.closed() => {}
         }
     });
-    let responses = stream::poll_fn(move |context| responses.poll_recv(context));
-    responses.map_ok(|fragments| stream::iter(fragments).map(Ok::<_, Status>)).try_flatten()
+    responses
 }
 
 impl WatchSession {
@@ -124,9 +123,9 @@ impl WatchSession {
     async fn refresh_revision(&mut self) -> Result<bool, EtcdError> {
         // Use the watches' own connection, so that the reply also shows that they have missed
         // nothing.
-        let now = async { Ok(current_revision(&self.ctx.client, Consistency::Linearizable).await?) };
-        let (now, is_restricted) = tokio::try_join!(now, self.ctx.is_restricted())?;
-        self.revision = now;
+        let now = current_revision(&self.ctx.client, Consistency::Linearizable);
+        let (now, is_restricted) = tokio::join!(now, self.ctx.is_restricted());
+        self.revision = now?;
         Ok(is_restricted)
     }
 

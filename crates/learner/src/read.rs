@@ -6,6 +6,7 @@
 
 mod gateway_registry;
 mod get;
+mod page;
 mod quorum_read;
 mod range_query;
 

@@ -1,6 +1,6 @@
 //! The memory engine. Records are stored in the blocks of an arena. Each key has a cell that holds
-//! the address of its record. A hash table maps keys to cells, and a B-tree keeps the keys in
-//! order.
+//! the address of its record. A hash table maps keys to cells, and a B+ tree keeps the keys in
+//! order and counts them.
 //!
 //! A put to an existing key changes only its record and its cell. Cells, blocks and the tree are
 //! copy-on-write, so a snapshot is cheap (I10). Each cell has the sequence number of its last
@@ -10,12 +10,14 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::hint::black_box;
+use std::ops::{Bound, ControlFlow};
 
+use bytes::Bytes;
 use hashbrown::HashTable;
-use imbl::OrdSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use synod_protocol::command::KeyMetadata;
+use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 
 use crate::storage::{Record, RecordRef, Storage};
@@ -23,18 +25,18 @@ use crate::storage::{Record, RecordRef, Storage};
 mod arena;
 mod buffer;
 mod cow_array;
+mod ordered_index;
 mod ordered_key;
 mod record;
 mod snapshot;
 
 use arena::{Address, Arena};
 use cow_array::CowArray;
-use ordered_key::{LookupKey, OrderedKey};
-use record::PackedRecord;
+use ordered_index::OrderedIndex;
+use ordered_key::LookupKey;
+use record::{BATCH, PackedRecord, visit_records};
 pub use snapshot::{MemoryDeltaBase, MemorySnapshot};
 
-/// How many keys are looked up together.
-const BATCH: usize = 16;
 /// The number of keys from which on prefetching pays. Fewer keys stay in the CPU cache anyway.
 const PREFETCH_MIN_KEYS: Cap<usize> = Cap::size(1 << 10, 1..=8);
 /// Values from this length on are shared with readers instead of copied.
@@ -76,7 +78,7 @@ pub struct MemoryStorage {
     /// Cells whose keys are gone.
     free: Vec<u32>,
     entries: HashTable<IndexEntry>,
-    order: OrdSet<OrderedKey>,
+    order: OrderedIndex,
     /// Puts so far.
     writes: u64,
     /// The seed of the hashes.
@@ -137,7 +139,7 @@ impl MemoryStorage {
         let at = self.arena.add(cell, key, record);
         *self.cells.get_mut(cell as usize) = Cell { at, write: self.writes };
         self.entries.insert_unique(spread(hash), IndexEntry { hash, cell }, |entry| spread(entry.hash));
-        self.order.insert(OrderedKey::new(key, cell));
+        self.order.insert(key, cell);
     }
 
     /// If too many bytes are unused, moves the used records out of one block and frees it.
@@ -165,7 +167,7 @@ impl MemoryStorage {
     }
 
     fn in_order(&self) -> impl Iterator<Item = (&[u8], RecordRef<'_>)> {
-        self.order.iter().map(|ordered| {
+        self.order.iter_from(Bound::Unbounded).map(|ordered| {
             let packed = self.in_cell(ordered.cell);
             (packed.key(), packed.record())
         })
@@ -275,7 +277,7 @@ impl Storage for MemoryStorage {
         if let Ok(entry) = self.entries.find_entry(spread(hash), |entry| entry.cell == cell) {
             entry.remove();
         }
-        self.order.remove(&LookupKey::new(key));
+        self.order.remove(key);
         let before = std::mem::take(self.cells.get_mut(cell as usize));
         self.arena.delete(before.at);
         self.free.push(cell);
@@ -285,6 +287,21 @@ impl Storage for MemoryStorage {
 
     fn len(&self) -> u64 {
         self.order.len() as u64
+    }
+
+    fn slice<V>(&self, first: Bound<&[u8]>, end: Option<&[u8]>, _max_bytes: u64, visit: V) -> Option<Bytes>
+    where
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        let end = end.map(LookupKey::new);
+        let keys =
+            self.order.iter_from(first).take_while(|key| end.is_none_or(|end| end.compare(key).is_gt()));
+        visit_records(keys.map(|key| self.in_cell(key.cell)), visit);
+        None
+    }
+
+    fn count(&self, keys: KeyRange<&[u8]>) -> Option<u64> {
+        Some(self.order.count(keys) as u64)
     }
 
     fn snapshot(&self) -> MemorySnapshot {

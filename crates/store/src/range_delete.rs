@@ -16,7 +16,7 @@ mod tombstone;
 use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::ops::Deref;
+use std::ops::{Bound, ControlFlow, Deref};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,9 +29,9 @@ use crate::history::Change;
 use crate::lease::Leases;
 use crate::observer::ApplyObserver;
 use crate::quota::Quota;
-use crate::storage::{Record, RecordRef, Storage};
+use crate::storage::{Record, RecordRef, Snapshot, Storage};
 pub use tombstone::FilteredSnapshot;
-use tombstone::{RangeTombstone, is_visible};
+use tombstone::{RangeTombstone, hides_none, is_visible};
 
 /// An engine's storage, filtered by the range tombstones that have not been collected yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -235,6 +235,20 @@ impl<S: Storage> Storage for RangeDeleteStorage<S> {
 
     fn len(&self) -> u64 {
         self.len
+    }
+
+    fn slice<V>(&self, first: Bound<&[u8]>, end: Option<&[u8]>, max_bytes: u64, visit: V) -> Option<Bytes>
+    where
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        match self.is_collected() {
+            true => self.engine.slice(first, end, max_bytes, visit),
+            false => self.snapshot().slice(first, end, max_bytes, visit),
+        }
+    }
+
+    fn count(&self, keys: KeyRange<&[u8]>) -> Option<u64> {
+        self.engine.count(keys).filter(|_| hides_none(&self.tombstones, keys))
     }
 
     fn bytes(&self) -> u64 {

@@ -91,6 +91,19 @@ pub trait Storage {
     /// How many keys there are.
     fn len(&self) -> u64;
 
+    /// As [`Snapshot::slice`], over the current keys. The memory engine takes no snapshot for it.
+    fn slice<V>(&self, first: Bound<&[u8]>, end: Option<&[u8]>, max_bytes: u64, visit: V) -> Option<Bytes>
+    where
+        V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    {
+        self.snapshot().slice(first, end, max_bytes, visit)
+    }
+
+    /// The number of keys in a range, if an index knows it. Otherwise the keys must be scanned.
+    fn count(&self, _keys: KeyRange<&[u8]>) -> Option<u64> {
+        None
+    }
+
     /// About how many bytes the keys and values take, in memory or on disk.
     fn bytes(&self) -> u64;
 
@@ -204,6 +217,11 @@ pub trait Snapshot: Clone + Send + 'static {
             Some(end) if key >= end => ControlFlow::Break(()),
             Some(_) | None => visit(key, record),
         });
+        None
+    }
+
+    /// As [`Storage::count`].
+    fn count(&self, _keys: KeyRange<&[u8]>) -> Option<u64> {
         None
     }
 

@@ -3,13 +3,17 @@
 //! The pages are responses that concatenate to the whole one. All are read at one revision (D14).
 //! Only the last has a header, `more` and `count`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use synod_client::{Client, KeyRange, List};
 use synod_protocol::metamorphic::Cap;
 
 use crate::api::etcdserverpb::range_request::SortTarget;
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
+use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64};
+use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::kv::range_options::{is_filtered, limits_before_sorting, matches_filters, read_consistency};
 
@@ -32,6 +36,7 @@ pub(crate) struct KeyOrderPager {
 #[derive(Clone)]
 pub(crate) struct RangeCursor {
     client: Client,
+    counts: Arc<CountCache>,
     /// The request. Its `revision` is set once the first page has arrived.
     request: RangeRequest,
     /// The last page's header. Its `revision` is 0 until it is known.
@@ -46,9 +51,10 @@ pub(crate) struct RangeCursor {
 
 impl RangeCursor {
     /// A cursor at the start of the range.
-    pub(crate) fn new(client: Client, request: RangeRequest, header: ResponseHeader) -> RangeCursor {
+    pub(crate) fn new(ctx: &CallContext, request: RangeRequest, header: ResponseHeader) -> RangeCursor {
         let remaining = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
-        RangeCursor { client, request, header, last: None, count: 0, remaining }
+        let (client, counts) = (ctx.client.clone(), Arc::clone(&ctx.counts));
+        RangeCursor { client, counts, request, header, last: None, count: 0, remaining }
     }
 
     pub(crate) fn request(&self) -> &RangeRequest {
@@ -74,10 +80,17 @@ impl RangeCursor {
     }
 
     /// The keys that weren't scanned yet.
-    fn unread_keys(&self) -> List {
+    fn unread_keys(&self) -> KeyRange {
         let KeyRange { first, end } = key_range(&self.request.key, &self.request.range_end);
         let first = self.last.as_ref().map_or(first, |last| [&last[..], &[0]].concat().into());
-        self.list(KeyRange { first, end })
+        KeyRange { first, end }
+    }
+
+    /// Counts the keys that weren't scanned yet. The first page has fixed the revision.
+    async fn count_unread(&self) -> Result<u64, EtcdError> {
+        let (revision, consistency) =
+            (parse_revision(self.request.revision).unwrap_or_default(), read_consistency(&self.request));
+        Ok(self.counts.count_rest(&self.client, self.unread_keys(), revision, consistency).await?)
     }
 
     /// Fetches a key that was seen in the range, at the same revision.
@@ -93,8 +106,11 @@ impl RangeCursor {
     pub(crate) fn pager(self) -> KeyOrderPager {
         // Read one key beyond the limit, to learn whether there are more.
         let is_limited = !is_filtered(&self.request) && !self.request.count_only;
-        let list =
-            self.unread_keys().limit(if is_limited { self.remaining.saturating_add(1) } else { u64::MAX });
+        let list = self.list(self.unread_keys()).limit(if is_limited {
+            self.remaining.saturating_add(1)
+        } else {
+            u64::MAX
+        });
         KeyOrderPager { list: if self.request.keys_only { list.keys_only() } else { list }, cursor: self }
     }
 }
@@ -129,7 +145,7 @@ impl KeyOrderPager {
         cursor.request.revision = etcd_revision(list.revision().unwrap_or_default());
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
         if bytes < PAGE_BYTES.get() {
-            let unread = if page.more { cursor.unread_keys().count().await? } else { 0 };
+            let unread = if page.more { cursor.count_unread().await? } else { 0 };
             (page.header, page.count) = (Some(cursor.header), to_i64(cursor.count + unread));
         }
         Ok(page)

@@ -110,7 +110,7 @@ impl CallContext {
             0
         };
         let header = ResponseHeader { revision, ..self.header(Default::default()).unwrap_or_default() };
-        let cursor = RangeCursor::new(self.client.clone(), request, header);
+        let cursor = RangeCursor::new(self, request, header);
         Ok(match is_key_order(cursor.request()) {
             true => RangePager::KeyOrderPager(cursor.pager().into()),
             false => RangePager::SortedPager(SortedPager::new(cursor).into()),

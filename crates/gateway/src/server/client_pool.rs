@@ -49,8 +49,16 @@ impl ClientPool {
         let limiter = membership.limiters().of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let authenticator =
             Authenticator::new(admin_client.clone(), Arc::clone(&membership), Arc::clone(&logins));
-        let base_context =
-            Arc::new(CallContext { client, admin_client, actor: Actor::Nobody, membership, logins, limiter });
+        let base_context = Arc::new(CallContext {
+            client,
+            admin_client,
+            watch_polls: Arc::default(),
+            counts: Arc::default(),
+            actor: Actor::Nobody,
+            membership,
+            logins,
+            limiter,
+        });
         ClientPool { cluster, options, base_context, authenticator, users: Mutex::default() }
     }
 
@@ -96,6 +104,8 @@ impl ClientPool {
                 self.base_context.membership.limiters().of(Caller::User(actor.borrowed().name().into()));
             Arc::new(CallContext {
                 client,
+                watch_polls: Arc::default(),
+                counts: Arc::default(),
                 actor: actor.clone(),
                 limiter,
                 ..CallContext::clone(&self.base_context)

@@ -12,6 +12,7 @@ use synod_protocol::metamorphic::Cap;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use super::response_queue::{Closed, ResponseSender};
 use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -20,6 +21,7 @@ use crate::convert::{etcd_revision, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::limits::memory_quota::Reservation;
 use crate::metrics::OPEN_WATCHES;
+use crate::shared_watch::{Events, SharedWatch};
 
 /// Maximum bytes of events in a response, for clients that ask for fragments.
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=200);
@@ -30,10 +32,6 @@ const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
 /// What each response costs its caller in fair scheduling, for the next fetch from the cluster.
 const REFETCH_COST_BYTES: usize = 8 << 10;
-
-/// Queues responses. Each item is the fragments of one response, which must not be interleaved with
-/// others.
-pub(super) type ResponseSender = mpsc::Sender<Result<Vec<WatchResponse>, EtcdError>>;
 
 /// A command from the session to one watcher.
 pub(super) enum WatcherCommand {
@@ -55,9 +53,8 @@ pub(super) struct Watcher {
     ctx: Arc<CallContext>,
     sender: ResponseSender,
     overdraft: Arc<Mutex<()>>,
-    keys: KeyRange,
     request: WatchCreateRequest,
-    changes: synod_client::Watch,
+    changes: SharedWatch,
     /// Events that are fetched and not yet sent.
     events: Vec<WatchEvent>,
     /// Only events after this revision are requested.
@@ -67,9 +64,6 @@ pub(super) struct Watcher {
     /// Every event up to this revision has been sent.
     sent: Revision,
 }
-
-/// The watch or its stream has ended.
-struct Closed;
 
 impl Drop for Watcher {
     fn drop(&mut self) {
@@ -89,14 +83,13 @@ impl Watcher {
     ) -> Watcher {
         let after =
             parse_revision(request.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
-        let changes = ctx.client.watch(keys.clone()).after(after);
+        let changes = SharedWatch::new(ctx.client.clone(), Arc::clone(&ctx.watch_polls), keys, after);
         OPEN_WATCHES.fetch_add(1, Ordering::Relaxed);
         Watcher {
             id,
             ctx,
             sender,
             overdraft,
-            keys,
             request,
             changes,
             events: Vec::new(),
@@ -132,7 +125,7 @@ impl Watcher {
                     }
                     None => return,
                 },
-                changes = self.changes.next_batch(false), if !is_paused => {
+                changes = self.changes.next_batch(), if !is_paused => {
                     notify_at = Instant::now() + interval;
                     self.buffer_and_send(changes).await
                 }
@@ -152,12 +145,12 @@ impl Watcher {
         if self.request.start_revision == 1 {
             // Revision 1 has no events, so only a range read shows whether it was compacted.
             let first = self.ctx.client.list(KeyRange::none()).at(Revision::ZERO).next().await;
-            self.buffer(first.map(|_| Vec::new())).await?;
+            self.buffer(first.map(|_| Events::default())).await?;
         }
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
             if self.fetched < now && reservation.grow_refetchable(self.buffered_bytes()) {
-                let changes = self.changes.next_batch(true).await;
+                let changes = self.changes.next_batch_or_progress().await;
                 self.buffer(changes).await?;
             }
         }
@@ -173,20 +166,19 @@ impl Watcher {
     }
 
     /// Sends newly fetched events.
-    async fn buffer_and_send(&mut self, changes: Result<Vec<WatchEvent>, CallError>) -> Result<(), Closed> {
+    async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         self.buffer(changes).await?;
         self.send_all().await
     }
 
     /// Buffers fetched events. After an error, it reports the error and ends the watch.
-    async fn buffer(&mut self, changes: Result<Vec<WatchEvent>, CallError>) -> Result<(), Closed> {
+    async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         match changes {
-            Ok(events) => self.events.extend(events),
-            Err(CallError::Failed(Failure::Compacted { oldest })) => {
+            Ok(events) => self.events.extend_from_slice(&events),
+            Err(CallError::Failed(failure @ Failure::Compacted { oldest })) => {
                 // Another history is reported as a compaction, after which etcd's clients read
                 // everything again.
-                let is_other_history = oldest == Revision::ZERO;
-                let oldest = if is_other_history {
+                let oldest = if failure == Failure::OTHER_HISTORY {
                     self.ctx.current_revision().await.unwrap_or(oldest)
                 } else {
                     oldest
@@ -211,7 +203,7 @@ impl Watcher {
                 return Err(Closed);
             }
         }
-        self.fetched = self.changes.cursor().map_or(self.fetched, |cursor| cursor.revision);
+        self.fetched = self.changes.revision();
         Ok(())
     }
 
@@ -224,7 +216,7 @@ impl Watcher {
     /// Waits until every event up to a revision has been fetched.
     async fn fetch(&mut self, up_to: Revision) -> Result<(), Closed> {
         while self.fetched < up_to {
-            let changes = self.changes.next_batch(true).await;
+            let changes = self.changes.next_batch_or_progress().await;
             self.buffer(changes).await?;
         }
         Ok(())
@@ -276,7 +268,7 @@ impl Watcher {
             overdraft = Arc::clone(&self.overdraft).try_lock_owned().ok();
             if overdraft.is_none() {
                 (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
-                self.changes = self.ctx.client.watch(self.keys.clone()).after(self.fetched);
+                self.changes.rewind(self.fetched);
                 overdraft = Some(Arc::clone(&self.overdraft).lock_owned().await);
                 Box::pin(self.fetch(up_to)).await?;
             }
@@ -305,7 +297,7 @@ impl Watcher {
         let mut responses: Vec<_> = fragments.into_iter().map(response).collect();
         let Some(last) = responses.last_mut() else { return Ok(()) };
         last.fragment = false;
-        self.sender.send(Ok(responses)).await.map_err(|_| Closed)
+        self.sender.send(Ok(responses)).await
     }
 
     fn empty_response(&self) -> WatchResponse {
@@ -313,7 +305,7 @@ impl Watcher {
     }
 
     async fn send_response(&self, response: WatchResponse) -> Result<(), Closed> {
-        self.sender.send(Ok(vec![response])).await.map_err(|_| Closed)
+        self.sender.send(Ok(vec![response])).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use synod_protocol::{Control, KeyDigest};
-use synod_store::{Snapshot, Storage};
+use synod_store::Storage;
 
 /// Bytes of keys and values that are read for one page.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -16,7 +16,7 @@ const DIGEST_BYTES: usize = 48;
 pub(crate) fn digest_page(storage: &impl Storage, after: Option<Bytes>) -> Control {
     let first = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let (mut digests, mut bytes) = (Vec::new(), 0);
-    let scanned_upto = storage.snapshot().slice(first, None, PAGE_BYTES, |key, record| {
+    let scanned_upto = storage.slice(first, None, PAGE_BYTES, |key, record| {
         digests.push(KeyDigest::new(key, record.stamp, record.value));
         bytes += (DIGEST_BYTES + key.len() + record.value.len()) as u64;
         if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -8,24 +8,23 @@
 //!
 //! Queries for leases, rights and gateways arrive in the same message, and are answered here too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU64;
-use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use synod_protocol::command::Record;
 use synod_protocol::message::{
-    Consistency, KeyRange, KeyValue, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
+    Consistency, KeyRange, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
 use synod_protocol::{ClientId, LeaseId, Revision};
 use synod_store::history::{History, HistoryReadError, UndoScans};
-use synod_store::{FilteredSnapshot, Lease, Leases, RecordRef, Snapshot, Storage};
+use synod_store::{FilteredSnapshot, Lease, Leases, RecordRef, Storage};
 
 use super::gateway_registry::GatewayRegistry;
+use super::page::{Keys, MAX_PAGE_KEYS, OldRecords, PageBuilder, build_page};
 use super::quorum_read::QuorumReads;
 use crate::admission::{Admission, Request};
 use crate::history::{read_error_result, unchanged_until};
@@ -35,12 +34,6 @@ use crate::replication::Demand;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// Maximum keys in one page, if only keys or their count are wanted. Also the maximum of leases.
-const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
-/// Maximum records in one page.
-const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
-/// Bytes that a record takes beside its key and value.
-const RECORD_OVERHEAD_BYTES: usize = 64;
 /// Maximum number of snapshots that are kept at once.
 const MAX_SNAPSHOTS: Cap<usize> = Cap::size(4, 1..=3);
 /// Maximum number of page cursors of one snapshot that stay valid after a compaction.
@@ -174,16 +167,15 @@ impl<S: Storage> RangeQueries<S> {
                 return read_error_result(HistoryReadError::Forgotten, history, state);
             }
             snapshot.was_used = true;
-            let page =
-                build_page(query, revision, &snapshot.keys, &snapshot.leases, OldRecords::new(), max_bytes);
+            let keys = Keys::<S>::Snapshot(&snapshot.keys, &snapshot.leases);
+            let page = build_page(query, revision, keys, OldRecords::new(), max_bytes);
             snapshot.add_cursor(client, &page);
             return QueryResult::Part(page);
         }
         if revision < newest {
             return self.read_older_page(query, revision, history, state, effects);
         }
-        let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases());
-        let page = build_page(query, revision, &keys, leases, OldRecords::new(), max_bytes);
+        let page = build_page(query, revision, Keys::Current(&state.machine), OldRecords::new(), max_bytes);
         if page.next.is_some() {
             if self.snapshots.is_empty() {
                 effects.set_timer(Timer::Look, Delay::exactly(state.config.tuning.snapshot_keep_ms));
@@ -191,8 +183,8 @@ impl<S: Storage> RangeQueries<S> {
             if self.snapshots.len() == MAX_SNAPSHOTS.get() {
                 self.snapshots.pop_front();
             }
-            let mut snapshot =
-                RangeSnapshot { revision, keys, leases: leases.clone(), was_used: true, cursors: [].into() };
+            let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases().clone());
+            let mut snapshot = RangeSnapshot { revision, keys, leases, was_used: true, cursors: [].into() };
             snapshot.add_cursor(client, &page);
             self.snapshots.push_back(snapshot);
         }
@@ -227,8 +219,8 @@ impl<S: Storage> RangeQueries<S> {
         };
         let mut query = query.clone();
         query.keys.end = old_records.next.clone().or(query.keys.end);
-        let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases());
-        let page = build_page(&query, revision, &keys, leases, old_records.records, tuning.chunk_bytes);
+        let keys = Keys::Current(&state.machine);
+        let page = build_page(&query, revision, keys, old_records.records, tuning.chunk_bytes);
         QueryResult::Part(RangePage { next: page.next.or(old_records.next), ..page })
     }
 
@@ -271,7 +263,7 @@ fn list_lease_keys<S: Storage>(query: &RangeQuery, lease: LeaseId, state: &State
             break;
         }
     }
-    QueryResult::Part(builder.page)
+    QueryResult::Part(builder.finish())
 }
 
 impl<S: Storage> Default for RangeQueries<S> {
@@ -306,89 +298,5 @@ impl<S: Storage> fmt::Debug for RangeQueries<S> {
             .field("snapshots", &snapshots)
             .field("gateways", &self.gateways)
             .finish()
-    }
-}
-
-/// The keys that have changed since a revision, with the records that they had at it.
-type OldRecords = BTreeMap<Bytes, Option<Record>>;
-
-/// The first page of a query: the keys of a snapshot, overlaid with `old_records`.
-fn build_page(
-    query: &RangeQuery,
-    revision: Revision,
-    snapshot: &impl Snapshot,
-    leases: &Leases,
-    old_records: OldRecords,
-    max_bytes: u64,
-) -> RangePage {
-    let mut builder = PageBuilder::new(query, revision, max_bytes);
-    let mut old_records = old_records.into_iter().peekable();
-    let mut is_full = false;
-    let KeyRange { first, end } = query.keys.borrowed();
-    let scanned_upto = snapshot.slice(Bound::Included(first), end, max_bytes, |key, record| {
-        while let Some((earlier, before)) = old_records.next_if(|(earlier, _)| **earlier < *key) {
-            if let Some(before) = before
-                && builder.push(&earlier, RecordRef::of(&before), before.lease).is_break()
-            {
-                is_full = true;
-                return ControlFlow::Break(());
-            }
-        }
-        let flow = match old_records.next_if(|(changed, _)| **changed == *key) {
-            Some((_, Some(before))) => builder.push(key, RecordRef::of(&before), before.lease),
-            Some((_, None)) => ControlFlow::Continue(()),
-            None => builder.push(key, record, leases.lease_of(key)),
-        };
-        is_full = flow.is_break();
-        flow
-    });
-    builder.page.next = builder.page.next.or(scanned_upto.clone().and_then(|key| KeyRange::one(key).end));
-    let old_records = old_records
-        .take_while(|(key, _)| scanned_upto.as_ref().is_none_or(|scanned_upto| key <= scanned_upto));
-    // Keys that were deleted since may sort after the snapshot's last key.
-    for (key, before) in old_records.filter(|_| !is_full) {
-        if before.is_some_and(|before| builder.push(&key, RecordRef::of(&before), before.lease).is_break()) {
-            break;
-        }
-    }
-    builder.page
-}
-
-/// A page that is being filled.
-struct PageBuilder<'a> {
-    query: &'a RangeQuery,
-    page: RangePage,
-    bytes: u64,
-    /// The limit of `bytes`. A single larger record is sent alone.
-    max_bytes: u64,
-}
-
-impl<'a> PageBuilder<'a> {
-    fn new(query: &'a RangeQuery, revision: Revision, max_bytes: u64) -> PageBuilder<'a> {
-        let page = RangePage { revision, count: 0, found: Vec::new(), next: None };
-        PageBuilder { query, page, bytes: 0, max_bytes }
-    }
-
-    /// Adds the next key. Breaks at the end of the range, or when the page is full.
-    fn push(&mut self, key: &[u8], record: RecordRef<'_>, lease: Option<LeaseId>) -> ControlFlow<()> {
-        let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes } = self;
-        if !keys.contains(key) || page.count == *limit {
-            return ControlFlow::Break(());
-        }
-        let max_count =
-            if *want == QueryKind::Records { MAX_PAGE_RECORDS.get() } else { MAX_PAGE_KEYS.get() };
-        let value: &[u8] = if *want == QueryKind::Records { record.value } else { &[] };
-        let more_bytes = (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
-        if page.count == max_count || (*bytes > 0 && *bytes + more_bytes > *max_bytes) {
-            page.next = Some(Bytes::copy_from_slice(key));
-            return ControlFlow::Break(());
-        }
-        page.count += 1;
-        if *want != QueryKind::Count {
-            *bytes += more_bytes;
-            let record = Record { stamp: record.stamp, value: Bytes::copy_from_slice(value), lease };
-            page.found.push(KeyValue { key: Bytes::copy_from_slice(key), record });
-        }
-        if page.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

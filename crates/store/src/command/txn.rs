@@ -18,7 +18,7 @@ use synod_protocol::{LeaseId, wire};
 
 use super::ApplyContext;
 use super::txn_meter::TxnMeter;
-use crate::storage::{RecordRef, Snapshot, Storage};
+use crate::storage::{RecordRef, Storage};
 
 /// The maximum number of keys that a transaction's conditions may examine (D6). At cluster version
 /// 1, the keys that it deletes count too.
@@ -117,7 +117,7 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
                 .map_or(ControlFlow::Continue(()), |record| visit(key, RecordRef::of(&record)));
         }
         let mut flow = ControlFlow::Continue(());
-        self.storage.snapshot().slice(Bound::Included(keys.first), keys.end, u64::MAX, |key, record| {
+        self.storage.slice(Bound::Included(keys.first), keys.end, u64::MAX, |key, record| {
             flow = visit(key, record);
             flow
         });

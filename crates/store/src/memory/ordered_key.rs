@@ -6,8 +6,6 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use equivalent::{Comparable, Equivalent};
-
 /// Bytes of a key that are in the tree's node.
 const PREFIX_BYTES: usize = 16;
 /// The cell of a key that was deleted.
@@ -114,20 +112,9 @@ impl<'a> LookupKey<'a> {
         LookupKey { prefix: prefix(key), key }
     }
 
-    /// Whether this key sorts at or after `ordered`.
-    pub(super) fn is_at_or_after(&self, ordered: &OrderedKey) -> bool {
-        self.compare(ordered).is_ge()
-    }
-}
-
-impl Equivalent<OrderedKey> for LookupKey<'_> {
-    fn equivalent(&self, ordered: &OrderedKey) -> bool {
-        self.compare(ordered).is_eq()
-    }
-}
-
-impl Comparable<OrderedKey> for LookupKey<'_> {
-    fn compare(&self, ordered: &OrderedKey) -> Ordering {
+    /// How this key sorts relative to `ordered`.
+    #[inline]
+    pub(super) fn compare(&self, ordered: &OrderedKey) -> Ordering {
         order((self.prefix, self.key.len(), suffix(self.key)), ordered.parts())
     }
 }
@@ -154,7 +141,6 @@ mod tests {
                 let (ordered, lookup) = (OrderedKey::new(other, 1), LookupKey::new(one));
                 assert_eq!(OrderedKey::new(one, 2).cmp(&ordered), one.cmp(other), "{one:?} and {other:?}");
                 assert_eq!(lookup.compare(&ordered), one.cmp(other), "{one:?} and {other:?}");
-                assert_eq!(lookup.equivalent(&ordered), one == other);
             }
         }
     }

@@ -4,12 +4,17 @@
 //! cell: u32, key length: u32, value length: u32, created, modified, version: u64 each, key, value
 //! ```
 
+use std::hint::black_box;
+use std::ops::ControlFlow;
+
 use synod_protocol::Revision;
 use synod_protocol::command::KeyMetadata;
 
 use super::buffer::Buffer;
 use crate::storage::RecordRef;
 
+/// How many records are looked up together.
+pub(super) const BATCH: usize = 16;
 /// Where the metadata begins.
 const STAMP: usize = 12;
 /// Where the key begins.
@@ -121,6 +126,23 @@ impl<'a> PackedRecord<'a> {
             (sum, near) = (sum ^ line[CACHE_LINE - 1], before);
         }
         sum ^ near.last().unwrap_or(&0)
+    }
+}
+
+/// Visits records until the visitor breaks. Touches several at once, so that their cache misses
+/// overlap.
+pub(super) fn visit_records<'a>(
+    mut records: impl Iterator<Item = PackedRecord<'a>>,
+    mut visit: impl FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+) {
+    loop {
+        let batch: [Option<PackedRecord<'a>>; BATCH] = std::array::from_fn(|_| records.next());
+        black_box(batch.iter().flatten().fold(0, |sum, packed| sum ^ packed.touch()));
+        for packed in batch {
+            if packed.is_none_or(|packed| visit(packed.key(), packed.record()).is_break()) {
+                return;
+            }
+        }
     }
 }
 

@@ -5,14 +5,14 @@ use std::hint::black_box;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use imbl::OrdSet;
-use imbl::ordset::DiffItem;
+use synod_protocol::message::KeyRange;
 
+use super::Cell;
 use super::arena::{Address, ArenaSnapshot};
 use super::cow_array::CowArray;
+use super::ordered_index::OrderedIndex;
 use super::ordered_key::{LookupKey, OrderedKey};
-use super::record::PackedRecord;
-use super::{BATCH, Cell};
+use super::record::{BATCH, PackedRecord, visit_records};
 use crate::storage::{RecordRef, Snapshot};
 
 /// A [`MemoryStorage`](super::MemoryStorage) at one moment.
@@ -20,7 +20,7 @@ use crate::storage::{RecordRef, Snapshot};
 pub struct MemorySnapshot {
     pub(super) blocks: ArenaSnapshot,
     pub(super) cells: CowArray<Cell>,
-    pub(super) order: OrdSet<OrderedKey>,
+    pub(super) order: OrderedIndex,
     /// How many puts came before it.
     pub(super) writes: u64,
 }
@@ -48,7 +48,7 @@ impl fmt::Debug for MemorySnapshot {
 /// The part of a [`MemorySnapshot`] that a later delta needs: its keys without their records.
 #[derive(Clone)]
 pub struct MemoryDeltaBase {
-    order: OrdSet<OrderedKey>,
+    order: OrderedIndex,
     writes: u64,
 }
 
@@ -66,25 +66,11 @@ impl Snapshot for MemorySnapshot {
     type Mark = MemoryDeltaBase;
     type Difference = ChangedKeys;
 
-    fn scan<V>(&self, first: Bound<&[u8]>, mut visit: V)
+    fn scan<V>(&self, first: Bound<&[u8]>, visit: V)
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        let first = first.map(LookupKey::new);
-        let mut entries = self.order.range((first, Bound::Unbounded));
-        let mut batch = Vec::with_capacity(BATCH);
-        loop {
-            let next = entries.by_ref().take(BATCH);
-            self.fetch(next.map(|ordered| self.at(ordered)), &mut batch);
-            if batch.is_empty() {
-                return;
-            }
-            for packed in &batch {
-                if visit(packed.key(), packed.record()).is_break() {
-                    return;
-                }
-            }
-        }
+        visit_records(self.order.iter_from(first).map(|key| self.blocks.packed(self.at(key))), visit);
     }
 
     fn mark(&self) -> MemoryDeltaBase {
@@ -102,10 +88,7 @@ impl Snapshot for MemorySnapshot {
             }
             changed.extend(batch.iter().map(|packed| OrderedKey::new(packed.key(), packed.cell())));
         }
-        let deleted = older.order.diff(&self.order).filter_map(|item| match item {
-            DiffItem::Remove(ordered) => Some(ordered.to_deleted()),
-            DiffItem::Add(_) => None,
-        });
+        let deleted = older.order.missing_in(&self.order).map(OrderedKey::to_deleted);
         changed.extend(deleted);
         changed.sort_unstable();
         ChangedKeys(Arc::new(changed))
@@ -116,7 +99,7 @@ impl Snapshot for MemorySnapshot {
         V: FnMut(&[u8], Option<RecordRef<'_>>) -> ControlFlow<()>,
     {
         let first = after
-            .map_or(0, |key| changed.partition_point(|ordered| LookupKey::new(key).is_at_or_after(ordered)));
+            .map_or(0, |key| changed.partition_point(|ordered| LookupKey::new(key).compare(ordered).is_ge()));
         let mut batch = Vec::with_capacity(BATCH);
         for entries in changed[first..].chunks(BATCH) {
             let live = entries.iter().filter(|ordered| !ordered.is_deleted());
@@ -135,6 +118,10 @@ impl Snapshot for MemorySnapshot {
                 }
             }
         }
+    }
+
+    fn count(&self, keys: KeyRange<&[u8]>) -> Option<u64> {
+        Some(self.order.count(keys) as u64)
     }
 
     fn len(&self) -> u64 {

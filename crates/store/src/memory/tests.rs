@@ -155,7 +155,7 @@ fn i10_a_random_storage_equals_a_map_and_its_snapshots_never_change() {
 /// Checks that each cell leads to its own key, and that the arena's totals are right.
 fn check(storage: &MemoryStorage) {
     let mut used_bytes = 0;
-    for ordered in &storage.order {
+    for ordered in storage.order.iter_from(Bound::Unbounded) {
         let packed = storage.in_cell(ordered.cell);
         assert_eq!((packed.key(), packed.cell()), (ordered.key().as_slice(), ordered.cell));
         used_bytes += packed.length() as u64;

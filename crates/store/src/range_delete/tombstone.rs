@@ -34,6 +34,14 @@ pub(super) fn is_visible(tombstones: &[Arc<RangeTombstone>], key: &[u8], stamp: 
     !tombstones.iter().any(|tombstone| tombstone.hides(key, stamp.modified))
 }
 
+/// Whether no tombstone can hide a key of this range.
+pub(super) fn hides_none(tombstones: &[Arc<RangeTombstone>], keys: KeyRange<&[u8]>) -> bool {
+    let is_before =
+        |one: KeyRange<&[u8]>, other: KeyRange<&[u8]>| one.end.is_some_and(|end| end <= other.first);
+    let mut deleted = tombstones.iter().map(|tombstone| tombstone.keys.borrowed());
+    deleted.all(|deleted| is_before(deleted, keys) || is_before(keys, deleted))
+}
+
 impl RangeTombstone {
     #[cold]
     fn hides(&self, key: &[u8], modified: Revision) -> bool {
@@ -111,6 +119,10 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
             stop_if(hidden_bytes > max_bytes, key, &mut last)
         });
         stopped_at.or(last)
+    }
+
+    fn count(&self, keys: KeyRange<&[u8]>) -> Option<u64> {
+        self.inner.count(keys).filter(|_| hides_none(&self.tombstones, keys))
     }
 
     fn mark(&self) -> T::Mark {

@@ -1,0 +1,121 @@
+//! Remembers how many keys follow a page of a list, so that a paginated list counts each key once.
+//!
+//! etcd's response to a range with a limit says how many keys the whole range has. Kubernetes asks
+//! for one page after another at one revision. Counting the rest for each page would take quadratic
+//! time wherever keys must be scanned: in the disk engine, and in the history of an older revision.
+//! The keys at a revision never change (D14), so only the keys between two pages are counted.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
+
+use crate::util::lock;
+
+/// The number of lists that are remembered.
+const MAX_LISTS: usize = 32;
+/// A range with longer bounds isn't remembered.
+const MAX_BOUND_BYTES: usize = 4 << 10;
+
+/// The latest counts that one client of the cluster has made, the newest last.
+#[derive(Debug, Default)]
+pub(crate) struct CountCache(Mutex<VecDeque<Count>>);
+
+/// The number of keys that a range had at a revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Count {
+    cluster_generation: u64,
+    revision: Revision,
+    keys: KeyRange,
+    count: u64,
+}
+
+impl Count {
+    /// Whether the range of `later` is the end of this one, at the same moment.
+    fn precedes(&self, later: &Count) -> bool {
+        (self.cluster_generation, self.revision) == (later.cluster_generation, later.revision)
+            && self.keys.end == later.keys.end
+            && self.keys.first <= later.keys.first
+    }
+}
+
+impl CountCache {
+    /// Counts the rest of a range, whose beginning `client` has just read at `revision`. That read
+    /// has checked the caller's rights, and that the revision isn't compacted.
+    pub(crate) async fn count_rest(
+        &self,
+        client: &Client,
+        keys: KeyRange,
+        revision: Revision,
+        consistency: Consistency,
+    ) -> Result<u64, CallError> {
+        let mut rest = Count { cluster_generation: client.cluster_generation(), revision, keys, count: 0 };
+        let count = |keys| count_at(client, keys, revision, consistency);
+        let mut derived = None;
+        if let Some(earlier) = self.nearest_before(&rest) {
+            // The caller may have lost its right to the keys in between.
+            let between = count(KeyRange::range(earlier.keys.first, rest.keys.first.clone())).await;
+            derived = between.ok().and_then(|between| earlier.count.checked_sub(between));
+        }
+        rest.count = match derived {
+            Some(derived) => derived,
+            None => count(rest.keys.clone()).await?,
+        };
+        self.insert(&rest);
+        Ok(rest.count)
+    }
+
+    fn nearest_before(&self, rest: &Count) -> Option<Count> {
+        let counts = lock(&self.0);
+        counts.iter().filter(|earlier| earlier.precedes(rest)).max_by_key(|it| &it.keys.first).cloned()
+    }
+
+    fn insert(&self, rest: &Count) {
+        let KeyRange { first, end } = rest.keys.borrowed();
+        if first.len() + end.map_or(0, <[u8]>::len) > MAX_BOUND_BYTES {
+            return;
+        }
+        // Without a copy, the bounds would keep alive the messages in which they arrived.
+        let keys = KeyRange { first: Bytes::copy_from_slice(first), end: end.map(Bytes::copy_from_slice) };
+        let mut counts = lock(&self.0);
+        if counts.len() == MAX_LISTS {
+            counts.pop_front();
+        }
+        counts.push_back(Count { keys, ..rest.clone() });
+    }
+}
+
+/// Counts keys at a revision that exists. Any learner that has it answers alike, so a quorum read
+/// is needed only to wait for a learner that lags.
+async fn count_at(
+    client: &Client,
+    keys: KeyRange,
+    revision: Revision,
+    consistency: Consistency,
+) -> Result<u64, CallError> {
+    match client.list(keys.clone()).at(revision).with(Consistency::Stale).count().await {
+        Err(CallError::Failed(Failure::Future)) => {
+            client.list(keys).at(revision).with(consistency).count().await
+        }
+        result => result,
+    }
+}
+
+#[test]
+fn a_count_is_derived_only_from_the_same_range_at_the_same_moment() {
+    let count = |cluster_generation, revision, first: &'static str, end: &'static str| Count {
+        cluster_generation,
+        revision: Revision(revision),
+        keys: KeyRange::range(first, end),
+        count: 0,
+    };
+    let (cache, nearest) = (CountCache::default(), count(0, 5, "c", "z"));
+    cache.insert(&count(0, 5, "a", "z"));
+    cache.insert(&nearest);
+    for other in [count(1, 5, "d", "z"), count(0, 6, "d", "z"), count(0, 5, "d", "y"), count(0, 5, "f", "z")]
+    {
+        cache.insert(&other);
+    }
+    assert_eq!(cache.nearest_before(&count(0, 5, "e", "z")), Some(nearest));
+}

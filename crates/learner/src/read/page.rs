@@ -1,0 +1,165 @@
+//! Builds one page of a range query, in bounded time and memory (D14, I14).
+//!
+//! A page at an older revision is the current keys, overlaid with the records that have changed
+//! since. A count needs only one page if the engine's index can count.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+use synod_protocol::command::Record;
+use synod_protocol::message::{KeyRange, KeyValue, QueryKind, RangePage, RangeQuery};
+use synod_protocol::metamorphic::Cap;
+use synod_protocol::{LeaseId, Revision};
+use synod_store::{FilteredSnapshot, Leases, RecordRef, Snapshot, StateMachine, Storage};
+
+/// Maximum keys in one page, if only keys or their count are wanted. Also the maximum of leases.
+pub(super) const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
+/// Maximum records in one page.
+const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
+/// Bytes that a record takes beside its key and value.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+
+/// The keys that have changed since a revision, with the records that they had at it.
+pub(super) type OldRecords = BTreeMap<Bytes, Option<Record>>;
+
+/// What a page is read from.
+pub(super) enum Keys<'a, S: Storage> {
+    Current(&'a StateMachine<S>),
+    Snapshot(&'a FilteredSnapshot<S::Snapshot>, &'a Leases),
+}
+
+impl<S: Storage> Keys<'_, S> {
+    fn leases(&self) -> &Leases {
+        match self {
+            Keys::Current(machine) => machine.leases(),
+            Keys::Snapshot(_, leases) => leases,
+        }
+    }
+
+    fn slice(
+        &self,
+        KeyRange { first, end }: KeyRange<&[u8]>,
+        max_bytes: u64,
+        visit: &mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Option<Bytes> {
+        match self {
+            Keys::Current(machine) => machine.storage().slice(Bound::Included(first), end, max_bytes, visit),
+            Keys::Snapshot(keys, _) => keys.slice(Bound::Included(first), end, max_bytes, visit),
+        }
+    }
+
+    fn count(&self, range: KeyRange<&[u8]>) -> Option<u64> {
+        match self {
+            Keys::Current(machine) => machine.storage().count(range),
+            Keys::Snapshot(keys, _) => keys.count(range),
+        }
+    }
+
+    /// Counts a whole range from the engine's index, as it was before the changes that
+    /// `old_records` undo. `None` if the keys must be scanned.
+    fn count_before(&self, range: &KeyRange, old_records: &OldRecords) -> Option<u64> {
+        let mut count = self.count(range.borrowed())?;
+        for (key, before) in old_records {
+            count =
+                count + u64::from(before.is_some()) - self.count(KeyRange::one(key.clone()).borrowed())?;
+        }
+        Some(count)
+    }
+}
+
+/// The first page of a query: `keys`, overlaid with `old_records`, which all lie in its range.
+pub(super) fn build_page<S: Storage>(
+    query: &RangeQuery,
+    revision: Revision,
+    keys: Keys<'_, S>,
+    old_records: OldRecords,
+    max_bytes: u64,
+) -> RangePage {
+    let mut builder = PageBuilder::new(query, revision, max_bytes);
+    if query.limit == 0 || query.keys.is_empty() {
+        return builder.page;
+    }
+    if query.want == QueryKind::Count
+        && let Some(count) = keys.count_before(&query.keys, &old_records)
+    {
+        return RangePage { count: count.min(query.limit), ..builder.page };
+    }
+    let (leases, mut old_records) = (keys.leases(), old_records.into_iter().peekable());
+    let mut is_full = false;
+    let scanned_upto = keys.slice(query.keys.borrowed(), max_bytes, &mut |key, record| {
+        while let Some((earlier, before)) = old_records.next_if(|(earlier, _)| **earlier < *key) {
+            if let Some(before) = before
+                && builder.push(&earlier, RecordRef::of(&before), before.lease).is_break()
+            {
+                is_full = true;
+                return ControlFlow::Break(());
+            }
+        }
+        let flow = match old_records.next_if(|(changed, _)| **changed == *key) {
+            Some((_, Some(before))) => builder.push(key, RecordRef::of(&before), before.lease),
+            Some((_, None)) => ControlFlow::Continue(()),
+            None => builder.push(key, record, leases.lease_of(key)),
+        };
+        is_full = flow.is_break();
+        flow
+    });
+    builder.page.next = builder.page.next.or(scanned_upto.clone().and_then(|key| KeyRange::one(key).end));
+    let old_records = old_records
+        .take_while(|(key, _)| scanned_upto.as_ref().is_none_or(|scanned_upto| key <= scanned_upto));
+    // Keys that were deleted since may sort after the snapshot's last key.
+    for (key, before) in old_records.filter(|_| !is_full) {
+        if before.is_some_and(|before| builder.push(&key, RecordRef::of(&before), before.lease).is_break()) {
+            break;
+        }
+    }
+    builder.page
+}
+
+/// A page that is being filled.
+pub(super) struct PageBuilder<'a> {
+    query: &'a RangeQuery,
+    page: RangePage,
+    bytes: u64,
+    /// The limit of `bytes`. A single larger record is sent alone.
+    max_bytes: u64,
+}
+
+impl<'a> PageBuilder<'a> {
+    pub(super) fn new(query: &'a RangeQuery, revision: Revision, max_bytes: u64) -> PageBuilder<'a> {
+        let page = RangePage { revision, count: 0, found: Vec::new(), next: None };
+        PageBuilder { query, page, bytes: 0, max_bytes }
+    }
+
+    pub(super) fn finish(self) -> RangePage {
+        self.page
+    }
+
+    /// Adds the next key. Breaks at the end of the range, or when the page is full.
+    pub(super) fn push(
+        &mut self,
+        key: &[u8],
+        record: RecordRef<'_>,
+        lease: Option<LeaseId>,
+    ) -> ControlFlow<()> {
+        let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes } = self;
+        if !keys.contains(key) || page.count == *limit {
+            return ControlFlow::Break(());
+        }
+        let max_count =
+            if *want == QueryKind::Records { MAX_PAGE_RECORDS.get() } else { MAX_PAGE_KEYS.get() };
+        let value: &[u8] = if *want == QueryKind::Records { record.value } else { &[] };
+        let more_bytes = (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
+        if page.count == max_count || (*bytes > 0 && *bytes + more_bytes > *max_bytes) {
+            page.next = Some(Bytes::copy_from_slice(key));
+            return ControlFlow::Break(());
+        }
+        page.count += 1;
+        if *want != QueryKind::Count {
+            *bytes += more_bytes;
+            let record = Record { stamp: record.stamp, value: Bytes::copy_from_slice(value), lease };
+            page.found.push(KeyValue { key: Bytes::copy_from_slice(key), record });
+        }
+        if page.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
