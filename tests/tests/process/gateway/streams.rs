@@ -187,3 +187,78 @@ async fn it_answers_as_the_newest_etcd_and_as_kubernetes_expects() {
         assert!(gateway.ask_as(&root, call, json!({}))["header"].is_object(), "{call}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn d18_watches_that_share_polls_each_get_every_change_and_wait_for_no_other() {
+    const PUTS: i64 = 60;
+    let daemons = Daemons::formed("gateway-shared", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+    let create = |start_revision| {
+        let (key, range_end) = ("k".into(), "l".into());
+        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
+    };
+    // Connections go to the gateway's threads in turn, so this one shares polls with `etcd`.
+    let mut stalled = etcd.clone();
+    for _ in 0..std::thread::available_parallelism().unwrap().get() {
+        stalled = EtcdClient::connect(gateway.address()).await.unwrap();
+    }
+    let (mut quick, mut slow) = (watches(&etcd).await, watches(&stalled).await);
+    for (ask, hear) in [&mut quick, &mut slow] {
+        for _ in 0..3 {
+            ask(create(0));
+            assert!(hear().await.created);
+        }
+    }
+    // The watches wait after revision 1. A new one from there must still find it compacted.
+    for _ in 2..=3 {
+        put(&etcd, "other".into(), 1).await;
+    }
+    gateway.ask("kv/compaction", json!({"revision": 3}));
+    quick.0(create(2));
+    assert!(quick.1().await.created);
+    assert_eq!(quick.1().await.compact_revision, 3, "D9");
+
+    // The slow stream isn't read until the quick one has all, which is more than its buffers take.
+    let writer = etcd.clone();
+    tokio::spawn(async move {
+        for number in 0..PUTS {
+            put(&writer, format!("k{}", number % 7), 100 << 10).await;
+        }
+    });
+    for (ask, hear) in [&mut quick, &mut slow] {
+        let mut last = [3; 3];
+        while last != [3 + PUTS; 3] {
+            let response = hear().await;
+            for event in &response.events {
+                let last = &mut last[response.watch_id as usize];
+                *last += 1;
+                assert_eq!(event.kv.as_ref().unwrap().mod_revision, *last, "D18: watch {}", response.watch_id);
+            }
+            if response.watch_id == 0 {
+                ask(RequestUnion::ProgressRequest(Default::default()));
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn d14_each_page_of_a_list_counts_the_rest_as_it_was() {
+    const KEYS: usize = 30;
+    let daemons = Daemons::formed("gateway-counts", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+    let key = |number: usize| format!("k{number:02}");
+    for number in 0..KEYS {
+        put(&etcd, key(number), 1).await;
+    }
+    // Pages follow each other, skip some that another gateway would have served, and go back.
+    for (deleted, first) in [0, 4, 16, 20, 8, 8, 28].into_iter().enumerate() {
+        put(&etcd, format!("{}-new", key(KEYS - 1 - deleted)), 1).await;
+        gateway.ask("kv/deleterange", json!({"key": key(KEYS - 1 - 2 * deleted)}));
+        let (key, range_end, revision) = (key(first).into(), "l".into(), KEYS as i64 + 1);
+        let range = RangeRequest { key, range_end, revision, limit: 4, ..Default::default() };
+        let page: RangeResponse = etcd.unary("/etcdserverpb.KV/Range", range).await.unwrap();
+        assert_eq!((page.count as usize, page.more), (KEYS - first, first + 4 < KEYS), "D14: from {first}");
+    }
+}
