@@ -115,7 +115,8 @@ impl ThroughputConfig {
         let mut synod = Synod::start(&case.shape, &self.bin_dir, dir).await?;
         let services: Vec<Service> = if self.gateway {
             let port = synod.start_gateway()?;
-            let connections = (0..self.connections).map(|_| Connection::connect_when_ready(port));
+            let connections = (0..self.connections)
+                .map(|_| Connection::connect_to_gateway(port, &synod.cluster.protection));
             try_join_all(connections).await?.into_iter().map(Service::Etcd).collect()
         } else {
             (0..self.sessions).map(|_| Service::Synod(synod.client())).collect()

@@ -6,10 +6,18 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use synod_protocol::cluster::Protection;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -205,7 +213,44 @@ fn local(port: u16) -> Endpoint {
     Endpoint::from_shared(url).expect("an address with a port is one").tcp_nodelay(true)
 }
 
+/// A TLS client with the client certificate in a cluster's directory of keys.
+fn tls_connector(keys: &Path) -> Result<TlsConnector> {
+    let certificates = |name| CertificateDer::pem_file_iter(keys.join(name))?.collect::<Result<Vec<_>, _>>();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates("ca.pem")?);
+    let key = PrivateKeyDer::from_pem_file(keys.join("client.pem"))?;
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut config = ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(certificates("client.pem")?, key)?;
+    config.alpn_protocols = vec![b"h2".into()];
+    Ok(Arc::new(config).into())
+}
+
 impl Connection {
+    /// Connects to a gateway on a loopback port, with TLS if its cluster is encrypted.
+    pub(crate) async fn connect_to_gateway(port: u16, protection: &Protection) -> Result<Connection> {
+        let Protection::Tls(keys) = protection else { return Connection::connect_when_ready(port).await };
+        let (tls, name) = (tls_connector(keys)?, ServerName::try_from("localhost")?);
+        let connector = tower::service_fn(move |_| {
+            let (tls, name) = (tls.clone(), name.clone());
+            async move {
+                let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+                stream.set_nodelay(true)?;
+                tls.connect(name, stream).await.map(TokioIo::new)
+            }
+        });
+        let started_at = Instant::now();
+        loop {
+            match local(port).connect_with_connector(connector.clone()).await {
+                Ok(channel) => return Ok(Connection(channel)),
+                Err(error) if started_at.elapsed() > STARTUP_TIMEOUT => return Err(error.into()),
+                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+            }
+        }
+    }
+
     /// Connects to a loopback port, and retries until a server listens there.
     ///
     /// # Errors
