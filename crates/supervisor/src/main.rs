@@ -363,6 +363,7 @@ async fn supervise(
         }
     };
     let Some((seed, chaos)) = chaos else {
+        supervisor.idle_while_healthy();
         end.await;
         return Ok(());
     };

@@ -10,11 +10,13 @@ use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::{Ballot, Cluster, NodeId};
-use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 
 /// Time between two status requests to the same process.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// Time that is added while the supervisor is idle: polls take CPU time from the cluster.
+const IDLE_PAUSE: Duration = Duration::from_millis(1_900);
 /// Time after which a process that doesn't answer counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_000);
 
@@ -34,22 +36,34 @@ pub struct Observation {
 /// Starts a task that polls each process of `cluster`, until the receiver of `observations` is
 /// dropped.
 pub fn start_polling(cluster: &Cluster, observations: &mpsc::UnboundedSender<Observation>) {
-    let (cluster, reporter) = (cluster.clone(), Reporter(observations.clone()));
+    start_polling_with_pauses(cluster, observations, watch::channel(false).1);
+}
+
+/// As [`start_polling`], but polls seldom while `is_idle` is true.
+pub(super) fn start_polling_with_pauses(
+    cluster: &Cluster,
+    observations: &mpsc::UnboundedSender<Observation>,
+    is_idle: watch::Receiver<bool>,
+) {
+    let (cluster, reporter) = (cluster.clone(), Reporter { observations: observations.clone(), is_idle });
     tokio::spawn(async move {
         let poller = StatusPoller::members(&cluster, STATUS_TIMEOUT);
         tokio::select! {
             () = poller.continuously(&reporter) => {}
-            () = reporter.0.closed() => {}
+            () = reporter.observations.closed() => {}
         }
     });
 }
 
 /// Reports the result of each status request as an [`Observation`].
-struct Reporter(mpsc::UnboundedSender<Observation>);
+struct Reporter {
+    observations: mpsc::UnboundedSender<Observation>,
+    is_idle: watch::Receiver<bool>,
+}
 
 impl Reporter {
     fn report(&self, node: NodeId, status: Option<Status>) {
-        let _receiver_is_gone = self.0.send(Observation { node, status });
+        let _receiver_is_gone = self.observations.send(Observation { node, status });
     }
 }
 
@@ -70,6 +84,8 @@ impl PollHandler for Reporter {
 
     async fn next_poll(&self, _: NodeId) {
         sleep(INTERVAL).await;
+        let mut is_idle = self.is_idle.clone();
+        let _is_still_idle = timeout(IDLE_PAUSE, is_idle.wait_for(|is_idle| !is_idle)).await.is_err();
     }
 }
 

@@ -50,6 +50,8 @@ pub struct ClusterState {
     highest_ballot: Option<Ballot>,
     /// Number of elections, counted each time a leader with a higher ballot is seen.
     pub elections: u64,
+    /// Whether nobody needs fresh statuses while the cluster is healthy.
+    may_idle: bool,
 }
 
 impl ClusterState {
@@ -74,6 +76,11 @@ impl ClusterState {
     /// Every process that doesn't run or doesn't serve.
     pub fn down(&self) -> BTreeSet<NodeId> {
         self.fleet.nodes().filter(|node| !self.serves(*node)).collect()
+    }
+
+    /// Whether there is nothing to do until a process exits or a poll shows a change.
+    fn is_idle(&self) -> bool {
+        self.may_idle && self.leader().is_some() && self.down().is_empty()
     }
 
     fn on_exit(&mut self, exit: &Exit) {
@@ -125,7 +132,8 @@ impl Supervisor {
         println!("{}", local.table(|node| fleet.pid(node)));
         let processes = fleet.nodes().filter(|node| fleet.pid(*node).is_some()).count();
         fleet.record(&Event::Started { processes });
-        status_poller::start_polling(&local.cluster, &observations_tx);
+        let is_idle = watch::Sender::new(false);
+        status_poller::start_polling_with_pauses(&local.cluster, &observations_tx, is_idle.subscribe());
         let state = ClusterState {
             fleet,
             leader_tracker: LeaderTracker::default(),
@@ -133,9 +141,10 @@ impl Supervisor {
             statuses: BTreeMap::new(),
             highest_ballot: None,
             elections: 0,
+            may_idle: false,
         };
         let supervisor = Supervisor { state: Arc::new(Mutex::new(state)), changes: watch::Sender::new(()) };
-        tokio::spawn(supervisor.clone().supervise(exits, observations));
+        tokio::spawn(supervisor.clone().supervise(exits, observations, is_idle));
         Ok(supervisor)
     }
 
@@ -143,14 +152,17 @@ impl Supervisor {
         self,
         mut exits: mpsc::UnboundedReceiver<Exit>,
         mut observations: mpsc::UnboundedReceiver<Observation>,
+        is_idle: watch::Sender<bool>,
     ) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let is_idle_now = self.state().is_idle();
+            is_idle.send_if_modified(|was_idle| std::mem::replace(was_idle, is_idle_now) != is_idle_now);
             tokio::select! {
                 Some(exit) = exits.recv() => self.state().on_exit(&exit),
                 Some(observation) = observations.recv() => self.state().on_observation(observation),
-                _ = tick.tick() => {}
+                _ = tick.tick(), if !is_idle_now => {}
             }
             self.state().on_time(Instant::now());
             self.changes.send_replace(());
@@ -161,6 +173,12 @@ impl Supervisor {
     pub fn state(&self) -> MutexGuard<'_, ClusterState> {
         // A poisoned lock is harmless: the state is consistent after every change.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// From here on, polls only every two seconds while there is a leader and every process
+    /// serves. A process that exits is still noticed at once.
+    pub fn idle_while_healthy(&self) {
+        self.state().may_idle = true;
     }
 
     /// Waits until `condition` returns a value.
