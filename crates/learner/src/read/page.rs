@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use synod_protocol::command::Record;
 use synod_protocol::message::{KeyRange, KeyValue, QueryKind, RangePage, RangeQuery};
 use synod_protocol::metamorphic::Cap;
@@ -17,6 +17,8 @@ use synod_store::{FilteredSnapshot, Leases, RecordRef, Snapshot, StateMachine, S
 pub(super) const MAX_PAGE_KEYS: Cap<u64> = Cap::size(10_000, 1..=6);
 /// Maximum records in one page.
 const MAX_PAGE_RECORDS: Cap<u64> = Cap::size(1_000, 1..=5);
+/// The largest buffer that records share.
+const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes that a record takes beside its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
@@ -123,12 +125,14 @@ pub(super) struct PageBuilder<'a> {
     bytes: u64,
     /// The limit of `bytes`. A single larger record is sent alone.
     max_bytes: u64,
+    /// Free space for the next keys and values, which share few allocations.
+    buffer: BytesMut,
 }
 
 impl<'a> PageBuilder<'a> {
     pub(super) fn new(query: &'a RangeQuery, revision: Revision, max_bytes: u64) -> PageBuilder<'a> {
         let page = RangePage { revision, count: 0, found: Vec::new(), next: None };
-        PageBuilder { query, page, bytes: 0, max_bytes }
+        PageBuilder { query, page, bytes: 0, max_bytes, buffer: BytesMut::new() }
     }
 
     pub(super) fn finish(self) -> RangePage {
@@ -142,7 +146,8 @@ impl<'a> PageBuilder<'a> {
         record: RecordRef<'_>,
         lease: Option<LeaseId>,
     ) -> ControlFlow<()> {
-        let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes } = self;
+        let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes, buffer } =
+            self;
         if !keys.contains(key) || page.count == *limit {
             return ControlFlow::Break(());
         }
@@ -157,8 +162,16 @@ impl<'a> PageBuilder<'a> {
         page.count += 1;
         if *want != QueryKind::Count {
             *bytes += more_bytes;
-            let record = Record { stamp: record.stamp, value: Bytes::copy_from_slice(value), lease };
-            page.found.push(KeyValue { key: Bytes::copy_from_slice(key), record });
+            if buffer.capacity() < key.len() + value.len() {
+                // Buffers grow with the page, so that a short page takes little.
+                *buffer =
+                    BytesMut::with_capacity((*bytes as usize).min(BUFFER_BYTES).max(more_bytes as usize));
+            }
+            let [key, value] = [key, value].map(|part| {
+                buffer.extend_from_slice(part);
+                buffer.split().freeze()
+            });
+            page.found.push(KeyValue { key, record: Record { stamp: record.stamp, value, lease } });
         }
         if page.count == *limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

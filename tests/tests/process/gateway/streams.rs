@@ -196,7 +196,12 @@ async fn d18_watches_that_share_polls_each_get_every_change_and_wait_for_no_othe
     let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
     let create = |start_revision| {
         let (key, range_end) = ("k".into(), "l".into());
-        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
+        RequestUnion::CreateRequest(WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        })
     };
     // Connections go to the gateway's threads in turn, so this one shares polls with `etcd`.
     let mut stalled = etcd.clone();
@@ -233,7 +238,12 @@ async fn d18_watches_that_share_polls_each_get_every_change_and_wait_for_no_othe
             for event in &response.events {
                 let last = &mut last[response.watch_id as usize];
                 *last += 1;
-                assert_eq!(event.kv.as_ref().unwrap().mod_revision, *last, "D18: watch {}", response.watch_id);
+                assert_eq!(
+                    event.kv.as_ref().unwrap().mod_revision,
+                    *last,
+                    "D18: watch {}",
+                    response.watch_id
+                );
             }
             if response.watch_id == 0 {
                 ask(RequestUnion::ProgressRequest(Default::default()));
