@@ -158,6 +158,14 @@ where
             // nothing.
             let wake_at = self.process.wake_at();
             if wake_at < timer_at || timer.is_elapsed() {
+                if self.process.has_due_timer(self.recorder.start().elapsed()) {
+                    // The role has work left, and the runtime's timer would round up to the next
+                    // millisecond. Yielding lets the readers run first.
+                    tokio::task::yield_now().await;
+                    let first = self.inbox.try_recv().ok();
+                    self.step(first)?;
+                    continue;
+                }
                 timer_at = wake_at;
                 timer.as_mut().reset(self.recorder.start() + wake_at);
             }

@@ -78,11 +78,11 @@ impl RequestReader {
         self.request.uri().path()
     }
 
-    /// Reads the only message of a call, and waits until the caller is admitted.
+    /// Reads the only message of a call, and waits for the caller's turn.
     pub(crate) async fn unary<Q: Message + Default>(mut self) -> Result<Q, Status> {
         match (self.next_frame().await?, self.next_frame().await?) {
             (Some(frame), None) => {
-                self.limiter.admit(frame.len(), !self.path().ends_with("/Range")).await?;
+                self.limiter.throttle(frame.len()).await;
                 self.decode(frame).await
             }
             _ => Err(Status::internal("this call takes exactly one message")),

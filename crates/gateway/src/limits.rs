@@ -13,13 +13,13 @@ pub(crate) mod request_size;
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use synod_protocol::fair_scheduling::FairScheduler;
+use synod_protocol::fair_scheduling::quantum_bytes;
 use synod_protocol::tuning::Tuning;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::util::lock;
 
@@ -38,12 +38,8 @@ pub(crate) enum Caller {
 /// The limiters of all callers, and the state that they share.
 #[derive(Debug)]
 pub(crate) struct Limiters {
-    /// The fair scheduler, and the time of its last tick.
-    scheduler: Mutex<(FairScheduler<u64>, Instant)>,
-    /// Whether the scheduler had several callers when it was last used.
-    is_contended: AtomicBool,
-    /// Wakes throttled calls when a write is admitted, so that their writes can share its slot.
-    write_admitted: Notify,
+    /// The work that a caller may do in one round of fair scheduling.
+    quantum_bytes: u64,
     callers: Mutex<HashMap<Caller, Weak<CallerLimiter>>>,
     /// The memory quota of each caller: the tuning key `held_bytes`.
     quota_bytes: usize,
@@ -56,8 +52,10 @@ pub(crate) struct CallerLimiter {
     shared: Arc<Limiters>,
     /// The caller's key in the scheduler.
     account: u64,
-    /// Orders the caller's throttled calls: only the first polls the scheduler.
-    queue: Semaphore,
+    /// One permit for each byte of the lists that the caller may be fetching.
+    list_window: Semaphore,
+    /// The estimated size of the caller's next list.
+    list_bytes: AtomicUsize,
     /// The caller's memory in use.
     reserved_bytes: AtomicUsize,
     /// Permits for responses that exceed the memory quota.
@@ -72,15 +70,8 @@ pub(crate) struct CallerLimiter {
 
 impl Limiters {
     pub(crate) fn new(tuning: &Tuning) -> Arc<Limiters> {
-        let scheduler = Mutex::new((FairScheduler::new(tuning), Instant::now()));
         let quota_bytes = usize::try_from(tuning.held_bytes).unwrap_or(usize::MAX);
-        Arc::new(Limiters {
-            scheduler,
-            is_contended: false.into(),
-            write_admitted: Notify::new(),
-            callers: Mutex::default(),
-            quota_bytes,
-        })
+        Arc::new(Limiters { quantum_bytes: quantum_bytes(tuning), callers: Mutex::default(), quota_bytes })
     }
 
     /// The limiter of a caller. It lives for as long as a context or a reservation refers to it.
@@ -96,7 +87,8 @@ impl Limiters {
             account: callers.hasher().hash_one(&caller),
             caller: caller.clone(),
             shared: Arc::clone(self),
-            queue: Semaphore::new(1),
+            list_window: Semaphore::new(fair_scheduling::LIST_WINDOW_BYTES),
+            list_bytes: 0.into(),
             reserved_bytes: 0.into(),
             overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             jobs: Semaphore::new(2).into(),
@@ -123,9 +115,7 @@ impl CallerLimiter {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use synod_protocol::fair_scheduling::WAITING_TICKS;
 
-    use super::fair_scheduling::TICK;
     use super::request_size::LARGE_MESSAGE_BYTES;
     use super::*;
 
@@ -135,17 +125,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a8_a_caller_is_throttled_only_under_contention() {
-        let [noisy, same, quiet] = callers();
-        let is_admitted =
-            |limiter: &CallerLimiter, bytes| limiter.admit(bytes, false).now_or_never().is_some();
-        assert!((0..9).all(|_| is_admitted(&noisy, 1 << 30)) && is_admitted(&quiet, 0));
-        // Keep the scheduler from ticking.
-        lock(&noisy.shared.scheduler).1 += Duration::from_secs(3_600);
-        assert!(is_admitted(&noisy, 1 << 30));
-        assert!(!is_admitted(&same, 0) && is_admitted(&quiet, 0), "A8: only the greedy address waits");
-        lock(&noisy.shared.scheduler).1 = Instant::now();
-        same.throttle(0).await;
+    async fn a8_a_modest_caller_overtakes_a_backlog_that_needs_no_timer() {
+        let [noisy, same, modest] = callers();
+        let has_turn = |limiter: &CallerLimiter, bytes| limiter.throttle(bytes).now_or_never().is_some();
+        assert!((0..9).all(|_| has_turn(&noisy, 1 << 30)), "A8: a lone caller waits");
+        assert!(has_turn(&modest, 0) && has_turn(&noisy, 1 << 30));
+        assert!(!has_turn(&same, 0) && has_turn(&modest, 0), "A8: only the noisy address waits");
+        let mut backlog = Box::pin(futures::future::join_all((0..9).map(|_| noisy.throttle(1 << 30))));
+        let mut passes = 0;
+        while backlog.as_mut().now_or_never().is_none() {
+            assert!(has_turn(&modest, 0) && passes < 99, "A8: after {passes} passes");
+            tokio::task::yield_now().await;
+            passes += 1;
+        }
+        assert!(passes >= 9, "A8: one large call has its turn in each pass");
+    }
+
+    #[tokio::test]
+    async fn a8_only_large_lists_wait_and_only_beside_another_caller() {
+        let [noisy, _, modest] = callers();
+        let at_once = |limiter: &CallerLimiter, bytes| {
+            let mut lists = Vec::from_iter((0..99).map_while(|_| limiter.begin_list().now_or_never()));
+            lists.iter_mut().for_each(|list| list.add(bytes));
+            lists.len()
+        };
+        assert_eq!([at_once(&noisy, 1 << 30), at_once(&noisy, 1 << 30)], [99, 99]);
+        modest.throttle(0).await;
+        assert_eq!(
+            [at_once(&noisy, 1 << 30), at_once(&modest, 999), at_once(&modest, 999)],
+            [2, 99, 99],
+            "A8"
+        );
     }
 
     #[tokio::test]
@@ -163,19 +173,6 @@ mod tests {
             lock(&stays.shared.callers).len() < 100
                 && Arc::ptr_eq(&stays, &stays.shared.of(stays.caller.clone()))
         );
-    }
-
-    #[test]
-    fn a8_blocking_the_thread_does_not_clear_a_callers_debt() {
-        let [noisy, _, quiet] = callers();
-        [&noisy, &quiet].into_iter().for_each(|limiter| drop(limiter.admit(0, false).now_or_never()));
-        let long = TICK * 2 * WAITING_TICKS as u32;
-        let end = noisy.timed(|| {
-            std::thread::sleep(long);
-            Instant::now()
-        });
-        let (scheduler, last_tick) = &*lock(&noisy.shared.scheduler);
-        assert!(scheduler.is_throttled(noisy.account) && *last_tick >= end, "A8: its debt is forgotten");
     }
 
     #[test]

@@ -4,14 +4,12 @@
 //! [`Admission::admit`] makes these checks, in this order, as far as they apply to the [`Request`]:
 //!
 //! 1. **Divergence** (S7). A state that may be wrong is revealed to nobody.
-//! 2. **Fair scheduling** (A8). A new request is charged to its caller, or throttled. This comes
-//!    before the rights, so that refused requests aren't free.
-//! 3. **Rights** (A7), as they are in the state from which the reply is built.
-//! 4. **Backpressure** (I14) on the reply to a request that was charged when it arrived. This comes
-//!    after the rights, so that a client isn't asked to retry what it will be refused.
+//! 2. **Rights** (A7), as they are in the state from which the reply is built.
+//! 3. **Backpressure** (I14) on the memory for replies. This comes after the rights, so that a
+//!    client isn't asked to retry what it will be refused.
 //!
-//! A get or a range query passes twice: when it arrives, and when it is answered, which may be a
-//! quorum read later. The work that an admitted request causes is charged here too.
+//! Before that, **fair scheduling** (A8) decides when a request is served: see
+//! [`Admission::take_turn`]. The work that an admitted request causes is charged here too.
 
 mod fair_scheduling;
 mod rights;
@@ -23,14 +21,17 @@ use synod_protocol::rights::{Access, Actor, Rights};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{ClientId, Revision};
-use synod_store::{ApplyResult, Permission, StateMachine, Storage, permission_for_query};
+use synod_store::{Permission, StateMachine, Storage, permission_for_query};
 
 use crate::query::busy;
 use crate::state::State;
 use crate::timer::Out;
-pub(crate) use fair_scheduling::MemoryOwner;
-use fair_scheduling::{Cost, Scheduler};
+use fair_scheduling::Scheduler;
+pub(crate) use fair_scheduling::{Job, MemoryOwner};
 use rights::Identities;
+
+/// Milliseconds after which a client retries that has used up its reply memory.
+const RETRY_MS: u64 = 2;
 
 /// What a client is to be admitted for.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +39,8 @@ pub(crate) enum Request<'a> {
     /// Attaching to a session. Whether the client owns it is part of the reply: see
     /// [`Admission::may_attach`].
     Attach,
-    /// This many gets arrive. `is_interactive` unless they are health checks.
-    GetArrival { count: u64, is_interactive: bool },
     /// The get of this key is answered.
     Get(&'a [u8]),
-    /// A range query arrives. `is_interactive` unless it is a health check or a gateway's upkeep.
-    RangeQueryArrival { is_interactive: bool },
     /// A range query is answered.
     RangeQuery(&'a RangeQuery),
     /// The results of the client's own range delete are sent.
@@ -63,7 +60,7 @@ pub(crate) enum Request<'a> {
 pub(crate) enum Rejection {
     /// This learner suspects that its state has diverged (S7).
     SuspectedDivergence,
-    /// The caller has exceeded its fair share (A8) or its reply memory (I14).
+    /// The caller has used up its reply memory (I14).
     Throttled {
         /// Milliseconds after which the client should retry.
         retry_ms: u64,
@@ -101,19 +98,12 @@ impl Admission {
         request: Request<'_>,
         state: &State<S>,
     ) -> Result<(), Rejection> {
-        let throttled = |retry_ms| Rejection::Throttled { retry_ms };
         if request.reveals_state() && !may_serve(state) {
             return Err(Rejection::SuspectedDivergence);
         }
-        if request.is_answered_on_arrival() {
-            self.scheduler.check_backpressure(client).map_err(throttled)?;
-        }
-        if let Some(cost) = request.cost() {
-            self.scheduler.charge_request(client, cost).map_err(throttled)?;
-        }
         self.check_rights(client, request, &state.machine).map_err(Rejection::Denied)?;
-        if request.is_deferred_reply() {
-            self.scheduler.check_backpressure(client).map_err(throttled)?;
+        if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
+            return Err(Rejection::Throttled { retry_ms: RETRY_MS });
         }
         Ok(())
     }
@@ -141,11 +131,7 @@ impl Admission {
             Request::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. }) => {
                 if identities.is_restricted(client) { Err(Refusal::Denied) } else { Ok(()) }
             }
-            Request::Attach
-            | Request::GetArrival { .. }
-            | Request::RangeQueryArrival { .. }
-            | Request::RangeDeleteResults
-            | Request::ReplySpace => Ok(()),
+            Request::Attach | Request::RangeDeleteResults | Request::ReplySpace => Ok(()),
         }
     }
 
@@ -170,21 +156,37 @@ impl Admission {
         self.identities.visible_rights(client, &state.machine)
     }
 
-    /// Whether fair scheduling is active. Until it is, arriving gets needn't be admitted.
+    /// Whether fair scheduling is active. Until it is, every request has its turn at once.
     #[inline]
     pub(crate) fn is_scheduling(&self) -> bool {
         self.scheduler.is_active()
     }
 
-    /// Whether this client can be throttled at the moment.
-    pub(crate) fn may_throttle(&self, client: ClientId) -> bool {
-        self.scheduler.may_throttle(client)
+    /// Whether this client is a gateway's connection for several callers.
+    pub(crate) fn is_shared(&self, client: ClientId) -> bool {
+        self.scheduler.caller_of(client) == CallerId::Several
     }
 
-    /// Whether the replies to this client's gets must be charged.
+    /// Whether a request of this client may be served in this step. If so, `bytes` are charged for
+    /// it. If not, it must be [deferred](Admission::defer).
     #[inline]
-    pub(crate) fn meters_gets(&self, client: ClientId) -> bool {
-        self.scheduler.meters_gets(client)
+    pub(crate) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
+        !self.scheduler.is_active() || self.scheduler.take_turn(client, bytes)
+    }
+
+    /// Keeps a job until [`Admission::next_job`] returns it.
+    pub(crate) fn defer(&mut self, client: ClientId, job: Job) {
+        self.scheduler.defer(client, job);
+    }
+
+    #[inline]
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.scheduler.has_backlog()
+    }
+
+    /// The next deferred job that has its turn in this step. Call this until it returns `None`.
+    pub(crate) fn next_job(&mut self) -> Option<(ClientId, Job)> {
+        self.scheduler.next_job()
     }
 
     /// The account against which this client's memory counts.
@@ -223,37 +225,9 @@ impl Admission {
         self.scheduler.max_txn_result_bytes(client)
     }
 
-    /// A command of `caller` was applied, which counts as `bytes`.
-    pub(crate) fn on_command(&mut self, caller: CallerId, bytes: u64) {
-        self.scheduler.on_command(caller, bytes);
-    }
-
-    /// A transaction of `actor`, or else of `client`, has done `bytes` of work.
-    pub(crate) fn on_txn_work(
-        &mut self,
-        actor: Option<&Actor>,
-        client: impl FnOnce() -> Option<ClientId>,
-        bytes: u64,
-    ) {
-        self.scheduler.on_txn_work(actor, client, bytes);
-    }
-
-    /// A slot of `bytes` was applied. `client_of` finds the client that is attached to a session.
-    #[inline]
-    pub(crate) fn on_applied(
-        &mut self,
-        applied: &ApplyResult,
-        bytes: u64,
-        client_of: impl Fn(SessionId) -> Option<ClientId>,
-    ) {
-        if self.scheduler.is_active() {
-            self.scheduler.on_applied(applied, bytes, client_of);
-        }
-    }
-
-    /// Forgets what callers have consumed.
-    pub(crate) fn reset_usage(&mut self) {
-        self.scheduler.reset_usage();
+    /// A transaction has done `bytes` of work. `attached` finds the client of its session.
+    pub(crate) fn on_txn_work(&mut self, attached: impl FnOnce() -> Option<ClientId>, bytes: u64) {
+        self.scheduler.on_txn_work(attached, bytes);
     }
 
     /// A client has connected from this address.
@@ -285,11 +259,7 @@ impl Admission {
 
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
         self.identities.remove(client);
-        self.scheduler.remove(client);
-    }
-
-    pub(crate) fn on_tick(&mut self) {
-        self.scheduler.on_tick();
+        self.scheduler.on_disconnect(client);
     }
 
     #[inline]
@@ -309,39 +279,14 @@ impl Request<'_> {
     /// Whether the client is about to learn something about the replicated state.
     #[inline(always)]
     fn reveals_state(self) -> bool {
-        !matches!(self, Request::GetArrival { .. } | Request::RangeQueryArrival { .. } | Request::ReplySpace)
+        !matches!(self, Request::ReplySpace)
     }
 
-    /// Whether the request is new and may be answered at once, so that it needs reply memory.
+    /// Whether a reply of any size may be built next. Gets and watch events ask for
+    /// [`Request::ReplySpace`] separately, a few at a time.
     #[inline(always)]
-    fn is_answered_on_arrival(self) -> bool {
-        matches!(self, Request::Watch(_) | Request::HistoryFetch(_))
-    }
-
-    /// What a new request is charged.
-    #[inline(always)]
-    fn cost(self) -> Option<Cost> {
-        match self {
-            Request::GetArrival { count, is_interactive } => Some(Cost::gets(count, is_interactive)),
-            Request::RangeQueryArrival { is_interactive } => Some(Cost::query(is_interactive)),
-            Request::Watch(_) => Some(Cost::query(false)),
-            Request::HistoryFetch(HistoryRequest::Key { .. }) => Some(Cost::query(true)),
-            // Archives aren't charged: they must keep up with all writers together.
-            Request::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. }) => None,
-            Request::Attach
-            | Request::Get(_)
-            | Request::RangeQuery(_)
-            | Request::RangeDeleteResults
-            | Request::WatchEvents(_)
-            | Request::ReplySpace => None,
-        }
-    }
-
-    /// Whether a reply is about to be built for a request that was charged when it arrived. Gets
-    /// and watch events ask for [`Request::ReplySpace`] separately, a few at a time.
-    #[inline(always)]
-    fn is_deferred_reply(self) -> bool {
-        matches!(self, Request::RangeQuery(_) | Request::RangeDeleteResults | Request::ReplySpace)
+    fn needs_reply_memory(self) -> bool {
+        !matches!(self, Request::Attach | Request::Get(_) | Request::WatchEvents(_))
     }
 }
 

@@ -154,7 +154,6 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.checkpoints.on_applied(bytes);
         self.tombstones.on_applied(bytes, state.machine.storage());
         self.snapshot_sender.on_applied(bytes, state.config.tuning.pin_bytes);
-        self.admission.on_applied(&applied, bytes, |session| self.sessions.client(session));
         self.sessions.send_txn_results(txn_results, state, effects);
         self.sessions.on_applied(slot, applied, self.admission, self.outbox, state, effects);
         // Watches read the slot's changes from the history, so the history comes first.

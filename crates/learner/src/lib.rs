@@ -38,11 +38,11 @@ mod watch;
 use std::sync::Arc;
 
 use synod_protocol::command::BatchVersion;
-use synod_protocol::fair_scheduling::CallerId;
+use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
-    Chosen, Fetched, LearnerStatus, QueryKind, StateHashes, Status, StreamMode, Subscribe, ToClient,
-    ToLearner, ToProposer,
+    Chosen, Consistency, Fetched, LearnerStatus, QueryKind, StateHashes, Status, StreamMode, Subscribe,
+    ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
@@ -54,7 +54,7 @@ use synod_store::history::{History, HistoryStore, ResumeState};
 use synod_store::{MemoryStorage, StateMachine, Storage};
 use tracing::{debug, info};
 
-use admission::Admission;
+use admission::{Admission, Job};
 use apply::ApplyLoop;
 pub use apply::Stall;
 pub use checkpoint::Checkpoint;
@@ -305,10 +305,7 @@ impl<S: Storage> Learner<S> {
     ) -> Result<(), ProtocolViolation> {
         let outcome = self.replication.begin_fetched(from, &fetched);
         self.apply_loop().learn(from, fetched.first, fetched.values, effects)?;
-        if self.replication.end_fetched(outcome, &mut self.snapshot_receiver, &self.state, effects) {
-            // The commands of a long time were applied at once, which is no burst of their callers.
-            self.admission.reset_usage();
-        }
+        self.replication.end_fetched(outcome, &mut self.snapshot_receiver, &self.state, effects);
         Ok(())
     }
 
@@ -386,7 +383,7 @@ impl<S: Storage> Learner<S> {
     /// Answers the linearizable reads whose quorum read is complete, and whose slot is applied
     /// (S10).
     fn answer_ready_reads(&mut self, effects: &mut Out) {
-        let Learner { admission, history, lease_expiry, outbox, state, .. } = self;
+        let Learner { admission, outbox, state, .. } = self;
         let mut queries = Vec::new();
         for PendingRead { client, kind } in self.quorum_reads.take_ready(state.machine.applied()) {
             match kind {
@@ -398,13 +395,47 @@ impl<S: Storage> Learner<S> {
             }
         }
         for (client, query) in queries {
-            if query.want == QueryKind::Steps {
-                self.tombstones.results().answer(client, &query, admission, state, effects);
-            } else if !self.watches.on_read_barrier(client, query.id, state, effects) {
-                let context = QueryContext { admission, history, lease_expiry, state };
-                self.range_queries.answer(client, &query, context, effects);
+            self.serve(client, Job::Query(query), effects);
+        }
+    }
+
+    /// Serves a job if its caller has a turn in this step, and defers it otherwise (A8).
+    fn serve(&mut self, client: ClientId, job: Job, effects: &mut Out) {
+        if !matches!(job, Job::Watch(_)) {
+            self.handle_arrived_watches(effects);
+        }
+        let Learner { admission, history, lease_expiry, outbox, state, .. } = self;
+        match job {
+            // Gets take their turns in groups.
+            Job::Gets(gets) => {
+                GetHandler::new(admission, outbox, state).answer(client, &gets.iter().collect::<Vec<_>>());
+            }
+            job if !admission.take_turn(client, CALL_BYTES) => admission.defer(client, job),
+            Job::Query(query) => {
+                let is_linearizable = query.consistency != Consistency::Stale;
+                if is_linearizable && query.want == QueryKind::Steps {
+                    self.tombstones.results().answer(client, &query, admission, state, effects);
+                } else if !(is_linearizable && self.watches.on_read_barrier(client, query.id, state, effects))
+                {
+                    let context = QueryContext { admission, history, lease_expiry, state };
+                    self.range_queries.answer(client, &query, context, effects);
+                }
+            }
+            Job::Watch(watch) => self.watches.on_watch(client, watch),
+            Job::Unwatch(id) => self.watches.cancel(client, id),
+            Job::HistoryFetch(request) => {
+                history::on_history_fetch(client, request, history, admission, state, effects);
             }
         }
+    }
+
+    /// Serves one round of the jobs that were deferred.
+    #[cold]
+    fn serve_backlog(&mut self, effects: &mut Out) {
+        while let Some((client, job)) = self.admission.next_job() {
+            self.serve(client, job, effects);
+        }
+        self.handle_arrived_watches(effects);
     }
 
     fn on_client_disconnect(&mut self, client: ClientId) {
@@ -537,14 +568,15 @@ impl<S: Storage> Role for Learner<S> {
                 handler.on_gets(from, gets, &mut self.quorum_reads, &mut self.demand);
             }
             (ToLearner::Look(query), NodeId::Client(from)) => {
-                let Learner { admission, history, lease_expiry, quorum_reads, demand, .. } = self;
-                let context = QueryContext { admission, history, lease_expiry, state };
-                self.range_queries.on_query(from, query, quorum_reads, demand, context, effects);
+                let (queue, demand) = (&mut self.quorum_reads, &mut self.demand);
+                if let Some(query) = RangeQueries::<S>::on_query(from, query, queue, demand, state, effects) {
+                    self.serve(from, Job::Query(query), effects);
+                }
             }
-            (ToLearner::Watch(watch), NodeId::Client(from)) => self.watches.on_watch(from, watch),
-            (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.watches.cancel(from, id),
+            (ToLearner::Watch(watch), NodeId::Client(from)) => self.serve(from, Job::Watch(watch), effects),
+            (ToLearner::Unwatch { id }, NodeId::Client(from)) => self.serve(from, Job::Unwatch(id), effects),
             (ToLearner::Recall(request), NodeId::Client(from)) => {
-                history::on_history_fetch(from, request, &self.history, &mut self.admission, state, effects);
+                self.serve(from, Job::HistoryFetch(request), effects);
             }
             (ToLearner::ActsFor(actor), NodeId::Client(from)) => {
                 self.admission.on_acts_for(from, actor, state)?
@@ -646,7 +678,8 @@ impl<S: Storage> Role for Learner<S> {
             }
             Timer::Give => self.snapshot_sender.on_tick(keep_ms, effects),
             Timer::Removed => self.on_collection_timer(effects),
-            Timer::Share => self.admission.on_tick(),
+            // The end of the batch serves the next round.
+            Timer::Share => {}
             Timer::Room => self.checkpoints.on_retry_timer(),
             Timer::Look => self.range_queries.on_tick(keep_ms, effects),
         }
@@ -678,6 +711,9 @@ impl<S: Storage> Role for Learner<S> {
         self.replication.end_of_batch(&mut self.snapshot_receiver, &self.state, effects);
         self.checkpoints.end_of_batch(effects);
         self.answer_ready_reads(effects);
+        if self.admission.has_backlog() {
+            self.serve_backlog(effects);
+        }
         self.quorum_reads.end_of_batch(&self.state, effects);
         self.lease_expiry.end_of_batch(&self.state, effects);
         // When clients begin to wait for this learner, the proposers must know at once.

@@ -125,14 +125,14 @@ impl Replication {
     }
 
     /// The fetched values were learned: fetches more, tries the next source, or falls back to a
-    /// snapshot. Returns whether any slot was applied.
+    /// snapshot.
     pub(crate) fn end_fetched<S: Storage>(
         &mut self,
         FetchOutcome { source, first, floor, slots, bytes, is_awaited, next_before }: FetchOutcome,
         receiver: &mut SnapshotReceiver<S>,
         state: &State<S>,
         effects: &mut Out,
-    ) -> bool {
+    ) {
         let next = self.log.next();
         let has_advanced = next > next_before;
         if has_advanced {
@@ -158,7 +158,6 @@ impl Replication {
             // The reply came late or twice: its slots are learned already.
             (false, false) => debug!(from = %source, %first, %next, "ignores a Fetched without new slots"),
         }
-        has_advanced
     }
 
     pub(crate) fn on_catch_up_timer<S: Storage>(

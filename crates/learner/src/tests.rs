@@ -47,6 +47,8 @@ type Sent = Vec<(NodeId, Message)>;
 struct Driver {
     learner: Learner,
     timers: BTreeMap<Timer, Delay>,
+    /// The control messages of the last batch.
+    controls: Vec<(NodeId, Control)>,
 }
 
 fn cluster() -> Cluster {
@@ -79,7 +81,7 @@ impl Driver {
 
     fn start(learner: Learner) -> Driver {
         let own = NodeId::from(learner.state.config.id);
-        let mut driver = Driver { learner, timers: BTreeMap::new() };
+        let mut driver = Driver { learner, timers: BTreeMap::new(), controls: Vec::new() };
         driver.run(|learner, effects| {
             learner.on_rosters(&Rosters::formed(roster()), effects);
             learner.on_start(effects);
@@ -93,7 +95,11 @@ impl Driver {
 
     /// One batch.
     fn run(&mut self, batch: impl FnOnce(&mut Learner, &mut Out)) -> Sent {
-        let released = role::step(&mut self.learner, &mut NothingToPersist, batch).unwrap();
+        let mut effects = Out::default();
+        batch(&mut self.learner, &mut effects);
+        self.learner.end_of_batch(&mut effects);
+        let (released, controls) = effects.release_all(&mut NothingToPersist).unwrap();
+        self.controls = controls.map(|controls| controls.messages).unwrap_or_default();
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, delay) => self.timers.insert(timer, delay),

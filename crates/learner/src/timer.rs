@@ -34,6 +34,6 @@ pub enum Timer {
     Look,
     /// Range tombstones: collect the next part of the deleted keys.
     Removed,
-    /// Fair scheduling tick. It runs only while several callers compete, or usage is unreported.
+    /// Fair scheduling: requests wait for the next round, so another step follows at once.
     Share,
 }

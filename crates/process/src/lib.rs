@@ -93,6 +93,11 @@ impl<R: Role> Process<R> {
         self.timers.wake_at().min(self.named_timers.wake_at()).min(self.network.wake_at()).min(self.idle_at)
     }
 
+    /// Whether a timer of the role may be due.
+    pub fn has_due_timer(&self, now: Duration) -> bool {
+        self.timers.wake_at() <= now
+    }
+
     /// Does what is due: dials, keepalives and timers. Returns an output if the role was involved.
     ///
     /// # Errors

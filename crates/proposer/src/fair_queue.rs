@@ -1,77 +1,75 @@
-//! Fair scheduling of proposals, so that a noisy neighbour can't starve other callers (A8). The
-//! proposals of a caller that the scheduler ([`FairScheduler`]) throttles wait in a queue of their
-//! own.
+//! Fair scheduling of proposals, so that a noisy neighbour can't starve other callers (A8).
 //!
-//! Each such queue gets a quantum with every batch that has another caller's command. So both
-//! callers share a slot and its sync, and quanta come as quickly as the machine replies. Learners
-//! report what a leader can't see: which callers wait for reads, and what transactions cost.
+//! While the leader's window has space for a proposal, the proposal passes at once. Once the window
+//! is full, each flow waits in a queue of its own, and free slots are filled by deficit round
+//! robin, with a batch as the quantum. A flow that uses less than its quantum never waits here.
+//!
+//! Nothing overtakes in the log, so a backlog must not form behind the leader either. A transaction
+//! may be short and yet cost the learners much time. Learners report callers with such
+//! transactions, and each gets a [`TxnWindow`], which the next reports advance.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use synod_protocol::command::{self, Command};
+use synod_protocol::command::{self, Command, Operation};
 use synod_protocol::fair_scheduling::{
-    CALL_BYTES, CallerId, CallerUsage, FairScheduler, OPEN_QUANTA, TICK_MS, is_keepalive,
+    CALL_BYTES, CallerId, Flow, RoundRobin, is_keepalive, quantum_bytes, within_quota,
 };
 use synod_protocol::message::Propose;
-use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{ClientId, NodeId, Value};
+use synod_protocol::{ClientId, NodeId, Slot, Value};
 
-use crate::backpressure::{busy, refuse};
 use crate::config::Config;
-use crate::timer::{Out, Timer};
+use crate::leader::phase2::WindowSpace;
 
-/// Ticks after which a proposal that is still whole in its queue is answered Busy. Otherwise its
-/// client would retry it meanwhile.
-const TIMEOUT_TICKS: u64 = 40;
-/// A queued proposal is split into pieces, of which this many make a quantum.
-const PIECES_PER_QUANTUM: u64 = 4;
-/// A caller's queue is full once it holds more than `queue_bytes` divided by this (I14).
-const QUEUE_BYTES_DIVISOR: u64 = 16;
+/// Resend rounds after which a waiting proposal or a learner's report is stale.
+const STALE_ROUNDS: u64 = 3;
 
 /// What the fair queue does with a new proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// The proposal need not wait.
     Immediate,
-    /// The proposal waits in its caller's queue, until [`FairQueue::dispatch`] releases it.
+    /// The proposal waits in its flow's queue, until [`FairQueue::dispatch`] releases it.
     Queued,
-    /// The caller's queue is full: the proposal must be refused.
+    /// The flow's queue is full, or drains too slowly: the proposal must be refused.
     QueueFull,
 }
 
-/// The scheduler, and the queues of the callers that it throttles.
+/// The proposals that wait for their turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FairQueue {
     /// Whether there has been a sign of several callers. Until then, nothing is counted.
     is_active: bool,
     /// The network address of each client: the caller of its unsigned commands.
     addresses: BTreeMap<ClientId, CallerId>,
-    scheduler: FairScheduler<CallerId>,
-    queues: BTreeMap<CallerId, CallerQueue>,
-    /// Whether the current batch has a command that didn't wait.
-    has_unthrottled: bool,
-    /// Whether [`Timer::Turn`] is set.
-    is_timer_set: bool,
-    /// How often that timer has fired.
-    ticks: u64,
+    queue: RoundRobin<Flow, Waiting>,
+    txn_windows: BTreeMap<CallerId, TxnWindow>,
+    /// The number of resend rounds while the queue was active.
+    resend_round: u64,
 }
 
-/// The waiting proposals of one throttled caller.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct CallerQueue {
-    proposals: VecDeque<QueuedProposal>,
-    /// Bytes of the commands in `proposals`.
-    bytes: u64,
-    /// The remaining pieces of a proposal that was split, each with its number of commands.
-    pieces: VecDeque<(Value, u32)>,
-}
-
+/// A proposal, or a piece of one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct QueuedProposal {
+struct Waiting {
+    /// The process that is notified of a refusal. For a piece that is this proposer, not the
+    /// client: other pieces may be chosen, so no refusal may be sent (S9). The client retries the
+    /// proposal like any that was lost.
     from: NodeId,
     propose: Propose,
-    /// The tick in which the proposal arrived.
+    /// The number of its commands.
+    count: u32,
+    /// The resend round in which the proposal arrived.
+    since: u64,
+}
+
+/// The expensive transactions of one caller that have left the queue and aren't applied yet. They
+/// may cost two quanta, and there may always be two: one is chosen while the other is applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct TxnWindow {
+    /// The earliest slot that each of them can have got.
+    slots: VecDeque<Slot>,
+    max_len: u64,
+    /// The resend round of the last report.
     since: u64,
 }
 
@@ -80,17 +78,21 @@ impl FairQueue {
         FairQueue {
             is_active: false,
             addresses: BTreeMap::new(),
-            scheduler: FairScheduler::new(tuning),
-            queues: BTreeMap::new(),
-            has_unthrottled: false,
-            is_timer_set: false,
-            ticks: 0,
+            queue: RoundRobin::new(tuning.batch_bytes),
+            txn_windows: BTreeMap::new(),
+            resend_round: 0,
         }
     }
 
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.is_active
+    }
+
+    /// Bytes of memory that the waiting proposals take.
+    #[inline]
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.queue.queued_bytes()
     }
 
     pub(crate) fn on_caller(&mut self, client: ClientId, address: CallerId) {
@@ -102,140 +104,169 @@ impl FairQueue {
         self.addresses.remove(&client);
     }
 
-    /// Charges callers for the reads and the work that a learner has reported.
-    pub(crate) fn on_usage(&mut self, usages: &[(CallerId, CallerUsage)]) {
+    /// A learner has applied slot `applied`, and reports what a transaction of each caller costs.
+    pub(crate) fn on_txn_costs(&mut self, applied: Slot, costs: &[(CallerId, u64)], tuning: &Tuning) {
         self.is_active = true;
-        for (caller, usage) in usages {
-            self.scheduler.charge_background(*caller, usage.work_bytes);
-            if usage.read_bytes > 0 {
-                self.scheduler.observe_request(*caller, usage.read_bytes);
+        for &(caller, cost) in costs {
+            if cost <= tuning.batch_bytes {
+                self.txn_windows.remove(&caller);
+                continue;
             }
+            let window = self.txn_windows.entry(caller).or_default();
+            window.slots.retain(|slot| *slot > applied);
+            window.max_len = 2 * (quantum_bytes(tuning) / cost).max(1) * tuning.times.window_factor();
+            window.since = self.resend_round;
         }
     }
 
-    pub(crate) fn on_tick(&mut self) {
-        (self.is_timer_set, self.ticks) = (false, self.ticks + 1);
-        self.scheduler.tick();
+    /// A resend round begins. Windows without recent reports end: their learner may be gone.
+    pub(crate) fn on_resend_round(&mut self) {
+        self.resend_round += u64::from(self.is_active);
+        self.txn_windows.retain(|_, window| window.since + STALE_ROUNDS > self.resend_round);
     }
 
-    /// Charges a new proposal to its caller, or queues it if the caller is throttled.
+    /// Lets a new proposal pass, or queues it. The leader's window has this `free` space.
     #[cold]
-    pub(crate) fn admit(&mut self, from: NodeId, propose: &Propose, tuning: &Tuning) -> Admission {
+    pub(crate) fn admit(
+        &mut self,
+        from: NodeId,
+        propose: &Propose,
+        free: WindowSpace,
+        tuning: &Tuning,
+    ) -> Admission {
         self.is_active = true;
-        let cost = Cost::of(&propose.commands, &self.scheduler);
-        let address = if let NodeId::Client(client) = from { self.addresses.get(&client) } else { None };
-        let caller = cost.signer.or(address.copied()).unwrap_or(CallerId::Several);
-        if caller == CallerId::Several
-            || !(self.queues.contains_key(&caller) || self.scheduler.would_throttle(caller, cost.bytes))
-        {
-            cost.charge(caller, &mut self.scheduler);
-            self.has_unthrottled = true;
+        // The pipeline refuses a malformed proposal.
+        let Some(count) = command::count(&propose.commands) else { return Admission::Immediate };
+        let cost = cost(&propose.commands, count, tuning);
+        let fits = cost <= free.slot_bytes && propose.commands.len() as u64 <= free.bytes;
+        if fits && self.queued_bytes() == 0 && self.txn_windows.is_empty() {
             return Admission::Immediate;
         }
-        let queue = self.queues.entry(caller).or_default();
-        if queue.bytes.max(queue.proposals.len() as u64 * CALL_BYTES)
-            > tuning.queue_bytes / QUEUE_BYTES_DIVISOR
-        {
+        let first = first_command(&propose.commands);
+        let caller = match (first, from) {
+            (Some(Command::Signed { actor, .. }), _) => Some(CallerId::of_actor(actor)),
+            (_, NodeId::Client(client)) => self.addresses.get(&client).copied(),
+            _ => None,
+        };
+        let flow = Flow::new(caller.unwrap_or(CallerId::Several), from);
+        if cost <= self.queue.credit(flow) && !self.txn_windows.contains_key(&flow.caller()) {
+            self.queue.charge(flow, cost);
+            return Admission::Immediate;
+        }
+        // A keepalive goes first: a caller must not lose its leases to its own backlog.
+        let is_urgent = count == 1 && operation(&propose.commands).is_some_and(is_keepalive);
+        let (since, own_bytes) =
+            self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
+        // Clients retry what isn't answered, so a slow queue would feed itself.
+        let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
+        if is_stale || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes) {
             return Admission::QueueFull;
         }
-        queue.bytes += propose.commands.len() as u64;
-        // A keepalive goes first: a throttled caller must not lose its leases.
-        let position = if cost.is_foreground { queue.proposals.len() } else { 0 };
-        queue
-            .proposals
-            .insert(position, QueuedProposal { from, propose: propose.clone(), since: self.ticks });
+        let waiting = Waiting { from, propose: propose.clone(), count, since: self.resend_round };
+        let bytes = waiting.bytes();
+        match is_urgent {
+            true => self.queue.push_front(flow, waiting, bytes),
+            false => self.queue.push_back(flow, waiting, bytes),
+        }
         Admission::Queued
     }
 
-    /// Ends a batch of events: passes to `release` what the scheduler allows of each queue, and
-    /// refuses the proposals that have timed out.
+    /// Passes to `release` the proposals whose turn it is, until they fill the `free` space of the
+    /// leader's window. They get slots from `next_slot` on.
     pub(crate) fn dispatch(
         &mut self,
+        mut free: WindowSpace,
+        next_slot: Slot,
         config: &Config,
-        effects: &mut Out,
-        mut release: impl FnMut(NodeId, &Propose, &mut Out),
+        mut release: impl FnMut(NodeId, &Propose),
     ) {
-        let has_unthrottled = std::mem::take(&mut self.has_unthrottled);
-        let piece_bytes = self.scheduler.quantum_bytes() / PIECES_PER_QUANTUM;
-        self.queues.retain(|caller, queue| {
-            if has_unthrottled {
-                self.scheduler.advance_quantum(*caller);
+        let tuning = &config.tuning;
+        // The flows of this round, and how many of them wait for a learner's report.
+        let (mut flows, mut blocked) = (usize::MAX, 0);
+        while free.slot_bytes > 0 && free.bytes > 0 {
+            let Some((flow, waiting)) = self.queue.pop() else {
+                if blocked == flows {
+                    return;
+                }
+                (flows, blocked) = (self.queue.next_round(), 0);
+                continue;
+            };
+            let window = self.txn_windows.get_mut(&flow.caller());
+            let max_commands = if window.is_some() { 1 } else { tuning.batch_commands };
+            if let Some(pieces) = waiting.split(max_commands, tuning.batch_bytes) {
+                for (commands, count) in pieces.into_iter().rev() {
+                    let propose = Propose { tag: 0, commands };
+                    let piece = Waiting { from: config.id.into(), propose, count, since: waiting.since };
+                    let bytes = piece.bytes();
+                    self.queue.push_front(flow, piece, bytes);
+                }
+                continue;
             }
-            while !self.scheduler.is_throttled(*caller)
-                && let Some((from, propose)) = queue.pop(config.id.into(), piece_bytes)
+            if let Some(window) = window
+                && matches!(operation(&waiting.propose.commands), Some(Operation::Txn { .. }))
             {
-                Cost::of(&propose.commands, &self.scheduler).charge(*caller, &mut self.scheduler);
-                release(from, &propose, effects);
+                if window.slots.len() as u64 >= window.max_len {
+                    let bytes = waiting.bytes();
+                    self.queue.push_front(flow, waiting, bytes);
+                    self.queue.end_turn();
+                    blocked += 1;
+                    continue;
+                }
+                window.slots.push_back(next_slot);
             }
-            while queue.proposals.front().is_some_and(|first| first.since + TIMEOUT_TICKS < self.ticks)
-                && let Some(expired) = queue.proposals.pop_front()
-            {
-                queue.bytes -= expired.propose.commands.len() as u64;
-                refuse(expired.from, expired.propose.tag, busy(&config.tuning), effects);
-            }
-            !queue.proposals.is_empty() || !queue.pieces.is_empty()
-        });
-        if self.scheduler.is_contended() && !std::mem::replace(&mut self.is_timer_set, true) {
-            effects.set_timer(Timer::Turn, Delay::exactly(TICK_MS));
+            let cost = cost(&waiting.propose.commands, waiting.count, tuning);
+            self.queue.charge(flow, cost);
+            free.slot_bytes = free.slot_bytes.saturating_sub(cost.min(tuning.batch_bytes));
+            free.bytes = free.bytes.saturating_sub(waiting.propose.commands.len() as u64);
+            release(waiting.from, &waiting.propose);
         }
+    }
+
+    /// Empties the queues. Returns sender and tag of everything that has waited.
+    pub(crate) fn drain(&mut self) -> Vec<(NodeId, u64)> {
+        self.txn_windows.clear();
+        let mut drained = Vec::new();
+        while self.queue.next_round() > 0 {
+            let waiting = std::iter::from_fn(|| self.queue.pop());
+            drained.extend(waiting.map(|(_, waiting)| (waiting.from, waiting.propose.tag)));
+        }
+        drained
     }
 }
 
-impl CallerQueue {
-    /// The next commands, and the process that is notified if they are refused. For a piece that is
-    /// this `proposer`, not the client: other pieces may be chosen, so no refusal may be sent (S9).
-    /// The client retries the proposal like any that was lost.
-    fn pop(&mut self, proposer: NodeId, piece_bytes: u64) -> Option<(NodeId, Propose)> {
-        if self.pieces.is_empty() {
-            let QueuedProposal { from, propose, .. } = self.proposals.pop_front()?;
-            self.bytes -= propose.commands.len() as u64;
-            let max_commands = piece_bytes.div_ceil(CALL_BYTES) as u32;
-            match command::split_batch(&propose.commands, max_commands, piece_bytes as usize) {
-                Some(pieces) if pieces.len() > 1 => self.pieces = pieces.into(),
-                Some(_) | None => return Some((from, propose)),
-            }
+impl Waiting {
+    /// Bytes of memory that it counts as (I14).
+    fn bytes(&self) -> u64 {
+        (self.propose.commands.len() as u64).max(CALL_BYTES)
+    }
+
+    /// Its pieces, if it exceeds one of these limits and has several commands.
+    fn split(&self, max_commands: u64, max_bytes: u64) -> Option<Vec<(Value, u32)>> {
+        let commands = &self.propose.commands;
+        if self.count <= 1 || (u64::from(self.count) <= max_commands && commands.len() as u64 <= max_bytes) {
+            return None;
         }
-        self.pieces.pop_front().map(|(commands, _)| (proposer, Propose { tag: 0, commands }))
+        let max_commands = u32::try_from(max_commands).unwrap_or(u32::MAX);
+        command::split_batch(commands, max_commands, usize::try_from(max_bytes).unwrap_or(usize::MAX))
     }
 }
 
-/// The cost of a proposal. Its first command determines the signer and the kind.
-struct Cost {
-    signer: Option<CallerId>,
-    /// The cost, in the scheduler's unit of bytes.
-    bytes: u64,
-    /// False for a single keepalive, and for a learner's command that expires sessions or leases.
-    is_foreground: bool,
+/// The part of a batch that `count` commands fill, by their size or by their number, in bytes.
+fn cost(commands: &Value, count: u32, tuning: &Tuning) -> u64 {
+    let by_number = u64::from(count).saturating_mul(tuning.batch_bytes) / tuning.batch_commands.max(1);
+    by_number.max(commands.len() as u64)
 }
 
-impl Cost {
-    fn of(commands: &Value, scheduler: &FairScheduler<CallerId>) -> Cost {
-        let first = command::commands(commands.bytes()).next().flatten();
-        let signer = if let Some(Command::Signed { actor, .. }) = first {
-            Some(CallerId::of_actor(actor))
-        } else {
+fn first_command(commands: &Value) -> Option<Command<'_>> {
+    command::commands(commands.bytes()).next().flatten()
+}
+
+/// The operation of the first command, if that is a call.
+fn operation(commands: &Value) -> Option<Operation<&[u8]>> {
+    match first_command(commands)?.unsigned()?.1 {
+        Command::Call(call) => Some(call.operation),
+        Command::Open { .. } | Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. } => {
             None
-        };
-        let count = u64::from(command::count(commands).unwrap_or(1));
-        let (quanta, is_foreground) = match first.and_then(Command::unsigned).map(|(_, command)| command) {
-            Some(Command::Open { .. }) => (OPEN_QUANTA, true),
-            Some(Command::Call(call)) => (0, count > 1 || !is_keepalive(call.operation)),
-            Some(Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. }) | None => {
-                (0, false)
-            }
-        };
-        let bytes = count * CALL_BYTES + commands.len() as u64 + quanta * scheduler.quantum_bytes();
-        Cost { signer, bytes, is_foreground }
-    }
-
-    fn charge(&self, caller: CallerId, scheduler: &mut FairScheduler<CallerId>) {
-        match (caller, self.is_foreground) {
-            (CallerId::Several, false) => {}
-            (CallerId::Several, true) => scheduler.observe_request(caller, self.bytes),
-            (CallerId::User(_) | CallerId::Address(_), false) => {
-                scheduler.charge_background(caller, self.bytes)
-            }
-            (CallerId::User(_) | CallerId::Address(_), true) => scheduler.charge_request(caller, self.bytes),
         }
     }
 }

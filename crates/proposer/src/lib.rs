@@ -42,7 +42,7 @@ use synod_protocol::role::{Delay, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, ClusterVersion, LearnerId, NodeId, Roster, Rosters, Slot, Voter,
+    AcceptorId, Ballot, ClientId, ClusterVersion, Control, LearnerId, NodeId, Roster, Rosters, Slot, Voter,
 };
 use tracing::{debug, info, warn};
 
@@ -95,9 +95,7 @@ impl Phase {
         effects: &mut Out,
     ) {
         let queued = match self {
-            Phase::Leading(leader) if !leader.has_free_space() || subscribers.are_full(leader.rosters()) => {
-                Err(busy(&config.tuning))
-            }
+            Phase::Leading(leader) if is_full(leader, subscribers) => Err(busy(&config.tuning)),
             Phase::Leading(leader) => {
                 leader.pipeline.enqueue(from, propose.tag, &propose.commands, &config.tuning)
             }
@@ -302,7 +300,7 @@ impl Proposer {
         if let Phase::Leading(mut leader) = old {
             self.election.on_step_down(leader.ballot);
             let reason = ProposeRefusal::NotLeader { leader: self.election.other_leader(self.config.id) };
-            for (from, tag) in leader.pipeline.drain_queue() {
+            for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
                 refuse(from, tag, reason, effects);
             }
         }
@@ -313,8 +311,13 @@ impl Proposer {
 
     fn on_propose(&mut self, from: NodeId, propose: &Propose, effects: &mut Out) {
         let needs_scheduling = self.fair_queue.is_active() || is_signed(&propose.commands);
-        if needs_scheduling && matches!(self.phase, Phase::Leading(_)) {
-            match self.fair_queue.admit(from, propose, &self.config.tuning) {
+        // A full cluster refuses at once. Later the proposal may be split, and can't be refused.
+        if needs_scheduling
+            && let Phase::Leading(leader) = &self.phase
+            && !is_full(leader, &self.subscribers)
+        {
+            let free = leader.pipeline.free_space(&self.config.tuning);
+            match self.fair_queue.admit(from, propose, free, &self.config.tuning) {
                 Admission::Immediate => {}
                 Admission::Queued => return,
                 Admission::QueueFull => return refuse(from, propose.tag, busy(&self.config.tuning), effects),
@@ -326,7 +329,10 @@ impl Proposer {
     /// Passes on the proposals that the fair queue releases.
     #[cold]
     fn dispatch_fair_queue(&mut self, effects: &mut Out) {
-        self.fair_queue.dispatch(&self.config, effects, |from, propose, effects| {
+        let Phase::Leading(leader) = &self.phase else { return };
+        let free = leader.pipeline.free_space(&self.config.tuning);
+        let next_slot = leader.pipeline.last_opened().next();
+        self.fair_queue.dispatch(free, next_slot, &self.config, |from, propose| {
             self.phase.enqueue((from, propose), &self.subscribers, &self.election, &self.config, effects);
         });
     }
@@ -465,10 +471,22 @@ impl Proposer {
         let status = match &self.phase {
             Phase::PreVote(_) => not_leading(PhaseName::Probing, learners),
             Phase::Preparing(_) => not_leading(PhaseName::Preparing, learners),
-            Phase::Leading(leader) => leader.status(learners),
+            Phase::Leading(leader) => {
+                let status = leader.status(learners);
+                ProposerStatus {
+                    queued_bytes: status.queued_bytes + self.fair_queue.queued_bytes(),
+                    ..status
+                }
+            }
         };
         effects.send(from, ToClient::Status { request, status: Status::Proposer(status) });
     }
+}
+
+/// Whether the acceptors or the learners can take no more commands.
+#[inline]
+fn is_full(leader: &Leader, subscribers: &Subscribers) -> bool {
+    !leader.has_free_space() || subscribers.are_full(leader.rosters())
 }
 
 fn ignore_stale(from: AcceptorId, what: &str) {
@@ -510,7 +528,7 @@ impl Role for Proposer {
                 self.on_subscribe(from, subscribe, effects);
             }
             (ToProposer::Fetched(fetched), NodeId::Acceptor(from)) => self.on_fetched(from, fetched),
-            (ToProposer::Took(usage), NodeId::Learner(_)) => self.fair_queue.on_usage(&usage),
+            (ToProposer::Took(_), NodeId::Learner(_)) => {}
             (ToProposer::Change { request, wish }, NodeId::Client(from)) => {
                 self.on_reconfig_request(from, request, *wish, effects);
             }
@@ -533,6 +551,20 @@ impl Role for Proposer {
         Ok(())
     }
 
+    fn on_control(
+        &mut self,
+        from: NodeId,
+        control: Control,
+        _effects: &mut Out,
+    ) -> Result<(), ProtocolViolation> {
+        if let (Control::TxnCosts(applied, costs), NodeId::Learner(_), Phase::Leading(_)) =
+            (control, from, &self.phase)
+        {
+            self.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
+        }
+        Ok(())
+    }
+
     /// Only the pre-vote adopts these rosters. Phase 1 and the leader learn of newer ones from the
     /// acceptors' replies.
     fn on_rosters(&mut self, rosters: &Rosters, _effects: &mut Out) {
@@ -551,6 +583,7 @@ impl Role for Proposer {
                 Phase::Preparing(phase1) => phase1.send_prepares(self.config.tuning.times, effects),
                 Phase::Leading(leader) => {
                     leader.resend(effects);
+                    self.fair_queue.on_resend_round();
                     effects.set_timer(Timer::Resend, Delay::exactly(self.config.tuning.times.resend_ms));
                 }
             },
@@ -563,7 +596,7 @@ impl Role for Proposer {
             Timer::Heartbeat => self.heartbeat(effects),
             Timer::Heal => self.on_heal_timer(effects),
             Timer::Check => self.on_check_timer(effects),
-            Timer::Turn => self.fair_queue.on_tick(),
+            Timer::Turn => {}
             Timer::Thrifty => {
                 if let Phase::Leading(leader) = &mut self.phase {
                     leader.on_flush_timer(&self.subscribers, &self.config.tuning, effects);

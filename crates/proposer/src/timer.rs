@@ -24,6 +24,6 @@ pub enum Timer {
     Check,
     /// Flush: the leader sends what it deferred for spare acceptors and for late learners.
     Thrifty,
-    /// A tick of the fair scheduler.
+    /// No proposer sets this timer: fair scheduling needs no clock.
     Turn,
 }

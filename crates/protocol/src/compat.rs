@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use crate::backoff::Backoff;
 use crate::cluster::Cluster;
 use crate::command::{BatchHeader, BatchVersion, Operation, Outcome, Refusal};
-use crate::fair_scheduling::{CallerId, FairScheduler};
+use crate::fair_scheduling::CallerId;
 use crate::ids::NodeId;
 use crate::membership::disk_positions::{DiskPosition, DiskPositions};
 use crate::membership::redundancy::SpareDisks;
@@ -65,16 +65,7 @@ pub mod sentences {
     pub use crate::trace::explain::explain as said;
 }
 
-/// The released path of [`crate::fair_scheduling`].
-pub mod budget {
-    pub use crate::fair_scheduling::CallerId as Who;
-    pub use crate::fair_scheduling::CallerUsage as Taken;
-    pub use crate::fair_scheduling::FairScheduler as Budget;
-    pub use crate::fair_scheduling::OPEN_QUANTA as OPEN_TURNS;
-    pub use crate::fair_scheduling::is_keepalive as is_upkeep;
-    pub use crate::fair_scheduling::within_quota as has_place;
-    pub use crate::fair_scheduling::{CALL_BYTES, KEY_BYTES, TICK_MS, WAITING_TICKS};
-}
+pub mod budget;
 
 /// The released path of [`crate::metamorphic`].
 pub mod cap {
@@ -255,62 +246,6 @@ impl CallerId {
     #[inline]
     pub fn at(address: IpAddr) -> CallerId {
         CallerId::of_address(address)
-    }
-}
-
-impl<K: Copy + Ord> FairScheduler<K> {
-    /// The released name of [`FairScheduler::quantum_bytes`].
-    #[inline]
-    pub fn turn_bytes(&self) -> u64 {
-        self.quantum_bytes()
-    }
-
-    /// The released name of [`FairScheduler::is_contended`].
-    #[inline]
-    pub fn is_shared(&self) -> bool {
-        self.is_contended()
-    }
-
-    /// The released name of [`FairScheduler::charge_request`].
-    #[inline]
-    pub fn call(&mut self, who: K, bytes: u64) {
-        self.charge_request(who, bytes)
-    }
-
-    /// The released name of [`FairScheduler::observe_request`].
-    #[inline]
-    pub fn meet(&mut self, who: K, bytes: u64) {
-        self.observe_request(who, bytes)
-    }
-
-    /// The released name of [`FairScheduler::charge_background`].
-    #[inline]
-    pub fn charge(&mut self, who: K, bytes: u64) {
-        self.charge_background(who, bytes)
-    }
-
-    /// The released name of [`FairScheduler::is_throttled`].
-    #[inline]
-    pub fn is_beyond(&self, who: K) -> bool {
-        self.is_throttled(who)
-    }
-
-    /// The released name of [`FairScheduler::would_throttle`].
-    #[inline]
-    pub fn is_beyond_with(&self, who: K, bytes: u64) -> bool {
-        self.would_throttle(who, bytes)
-    }
-
-    /// The released name of [`FairScheduler::defer`].
-    #[inline]
-    pub fn put_off(&mut self, who: K, bytes: u64) -> Option<u64> {
-        self.defer(who, bytes)
-    }
-
-    /// The released name of [`FairScheduler::advance_quantum`].
-    #[inline]
-    pub fn advance(&mut self, who: K) {
-        self.advance_quantum(who)
     }
 }
 

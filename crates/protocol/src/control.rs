@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::fair_scheduling::CallerId;
 use crate::ids::{LearnerId, Slot};
 use crate::keys::KeyMetadata;
 use crate::version::ClusterVersion;
@@ -43,6 +44,9 @@ pub enum Control {
     LeaseAges(u64, Vec<(Slot, u64)>),
     /// Why a learner applies no slots. A stalled learner sends it before its [`Control::Versions`].
     Stall(StallReport),
+    /// A learner has applied this slot, and reports to the leader what one transaction of each of
+    /// these callers costs, in bytes of work (A8).
+    TxnCosts(Slot, Vec<(CallerId, u64)>),
 }
 
 impl Control {

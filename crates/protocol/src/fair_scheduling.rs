@@ -1,51 +1,37 @@
-//! Fair scheduling between callers, used by leaders, learners and gateways. It resembles deficit
-//! round-robin, and is work-conserving: it is a rate limit only under contention.
+//! Fair scheduling between callers, used by leaders, learners and gateways (A8).
 //!
-//! All work is measured in bytes, and adds to its caller's debt. A caller whose debt exceeds its
-//! credit is *throttled*, but only while another caller is waiting for replies too. Each tick takes
-//! a share off every debt. The lightest waiting caller determines that share, as the larger of:
+//! [`RoundRobin`] is deficit round robin (Shreedhar and Varghese, "Efficient Fair Queuing using
+//! Deficit Round Robin", 1995). Work is charged after it is done, because the size of a reply isn't
+//! known before. All work is measured in bytes. In each *round*, a flow may work until it has used
+//! a *quantum*, and its other requests wait for the next round.
 //!
-//! * four times its own recent usage, so that about equally busy callers don't slow each other;
-//! * one *quantum* for each tick since its last request, so that a rare caller costs others little.
-//!
-//! The scheduler has no clock: its owner calls [`FairScheduler::tick`].
+//! The accounting decides the order of requests, never their rate. There is no clock: the owner
+//! begins the next round as soon as it can take more work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::command::Operation;
+use crate::ids::NodeId;
 use crate::rights::Actor;
 use crate::tuning::Tuning;
 
-/// Milliseconds between two ticks.
-pub const TICK_MS: u64 = 2;
 /// Fixed cost of a request, in bytes, in addition to its size.
 pub const CALL_BYTES: u64 = 1 << 10;
 /// Cost of each key that a request scans, in bytes.
 pub const KEY_BYTES: u64 = 32;
-/// Ticks after a request for which its caller counts as waiting: it will probably send another.
-pub const WAITING_TICKS: u64 = 25;
-/// Maximum size of a quantum: about the work that a lone put causes in all processes.
-const QUANTUM_BYTES: u64 = 24 << 10;
-/// Cost of a new session, in quanta: its client has connected to many processes.
-pub const OPEN_QUANTA: u64 = 16;
-/// A caller's credit: the burst that it may use without being throttled, in quanta.
-const CREDIT_QUANTA: u64 = 128;
-/// Maximum debt of a caller, in quanta.
-const MAX_DEBT_QUANTA: u64 = 2_000;
-/// Maximum ticks that a caller's debt adds to its retry delay: the others may have left by then.
-const MAX_RETRY_TICKS: u64 = 125;
-/// Many deferred requests are spread over up to this many further ticks: refusing them is work too.
-const SPREAD_TICKS: u64 = 1_000;
-/// Every caller may use this multiple of the lightest caller's usage.
-const USAGE_FACTOR: u64 = 4;
+
+/// The quantum of learners and gateways. By default it is 1 MiB, about a millisecond of work.
+pub fn quantum_bytes(tuning: &Tuning) -> u64 {
+    tuning.batch_bytes.saturating_mul(16)
+}
 
 /// The unit of fair scheduling. No replicated state depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CallerId {
-    /// Callers that can't be distinguished here. They are never throttled: their gateway does that.
+    /// Callers that can't be distinguished here. Their gateway schedules them.
     Several,
     /// A user, as a hash of the name.
     User(u128),
@@ -71,17 +57,34 @@ impl CallerId {
     }
 }
 
-/// A caller's usage of a learner, which the leader can't observe itself.
+/// The requests that share one queue: those of a caller, or those of one connection whose callers
+/// can't be distinguished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Flow(CallerId, Option<NodeId>);
+
+impl Flow {
+    /// The flow of a request that `caller` has sent through the connection with `peer`.
+    #[inline]
+    pub fn new(caller: CallerId, peer: NodeId) -> Flow {
+        Flow(caller, (caller == CallerId::Several).then_some(peer))
+    }
+
+    /// The caller whose requests these are.
+    pub fn caller(self) -> CallerId {
+        self.0
+    }
+}
+
+/// A caller's usage of a learner, as learners of protocol 14 and before report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CallerUsage {
-    /// Bytes of its reads. They show that the caller is waiting and how busy it is, but add no
-    /// debt.
+    /// Bytes of its reads.
     pub read_bytes: u64,
-    /// Bytes of its transactions' work, which add to its debt.
+    /// Bytes of its transactions' work.
     pub work_bytes: u64,
 }
 
-/// Whether an operation only renews a session or leases. Such work throttles no other caller.
+/// Whether an operation only renews a session or leases.
 pub fn is_keepalive(operation: Operation<&[u8]>) -> bool {
     matches!(operation, Operation::KeepAlive | Operation::Renew { .. })
 }
@@ -94,138 +97,136 @@ pub fn within_quota(own: u64, all: u64, max: u64) -> bool {
     own < (max - reserve).saturating_sub(all).saturating_mul(3)
 }
 
-/// One caller's usage, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Account {
-    /// Work that ticks haven't paid off yet.
-    debt: u64,
-    /// Usage in about the last eight ticks: an exponentially decaying sum.
-    recent_usage: u64,
-    /// Deferred requests whose retry time hasn't come.
-    deferred: u64,
-    /// Quanta advanced since the last tick.
-    advanced: u64,
-    /// Ticks for which it still counts as waiting.
-    waiting_ticks: u64,
+/// What one flow has used, and what it waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Account<T> {
+    /// Bytes of its work in this round, including what it has overdrawn in earlier ones.
+    used_bytes: u64,
+    /// Its waiting requests, each with the bytes of memory that it takes.
+    backlog: VecDeque<(T, u64)>,
+    /// The sum of those bytes.
+    queued_bytes: u64,
 }
 
-/// The fair scheduler: one account for each recently active caller.
+/// A queue of requests `T` for each flow `K`, served by deficit round robin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct FairScheduler<K> {
-    accounts: BTreeMap<K, Account>,
+pub struct RoundRobin<K, T> {
+    accounts: BTreeMap<K, Account<T>>,
+    /// The flows with a backlog whose turn in this round isn't over. The first is being served.
+    turns: VecDeque<K>,
+    /// Bytes of memory that all waiting requests take.
+    queued_bytes: u64,
     quantum_bytes: u64,
 }
 
-impl<K: Copy + Ord> FairScheduler<K> {
-    /// A scheduler without accounts. A quantum leaves at least half of a batch to other callers.
-    pub fn new(tuning: &Tuning) -> FairScheduler<K> {
-        FairScheduler {
-            accounts: BTreeMap::new(),
-            quantum_bytes: (tuning.batch_bytes / 2).clamp(64, QUANTUM_BYTES),
+impl<K: Copy + Ord, T> RoundRobin<K, T> {
+    /// A scheduler without flows.
+    pub fn new(quantum_bytes: u64) -> RoundRobin<K, T> {
+        let quantum_bytes = quantum_bytes.max(1);
+        RoundRobin { accounts: BTreeMap::new(), turns: VecDeque::new(), queued_bytes: 0, quantum_bytes }
+    }
+
+    fn account(&mut self, flow: K) -> &mut Account<T> {
+        let new = || Account { used_bytes: 0, backlog: VecDeque::new(), queued_bytes: 0 };
+        self.accounts.entry(flow).or_insert_with(new)
+    }
+
+    /// Bytes that a new request of `flow` may use without waiting: the rest of its quantum, or
+    /// nothing if earlier requests wait.
+    pub fn credit(&self, flow: K) -> u64 {
+        match self.accounts.get(&flow) {
+            None => self.quantum_bytes,
+            Some(account) if account.backlog.is_empty() => {
+                self.quantum_bytes.saturating_sub(account.used_bytes)
+            }
+            Some(_) => 0,
         }
     }
 
-    /// The size of a quantum.
-    pub fn quantum_bytes(&self) -> u64 {
-        self.quantum_bytes
+    /// Whether `flow` has used its quantum of this round.
+    pub fn is_exhausted(&self, flow: K) -> bool {
+        self.accounts.get(&flow).is_some_and(|account| account.used_bytes >= self.quantum_bytes)
     }
 
-    /// Whether there are several callers. Only then is work counted, and are ticks needed.
-    pub fn is_contended(&self) -> bool {
-        self.accounts.len() > 1
+    /// Charges `flow` for work.
+    pub fn charge(&mut self, flow: K, bytes: u64) {
+        let account = self.account(flow);
+        account.used_bytes = account.used_bytes.saturating_add(bytes);
     }
 
-    /// Charges `caller` for a request whose reply it waits for.
-    pub fn charge_request(&mut self, caller: K, bytes: u64) {
-        self.take(caller, bytes, bytes).waiting_ticks = WAITING_TICKS;
+    /// Queues a request that takes `bytes` of memory, behind the others of its flow.
+    pub fn push_back(&mut self, flow: K, request: T, bytes: u64) {
+        self.reserve(flow, bytes).push_back((request, bytes));
     }
 
-    /// Marks `caller` as waiting and counts its usage, but adds no debt: another process does.
-    pub fn observe_request(&mut self, caller: K, bytes: u64) {
-        self.take(caller, bytes, 0).waiting_ticks = WAITING_TICKS;
+    /// Queues a request that takes `bytes` of memory, before the others of its flow.
+    pub fn push_front(&mut self, flow: K, request: T, bytes: u64) {
+        self.reserve(flow, bytes).push_front((request, bytes));
     }
 
-    /// Charges `caller` for work that should throttle no other caller, such as a renewal.
-    pub fn charge_background(&mut self, caller: K, bytes: u64) {
-        self.take(caller, bytes, bytes);
+    fn reserve(&mut self, flow: K, bytes: u64) -> &mut VecDeque<(T, u64)> {
+        self.queued_bytes += bytes;
+        let account = self.account(flow);
+        account.queued_bytes += bytes;
+        &mut account.backlog
     }
 
-    fn take(&mut self, caller: K, bytes: u64, debt: u64) -> &mut Account {
-        let is_contended = self.is_contended();
-        let account = self.accounts.entry(caller).or_default();
-        if is_contended {
-            account.debt = account.debt.saturating_add(debt).min(MAX_DEBT_QUANTA * self.quantum_bytes);
-            account.recent_usage = account.recent_usage.saturating_add(bytes);
-        }
-        account
-    }
-
-    /// Whether `caller` must wait.
-    pub fn is_throttled(&self, caller: K) -> bool {
-        self.would_throttle(caller, 0)
-    }
-
-    /// Whether `caller` would have to wait after `bytes` more of work.
-    pub fn would_throttle(&self, caller: K, bytes: u64) -> bool {
-        self.accounts.get(&caller).is_some_and(|own| own.debt + bytes > CREDIT_QUANTA * self.quantum_bytes)
-            && self.accounts.iter().any(|(other, account)| *other != caller && account.waiting_ticks > 0)
-    }
-
-    /// If `caller` is throttled, defers a request of this size, and returns its retry delay in
-    /// milliseconds.
-    pub fn defer(&mut self, caller: K, bytes: u64) -> Option<u64> {
-        let (is_throttled, quantum) = (self.is_throttled(caller), self.quantum_bytes);
-        let own = self.accounts.get_mut(&caller).filter(|_| is_throttled)?;
-        own.deferred = (own.deferred + bytes.min(quantum)).min(SPREAD_TICKS * quantum);
-        Some(
-            ((own.debt.div_ceil(quantum) - CREDIT_QUANTA).min(MAX_RETRY_TICKS) + own.deferred / quantum)
-                * TICK_MS,
-        )
-    }
-
-    /// Grants `caller` a quantum ahead of the tick, if that brings its debt within its credit. The
-    /// next tick grants that much less.
-    pub fn advance_quantum(&mut self, caller: K) {
-        let quantum = self.quantum_bytes;
-        if let Some(own) =
-            self.accounts.get_mut(&caller).filter(|own| own.debt <= (CREDIT_QUANTA + 1) * quantum)
-        {
-            own.debt = own.debt.saturating_sub(quantum);
-            own.advanced += quantum;
+    /// The next request of this round, or `None` if the round is over. Charge its work before the
+    /// next call.
+    pub fn pop(&mut self) -> Option<(K, T)> {
+        loop {
+            let flow = *self.turns.front()?;
+            if let Some(account) = self.accounts.get_mut(&flow)
+                && account.used_bytes < self.quantum_bytes
+                && let Some((request, bytes)) = account.backlog.pop_front()
+            {
+                account.queued_bytes -= bytes;
+                self.queued_bytes -= bytes;
+                return Some((flow, request));
+            }
+            self.end_turn();
         }
     }
 
-    /// Pays off a share of every debt. Call this every [`TICK_MS`] while the scheduler is
-    /// contended.
-    pub fn tick(&mut self) {
-        let quantum = self.quantum_bytes;
-        let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
-        let within_credit = waiting().filter(|account| account.debt <= CREDIT_QUANTA * quantum);
-        // The first ticks grant one quantum each: the last request may still be in progress.
-        let allowance = |account: &Account| {
-            (account.recent_usage / 8 * USAGE_FACTOR)
-                .max((WAITING_TICKS - account.waiting_ticks).saturating_sub(1).max(1) * quantum)
-        };
-        // If all waiting callers are over their credit, throttling them helps nobody.
-        let share =
-            within_credit.map(allowance).min().or_else(|| waiting().map(|account| account.debt).min());
-        let share = share.unwrap_or(u64::MAX);
-        self.accounts.retain(|_, account| {
-            account.debt =
-                account.debt.saturating_sub(share.saturating_sub(std::mem::take(&mut account.advanced)));
-            account.deferred = account.deferred.saturating_sub(share);
-            account.recent_usage -= account.recent_usage / 8;
-            account.waiting_ticks = account.waiting_ticks.saturating_sub(1);
-            account.debt > 0 || account.waiting_ticks > 0
+    /// Ends the turn of the flow whose request was popped last.
+    pub fn end_turn(&mut self) {
+        self.turns.pop_front();
+    }
+
+    /// Begins a round, and returns the number of flows that have a backlog. Rounds in which none of
+    /// them could work are skipped, so an overdraft delays a flow only in favour of others.
+    pub fn next_round(&mut self) -> usize {
+        let waiting = self.accounts.values().filter(|account| !account.backlog.is_empty());
+        let min_used = waiting.map(|account| account.used_bytes).min().unwrap_or(u64::MAX);
+        let granted = min_used.max(self.quantum_bytes);
+        self.turns.clear();
+        self.accounts.retain(|flow, account| {
+            account.used_bytes = account.used_bytes.saturating_sub(granted);
+            self.turns.extend((!account.backlog.is_empty()).then_some(*flow));
+            account.used_bytes > 0 || !account.backlog.is_empty()
         });
-        if !self.is_contended() {
-            self.clear();
-        }
+        self.turns.len()
     }
 
-    /// Forgets all accounts.
-    pub fn clear(&mut self) {
-        self.accounts.clear();
+    /// The request of `flow` that is next, and the bytes of memory of its whole backlog.
+    pub fn backlog(&self, flow: K) -> Option<(&T, u64)> {
+        let account = self.accounts.get(&flow)?;
+        account.backlog.front().map(|(first, _)| (first, account.queued_bytes))
+    }
+
+    /// Bytes of memory that all waiting requests take.
+    #[inline]
+    pub fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
+    }
+
+    /// Drops the waiting requests that don't match.
+    pub fn retain(&mut self, is_kept: impl Fn(&T) -> bool) {
+        for account in self.accounts.values_mut() {
+            account.backlog.retain(|(request, _)| is_kept(request));
+            account.queued_bytes = account.backlog.iter().map(|(_, bytes)| bytes).sum();
+        }
+        self.queued_bytes = self.accounts.values().map(|account| account.queued_bytes).sum();
     }
 }
 
@@ -233,39 +234,39 @@ impl<K: Copy + Ord> FairScheduler<K> {
 mod tests {
     use super::*;
 
-    const TICKS: u64 = 2_000;
-
-    /// Each caller makes `calls` requests on every `every`th tick. Returns the percentage that is
-    /// served for each. A quantum is 24 requests.
-    fn served<const N: usize>(wanted: [(u64, u64); N]) -> [u64; N] {
-        let (mut scheduler, mut served_calls) = (FairScheduler::new(&Tuning::default()), [0; N]);
-        for tick in 0..TICKS {
-            for (caller, (calls, _)) in wanted.iter().enumerate().filter(|(_, (_, every))| tick % every == 0)
-            {
-                for _ in 0..calls / 10 {
-                    if scheduler.defer(caller, 0).is_none() {
-                        scheduler.charge_request(caller, 10 * CALL_BYTES);
-                        served_calls[caller] += 10;
-                    }
-                }
-            }
-            if scheduler.is_contended() {
-                scheduler.tick();
+    /// Each flow queues 1,000 requests of its cost. Returns how many of them these rounds serve.
+    fn served<const N: usize>(costs: [u64; N], rounds: usize) -> [u64; N] {
+        let (mut queue, mut counts) = (RoundRobin::new(100), [0; N]);
+        (0..1_000 * N).for_each(|number| queue.push_back(number % N, (), 1));
+        for _ in 0..rounds {
+            assert_eq!(queue.next_round(), N);
+            while let Some((flow, ())) = queue.pop() {
+                queue.charge(flow, costs[flow]);
+                counts[flow] += 1;
             }
         }
-        std::array::from_fn(|caller| {
-            100 * served_calls[caller] * wanted[caller].1 / (wanted[caller].0 * TICKS)
-        })
+        assert_eq!(queue.queued_bytes(), 1_000 * N as u64 - counts.iter().sum::<u64>());
+        counts
     }
 
     #[test]
-    fn a_caller_is_throttled_only_while_a_lighter_one_waits() {
-        assert_eq!(served([(500, 1)]), [100], "a lone caller");
-        assert_eq!(served([(500, 1), (200, 1)]), [100, 100], "two that are about equally busy");
-        assert_eq!(served([(500, 1), (10, 1)]), [8, 100], "a greedy caller gets its share");
-        assert_eq!(served([(500, 1), (500, 1), (10, 1)]), [8, 8, 100], "so do two");
-        assert!(matches!(served([(500, 1), (10, 10)]), [15..25, 100]), "more beside a rarer one");
-        assert!(matches!(served([(500, 1), (10, 500)]), [97..=100, 100]), "a call in a second costs little");
+    fn a8_flows_get_equal_work_and_no_round_is_idle() {
+        assert_eq!(served([10, 50, 400], 20), [200, 40, 5], "A8: equal work, whatever a request costs");
+        assert_eq!(served([1 << 30], 20), [20], "A8: an overdraft delays a lone flow");
+    }
+
+    #[test]
+    fn a8_a_modest_flow_overtakes_a_backlog_but_not_its_own() {
+        let mut queue = RoundRobin::new(100);
+        queue.charge('a', 30);
+        assert_eq!(queue.credit('a'), 70);
+        queue.push_back('a', 1, 5);
+        queue.push_back('a', 2, 6);
+        assert_eq!((queue.credit('a'), queue.credit('b'), queue.backlog('a')), (0, 100, Some((&1, 11))));
+        queue.retain(|request| *request == 2);
+        assert_eq!((queue.queued_bytes(), queue.next_round(), queue.pop()), (6, 1, Some(('a', 2))));
+        queue.charge('b', u64::MAX);
+        assert_eq!((queue.next_round(), queue), (0, RoundRobin::new(100)), "I14: idle flows are forgotten");
     }
 
     #[test]

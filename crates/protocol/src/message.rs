@@ -186,7 +186,7 @@ pub enum ToProposer {
         /// Echoed in the reply.
         request: u64,
     },
-    /// The callers' recent usage of a learner, for the leader's fair scheduler.
+    /// The callers' recent usage of a learner of protocol 14 or before. Leaders ignore it.
     Took(Vec<(CallerId, CallerUsage)>),
 }
 

@@ -149,7 +149,7 @@ counters! {
     ListOfPast: "lists at an older revision";
     Swept: "tombstone collections";
     SweptOnDisk: "tombstone collections in an LSM tree";
-    SweptWithAll: "tombstone collections in runs with an archive, a budget that binds, and new addresses";
+    SweptWithAll: "tombstone collections in runs with an archive, expensive transactions, and new addresses";
     AppliedInSweep: "slots applied during a tombstone collection";
     TooManyKeys: "transactions refused for their number of keys";
     LeaseFull: "keys refused because their lease was full";
@@ -165,7 +165,7 @@ counters! {
     RestoredWithLease: "restored moments in which a key had a lease";
     RightsChanged: "changes of what a user may do";
     CallDenied: "calls and watches refused for want of a right";
-    CallersReported: "reports to the leader of what callers took";
+    CallersReported: "reports to the leader of expensive transactions";
     WatchBeyondLimit: "watches refused for their user's memory";
     PutBeyondLimit: "puts refused at the limit of all bytes";
     Healthy: "status answers within their limits";

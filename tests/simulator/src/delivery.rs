@@ -93,6 +93,7 @@ impl<T: Tracer> World<T> {
     /// A control message is never lost on an open connection, and is read before later messages. It
     /// waits for its receiver's next step.
     pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
+        self.coverage.add(Happening::CallersReported, u64::from(matches!(control, Control::TxnCosts(..))));
         let (index, target) = (self.index_of(from), self.index_of(to));
         let end = self.network.end(index, target).filter(|end| end.peer == to);
         if let Some(socket) = end.and_then(|end| self.network.socket(target, end.connection)) {
@@ -147,7 +148,6 @@ impl<T: Tracer> World<T> {
             }
             Message::Proposer(ToProposer::Nack { .. }) => Happening::Preempted,
             Message::Proposer(ToProposer::Settle { .. }) => Happening::Settled,
-            Message::Proposer(ToProposer::Took(_)) => Happening::CallersReported,
             Message::Proposer(ToProposer::Fetched(fetched)) => {
                 return self.count_fetched(Happening::FetchedByLeader, fetched);
             }

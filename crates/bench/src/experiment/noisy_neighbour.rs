@@ -35,6 +35,11 @@ pub use workloads::NeighbourLoad;
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// The ordinary client's pause between calls in the last phase.
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
+/// The aims: the parts of its rate that the greedy client keeps beside a steady and a rare ordinary
+/// one, and the ordinary one's p99 in milliseconds.
+const MIN_KEPT_STEADY: f64 = 0.70;
+const MIN_KEPT_RARE: f64 = 0.85;
+const MAX_P99_MS: f64 = 20.0;
 
 /// Measures these kinds, or all, with data in `folder`, and prints a row for each.
 ///
@@ -48,10 +53,10 @@ pub async fn run(
     dir: &Path,
 ) -> Result<()> {
     println!(
-        "                       ordinary: p99 ms                  greedy: ops/s               peak RSS, MiB"
+        "                       ordinary client: p99 ms           greedy client: ops/s       peak RSS, MiB"
     );
     println!(
-        "neighbour              put alone beside get alone beside     alone   beside   rarely proposer learner gateway"
+        "neighbour              put alone beside get alone beside     alone   steady     rare proposer learner gateway aims"
     );
     for neighbour in if kinds.is_empty() { NeighbourLoad::value_variants() } else { kinds } {
         remove_data_on_success(
@@ -120,12 +125,24 @@ async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -
     let name = neighbour.to_possible_value().unwrap_or_default();
     let [puts, gets] = [0, 1].map(|kind| format!("{:9.2} {:6.2}", alone[kind], shared[kind]));
     println!(
-        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {proposer:8} {learner:7} {gateway:7}",
-        name.get_name()
+        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {proposer:8} {learner:7} {gateway:7} {}",
+        name.get_name(),
+        verdict(shared, [rate_shared, rate_at_low_load].map(|rate| rate / rate_alone))
     );
     let max = 3 * (synod.cluster.tuning.held_bytes >> 20);
     ensure!(peaks.iter().all(|peak| *peak <= max), "a process took more than {max} MiB");
     Ok(())
+}
+
+/// Says which aims a row meets.
+fn verdict(p99_ms: [f64; 2], [steady, rare]: [f64; 2]) -> String {
+    let aims = [
+        ("p99", p99_ms.iter().all(|p99| *p99 < MAX_P99_MS)),
+        ("steady", steady >= MIN_KEPT_STEADY),
+        ("rare", rare >= MIN_KEPT_RARE),
+    ];
+    let missed = Vec::from_iter(aims.iter().filter(|(_, is_met)| !is_met).map(|(name, _)| *name));
+    if missed.is_empty() { "met".into() } else { format!("missed: {}", missed.join(", ")) }
 }
 
 /// Runs the ordinary client for `window`. Returns the p99 latency of its puts and of its gets, in

@@ -149,9 +149,11 @@ impl CallContext {
         if request.range_end.is_empty() {
             return Ok(Some((self.range(request).await?, None)).filter(|(all, _)| try_reserve(all)));
         }
+        let mut permit = self.limiter.begin_list().await;
         let (mut pager, mut kvs) = (self.pager(request).await?, Vec::new());
         for _ in 0..BUFFERED_PAGES.get() {
             let page = pager.next().await?;
+            permit.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
             if !try_reserve(&page) {
                 return Ok(None);
             }

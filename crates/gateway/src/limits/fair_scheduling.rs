@@ -1,125 +1,182 @@
-//! Fair scheduling of the gateway's time among callers (A8).
+//! Fair scheduling of a worker thread among its callers (A8).
 //!
-//! Calls, their bytes and the CPU time spent on them are charged to one scheduler for all threads,
-//! the same algorithm that the cluster's roles use. A caller that exceeds its share while others
-//! compete is throttled: its calls wait in a queue of their own, which is backpressure on that
-//! caller alone.
+//! Calls wait in two places that the gateway controls: in the thread's queue of runnable tasks, and
+//! in the connection to a learner that the thread's anonymous callers share.
+//!
+//! One pass through the runnable tasks is a round of deficit round robin. A caller that has used
+//! its quantum waits for the next pass, which follows without a pause. The connection is kept short
+//! by a window on each caller's lists, whose sizes are estimated from its earlier ones. Neither
+//! applies to a caller that has the thread to itself.
 
+use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
 
-use synod_protocol::fair_scheduling;
-use synod_protocol::fair_scheduling::{FairScheduler, TICK_MS, WAITING_TICKS};
+use synod_protocol::fair_scheduling::{self, RoundRobin};
+use tokio::sync::{SemaphorePermit, oneshot};
 
-use super::{CallerLimiter, Limiters};
+use super::CallerLimiter;
 use crate::error::EtcdError;
 use crate::limits::request_size::LARGE_MESSAGE_BYTES;
-use crate::util::lock;
 
 /// The fixed cost of a call, in bytes. HTTP makes a call more expensive here than in a learner.
-const CALL_BYTES: u64 = 4 * fair_scheduling::CALL_BYTES;
-pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
-/// How long a throttled call waits before it is refused.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Nanoseconds of CPU time that cost as much as one byte.
-const BYTE_NS: u128 = 4;
+const CALL_BYTES: u64 = 8 * fair_scheduling::CALL_BYTES;
+/// A caller has the thread to itself after this many calls in a row.
+const ALONE_CALLS: u64 = 1 << 14;
+/// Bytes of lists that one caller may be fetching at once. It may always fetch two lists.
+pub(super) const LIST_WINDOW_BYTES: usize = 4 << 20;
 
-impl Limiters {
-    /// Runs `work` on the scheduler, after the ticks that are due. A lone caller needs no clock.
-    fn with_scheduler<T>(&self, work: impl FnOnce(&mut FairScheduler<u64>) -> T) -> T {
-        let (scheduler, last_tick) = &mut *lock(&self.scheduler);
-        if scheduler.is_contended() {
-            let ticks = last_tick.elapsed().as_millis() as u64 / TICK_MS;
-            *last_tick += Duration::from_millis(ticks * TICK_MS);
-            (0..ticks.min(WAITING_TICKS + 1)).for_each(|_| scheduler.tick());
+thread_local! {
+    static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
+}
+
+/// The scheduler of one worker thread.
+struct Worker {
+    /// Each caller's waiting calls: their cost, and how they are woken.
+    queue: RoundRobin<u64, (u64, oneshot::Sender<()>)>,
+    /// The number of calls so far.
+    calls: u64,
+    last_caller: u64,
+    /// The number of the call from which `last_caller` has the thread to itself.
+    alone_from: u64,
+    /// Whether the task of [`run_rounds`] exists.
+    has_rounds: bool,
+}
+
+impl Worker {
+    fn is_contended(&self) -> bool {
+        self.calls < self.alone_from
+    }
+
+    /// Counts a call of `caller`. Returns whether the thread has other callers too.
+    fn on_call(&mut self, caller: u64) -> bool {
+        self.calls += 1;
+        if std::mem::replace(&mut self.last_caller, caller) != caller {
+            self.alone_from = self.calls + ALONE_CALLS;
         }
-        let (was_shared, result) = (scheduler.is_contended(), work(scheduler));
-        if scheduler.is_contended() && !was_shared {
-            *last_tick = Instant::now();
+        self.is_contended()
+    }
+
+    /// Charges a call, or queues it and returns what it must wait for.
+    fn charge_or_queue(&mut self, caller: u64, cost: u64) -> Option<oneshot::Receiver<()>> {
+        let turn = if self.queue.credit(caller) > 0 {
+            self.queue.charge(caller, cost);
+            None
+        } else {
+            let (wake, turn) = oneshot::channel();
+            self.queue.push_back(caller, (cost, wake), 0);
+            Some(turn)
+        };
+        // A round also forgets the accounts of callers that have left (I14).
+        let needs_round = turn.is_some() || self.calls.is_multiple_of(ALONE_CALLS);
+        if needs_round && !std::mem::replace(&mut self.has_rounds, true) {
+            tokio::spawn(run_rounds());
         }
-        self.is_contended.store(scheduler.is_contended(), Ordering::Relaxed);
-        result
+        turn
+    }
+
+    /// Wakes the calls of the next round. Returns false if none has waited.
+    fn next_round(&mut self) -> bool {
+        self.has_rounds = self.queue.next_round() > 0;
+        while let Some((caller, (cost, wake))) = self.queue.pop() {
+            // A call that was cancelled costs nothing.
+            if wake.send(()).is_ok() {
+                self.queue.charge(caller, cost);
+            }
+        }
+        self.has_rounds
+    }
+}
+
+/// Begins a round whenever the thread has polled its sockets and its other tasks, while calls wait.
+async fn run_rounds() {
+    tokio::task::yield_now().await;
+    while WORKER.with_borrow_mut(|worker| worker.as_mut().is_some_and(Worker::next_round)) {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// A list's place in its caller's window. When it is dropped, it corrects the caller's estimate.
+pub(crate) struct ListPermit<'a> {
+    limiter: &'a CallerLimiter,
+    _window: Option<SemaphorePermit<'a>>,
+    fetched_bytes: usize,
+}
+
+impl ListPermit<'_> {
+    /// Counts a page that was fetched.
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.fetched_bytes += bytes;
+    }
+}
+
+impl Drop for ListPermit<'_> {
+    fn drop(&mut self) {
+        let estimate = &self.limiter.list_bytes;
+        estimate.store(estimate.load(Relaxed).midpoint(self.fetched_bytes), Relaxed);
     }
 }
 
 impl CallerLimiter {
-    /// Waits until the caller is within its share, and charges a call of `bytes`. Fails after
-    /// [`QUEUE_TIMEOUT`].
-    pub(crate) async fn admit(&self, bytes: usize, may_write: bool) -> Result<(), EtcdError> {
-        let count = |scheduler: &mut FairScheduler<u64>| {
-            scheduler.charge_request(self.account, CALL_BYTES + bytes as u64)
-        };
-        if self.queue.available_permits() > 0 && self.try_charge(count) {
-            if may_write && self.shared.is_contended.load(Ordering::Relaxed) {
-                self.shared.write_admitted.notify_waiters();
-            }
-            return Ok(());
-        }
-        Box::pin(tokio::time::timeout(QUEUE_TIMEOUT, self.wait(count))).await.map_err(|_| EtcdError::busy())
+    #[inline]
+    fn with_worker<T>(&self, work: impl FnOnce(&mut Worker) -> T) -> T {
+        WORKER.with_borrow_mut(|worker| {
+            work(worker.get_or_insert_with(|| Worker {
+                queue: RoundRobin::new(self.shared.quantum_bytes),
+                calls: 0,
+                last_caller: self.account,
+                alone_from: 0,
+                has_rounds: false,
+            }))
+        })
     }
 
-    /// Like [`CallerLimiter::admit`], for the next part of an admitted call. It never fails.
+    /// Waits for the caller's turn, and charges a call, or the next part of one, of `bytes`.
     pub(crate) async fn throttle(&self, bytes: usize) {
-        let count = |scheduler: &mut FairScheduler<u64>| {
-            scheduler.charge_background(self.account, CALL_BYTES + bytes as u64)
-        };
-        if !self.try_charge(count) {
-            Box::pin(self.wait(count)).await;
+        let turn = self.with_worker(|worker| match worker.on_call(self.account) {
+            true => worker.charge_or_queue(self.account, CALL_BYTES + bytes as u64),
+            false => None,
+        });
+        if let Some(turn) = turn {
+            let _or_thread_ends = turn.await;
         }
     }
 
     /// Charges work that must not wait, or is already done.
     pub(crate) fn charge(&self, bytes: usize) {
-        self.shared.with_scheduler(|scheduler| scheduler.charge_background(self.account, bytes as u64));
+        self.with_worker(|worker| {
+            if worker.is_contended() {
+                worker.queue.charge(self.account, bytes as u64);
+            }
+        });
     }
 
-    fn try_charge(&self, count: impl Fn(&mut FairScheduler<u64>)) -> bool {
-        self.shared.with_scheduler(|scheduler| {
-            (!scheduler.is_throttled(self.account)).then(|| count(scheduler)).is_some()
-        })
-    }
-
-    async fn wait(&self, count: impl Fn(&mut FairScheduler<u64>) + Copy) {
-        let _first = self.queue.acquire().await;
-        while !self.try_charge(count) {
-            let _or_tick = tokio::time::timeout(TICK, self.shared.write_admitted.notified()).await;
+    /// Waits until the caller's window has space for another list.
+    pub(crate) async fn begin_list(&self) -> ListPermit<'_> {
+        let mut window = None;
+        if self.with_worker(|worker| worker.is_contended()) {
+            let estimate = self.list_bytes.load(Relaxed).min(LIST_WINDOW_BYTES / 2);
+            window = self.list_window.acquire_many(estimate as u32).await.ok();
         }
+        ListPermit { limiter: self, _window: window, fetched_bytes: 0 }
     }
 
     /// Runs work whose duration grows with `bytes`. Large work runs on another thread, so that this
     /// thread keeps serving. A caller has at most two such jobs at once.
     pub(crate) async fn offload<T: Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EtcdError> {
         if bytes <= LARGE_MESSAGE_BYTES {
-            return Ok(self.timed(work));
+            return Ok(work());
         }
-        let (limiter, permit) = (Arc::clone(self), Arc::clone(&self.jobs).acquire_owned().await);
+        let permit = Arc::clone(&self.jobs).acquire_owned().await;
         let job = tokio::task::spawn_blocking(move || {
             // The job continues if the call is cancelled, so the thread holds the permit.
-            let (_permit, started, result) = (permit, Instant::now(), work());
-            limiter.charge((started.elapsed().as_nanos() / BYTE_NS) as usize);
-            result
+            let _permit = permit;
+            work()
         });
         job.await.map_err(|_| EtcdError::timed_out())
-    }
-
-    /// Runs `work`, and charges its duration if there are other callers.
-    pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
-        let started = self.shared.is_contended.load(Ordering::Relaxed).then(Instant::now);
-        let result = work();
-        if let Some(elapsed) = started.map(|started| started.elapsed()) {
-            let (scheduler, last_tick) = &mut *lock(&self.shared.scheduler);
-            if elapsed > TICK {
-                // Other callers couldn't call meanwhile. Skip these ticks, or the scheduler would
-                // take them for idle, and forgive this caller's debt.
-                *last_tick = Instant::now();
-            }
-            scheduler.charge_background(self.account, (elapsed.as_nanos() / BYTE_NS) as u64);
-        }
-        result
     }
 }

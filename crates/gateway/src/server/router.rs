@@ -27,7 +27,7 @@ const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Status>>;
 
-/// Handles one gRPC call, and charges its memory and CPU time to the caller.
+/// Handles one gRPC call, and charges its memory to the caller.
 pub(crate) async fn dispatch(ctx: Arc<CallContext>, request: Box<Request<Body>>) -> Response<Body> {
     let needs_leader = match ctx.needs_leader(request.headers()) {
         Ok(needs_leader) => needs_leader,
@@ -44,8 +44,7 @@ pub(crate) async fn dispatch(ctx: Arc<CallContext>, request: Box<Request<Body>>)
     let login = request.extensions().get::<Login>();
     let login = login.filter(|_| is_stream || is_one_of(request.uri(), &["/Lock", "/Campaign"])).cloned();
     let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(&ctx)), request, max_bytes);
-    let mut response = route(Arc::clone(&ctx), reader, needs_leader, login);
-    let response = std::future::poll_fn(|context| ctx.limiter.timed(|| response.poll_unpin(context))).await;
+    let response = route(ctx, reader, needs_leader, login).await;
     response.map_or_else(Status::into_http, |response| {
         if is_stream { reservation.attach_to_response(response) } else { response }
     })

@@ -1,42 +1,35 @@
 //! Fair scheduling (A8) and backpressure (I14): what each caller consumes of this learner. A caller
 //! is a user, or else a network address.
 //!
-//! Gets, range queries and watches are charged to one [`FairScheduler`]. A caller that exceeds its
-//! share gets Busy with a time to wait, so its requests queue in the client's memory, not here.
-//! Commands are scheduled by the leader. This learner reports to it which callers read here, and
-//! what their transactions cost.
+//! Each event-loop step is one round of deficit round robin. A flow's requests are served as they
+//! become ready, until it has used its quantum. The others wait here for the next steps, which
+//! follow without a pause, and the learner reads its sockets in between. So the request of a modest
+//! caller waits for one quantum of each busy one. A flow's requests keep their order (D18).
 //!
-//! Backpressure limits the reply bytes that one user or client gets in one batch, even if no other
-//! caller is waiting.
+//! Commands are scheduled by the leader. This learner reports to it whose transactions are
+//! expensive.
+//!
+//! Backpressure limits the reply bytes that one user or client gets in one batch.
 
 use std::collections::BTreeMap;
 
-use synod_protocol::ClientId;
-use synod_protocol::command::{Outcome, Record, SessionId};
+use synod_protocol::command::Record;
 use synod_protocol::fair_scheduling::{
-    CALL_BYTES, CallerId, CallerUsage, FairScheduler, KEY_BYTES, OPEN_QUANTA, TICK_MS, within_quota,
+    CALL_BYTES, CallerId, Flow, KEY_BYTES, RoundRobin, quantum_bytes, within_quota,
 };
-use synod_protocol::message::{QueryResult, ToProposer};
-use synod_protocol::rights::Actor;
+use synod_protocol::message::{HistoryRequest, KeyRange, QueryResult, RangeQuery, Reads, WatchRequest};
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
-use synod_store::{ApplyResult, Storage};
+use synod_protocol::{ClientId, Control};
+use synod_store::Storage;
 
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
-/// Bytes up to which a transaction is small: it may always read so much, and its work isn't
-/// reported.
+/// Bytes that a transaction may always read.
 const SMALL_TXN_BYTES: u64 = 4 << 10;
 /// Bytes that a record or an event takes in a reply, beside its key and values.
 const RECORD_OVERHEAD_BYTES: usize = 128;
-/// How many gets a range query or a watch counts as: each has messages of its own.
-const QUERY_CALLS: u64 = 4;
-/// Maximum number of ticks for which usage reports go on after a burst of commands.
-const MAX_REPORT_TICKS: u64 = 100;
-
-/// Milliseconds after which a throttled client should retry.
-type RetryMs = u64;
 
 /// The account against which memory counts: all connections of a user share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -45,45 +38,55 @@ pub(crate) enum MemoryOwner {
     Client(ClientId),
 }
 
-/// What a new request is charged.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Cost {
-    calls: u64,
-    /// Whether somebody waits for the reply. Only such requests cause other callers to be
-    /// throttled.
-    is_interactive: bool,
+/// A request that is ready to be served, and may have to wait for its flow's turn.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Job {
+    /// Stale gets, or linearizable ones whose quorum read is complete.
+    Gets(Reads),
+    /// A stale range query, or a linearizable one whose quorum read is complete.
+    Query(RangeQuery),
+    Watch(WatchRequest),
+    /// The cancellation of this watch, which must not overtake the watch.
+    Unwatch(u64),
+    HistoryFetch(HistoryRequest),
 }
 
-impl Cost {
-    pub(super) fn gets(count: u64, is_interactive: bool) -> Cost {
-        Cost { calls: count, is_interactive }
-    }
-
-    pub(super) fn query(is_interactive: bool) -> Cost {
-        Cost { calls: QUERY_CALLS, is_interactive }
+impl Job {
+    /// Bytes of memory that it counts as while it waits.
+    fn bytes(&self) -> u64 {
+        let bounds = |keys: &KeyRange| keys.first.len() + keys.end.as_ref().map_or(0, |end| end.len());
+        let bytes = match self {
+            Job::Gets(gets) => gets.iter().map(|get| size_of_val(&get) + get.key.len()).sum(),
+            Job::Query(RangeQuery { keys, .. }) | Job::Watch(WatchRequest { keys, .. }) => bounds(keys),
+            Job::HistoryFetch(HistoryRequest::Key { key, .. }) => key.len(),
+            Job::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. })
+            | Job::Unwatch(_) => 0,
+        };
+        CALL_BYTES + bytes as u64
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Scheduler {
-    accounts: FairScheduler<CallerId>,
+    queue: RoundRobin<Flow, (ClientId, Job)>,
+    /// Whether the job that is being served comes from `queue`, and so is the first of its flow.
+    is_serving_backlog: bool,
     /// The caller to which each connection belongs.
     callers: BTreeMap<ClientId, CallerId>,
     /// The number of connections of each caller.
     connections: BTreeMap<CallerId, u64>,
     /// Whether a user, or more than one caller, has been seen. Until then nothing is charged.
     is_active: bool,
-    is_timer_set: bool,
-    /// Whether the timer has fired in this batch.
-    has_ticked: bool,
-    /// Usage that hasn't been reported to the leader.
-    unreported: BTreeMap<CallerId, CallerUsage>,
-    /// Bytes of work of recent commands. Each half quantum pays for one report to the leader.
-    applied_bytes: u64,
+    /// For each caller with expensive transactions, the bytes of work that its next one may cost.
+    txn_costs: BTreeMap<CallerId, u64>,
+    /// The costs that have changed in this batch.
+    unreported: BTreeMap<CallerId, u64>,
+    /// A transaction that costs more than this is expensive.
+    cheap_txn_bytes: u64,
     /// Bytes of each owner's replies in this batch.
     reply_bytes: BTreeMap<MemoryOwner, u64>,
-    /// The limit of `reply_bytes` for one owner.
-    max_reply_bytes: u64,
+    /// The limit of `reply_bytes` for one owner, and of the memory of all waiting jobs.
+    max_bytes: u64,
     /// Whether the end of this batch has anything to do.
     is_dirty: bool,
 }
@@ -91,37 +94,39 @@ pub(super) struct Scheduler {
 impl Scheduler {
     pub(super) fn new(tuning: &Tuning) -> Scheduler {
         Scheduler {
-            accounts: FairScheduler::new(tuning),
+            queue: RoundRobin::new(quantum_bytes(tuning)),
+            is_serving_backlog: false,
             callers: BTreeMap::new(),
             connections: BTreeMap::new(),
             is_active: false,
-            is_timer_set: false,
-            has_ticked: false,
+            txn_costs: BTreeMap::new(),
             unreported: BTreeMap::new(),
-            applied_bytes: 0,
+            cheap_txn_bytes: tuning.batch_bytes,
             reply_bytes: BTreeMap::new(),
-            max_reply_bytes: tuning.peer_queue_bytes.div_ceil(2),
+            max_bytes: tuning.peer_queue_bytes.div_ceil(2),
             is_dirty: false,
         }
     }
 
-    /// Assigns a connection to a caller. A user is charged for making it.
+    /// Assigns a connection to a caller.
     pub(super) fn assign(&mut self, client: ClientId, caller: CallerId) {
-        self.remove(client);
+        self.unassign(client);
         self.callers.insert(client, caller);
         *self.connections.entry(caller).or_default() += 1;
         self.is_active |= self.connections.len() > 1 || matches!(caller, CallerId::User(_));
-        if let CallerId::User(_) = caller {
-            self.charge_work(client, 2 * self.accounts.quantum_bytes());
-        }
     }
 
-    pub(super) fn remove(&mut self, client: ClientId) {
-        if let Some(caller) = self.callers.remove(&client)
-            && let Some(connections @ 2..) = self.connections.remove(&caller)
-        {
-            self.connections.insert(caller, connections - 1);
-        }
+    fn unassign(&mut self, client: ClientId) {
+        let Some(caller) = self.callers.remove(&client) else { return };
+        match self.connections.remove(&caller) {
+            Some(connections @ 2..) => self.connections.insert(caller, connections - 1),
+            _ => self.txn_costs.remove(&caller),
+        };
+    }
+
+    pub(super) fn on_disconnect(&mut self, client: ClientId) {
+        self.unassign(client);
+        self.queue.retain(|(other, _)| *other != client);
     }
 
     pub(super) fn is_assigned(&self, client: ClientId) -> bool {
@@ -133,31 +138,17 @@ impl Scheduler {
         within_quota(self.connections[&caller] - 1, self.callers.len() as u64 - 1, max_connections)
     }
 
-    /// Forgets what callers have consumed.
-    pub(super) fn reset_usage(&mut self) {
-        self.accounts.clear();
-        self.unreported.clear();
-        self.applied_bytes = 0;
-    }
-
     #[inline]
     pub(super) fn is_active(&self) -> bool {
         self.is_active
     }
 
-    fn caller_of(&self, client: ClientId) -> CallerId {
+    pub(super) fn caller_of(&self, client: ClientId) -> CallerId {
         self.callers.get(&client).copied().unwrap_or(CallerId::Several)
     }
 
-    /// Whether this client can be throttled at the moment.
-    pub(super) fn may_throttle(&self, client: ClientId) -> bool {
-        self.accounts.is_contended() && self.caller_of(client) != CallerId::Several
-    }
-
-    /// Whether the replies to this client's gets must be charged.
-    #[inline]
-    pub(super) fn meters_gets(&self, client: ClientId) -> bool {
-        self.is_active && (self.may_throttle(client) || matches!(self.caller_of(client), CallerId::User(_)))
+    fn flow_of(&self, client: ClientId) -> Flow {
+        Flow::new(self.caller_of(client), client.into())
     }
 
     pub(super) fn memory_owner(&self, client: ClientId) -> MemoryOwner {
@@ -167,34 +158,49 @@ impl Scheduler {
         }
     }
 
-    /// Charges a new request, unless its caller is throttled.
-    pub(super) fn charge_request(&mut self, client: ClientId, cost: Cost) -> Result<(), RetryMs> {
-        if !self.is_active {
-            return Ok(());
+    /// Whether a job of this client may be served in this round. If so, charges `bytes` for it.
+    pub(super) fn take_turn(&mut self, client: ClientId, bytes: u64) -> bool {
+        let flow = self.flow_of(client);
+        let has_turn = match self.is_serving_backlog {
+            true => !self.queue.is_exhausted(flow),
+            false => self.queue.credit(flow) > 0,
+        };
+        if has_turn {
+            self.queue.charge(flow, bytes);
         }
-        let (caller, bytes) = (self.caller_of(client), cost.calls * CALL_BYTES);
-        if let Some(retry_ms) = self.accounts.defer(caller, bytes) {
-            return Err(retry_ms);
-        }
-        match caller {
-            _ if !cost.is_interactive => self.charge_work(client, bytes),
-            CallerId::Several => self.accounts.observe_request(caller, bytes),
-            CallerId::User(_) | CallerId::Address(_) => self.accounts.charge_request(caller, bytes),
-        }
-        if cost.is_interactive {
-            self.is_dirty = true;
-            self.unreported.entry(caller).or_default().read_bytes += bytes;
-        }
-        Ok(())
+        self.is_dirty = true;
+        has_turn
     }
 
-    /// Checks that another reply may be built for this client. The first reply of a batch always
-    /// may, because its request was admitted.
-    pub(super) fn check_backpressure(&mut self, client: ClientId) -> Result<(), RetryMs> {
-        let Some(bytes) = self.reply_bytes.get(&self.memory_owner(client)) else { return Ok(()) };
-        let is_full = *bytes >= self.max_reply_bytes;
-        let retry_ms = self.accounts.defer(self.caller_of(client), QUERY_CALLS * CALL_BYTES);
-        retry_ms.or(is_full.then_some(TICK_MS)).map_or(Ok(()), Err)
+    /// Queues a job, or the rest of one, that was refused its turn.
+    pub(super) fn defer(&mut self, client: ClientId, job: Job) {
+        let (flow, bytes) = (self.flow_of(client), job.bytes());
+        match self.is_serving_backlog {
+            true => self.queue.push_front(flow, (client, job), bytes),
+            false => self.queue.push_back(flow, (client, job), bytes),
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_backlog(&self) -> bool {
+        self.queue.queued_bytes() > 0
+    }
+
+    /// The next waiting job of this round. While the jobs take too much memory, further rounds
+    /// follow in the same step, and TCP's flow control slows the senders (I14).
+    pub(super) fn next_job(&mut self) -> Option<(ClientId, Job)> {
+        let mut next = self.queue.pop();
+        if next.is_none() && self.queue.queued_bytes() > self.max_bytes {
+            self.queue.next_round();
+            next = self.queue.pop();
+        }
+        (self.is_serving_backlog, self.is_dirty) = (next.is_some(), true);
+        next.map(|(_, job)| job)
+    }
+
+    /// Whether another reply may be built for this client in this batch.
+    pub(super) fn has_reply_memory(&self, client: ClientId) -> bool {
+        self.reply_bytes.get(&self.memory_owner(client)).is_none_or(|bytes| *bytes < self.max_bytes)
     }
 
     /// Charges the time and the memory of a reply of `bytes`.
@@ -235,11 +241,9 @@ impl Scheduler {
     }
 
     fn charge_work(&mut self, client: ClientId, bytes: u64) {
-        if self.is_active
-            && let caller @ (CallerId::User(_) | CallerId::Address(_)) = self.caller_of(client)
-        {
+        if self.is_active {
             self.is_dirty = true;
-            self.accounts.charge_background(caller, bytes);
+            self.queue.charge(self.flow_of(client), bytes);
         }
     }
 
@@ -253,93 +257,51 @@ impl Scheduler {
     /// gets twice the usual reply memory.
     pub(super) fn max_txn_result_bytes(&self, client: ClientId) -> u64 {
         let reserved = self.reply_bytes.get(&self.memory_owner(client)).copied().unwrap_or(0);
-        if reserved / 2 < self.max_reply_bytes { u64::MAX } else { SMALL_TXN_BYTES }
+        if reserved / 2 < self.max_bytes { u64::MAX } else { SMALL_TXN_BYTES }
     }
 
-    /// A command of `caller` was applied. The leader has charged it; here it only shows that the
-    /// caller is waiting for replies.
-    pub(super) fn on_command(&mut self, caller: CallerId, bytes: u64) {
-        self.is_active = true;
-        self.accounts.observe_request(caller, bytes);
-    }
-
-    /// A transaction of `actor`, or else of `client`, has done `bytes` of work.
-    pub(super) fn on_txn_work(
-        &mut self,
-        actor: Option<&Actor>,
-        client: impl FnOnce() -> Option<ClientId>,
-        bytes: u64,
-    ) {
-        if bytes <= SMALL_TXN_BYTES {
+    /// A transaction of the client that `attached` finds has done `bytes` of work. The estimate for
+    /// its caller rises at once, and falls by a quarter with each cheaper transaction.
+    pub(super) fn on_txn_work(&mut self, attached: impl FnOnce() -> Option<ClientId>, bytes: u64) {
+        if !self.is_active || (bytes <= self.cheap_txn_bytes && self.txn_costs.is_empty()) {
             return;
         }
-        let caller = actor
-            .map(|actor| CallerId::of_actor(actor.borrowed()))
-            .or_else(|| Some(self.caller_of(client()?)));
-        if let Some(caller) = caller.filter(|caller| *caller != CallerId::Several) {
-            self.unreported.entry(caller).or_default().work_bytes += bytes;
-            self.add_applied_bytes(bytes);
+        let caller = attached().map(|client| self.caller_of(client));
+        // Limiting a connection of several callers would delay the modest ones among them too.
+        let Some(caller @ (CallerId::User(_) | CallerId::Address(_))) = caller else { return };
+        let before = self.txn_costs.remove(&caller);
+        let cost = bytes.max(before.unwrap_or(0) / 4 * 3);
+        let is_expensive = cost > self.cheap_txn_bytes;
+        self.txn_costs.extend(is_expensive.then_some((caller, cost)));
+        if is_expensive || before.is_some() {
+            self.unreported.insert(caller, cost);
+            self.is_dirty = true;
         }
-    }
-
-    fn add_applied_bytes(&mut self, bytes: u64) {
-        self.is_dirty = true;
-        let max_bytes = MAX_REPORT_TICKS * self.accounts.quantum_bytes() / 2;
-        self.applied_bytes = (self.applied_bytes + bytes).min(max_bytes);
-    }
-
-    /// A slot of `bytes` was applied. The state machine has already reported the commands of users.
-    /// Other callers are known only here, by the connections that are attached to their sessions.
-    #[cold]
-    pub(super) fn on_applied(
-        &mut self,
-        ApplyResult { replies, opened, .. }: &ApplyResult,
-        bytes: u64,
-        client_of: impl Fn(SessionId) -> Option<ClientId>,
-    ) {
-        let opened_bytes = opened.len() as u64 * OPEN_QUANTA * self.accounts.quantum_bytes();
-        self.add_applied_bytes(bytes + replies.len() as u64 * CALL_BYTES + opened_bytes);
-        for run in replies.chunk_by(|one, next| one.session == next.session) {
-            let is_keepalive = matches!(run[0].outcome, Outcome::Renewed | Outcome::LeasesRenewed { .. });
-            let caller = client_of(run[0].session).map(|client| self.caller_of(client));
-            if !is_keepalive && let Some(caller @ (CallerId::Address(_) | CallerId::Several)) = caller {
-                self.on_command(caller, run.len() as u64 * CALL_BYTES);
-            }
-        }
-    }
-
-    pub(super) fn on_tick(&mut self) {
-        (self.is_timer_set, self.has_ticked, self.is_dirty) = (false, true, true);
-        self.accounts.tick();
     }
 
     #[inline]
     pub(super) fn end_of_batch<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         if self.is_dirty {
-            self.release_and_report(state, effects);
+            self.end_round(state, effects);
         }
     }
 
-    /// Releases the batch's reply memory, reports usage to the leader after a tick, and sets the
-    /// timer if another tick is needed.
-    fn release_and_report<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
+    /// Releases the batch's reply memory, reports to the leader, and asks for another step if jobs
+    /// wait.
+    fn end_round<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         self.is_dirty = false;
         self.reply_bytes.clear();
-        let report_bytes = self.accounts.quantum_bytes() / 2;
-        let is_due = self.applied_bytes >= report_bytes && !self.unreported.is_empty();
-        if std::mem::take(&mut self.has_ticked) {
-            let usage = std::mem::take(&mut self.unreported);
-            self.applied_bytes = self.applied_bytes.saturating_sub(report_bytes);
-            if let Some(leader) = state.leader().filter(|_| is_due) {
-                effects.send(leader, ToProposer::Took(usage.into_iter().collect()));
-            }
+        if !self.is_active {
+            return;
         }
-        if (is_due || self.accounts.is_contended()) && !std::mem::replace(&mut self.is_timer_set, true) {
-            // The last tick may have been hours ago, so the reads since then show no rate.
-            self.unreported
-                .values_mut()
-                .for_each(|usage| usage.read_bytes = usage.read_bytes.min(CALL_BYTES));
-            effects.set_timer(Timer::Share, Delay::exactly(TICK_MS));
+        if self.queue.next_round() > 0 {
+            effects.set_timer(Timer::Share, Delay::exactly(0));
+        }
+        if !self.unreported.is_empty() {
+            let costs = std::mem::take(&mut self.unreported).into_iter().collect();
+            if let Some(leader) = state.leader() {
+                effects.send_control(leader, Control::TxnCosts(state.machine.applied(), costs));
+            }
         }
     }
 

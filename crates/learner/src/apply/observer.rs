@@ -6,7 +6,6 @@
 
 use synod_protocol::Revision;
 use synod_protocol::command::SessionId;
-use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::rights::Actor;
 use synod_store::history::History;
 use synod_store::{ApplyObserver, TxnResults};
@@ -70,12 +69,8 @@ impl ApplyObserver for SlotObserver<'_> {
         }
     }
 
-    fn called(&mut self, caller: CallerId, bytes: u64) {
-        self.admission.on_command(caller, bytes);
-    }
-
-    fn took(&mut self, session: SessionId, actor: Option<&Actor>, bytes: u64) {
-        self.admission.on_txn_work(actor, || self.sessions.client(session), bytes);
+    fn took(&mut self, session: SessionId, _actor: Option<&Actor>, bytes: u64) {
+        self.admission.on_txn_work(|| self.sessions.client(session), bytes);
     }
 
     fn done(&mut self, results: TxnResults) {

@@ -1,7 +1,7 @@
 //! Gets of single keys: which of them wait for a quorum read (S10), and their replies.
 //!
-//! This is the hot path of reads. While fair scheduling is inactive, a message of linearizable gets
-//! is queued whole, and its keys are looked up together.
+//! This is the hot path of reads. A message of linearizable gets is queued whole. While fair
+//! scheduling is inactive, its keys are looked up together.
 
 use synod_protocol::ClientId;
 use synod_protocol::fair_scheduling::CALL_BYTES;
@@ -10,13 +10,15 @@ use synod_protocol::metamorphic::Cap;
 use synod_store::Storage;
 
 use super::quorum_read::QuorumReads;
-use crate::admission::{Admission, Rejection, Request};
+use crate::admission::{Admission, Job, Rejection, Request};
 use crate::outbox::Outbox;
 use crate::replication::Demand;
 use crate::state::State;
 
 /// Gets of a metered client that are looked up together, as long as their values are small.
 const METERED_GROUP: Cap<usize> = Cap::size(32, 1..=3);
+/// The cost of a get beside its reply, in bytes of work. Gets share their messages.
+const GET_BYTES: u64 = CALL_BYTES / 4;
 
 /// Borrows what is needed to answer gets.
 pub(crate) struct GetHandler<'a, S: Storage> {
@@ -39,7 +41,6 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         demand: &mut Demand,
     ) {
         let state = self.state;
-        let gets = if self.admission.is_scheduling() { self.admit(from, gets) } else { gets };
         let max_key_bytes = usize::try_from(state.config.limits.key_bytes).unwrap_or(usize::MAX);
         let is_linearizable = |get: &Read<'_>| get.consistency == Consistency::Linearizable;
         let is_plain = |get: Read<'_>| is_linearizable(&get) && get.key.len() <= max_key_bytes;
@@ -66,43 +67,27 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         queue.enqueue_gets(from, queued.finish(), demand);
     }
 
-    /// Returns the gets that are admitted. The others are answered with Busy.
-    #[cold]
-    fn admit(&mut self, from: ClientId, gets: Reads) -> Reads {
-        let state = self.state;
-        // Gateways read the empty key as a health check.
-        let is_interactive = gets.iter().any(|get| !get.key.is_empty());
-        if !self.admission.may_throttle(from) {
-            let all = Request::GetArrival { count: gets.len() as u64, is_interactive };
-            let _always_admitted = self.admission.admit(from, all, state);
-            return gets;
-        }
-        let is_admitted = |get: &Read<'_>| {
-            let admitted =
-                self.admission.admit(from, Request::GetArrival { count: 1, is_interactive }, state);
-            if let Err(rejection) = admitted {
-                self.outbox.get_replies(from, 1).push_busy(get.id, state.as_of(), rejection.retry_ms(state));
-            }
-            admitted.is_ok()
-        };
-        gets.iter().filter(is_admitted).collect()
-    }
-
     /// Answers gets from the applied state.
     #[inline]
     pub(crate) fn answer(&mut self, client: ClientId, gets: &[Read<'_>]) {
-        if self.admission.meters_gets(client) {
+        if self.admission.is_scheduling() {
             self.answer_metered(client, gets)
         } else {
             self.look_up(client, gets)
         }
     }
 
-    /// Answers one get at a time, or a group after small values, until the caller is throttled.
+    /// Answers one get at a time, or a group after small values, until the caller's turn is over. A
+    /// gateway has scheduled the gets of its anonymous callers, so those are one group.
     #[cold]
     fn answer_metered(&mut self, client: ClientId, mut gets: &[Read<'_>]) {
-        let (state, mut group_len) = (self.state, 1);
+        let (state, mut group_len) =
+            (self.state, if self.admission.is_shared(client) { gets.len() } else { 1 });
         while !gets.is_empty() {
+            let (group, rest) = gets.split_at(group_len.min(gets.len()));
+            if !self.admission.take_turn(client, group.len() as u64 * GET_BYTES) {
+                return self.admission.defer(client, Job::Gets(gets.iter().copied().collect()));
+            }
             if group_len == 1
                 && let Err(rejection) = self.admission.admit(client, Request::ReplySpace, state)
             {
@@ -110,7 +95,6 @@ impl<'a, S: Storage> GetHandler<'a, S> {
                     (self.outbox.get_replies(client, gets.len()), rejection.retry_ms(state));
                 return gets.iter().for_each(|get| replies.push_busy(get.id, state.as_of(), retry_ms));
             }
-            let (group, rest) = gets.split_at(group_len.min(gets.len()));
             let before = self.outbox.get_replies(client, gets.len()).bytes();
             self.look_up(client, group);
             let bytes = self.outbox.get_replies(client, 0).bytes() - before;

@@ -85,28 +85,24 @@ impl<S: Storage> RangeQueries<S> {
         self.snapshots.iter().map(|snapshot| (snapshot.revision, snapshot.was_used))
     }
 
-    /// Answers a stale query, or queues a linearizable one.
+    /// Returns a stale query, which is ready to be answered, or queues a linearizable one.
     pub(crate) fn on_query(
-        &mut self,
         from: ClientId,
         mut query: RangeQuery,
         queue: &mut QuorumReads,
         demand: &mut Demand,
-        context: QueryContext<'_, S>,
+        state: &State<S>,
         effects: &mut Out,
-    ) {
-        let (id, state) = (query.id, context.state);
+    ) -> Option<RangeQuery> {
+        let id = query.id;
         truncate_bounds(&mut query.keys, state);
-        let is_interactive = query.want != QueryKind::Gateways && !query.keys.is_empty();
-        if let Err(rejection) =
-            context.admission.admit(from, Request::RangeQueryArrival { is_interactive }, state)
-        {
-            send_result(from, id, rejection.into_result(state), state, effects);
-        } else if query.consistency == Consistency::Stale {
-            self.answer(from, &query, context, effects);
-        } else if !queue.try_enqueue_query(from, query, demand) {
+        if query.consistency == Consistency::Stale {
+            return Some(query);
+        }
+        if !queue.try_enqueue_query(from, query, demand) {
             send_result(from, id, busy(state), state, effects);
         }
+        None
     }
 
     /// Answers a query from the applied state.

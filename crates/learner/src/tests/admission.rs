@@ -8,7 +8,7 @@ use super::*;
 use crate::admission::{Rejection, Request};
 
 #[test]
-fn divergence_is_checked_first_and_only_new_requests_are_throttled_before_they_are_denied() {
+fn divergence_is_checked_first_then_rights_then_reply_memory() {
     let (keys, consistency) = (KeyRange::one("k"), Consistency::Stale);
     let query = RangeQuery {
         id: 1,
@@ -25,12 +25,10 @@ fn divergence_is_checked_first_and_only_new_requests_are_throttled_before_they_a
     // The client has no rights, and has used up its reply memory.
     admission.reserve_reply_memory(C7, state.config.tuning.peer_queue_bytes);
     for (request, reveals_state, expected) in [
-        (Request::GetArrival { count: 1, is_interactive: true }, false, "admitted"),
-        (Request::RangeQueryArrival { is_interactive: true }, false, "admitted"),
         (Request::ReplySpace, false, "throttled"),
         (Request::Attach, true, "admitted"),
-        (Request::Watch(&keys), true, "throttled"),
-        (Request::HistoryFetch(&fetch), true, "throttled"),
+        (Request::Watch(&keys), true, "denied"),
+        (Request::HistoryFetch(&fetch), true, "denied"),
         (Request::RangeDeleteResults, true, "throttled"),
         (Request::Get(b"k"), true, "denied"),
         (Request::RangeQuery(&query), true, "denied"),

@@ -1,7 +1,7 @@
 //! A8: fair scheduling. Client 7 acts for a noisy neighbour, client 8 for a modest user.
 
 use synod_protocol::command::{BatchHeader, BatchVersion, Refusal, sign_batch};
-use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId, WAITING_TICKS};
+use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::message::{
     Attach, KeyRange, QueryKind, QueryResult, RangeQuery, WatchCursor, WatchRequest,
 };
@@ -14,7 +14,7 @@ use super::*;
 
 const NOISY: Actor<&str> = Actor::User("noisy");
 const OPERATORS: SessionId = SessionId { slot: Slot(1), position: 0 };
-/// A user's credit is for four of them.
+/// Two of them use up a quantum.
 static VALUE: [u8; 30_000] = [0; 30_000];
 
 /// Key k has that value. The answers of a batch have room for 20.
@@ -31,16 +31,16 @@ fn fixture() -> Driver {
         }
         driver.receive(client, ToLearner::ActsFor(Actor::User(name.into())));
     }
-    rest(&mut driver);
-    driver.learner.admission.reset_usage();
     driver
 }
 
-/// Nobody calls for a moment.
-fn rest(driver: &mut Driver) -> Sent {
-    let ticks = (0..=WAITING_TICKS)
-        .map_while(|_| driver.timers.contains_key(&Timer::Share).then(|| driver.fire(Timer::Share)));
-    ticks.flatten().collect()
+/// Runs the steps that the learner asks for, which must follow without a pause.
+fn next_rounds(driver: &mut Driver) -> Vec<Sent> {
+    let next = || {
+        assert_eq!(*driver.timers.get(&Timer::Share)?, Delay::exactly(0), "A8: requests wait for a timer");
+        Some(driver.fire(Timer::Share))
+    };
+    std::iter::from_fn(next).collect()
 }
 
 fn call(driver: &mut Driver, session: SessionId, operation: Operation<&[u8]>, times: u64) -> Sent {
@@ -50,13 +50,25 @@ fn call(driver: &mut Driver, session: SessionId, operation: Operation<&[u8]>, ti
     driver.choose(driver.applied() + 1, &[batch(&calls.collect::<Vec<_>>())])
 }
 
-/// How many of so many reads are answered.
-fn gets(driver: &mut Driver, client: ClientId, count: u64) -> usize {
-    let sent =
-        driver.receive(client, ToLearner::Read((0..count).map(|id| read(id, Consistency::Stale)).collect()));
-    let [ToClient::ReadReplies(replies)] = &to_client(&sent, client)[..] else { panic!("{sent:?}") };
-    assert_eq!(replies.len() as u64, count);
-    replies.iter().filter(|reply| matches!(reply.outcome, ReadOutcome::Value(Some(_)))).count()
+/// Sends so many stale gets.
+fn gets(driver: &mut Driver, client: ClientId, count: u64) -> Sent {
+    driver.receive(client, ToLearner::Read((0..count).map(|id| read(id, Consistency::Stale)).collect()))
+}
+
+/// The gets that are answered with a value.
+fn answered(sent: &Sent, client: ClientId) -> Vec<u64> {
+    let mut ids = Vec::new();
+    for message in to_client(sent, client) {
+        let ToClient::ReadReplies(replies) = message else { continue };
+        let found = replies.iter().filter(|reply| matches!(reply.outcome, ReadOutcome::Value(Some(_))));
+        ids.extend(found.map(|reply| reply.id));
+    }
+    ids
+}
+
+fn list(id: u64) -> ToLearner {
+    let (consistency, want) = (Consistency::Stale, QueryKind::Records);
+    ToLearner::Look(RangeQuery { id, consistency, revision: None, keys: KeyRange::all(), limit: 9, want })
 }
 
 fn results(sent: &Sent, client: ClientId) -> Vec<QueryResult> {
@@ -76,54 +88,90 @@ fn watch(driver: &mut Driver, client: ClientId, id: u64) -> Vec<QueryResult> {
 }
 
 #[test]
-fn a8_a_user_reads_at_full_speed_unless_another_waits() {
+fn a8_a_modest_user_overtakes_a_backlog_and_no_step_is_idle() {
     let driver = &mut fixture();
-    assert_eq!([(); 9].map(|()| gets(driver, C7, 15)), [15; 9], "A8: a lone user is slowed");
-    assert!(!driver.timers.contains_key(&Timer::Share));
-    let answered = [(C8, 1), (C7, 15), (C7, 1), (C8, 1), (ClientId(9), 15)]
-        .map(|(client, count)| gets(driver, client, count));
-    assert_eq!(answered, [1, 4, 0, 1, 15], "A8: only the noisy user waits");
-    let (consistency, want) = (Consistency::Linearizable, QueryKind::Records);
-    let query = RangeQuery { id: 1, consistency, revision: None, keys: KeyRange::all(), limit: 9, want };
-    let sent = driver.receive(C7, ToLearner::Look(query));
-    assert!(sent.len() == 1 && matches!(results(&sent, C7)[..], [QueryResult::Busy { .. }]), "{sent:?}");
-    assert!(matches!(watch(driver, C7, 2)[..], [QueryResult::Busy { .. }]));
-    rest(driver);
-    assert_eq!(gets(driver, C7, 15), 15, "A8: the others have left");
+    let mut steps = vec![gets(driver, C7, 15), gets(driver, C8, 1)];
+    assert_eq!((answered(&steps[0], C7).len(), answered(&steps[1], C8).len()), (2, 1), "A8: one quantum");
+    steps.extend(next_rounds(driver));
+    let ids = Vec::from_iter(steps.iter().map(|sent| answered(sent, C7)));
+    assert!(ids.iter().all(|ids| (1..=2).contains(&ids.len())), "A8: each step is a round: {ids:?}");
+    assert_eq!(ids.concat(), Vec::from_iter(0..15));
 }
 
 #[test]
-fn a8_reads_and_transaction_work_are_reported_to_the_leader() {
+fn d18_the_requests_of_a_backlog_keep_their_order() {
+    let driver = &mut fixture();
+    gets(driver, C7, 15);
+    let after = WatchCursor { revision: driver.learner.machine().revision(), more: 0 };
+    assert_eq!((watch(driver, C7, 1), watch(driver, C7, 2)), (vec![], vec![]));
+    driver.receive(C7, ToLearner::Unwatch { id: 2 });
+    let mut sent = call(driver, OPERATORS, Operation::Put { key: b"other", value: b"" }, 1);
+    let progress = WatchRequest { id: 3, keys: KeyRange::one("k"), after, at_once: true };
+    sent.extend(driver.receive(C7, ToLearner::Watch(progress)));
+    sent.extend(driver.receive(C7, list(4)));
+    assert_eq!(results(&sent, C7), []);
+    let found = results(&next_rounds(driver).concat(), C7);
+    assert!(matches!(found[..], [QueryResult::Changes { .. }, QueryResult::Part(_)]), "D18: {found:?}");
+    let sent = call(driver, OPERATORS, Operation::Put { key: b"k", value: b"" }, 1);
+    assert_eq!(results(&sent, C7).len(), 1, "D18: one of the two watches is cancelled");
+}
+
+#[test]
+fn i14_the_backlog_is_bounded_and_ends_with_its_connection() {
+    let driver = &mut fixture();
+    let sent = driver.run(|learner, effects| {
+        (0..1_000).for_each(|id| learner.on_message(C7.into(), list(id), effects).unwrap());
+    });
+    assert!((400..450).contains(&results(&sent, C7).len()), "I14: 600 kB of requests may wait");
+    driver.link(C7, false);
+    assert!(!driver.learner.admission.has_backlog());
+}
+
+#[test]
+fn a8_expensive_transactions_are_reported_to_the_leader_until_they_are_cheap() {
     let driver = &mut fixture();
     let session = SessionId { slot: Slot(driver.applied() + 1), position: 0 };
     driver.choose(session.slot.0, &[sign_batch(&batch(&[Command::Open { nonce: 2 }]), NOISY).unwrap()]);
     driver.receive(C7, ToLearner::Attach(Attach::Nonce(2)));
-    let named = |sent: Sent| {
-        sent.into_iter().find_map(|(_, it)| {
-            if let Message::Proposer(ToProposer::Took(all)) = it { Some(all) } else { None }
-        })
+    let [expensive, cheap] =
+        ["k", "none"].map(|key| Txn::new().then(Action::Read(KeyRange::one(key))).encode());
+    let mut reported = |body: &[u8], times| {
+        let sent = call(driver, session, Operation::Txn { body }, times);
+        let received = to_client(&sent, C7).iter().filter(|it| matches!(it, ToClient::Done { .. })).count();
+        let cost = driver.controls.pop().map(|(to, control)| {
+            let Control::TxnCosts(slot, costs) = control else { panic!("{control:?}") };
+            assert_eq!(
+                (to, slot.0, costs[0].0),
+                (ProposerId(2).into(), driver.applied(), CallerId::of_actor(NOISY))
+            );
+            costs[0].1
+        });
+        (received, cost)
     };
-    let body = &Txn::new().then(Action::Read(KeyRange::all())).encode();
-    let sent = call(driver, session, Operation::Txn { body }, 100);
-    let received = to_client(&sent, C7).iter().filter(|it| matches!(it, ToClient::Done { .. })).count();
-    assert_eq!((received, named(sent)), (40, None), "I14: the answers of a batch have a limit");
-    gets(driver, C8, 1);
-    let took = BTreeMap::from_iter(named(driver.fire(Timer::Share)).expect("A8: the leader is told"));
-    assert!(took[&CallerId::of_actor(NOISY)].work_bytes > 40 * VALUE.len() as u64, "A8: what is read counts");
-    assert_eq!(took[&CallerId::of_actor(Actor::User("modest"))].read_bytes, CALL_BYTES);
-    assert_eq!(named(rest(driver)), None);
+    assert_eq!(reported(&cheap, 1), (1, None));
+    assert!(matches!(reported(&expensive, 100), (40, Some(_))), "I14: the answers of a batch have a limit");
+    assert!(matches!(reported(&expensive, 1), (1, Some(30_000..))), "A8: what is read counts");
+    assert!(matches!(reported(&cheap, 20), (20, Some(..=1_900))), "A8: the leader may lift its limit");
+    assert_eq!(reported(&cheap, 1), (1, None));
 }
 
 #[test]
-fn a8_clients_without_a_user_count_by_their_address() {
-    for (other, expected) in [(1, 15), (2, 4)] {
-        let driver = &mut fixture();
-        let [noisy, modest] = [ClientId(20), ClientId(21)];
-        driver.learner.on_caller(noisy, CallerId::Address(1));
-        driver.learner.on_caller(modest, CallerId::Address(other));
-        let answered = [(noisy, 15), (modest, 1), (noisy, 15), (modest, 1)]
-            .map(|(client, count)| gets(driver, client, count));
-        assert_eq!(answered, [15, 1, expected, 1], "A8: beside address {other}");
+fn a8_clients_without_a_user_count_by_their_address_and_gateways_by_their_connection() {
+    let address = CallerId::Address;
+    for (callers, expected) in
+        [([address(1); 2], 0), ([address(1), address(2)], 1), ([CallerId::Several; 2], 1)]
+    {
+        let (driver, clients) = (&mut fixture(), [ClientId(20), ClientId(21)]);
+        clients
+            .into_iter()
+            .zip(callers)
+            .for_each(|(client, caller)| driver.learner.on_caller(client, caller));
+        let sent = driver.run(|learner, effects| {
+            for (id, client) in [0, 0, 0, 1].into_iter().enumerate() {
+                learner.on_message(clients[client].into(), list(id as u64), effects).unwrap();
+            }
+        });
+        assert_eq!(clients.map(|client| results(&sent, client).len()), [1, expected], "A8: {callers:?}");
     }
 }
 
@@ -216,9 +264,8 @@ fn a8_the_watches_of_a_user_end_at_a_limit() {
         let sent = call(driver, OPERATORS, Operation::Put { key: b"k", value: &VALUE }, 1);
         let busy =
             results(&sent, C7).iter().filter(|result| matches!(result, QueryResult::Busy { .. })).count();
-        assert_eq!((results(&sent, C7).len(), busy), (100, 97), "D18: each hears the change, or asks again");
+        assert_eq!((results(&sent, C7).len(), busy), (100, 90), "D18: each hears the change, or asks again");
         assert!(matches!(results(&sent, C8)[..], [QueryResult::Changes { .. }]));
-        rest(driver);
     }
 }
 

@@ -223,7 +223,8 @@ fn chunks_with_another_slot_cursor_or_content_are_rejected() {
     }
     assert_eq!(driver.learner, before);
     // Chunks damaged on their way, and by the peer itself: that peer isn't asked again.
-    let mut damaged = Driver { learner: driver.learner.clone(), timers: driver.timers.clone() };
+    let mut damaged =
+        Driver { learner: driver.learner.clone(), timers: driver.timers.clone(), controls: Vec::new() };
     send_chunks(&mut damaged, 2, SnapshotChunk { checksum: second.checksum ^ 1, ..second.clone() });
     damaged.fire(Timer::Transfer);
     assert_eq!(asked(&damaged.fire(Timer::Transfer)).map(|(next, _)| next), Some(LearnerId(3)));

@@ -55,6 +55,15 @@ struct Queued {
     since: u64,
 }
 
+/// What is left of the two limits of the window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WindowSpace {
+    /// The free slots, each counted as `batch_bytes`.
+    pub(crate) slot_bytes: u64,
+    /// The bytes of commands that may still be sent.
+    pub(crate) bytes: u64,
+}
+
 /// The leader's slots and values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pipeline {
@@ -206,6 +215,18 @@ impl Pipeline {
             entries.push(Entry { slot, value });
         }
         entries
+    }
+
+    /// The space for further commands in the window, beside those that are queued.
+    pub(crate) fn free_space(&self, tuning: &Tuning) -> WindowSpace {
+        if !self.is_window_open(tuning) {
+            return WindowSpace { slot_bytes: 0, bytes: 0 };
+        }
+        let slots = tuning.slots_in_flight() - self.in_flight.len() as u64;
+        WindowSpace {
+            slot_bytes: slots.saturating_mul(tuning.batch_bytes).saturating_sub(self.queued_bytes),
+            bytes: (tuning.bytes_in_flight() - self.in_flight_bytes).saturating_sub(self.queued_bytes),
+        }
     }
 
     fn is_window_open(&self, tuning: &Tuning) -> bool {

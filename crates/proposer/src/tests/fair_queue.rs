@@ -1,7 +1,6 @@
-//! A8: the commands of a noisy caller wait while a quiet one calls.
+//! A8: the leader fills its window by deficit round robin over callers.
 
 use synod_protocol::command::{Call, Operation, SessionId, count, sign_batch};
-use synod_protocol::fair_scheduling::{CallerUsage, WAITING_TICKS};
 use synod_protocol::rights::Actor;
 
 use super::*;
@@ -9,22 +8,20 @@ use super::*;
 /// A client's number, and for whom it signs. Clients 10 to 19 have one address.
 type Caller = (u64, Option<Actor<&'static str>>);
 const NOISY: Caller = (10, Some(Actor::User("noisy")));
-const QUIET: Caller = (11, Some(Actor::User("quiet")));
+const MODEST: Caller = (11, Some(Actor::User("modest")));
+const DELETE: Operation<&[u8]> = Operation::Delete { key: b"k" };
+const TXN: Operation<&[u8]> = Operation::Txn { body: b"" };
 
-fn leader() -> (World, Ballot) {
-    let tuning = Tuning { window_slots: 999, thrifty_ms: 0, ..Tuning::default() };
-    proposer_with(tuning, 3).leading_with(&[])
+/// A leader whose window has so many slots of 4 commands.
+fn leader(window_slots: u64) -> (World, Ballot) {
+    proposer_with(Tuning { window_slots, ..tuning() }, 3).leading_with(&[])
 }
 
-fn calls(world: &mut World, (client, actor): Caller, number: u64) -> Sent {
+/// Proposes so many calls. Their sequence numbers are the client's number, and the tag is `number`.
+fn calls(world: &mut World, (client, actor): Caller, operation: Operation<&[u8]>, number: u64) -> Sent {
     let (mut batch, session) = (BatchBuilder::default(), SessionId { slot: Slot(1), position: 0 });
-    for sequence in 0..number {
-        batch.push(&Command::Call(Call {
-            session,
-            sequence,
-            lowest: 0,
-            operation: Operation::Delete { key: b"k" },
-        }));
+    for _ in 0..number {
+        batch.push(&Command::Call(Call { session, sequence: client, lowest: 0, operation }));
     }
     let commands =
         actor.into_iter().fold(batch.finish().0, |batch, actor| sign_batch(&batch, actor).unwrap());
@@ -32,73 +29,114 @@ fn calls(world: &mut World, (client, actor): Caller, number: u64) -> Sent {
     world.message(ClientId(client).into(), ToProposer::Propose(Propose { tag: number, commands }))
 }
 
-/// Commands that got a slot.
+/// The values that got a slot.
+fn values(sent: &Sent) -> impl Iterator<Item = Value> {
+    accepts_in_full(sent, acceptor(1)).into_iter().flat_map(|accept| accept.entries).map(|entry| entry.value)
+}
+
+/// How many commands got a slot.
 fn taken(sent: Sent) -> u32 {
-    let entries = accepts_in_full(&sent, acceptor(1)).into_iter().flat_map(|accept| accept.entries);
-    entries.map(|entry| count(&entry.value).unwrap()).sum()
+    values(&sent).map(|value| count(&value).unwrap()).sum()
 }
 
-/// Both begin to call. Returns how many of the noisy one's 5,000 commands wait.
-fn contend(world: &mut World, noisy: Caller, quiet: Caller) -> u32 {
-    assert_eq!(taken(calls(world, noisy, 5_000)), 5_000, "A8: a lone caller waits");
-    calls(world, quiet, 1);
-    calls(world, noisy, 1);
-    5_000 - taken(calls(world, noisy, 5_000))
-}
-
-#[test]
-fn a8_a_noisy_user_or_address_gets_a_quantum_with_each_command_of_another() {
-    for (noisy, quiet) in [(NOISY, QUIET), ((10, None), QUIET), ((10, None), (20, None))] {
-        let world = &mut leader().0;
-        let mut waiting = contend(world, noisy, quiet);
-        for _ in 0..9 {
-            let quantum = taken(calls(world, quiet, 1)) - 1;
-            assert!((18..=24).contains(&quantum), "A8: a quantum of {quantum} commands");
-            waiting -= quantum;
+/// Gets these slots chosen, one by one. Returns the calls that get a slot meanwhile.
+fn choose<T>(world: &mut World, ballot: Ballot, slots: u64, of: impl Fn(Call<'_>) -> T) -> Vec<T> {
+    let mut found = Vec::new();
+    for (slot, id) in (1..=slots).flat_map(|slot| [(slot, 1), (slot, 2)]) {
+        for value in values(&world.message(acceptor(id), accepted(ballot, &[slot], 0))) {
+            for command in synod_protocol::command::commands(value.bytes()) {
+                let Command::Call(call) = command.unwrap().unsigned().unwrap().1 else { panic!("no call") };
+                found.push(of(call));
+            }
         }
-        assert_eq!(taken(world.timer(Timer::Turn)), 0, "A8: it has had its quanta");
-        let later = (1..WAITING_TICKS).map(|_| taken(world.timer(Timer::Turn)));
-        assert_eq!(later.sum::<u32>(), waiting, "A8: the other has left");
+    }
+    found
+}
+
+#[test]
+fn a8_nobody_waits_while_the_window_has_space() {
+    let world = &mut leader(999).0;
+    for _ in 0..3 {
+        assert_eq!(taken(calls(world, MODEST, DELETE, 1)), 1);
+        assert_eq!(taken(calls(world, NOISY, DELETE, 1_000)), 1_000, "A8: the window has space");
     }
 }
 
 #[test]
-fn a8_one_address_does_not_slow_itself_and_a_gateway_is_not_one_caller() {
-    let world = &mut leader().0;
-    assert_eq!(contend(world, (10, None), (11, None)), 0);
+fn a8_a_modest_user_address_or_gateway_overtakes_a_backlog() {
+    let gateways = ((10, Some(Actor::Nobody)), (11, Some(Actor::Nobody)));
+    for (noisy, modest) in [(NOISY, MODEST), ((10, None), MODEST), ((10, None), (20, None)), gateways] {
+        let (mut world, ballot) = leader(1);
+        assert_eq!(taken(calls(&mut world, modest, DELETE, 1)), 1);
+        calls(&mut world, noisy, DELETE, 400);
+        calls(&mut world, modest, DELETE, 1);
+        let order = choose(&mut world, ballot, 101, |call| call.sequence);
+        assert_eq!((order[0], order.len()), (modest.0, 401), "A8: it goes first, and no slot stays empty");
+    }
+}
+
+#[test]
+fn a8_two_backlogs_take_turns_and_a_keepalive_goes_first() {
+    let (mut world, ballot) = leader(1);
+    calls(&mut world, MODEST, DELETE, 1);
+    calls(&mut world, NOISY, DELETE, 400);
+    calls(&mut world, MODEST, DELETE, 100);
+    calls(&mut world, NOISY, Operation::KeepAlive, 1);
+    let order = choose(&mut world, ballot, 21, |call| (call.sequence, call.operation == DELETE));
+    let noisy = Vec::from_iter(order.iter().filter(|(client, _)| *client == NOISY.0));
+    assert!((36..=48).contains(&noisy.len()) && order.len() > 76, "A8: {order:?}");
+    assert!(!noisy[0].1, "A8: the keepalive waits");
+}
+
+#[test]
+fn a8_one_address_is_not_scheduled() {
+    let world = &mut leader(1).0;
+    calls(world, (10, None), DELETE, 100);
+    calls(world, (11, None), DELETE, 100);
     assert!(!world.proposer.fair_queue.is_active());
-    assert_eq!(contend(world, (12, Some(Actor::Nobody)), QUIET), 0);
 }
 
 #[test]
-fn a8_expensive_transactions_wait_for_a_reader_and_get_busy_in_the_end() {
-    let world = &mut leader().0;
-    let report_usage = |world: &mut World, (_, actor): Caller, read_bytes, work_bytes| {
-        let all = vec![(CallerId::of_actor(actor.unwrap()), CallerUsage { read_bytes, work_bytes })];
-        world.message(LearnerId(1).into(), ToProposer::Took(all));
+fn a8_expensive_transactions_follow_the_learners_reports() {
+    let world = &mut leader(999).0;
+    let report = |world: &mut World, applied, cost| {
+        let costs = Control::TxnCosts(Slot(applied), vec![(CallerId::of_actor(NOISY.1.unwrap()), cost)]);
+        taken(world.step(|proposer, effects| proposer.on_control(L1, costs, effects).unwrap()))
     };
-    calls(world, NOISY, 1);
-    report_usage(world, QUIET, 1, 0);
-    report_usage(world, NOISY, 0, u64::MAX);
-    let mut sent = calls(world, NOISY, 2);
-    for _ in 0..50 {
-        report_usage(world, QUIET, 1, 0);
-        sent.extend(world.timer(Timer::Turn));
-    }
-    assert!(
-        matches!(refusals(&sent)[..], [(2, ProposeRefusal::Busy { .. })]) && taken(sent) == 0,
-        "A8: it waits"
-    );
+    assert_eq!(taken(calls(world, NOISY, TXN, 4)), 4);
+    report(world, 0, u64::MAX);
+    assert_eq!(taken(calls(world, NOISY, DELETE, 4)), 4, "A8: only transactions are limited");
+    assert_eq!(taken(calls(world, NOISY, TXN, 20)), 2, "A8: two are in flight");
+    assert_eq!(report(world, 2, u64::MAX), 0, "A8: their slot isn't applied");
+    assert_eq!(report(world, 3, u64::MAX), 2);
+    assert_eq!(taken(calls(world, MODEST, TXN, 3)), 3);
+    assert_eq!(report(world, 4, 1), 16, "A8: they have become cheap");
+
+    report(world, 4, u64::MAX);
+    assert_eq!(taken(calls(world, NOISY, TXN, 9)), 2);
+    (0..3).for_each(|_| drop(world.timer(Timer::Resend)));
+    assert_eq!(world.proposer.fair_queue.queued_bytes(), 0, "A8: the learner is gone");
+}
+
+#[test]
+fn i14_only_the_caller_whose_queue_is_full_or_stale_gets_busy() {
+    let is_busy = |sent: Sent| matches!(refusals(&sent)[..], [(_, ProposeRefusal::Busy { .. })]);
+    let tuning = Tuning { window_slots: 1, queue_bytes: 100 << 10, ..tuning() };
+    let world = &mut proposer_with(tuning, 3).leading_with(&[]).0;
+    let queued = (0..999).take_while(|_| !is_busy(calls(world, NOISY, DELETE, 5))).count();
+    assert!((60..80).contains(&queued), "I14: {queued} proposals wait");
+    assert!(!is_busy(calls(world, MODEST, DELETE, 5)));
+    (0..3).for_each(|_| drop(world.timer(Timer::Resend)));
+    assert!(is_busy(calls(world, MODEST, DELETE, 5)) && !is_busy(calls(world, (20, None), DELETE, 5)));
 }
 
 #[test]
 fn s9_a_proposal_that_has_begun_is_not_refused_when_its_leader_is_deposed() {
-    let (mut world, ballot) = leader();
-    contend(&mut world, NOISY, QUIET);
-    calls(&mut world, NOISY, 2);
+    let (mut world, ballot) = leader(1);
+    assert_eq!(taken(calls(&mut world, NOISY, DELETE, 400)), 4);
+    calls(&mut world, NOISY, DELETE, 2);
     let promised = Ballot { round: ballot.round + 1, proposer: ProposerId(2), ..ballot };
-    let mut sent = world.message(acceptor(1), ToProposer::Nack { ballot, promised });
-    sent.extend((0..WAITING_TICKS).flat_map(|_| world.timer(Timer::Turn)));
+    let sent = world.message(acceptor(1), ToProposer::Nack { ballot, promised });
     assert!(
         matches!(refusals(&sent)[..], [(2, ProposeRefusal::NotLeader { .. })]),
         "S9: {:?}",

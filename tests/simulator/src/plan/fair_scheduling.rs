@@ -1,4 +1,5 @@
-//! Where there is a user, its budget is small enough to bind. Operators also limit all bytes then.
+//! Where there is a user, quanta and quotas are small enough to bind. Operators also limit all
+//! bytes then.
 
 use super::Plan;
 use crate::random::Random;

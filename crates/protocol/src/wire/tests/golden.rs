@@ -119,6 +119,7 @@ fn controls() -> Vec<Control> {
         Control::AskLeaseAges(7),
         Control::LeaseAges(7, vec![(Slot(5), 3)]),
         Control::Stall(StallReport::new("n", "w")),
+        Control::TxnCosts(Slot(5), vec![(crate::fair_scheduling::CallerId::User(1), 2)]),
     ]
 }
 

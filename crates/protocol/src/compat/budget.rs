@@ -1,0 +1,162 @@
+//! The released path of [`crate::fair_scheduling`], and [`Budget`], a token bucket per caller that
+//! limits rates while several callers are active. Synod's own processes use
+//! [`RoundRobin`](crate::fair_scheduling::RoundRobin).
+
+use std::collections::BTreeMap;
+
+pub use crate::fair_scheduling::{
+    CALL_BYTES, CallerId as Who, CallerUsage as Taken, KEY_BYTES, is_keepalive as is_upkeep,
+    within_quota as has_place,
+};
+use crate::tuning::Tuning;
+
+/// Milliseconds between two ticks.
+pub const TICK_MS: u64 = 2;
+/// Ticks after a request for which its caller counts as waiting: it will probably send another.
+pub const WAITING_TICKS: u64 = 25;
+/// Maximum size of a quantum: about the work that a lone put causes in all processes.
+const QUANTUM_BYTES: u64 = 24 << 10;
+/// Cost of a new session, in quanta: its client has connected to many processes.
+pub const OPEN_TURNS: u64 = 16;
+/// A caller's credit: the burst that it may use without being throttled, in quanta.
+const CREDIT_QUANTA: u64 = 128;
+/// Maximum debt of a caller, in quanta.
+const MAX_DEBT_QUANTA: u64 = 2_000;
+/// Maximum ticks that a caller's debt adds to its retry delay: the others may have left by then.
+const MAX_RETRY_TICKS: u64 = 125;
+/// Many deferred requests are spread over up to this many further ticks: refusing them is work too.
+const SPREAD_TICKS: u64 = 1_000;
+/// Every caller may use this multiple of the lightest caller's usage.
+const USAGE_FACTOR: u64 = 4;
+
+/// One caller's usage, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Account {
+    /// Work that ticks haven't paid off yet.
+    debt: u64,
+    /// Usage in about the last eight ticks: an exponentially decaying sum.
+    recent_usage: u64,
+    /// Deferred requests whose retry time hasn't come.
+    deferred: u64,
+    /// Quanta advanced since the last tick.
+    advanced: u64,
+    /// Ticks for which it still counts as waiting.
+    waiting_ticks: u64,
+}
+
+/// A rate limiter: one account for each recently active caller.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Budget<K> {
+    accounts: BTreeMap<K, Account>,
+    quantum_bytes: u64,
+}
+
+impl<K: Copy + Ord> Budget<K> {
+    /// A scheduler without accounts. A quantum leaves at least half of a batch to other callers.
+    pub fn new(tuning: &Tuning) -> Budget<K> {
+        Budget { accounts: BTreeMap::new(), quantum_bytes: (tuning.batch_bytes / 2).clamp(64, QUANTUM_BYTES) }
+    }
+
+    /// The size of a quantum.
+    pub fn turn_bytes(&self) -> u64 {
+        self.quantum_bytes
+    }
+
+    /// Whether there are several callers. Only then is work counted, and are ticks needed.
+    pub fn is_shared(&self) -> bool {
+        self.accounts.len() > 1
+    }
+
+    /// Charges `caller` for a request whose reply it waits for.
+    pub fn call(&mut self, caller: K, bytes: u64) {
+        self.take(caller, bytes, bytes).waiting_ticks = WAITING_TICKS;
+    }
+
+    /// Marks `caller` as waiting and counts its usage, but adds no debt: another process does.
+    pub fn meet(&mut self, caller: K, bytes: u64) {
+        self.take(caller, bytes, 0).waiting_ticks = WAITING_TICKS;
+    }
+
+    /// Charges `caller` for work that should throttle no other caller, such as a renewal.
+    pub fn charge(&mut self, caller: K, bytes: u64) {
+        self.take(caller, bytes, bytes);
+    }
+
+    fn take(&mut self, caller: K, bytes: u64, debt: u64) -> &mut Account {
+        let is_shared = self.is_shared();
+        let account = self.accounts.entry(caller).or_default();
+        if is_shared {
+            account.debt = account.debt.saturating_add(debt).min(MAX_DEBT_QUANTA * self.quantum_bytes);
+            account.recent_usage = account.recent_usage.saturating_add(bytes);
+        }
+        account
+    }
+
+    /// Whether `caller` must wait.
+    pub fn is_beyond(&self, caller: K) -> bool {
+        self.is_beyond_with(caller, 0)
+    }
+
+    /// Whether `caller` would have to wait after `bytes` more of work.
+    pub fn is_beyond_with(&self, caller: K, bytes: u64) -> bool {
+        self.accounts.get(&caller).is_some_and(|own| own.debt + bytes > CREDIT_QUANTA * self.quantum_bytes)
+            && self.accounts.iter().any(|(other, account)| *other != caller && account.waiting_ticks > 0)
+    }
+
+    /// If `caller` is throttled, defers a request of this size, and returns its retry delay in
+    /// milliseconds.
+    pub fn put_off(&mut self, caller: K, bytes: u64) -> Option<u64> {
+        let (is_beyond, quantum) = (self.is_beyond(caller), self.quantum_bytes);
+        let own = self.accounts.get_mut(&caller).filter(|_| is_beyond)?;
+        own.deferred = (own.deferred + bytes.min(quantum)).min(SPREAD_TICKS * quantum);
+        Some(
+            ((own.debt.div_ceil(quantum) - CREDIT_QUANTA).min(MAX_RETRY_TICKS) + own.deferred / quantum)
+                * TICK_MS,
+        )
+    }
+
+    /// Grants `caller` a quantum ahead of the tick, if that brings its debt within its credit. The
+    /// next tick grants that much less.
+    pub fn advance(&mut self, caller: K) {
+        let quantum = self.quantum_bytes;
+        if let Some(own) =
+            self.accounts.get_mut(&caller).filter(|own| own.debt <= (CREDIT_QUANTA + 1) * quantum)
+        {
+            own.debt = own.debt.saturating_sub(quantum);
+            own.advanced += quantum;
+        }
+    }
+
+    /// Pays off a share of every debt. Call this every [`TICK_MS`] while the scheduler is
+    /// contended.
+    pub fn tick(&mut self) {
+        let quantum = self.quantum_bytes;
+        let waiting = || self.accounts.values().filter(|account| account.waiting_ticks > 0);
+        let within_credit = waiting().filter(|account| account.debt <= CREDIT_QUANTA * quantum);
+        // The first ticks grant one quantum each: the last request may still be in progress.
+        let allowance = |account: &Account| {
+            (account.recent_usage / 8 * USAGE_FACTOR)
+                .max((WAITING_TICKS - account.waiting_ticks).saturating_sub(1).max(1) * quantum)
+        };
+        // If all waiting callers are over their credit, throttling them helps nobody.
+        let share =
+            within_credit.map(allowance).min().or_else(|| waiting().map(|account| account.debt).min());
+        let share = share.unwrap_or(u64::MAX);
+        self.accounts.retain(|_, account| {
+            account.debt =
+                account.debt.saturating_sub(share.saturating_sub(std::mem::take(&mut account.advanced)));
+            account.deferred = account.deferred.saturating_sub(share);
+            account.recent_usage -= account.recent_usage / 8;
+            account.waiting_ticks = account.waiting_ticks.saturating_sub(1);
+            account.debt > 0 || account.waiting_ticks > 0
+        });
+        if !self.is_shared() {
+            self.clear();
+        }
+    }
+
+    /// Forgets all accounts.
+    pub fn clear(&mut self) {
+        self.accounts.clear();
+    }
+}
