@@ -18,14 +18,14 @@ int main(void) {
             promised = voted = value[0] = 0;
             sscanf(text, "%d %d %99s", &promised, &voted, value);
         } else if (sscanf(line, "{\"type\":\"prepare\",\"ballot\":%d", &ballot) > 0) {
-            // Gap: promise and tell your last vote, or refuse.
+            // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
             if (ballot >= promised) {
                 promised = ballot;
                 printf(SAVE, promised, voted, value);
                 printf(PROMISE, ballot, voted, value);
             } else printf(REFUSE, ballot, promised);
         } else if (sscanf(line, "{\"type\":\"accept\",\"ballot\":%d,\"value\":\"%99[^\"]", &ballot, text) > 0) {
-            // Gap: vote and say accepted, or refuse.
+            // Gap: accept the proposal and say accepted, or refuse (Phase 2b).
             if (ballot >= promised) {
                 promised = voted = ballot;
                 strcpy(value, text);

@@ -26,7 +26,7 @@ func main() {
 			promised, voted, value = 0, 0, ""
 			fmt.Sscan(in.State, &promised, &voted, &value)
 		case "prepare": // with in.Ballot
-			// Gap: promise and tell your last vote, or refuse.
+			// Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
 			if in.Ballot < promised {
 				fmt.Printf(refuse, in.Ballot, promised)
 				break
@@ -35,7 +35,7 @@ func main() {
 			fmt.Printf(save, promised, voted, value)
 			fmt.Printf(promise, in.Ballot, voted, value)
 		case "accept": // with in.Ballot and in.Value
-			// Gap: vote and say accepted, or refuse.
+			// Gap: accept the proposal and say accepted, or refuse (Phase 2b).
 			if in.Ballot < promised {
 				fmt.Printf(refuse, in.Ballot, promised)
 				break

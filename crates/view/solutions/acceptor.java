@@ -25,14 +25,14 @@ class Acceptor {
                 voted = Integer.parseInt(state[1]);
                 value = state[2];
             } else if (type.equals("prepare")) { // with number("ballot")
-                // Gap: promise and tell your last vote, or refuse.
+                // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
                 if (number("ballot") >= promised) {
                     promised = number("ballot");
                     send(SAVE, promised, voted, value);
                     send(PROMISE, promised, voted, value);
                 } else send(REFUSE, number("ballot"), promised);
             } else if (type.equals("accept")) { // with number("ballot") and text("value")
-                // Gap: vote and say accepted, or refuse.
+                // Gap: accept the proposal and say accepted, or refuse (Phase 2b).
                 if (number("ballot") >= promised) {
                     promised = voted = number("ballot");
                     value = text("value");

@@ -11,14 +11,14 @@ require("readline").createInterface({ input: process.stdin }).on("line", line =>
   if (type === "start") {
     [promised, voted, value] = JSON.parse(message.state || '[0, 0, ""]');
   } else if (type === "prepare") {
-    // Gap: promise and tell your last vote, or refuse.
+    // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
     if (ballot > promised) {
       promised = ballot;
       save();
       send("promise", { ballot, voted, value });
     } else send("refuse", { ballot, promised });
   } else if (type === "accept") { // with message.value
-    // Gap: vote and say accepted, or refuse.
+    // Gap: accept the proposal and say accepted, or refuse (Phase 2b).
     if (ballot >= promised) {
       [promised, voted, value] = [ballot, ballot, message.value];
       save();

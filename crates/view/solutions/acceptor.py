@@ -20,7 +20,7 @@ for line in sys.stdin:
     if kind == "start":
         promised, voted, value = json.loads(message["state"] or '[0, 0, ""]')
     elif kind == "prepare":
-        # Gap: promise and tell your last vote, or refuse.
+        # Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
         if ballot >= promised:
             promised = ballot
             save()
@@ -28,7 +28,7 @@ for line in sys.stdin:
         else:
             send("refuse", ballot=ballot, promised=promised)
     elif kind == "accept":  # with message["value"]
-        # Gap: vote and say accepted, or refuse.
+        # Gap: accept the proposal and say accepted, or refuse (Phase 2b).
         if ballot < promised:
             send("refuse", ballot=ballot, promised=promised)
         else:

@@ -20,7 +20,7 @@ fn main() {
             let word = |at| state.split(' ').nth(at).unwrap_or("").to_string();
             (promised, voted, value) = (word(0).parse().unwrap_or(0), word(1).parse().unwrap_or(0), word(2));
         } else if kind == "prepare" {
-            // Gap: promise and tell your last vote, or refuse.
+            // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
             if ballot >= promised {
                 promised = ballot;
                 println!(r#"{{"type":"save","state":"{promised} {voted} {value}"}}"#);
@@ -29,7 +29,7 @@ fn main() {
                 println!(r#"{{"type":"refuse","ballot":{ballot},"promised":{promised}}}"#);
             }
         } else if kind == "accept" { // with text("value")
-            // Gap: vote and say accepted, or refuse.
+            // Gap: accept the proposal and say accepted, or refuse (Phase 2b).
             if ballot >= promised {
                 (promised, voted, value) = (ballot, ballot, text("value"));
                 println!(r#"{{"type":"save","state":"{promised} {voted} {value}"}}"#);

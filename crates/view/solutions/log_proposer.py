@@ -42,6 +42,6 @@ for line in sys.stdin:
         if len(voters) == majority:
             send("chosen", slot=message["slot"], value=value)
     elif kind == "refuse" and ballot == mine:
-        # The next ballot shall be above that promise.
+        # The next proposal number must be above that promise.
         mine, phase = message["promised"] - (message["promised"] - mine) % 2, 0
     send("done")

@@ -16,17 +16,17 @@ int main(void) {
     while (fgets(line, sizeof line, stdin)) {
         char text[100] = ""; // The line's state or value.
         if (sscanf(line, "{\"type\":\"start\",\"id\":%d,\"acceptors\":%d,\"state\":\"%99[^\"]", &id, &acceptors, text) > 0) {
-            if (sscanf(text, "%d", &mine) < 1) mine = id - 2; // Your last ballot. The next is 2 higher.
+            if (sscanf(text, "%d", &mine) < 1) mine = id - 2; // Your last proposal number. The next is 2 higher.
             phase = highest = heard = count = value[0] = 0;
         } else if (sscanf(line, "{\"type\":\"propose\",\"value\":\"%99[^\"]", text) > 0) {
-            // Gap: begin a new ballot of your own, and send prepare.
+            // Gap: save a new proposal number of your own, and send prepare (Phase 1a).
             mine += 2, phase = 1, highest = heard = count = 0;
             strcpy(value, text);
             printf(SAVE, mine);
             printf(PREPARE, mine);
         } else if (sscanf(line, "{\"type\":\"promise\",\"from\":%d,\"ballot\":%d,\"voted\":%d,\"value\":\"%99[^\"]",
                           &from, &ballot, &voted, text) > 0) {
-            // Gap: with a majority of promises, send accept. For which value?
+            // Gap: with a majority of promises, send accept (Phase 2a). For which value?
             if (phase == 1 && ballot == mine && !(heard & 1 << from)) {
                 heard |= 1 << from;
                 if (voted > highest) highest = voted, strcpy(value, text);
@@ -36,7 +36,7 @@ int main(void) {
                 }
             }
         } else if (sscanf(line, "{\"type\":\"accepted\",\"from\":%d,\"ballot\":%d", &from, &ballot) > 0) {
-            // Gap: with a majority of votes, say chosen.
+            // Gap: once a majority has accepted, say chosen.
             if (phase == 2 && ballot == mine && !(heard & 1 << from)) {
                 heard |= 1 << from;
                 if (++count > acceptors / 2) printf(CHOSEN, value);

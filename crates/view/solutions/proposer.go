@@ -25,14 +25,14 @@ func main() {
 		switch in.Type {
 		case "start":
 			acceptors, mine, phase, heard, highest, value = in.Acceptors, in.ID-2, 0, map[int]bool{}, 0, ""
-			fmt.Sscan(in.State, &mine) // Your last ballot. The next is 2 higher.
+			fmt.Sscan(in.State, &mine) // Your last proposal number. The next is 2 higher.
 		case "propose": // with in.Value
-			// Gap: begin a new ballot of your own, and send prepare.
+			// Gap: save a new proposal number of your own, and send prepare (Phase 1a).
 			mine, phase, heard, highest, value = mine+2, 1, map[int]bool{}, 0, in.Value
 			fmt.Printf(save, mine)
 			fmt.Printf(prepare, mine)
 		case "promise": // with From, Ballot, Voted and Value
-			// Gap: with a majority of promises, send accept. For which value?
+			// Gap: with a majority of promises, send accept (Phase 2a). For which value?
 			if phase == 1 && in.Ballot == mine {
 				if in.Voted > highest {
 					highest, value = in.Voted, in.Value
@@ -43,7 +43,7 @@ func main() {
 				}
 			}
 		case "accepted": // with From and Ballot
-			// Gap: with a majority of votes, say chosen.
+			// Gap: once a majority has accepted, say chosen.
 			if phase == 2 && in.Ballot == mine {
 				if heard[in.From] = true; len(heard) > acceptors/2 {
 					fmt.Printf(chosen, value)

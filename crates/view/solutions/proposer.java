@@ -21,18 +21,18 @@ class Proposer {
             line = input.nextLine();
             String type = text("type");
             if (type.equals("start")) {
-                // Your last ballot. The next is 2 higher.
+                // Your last proposal number. The next is 2 higher.
                 mine = text("state").isEmpty() ? number("id") - 2 : number("state");
                 acceptors = number("acceptors");
                 phase = 0; highest = 0; value = ""; heard.clear();
             } else if (type.equals("propose")) { // with text("value")
-                // Gap: begin a new ballot of your own, and send prepare.
+                // Gap: save a new proposal number of your own, and send prepare (Phase 1a).
                 mine += 2;
                 phase = 1; highest = 0; value = text("value"); heard.clear();
                 send(SAVE, mine);
                 send(PREPARE, mine);
             } else if (type.equals("promise")) { // with from, ballot, voted and value
-                // Gap: with a majority of promises, send accept. For which value?
+                // Gap: with a majority of promises, send accept (Phase 2a). For which value?
                 if (phase == 1 && number("ballot") == mine && heard.add(number("from"))) {
                     if (number("voted") > highest) { highest = number("voted"); value = text("value"); }
                     if (heard.size() > acceptors / 2) {
@@ -41,7 +41,7 @@ class Proposer {
                     }
                 }
             } else if (type.equals("accepted")) { // with from and ballot
-                // Gap: with a majority of votes, say chosen.
+                // Gap: once a majority has accepted, say chosen.
                 if (phase == 2 && number("ballot") == mine && heard.add(number("from"))) {
                     if (heard.size() > acceptors / 2) send(CHOSEN, value);
                 }

@@ -15,16 +15,16 @@ for line in sys.stdin:
     kind, ballot = message["type"], message.get("ballot")
     if kind == "start":
         me, acceptors = message["id"], message["acceptors"]
-        mine = int(message["state"] or me - 2)  # Your last ballot. The next is 2 higher.
+        mine = int(message["state"] or me - 2)  # Your last proposal number. The next is 2 higher.
         phase, heard, highest, value = 0, set(), 0, ""
     elif kind == "propose":  # with message["value"]
-        # Gap: begin a new ballot of your own, and send prepare.
+        # Gap: save a new proposal number of your own, and send prepare (Phase 1a).
         mine += 2
         phase, heard, highest, value = 1, set(), 0, message["value"]
         send("save", state=str(mine))
         send("prepare", ballot=mine)
     elif kind == "promise":  # with "from", "voted" and "value"
-        # Gap: with a majority of promises, send accept. For which value?
+        # Gap: with a majority of promises, send accept (Phase 2a). For which value?
         if phase == 1 and ballot == mine:
             heard.add(message["from"])
             if message["voted"] > highest:
@@ -33,7 +33,7 @@ for line in sys.stdin:
                 phase, heard = 2, set()
                 send("accept", ballot=mine, value=value)
     elif kind == "accepted":  # with "from"
-        # Gap: with a majority of votes, say chosen.
+        # Gap: once a majority has accepted, say chosen.
         if phase == 2 and ballot == mine:
             heard.add(message["from"])
             if 2 * len(heard) > acceptors:

@@ -17,18 +17,18 @@ fn main() {
         let number = |field: &str| text(field).parse::<i64>().unwrap_or(0);
         let (kind, ballot) = (text("type"), number("ballot"));
         if kind == "start" {
-            // Your last ballot. The next is 2 higher.
+            // Your last proposal number. The next is 2 higher.
             mine = text("state").parse().unwrap_or(number("id") - 2);
             (acceptors, phase, highest, value) = (number("acceptors") as usize, 0, 0, String::new());
             heard.clear();
         } else if kind == "propose" { // with text("value")
-            // Gap: begin a new ballot of your own, and send prepare.
+            // Gap: save a new proposal number of your own, and send prepare (Phase 1a).
             (mine, phase, highest, value) = (mine + 2, 1, 0, text("value"));
             heard.clear();
             println!(r#"{{"type":"save","state":"{mine}"}}"#);
             println!(r#"{{"type":"prepare","ballot":{mine}}}"#);
         } else if kind == "promise" { // with from, voted and value
-            // Gap: with a majority of promises, send accept. For which value?
+            // Gap: with a majority of promises, send accept (Phase 2a). For which value?
             if phase == 1 && ballot == mine && heard.insert(number("from")) {
                 if number("voted") > highest {
                     (highest, value) = (number("voted"), text("value"));
@@ -40,7 +40,7 @@ fn main() {
                 }
             }
         } else if kind == "accepted" { // with from
-            // Gap: with a majority of votes, say chosen.
+            // Gap: once a majority has accepted, say chosen.
             if phase == 2 && ballot == mine && heard.insert(number("from")) && heard.len() > acceptors / 2 {
                 println!(r#"{{"type":"chosen","value":"{value}"}}"#);
             }

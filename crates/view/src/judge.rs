@@ -3,10 +3,13 @@
 //! The program takes the place of one process among Synod's own roles (`world`), in schedules that
 //! are drawn from a seed (`schedule`). Each of its lines is checked against what it has read and
 //! printed before (`acceptor`, `proposer`). So a mistake shows when it is made, long before it
-//! would get two values chosen. The schedule is then shrunk (`shrink`).
+//! would get two values chosen. The schedule is then shrunk (`shrink`), and gets a hint if all
+//! schedules together prove one (`habits`).
 
 mod acceptor;
+mod checker;
 mod describe;
+mod habits;
 mod json;
 mod peers;
 mod program;
@@ -29,6 +32,7 @@ use synod_protocol::random::Random;
 pub use crate::compat::judge::*;
 use crate::play::count;
 use crate::trace::Trace;
+use habits::Habits;
 use program::Program;
 use rule::Rule;
 use world::Outcome;
@@ -42,9 +46,9 @@ const CANDIDATES: usize = 8;
 /// The role that a student's program plays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// Promises and votes
+    /// Answers prepare and accept requests
     Acceptor,
-    /// Asks for promises and votes
+    /// Sends prepare and accept requests
     Proposer,
 }
 
@@ -77,6 +81,7 @@ pub struct Report {
     tried: u32,
     /// For each broken rule the run, and what the program wrote to standard error in it.
     found: BTreeMap<Rule, (Trace, String)>,
+    habits: Habits,
 }
 
 /// Judges a program. The error says that it can't be started.
@@ -84,10 +89,11 @@ pub fn judge(options: JudgeOptions) -> Result<Report, String> {
     let mut program = Program::start(&options.command, Duration::from_secs(options.timeout))?;
     let mut seeds = Random::new(options.seed);
     let mut failed: BTreeMap<Rule, Vec<Outcome>> = BTreeMap::new();
-    let (mut found, mut tried) = (BTreeMap::new(), 0);
+    let (mut found, mut tried, mut habits) = (BTreeMap::new(), 0, Habits::default());
     while tried < options.schedules && found.is_empty() {
         tried += 1;
         let outcome = schedule::draw(&options, &mut program, Random::new(seeds.bits()));
+        habits.merge(&outcome.habits);
         match outcome.broken {
             None => {}
             // The program no longer follows the line protocol.
@@ -104,14 +110,14 @@ pub fn judge(options: JudgeOptions) -> Result<Report, String> {
         if found.contains_key(&Rule::Lines) || found.contains_key(&Rule::Start) {
             break;
         }
-        let (rule, trace) = shrink::shortest(&options, &mut program, candidates);
+        let (rule, trace) = shrink::shortest(&options, &mut program, candidates, &habits);
         found.insert(rule, (trace, program.errors()));
     }
-    Ok(Report { options, tried, found })
+    Ok(Report { options, tried, found, habits })
 }
 
 impl Report {
-    /// 0 if all rules hold, 1 if one of Paxos is broken, 3 if the program can't be judged.
+    /// 0 if all rules hold, 1 if one of the exercise is broken, 3 if the program can't be judged.
     pub fn exit_code(&self) -> u8 {
         match self.found.keys().next() {
             None => 0,
@@ -147,6 +153,9 @@ impl fmt::Display for Report {
                 errors.lines().try_for_each(|line| writeln!(f, "       {}", json::visible(line)))?;
             }
             writeln!(f, "\n{}: {}\n", rule.words().0, trace.mistake)?;
+        }
+        for variant in self.habits.variants().filter(|_| self.found.is_empty()) {
+            writeln!(f, "Note: {variant}\n")?;
         }
         for rule in Rule::of(self.options.role) {
             let state = match self.found.contains_key(rule) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::Serialize;
+use synod_console::eprintln;
 
 use crate::play::Lesson;
 use crate::trace::Trace;
@@ -41,6 +42,7 @@ impl Contents {
                 .with_context(|| format!("can't read {} as UTF-8 text", path.display()))?;
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
             let lesson = Lesson::load(&name, &text).map_err(|why| anyhow!("{}: {why}", path.display()))?;
+            lesson.warnings.iter().for_each(|warning| eprintln!("warning: {}: {warning}", path.display()));
             match lessons.iter_mut().find(|known| known.name == name) {
                 Some(known) => *known = lesson,
                 None => lessons.push(lesson),

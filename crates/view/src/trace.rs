@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+/// How the lines write the no-op, which fills a gap in a log.
+pub(crate) const NOTHING: &str = "nothing";
+
 /// A value for a slot in a ballot. For one decision, the slot is 1.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Vote {
     pub(crate) slot: u64,
     pub(crate) ballot: u64,
@@ -11,7 +14,7 @@ pub(crate) struct Vote {
 }
 
 /// What a program reads or prints.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Line {
     Start { id: u16, acceptors: u16, state: String },
     Save(String),

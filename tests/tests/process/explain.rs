@@ -23,11 +23,11 @@ async fn a_put_is_explained_and_an_election_is_remembered() {
     println!("{explanation}{way}");
     let slot = explanation.strip_prefix("ok, slot ").and_then(|rest| rest.split_once(',')).unwrap().0;
     // A quorum is asked first, whichever that is.
-    let asked = way.matches(&format!("to vote for slot {slot} at {ballot}.")).count();
+    let asked = way.matches(&format!("to accept proposal {ballot} for slot {slot}.")).count();
     let chosen = format!("{leader} tells l1 that slot {slot} is chosen.");
     assert!(way.contains(&format!("{leader} asks a")) && asked >= 2, "{way}");
     assert!(way.contains(&chosen) && way.contains("l1 answers c1."), "{way}");
-    let votes = |way: &str| way.matches(&format!("has voted for slot {slot} at {ballot}.")).count();
+    let votes = |way: &str| way.matches(&format!("has accepted proposal {ballot} for slot {slot}.")).count();
     assert!(votes(&way) >= 2 && way.matches("waits for its disk").count() >= 2, "{way}");
     assert!(way.lines().all(|line| line.chars().count() <= 100), "{way}");
 

@@ -83,6 +83,39 @@ fn a_lesson_is_solved_by_mouse_and_by_keyboard_and_shared() {
 }
 
 #[test]
+fn next_alone_finishes_every_lesson_at_every_width() {
+    let Some(browser) = browser() else { return };
+    let view = View::start(&["play", "--port", "0"]);
+    browser.go(&view.address);
+    browser.wait_until("document.querySelector('#next')");
+    let lessons = browser.look("fetch('contents').then(answer => answer.json())")["lessons"].take();
+    assert!(lessons.as_array().unwrap().len() >= 11, "{lessons}");
+    for width in [360, 900, 1400] {
+        browser.narrow(width);
+        // The board has followed once the lanes fill their column.
+        browser.wait_until(&format!(
+            "innerWidth === {width} && (lanes => lanes.firstChild?.clientWidth === lanes.clientWidth)\
+             (document.querySelector('.lanes'))"
+        ));
+        for lesson in lessons.as_array().unwrap() {
+            let name = &lesson["name"];
+            browser.look(&format!("void (\n{})({name})", include_str!("press_next.js")));
+            while browser.look("reader.ended") != true {
+                let presses = browser.look("reader.presses");
+                browser.wait_until(&format!("reader.ended || reader.presses > {presses}"));
+            }
+            let reader = browser.look("reader");
+            assert_eq!(reader["complaints"], serde_json::json!([]), "{name} at {width} pixels");
+            assert_eq!(
+                reader["parts"],
+                lesson["parts"].as_array().unwrap().len(),
+                "{name} at {width} pixels"
+            );
+        }
+    }
+}
+
+#[test]
 #[ignore = "needs the roles as WebAssembly, which CI doesn't build; `scripts/check.sh page` runs it"]
 fn not_in_ci_a_site_works_on_a_plain_web_server_and_then_without_it() {
     let Ok(wasm) = std::env::var("SYNOD_WASM") else {
@@ -190,6 +223,16 @@ fn a_live_cluster_shows_how_an_acceptor_is_killed_and_comes_back() {
     browser.click("[aria-label='Start a2']");
     browser.wait_until("document.querySelector(\"[aria-label='Kill a2']\")");
     browser.wait_until("document.querySelector('.race').textContent.includes('a2 stopped answering')");
+    // At every width the headline has room, and the timeline is whole, with labels that don't touch.
+    for width in [900, 360] {
+        browser.narrow(width);
+        browser.wait_until(&format!(
+            "(labels => labels.length > 1 && labels.every((label, i) => label.right <= {width} && \
+             labels.slice(0, i).every(other => other.right < label.left || label.right < other.left)))\
+             ([...document.querySelectorAll('.lanes text')].filter(text => /ago$|^now$/.test(text.textContent))\
+             .map(text => text.getBoundingClientRect())) && document.querySelector('h1').clientWidth > {width} * 0.8"
+        ));
+    }
     let host = view.address.split('/').nth(2).unwrap();
     let token = view.address.split(['?', '#']).nth(1).unwrap();
     let status = |request: &str, name: &str| {

@@ -51,11 +51,9 @@ impl SlotTrace {
         match first(|it| matches!(it, MessageSummary::Accept { .. })) {
             Some((_, requested_us)) if requested_us <= chosen_us => {
                 let took = time(chosen_us - requested_us);
-                format!(
-                    "Slot {slot} was chosen at ballot {ballot}, {took} after the first request for votes."
-                )
+                format!("Slot {slot} was chosen in proposal {ballot}, {took} after the first accept request.")
             }
-            Some(_) | None => format!("Slot {slot} was chosen at ballot {ballot}."),
+            Some(_) | None => format!("Slot {slot} was chosen in proposal {ballot}."),
         }
     }
 }
@@ -66,7 +64,7 @@ impl Step {
             Step::Message { what, why, .. } => (what.clone(), why.clone()),
             Step::Disk { who, .. } => (
                 format!("{who} waits for its disk."),
-                "Its vote must survive a loss of power before anybody counts on it.".into(),
+                "An accepted proposal must survive a loss of power before the acceptor responds.".into(),
             ),
         }
     }

@@ -2,8 +2,11 @@
 //!
 //! The simulator's story, `synod top` and the lessons all print these sentences. The match has no
 //! default arm, so a new message without a sentence doesn't compile.
+//!
+//! The sentences use the words of Lamport's "Paxos Made Simple" (2001): a ballot is a proposal
+//! number, and a vote is an accepted proposal.
 
-use crate::ids::{NodeId, Slot, SlotRange};
+use crate::ids::{Ballot, NodeId, Slot, SlotRange};
 use crate::message::ProposeRefusal;
 use crate::trace::summary::MessageSummary;
 
@@ -30,45 +33,49 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         "" => slots_in_words(slots),
         values => format!("{values} in {}", slots_in_words(slots)),
     };
+    let proposal = |ballot: Ballot, slots: SlotRange| match values {
+        "" => format!("proposal {ballot} for {}", slots_in_words(slots)),
+        values => format!("proposal {ballot} ({values}) for {}", slots_in_words(slots)),
+    };
     match summary {
         MessageSummary::Prepare { ballot } => Explanation::new(
-            format!("{from} asks {to} to promise {ballot}."),
-            "A ballot is a number with a name: nobody else can ever use this one.",
+            format!("{from} sends {to} a prepare request for proposal {ballot}."),
+            "Phase 1a. A proposal number, or ballot, names its proposer, so no other proposer can use it.",
         ),
         MessageSummary::Promise { ballot, votes: 0 } => Explanation::new(
-            format!("{from} promises {ballot}."),
-            "From here on it refuses every lower ballot. The promise is on its disk before it is told.",
+            format!("{from} promises to accept no proposal below {ballot}."),
+            "Phase 1b. An acceptor writes its promise to disk before it responds.",
         ),
         MessageSummary::Promise { ballot, votes: _ } => Explanation::new(
-            match values {
-                "" => format!("{from} promises {ballot}, and tells its votes."),
-                values => format!("{from} promises {ballot}, and tells that it voted for {values}."),
-            },
-            "Whoever leads next must know what may have been chosen.",
+            format!(
+                "{from} promises to accept no proposal below {ballot}, and reports that it accepted {}.",
+                if values.is_empty() { "earlier ones" } else { values }
+            ),
+            "Phase 1b. The proposer must learn of every value that may have been chosen.",
         ),
         MessageSummary::Nack { ballot, promised } => Explanation::new(
-            format!("{from} refuses {ballot}."),
-            format!("It has promised {promised}, which is higher."),
+            format!("{from} refuses proposal {ballot}."),
+            format!("It has promised {promised}, which is a higher proposal number."),
         ),
         MessageSummary::Accept { ballot, slots } => Explanation::new(
-            format!("{from} asks {to} to vote for {} at {ballot}.", named(slots)),
-            "For each slot a leader offers one value, and never another at the same ballot.",
+            format!("{from} asks {to} to accept {}.", proposal(ballot, slots)),
+            "Phase 2a. Under one proposal number, or ballot, a leader proposes one value for each slot.",
         ),
         MessageSummary::Heartbeat { ballot, chosen } => Explanation::new(
             format!("{from} tells {to} that it leads at {ballot}; {}.", up_to(chosen, "is chosen")),
             "If a leader is silent for too long, another proposer takes over.",
         ),
         MessageSummary::Accepted { ballot, slots } => Explanation::new(
-            format!("{from} has voted for {} at {ballot}.", named(slots)),
-            "It may: it has promised no higher ballot. The vote is on its disk before it is told.",
+            format!("{from} has accepted {}.", proposal(ballot, slots)),
+            "Phase 2b. It has promised no higher number. It writes the proposal to disk before it responds.",
         ),
         MessageSummary::Follows { ballot, held } => Explanation::new(
             format!("{from} tells {to} that it follows {ballot}; it holds {}.", up_to(held, "")),
             "A leader that no quorum answers steps down.",
         ),
         MessageSummary::Chosen { ballot: _, slots } => Explanation::new(
-            format!("{from} tells {to} that {} {} chosen.", named(slots), is_or_are(slots, values)),
-            "A quorum has voted for it at one ballot. Nothing can change that any more.",
+            format!("{from} tells {to} that {} {} chosen.", named(slots), is_or_are(slots)),
+            "A value is chosen once a quorum has accepted one proposal with it. That is final.",
         ),
         MessageSummary::Probe => Explanation::new(
             format!("{from} asks {to} whether the leader is silent."),
@@ -86,12 +93,12 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "While a leader is heard, nobody stands against it.",
         ),
         MessageSummary::QuorumRead => Explanation::new(
-            format!("{from} asks {to} for the highest slot that it voted on."),
-            "No answered write can be above the highest slot that a quorum tells.",
+            format!("{from} asks {to} for the highest slot in which it accepted a proposal."),
+            "No acknowledged write can be above the highest slot that a quorum reports.",
         ),
         MessageSummary::QuorumReadReply { highest } => Explanation::new(
-            format!("{from} tells {to} that it voted on no slot above {highest}."),
-            "The learner answers once it has applied everything up to the highest slot told.",
+            format!("{from} tells {to} that it accepted no proposal above slot {highest}."),
+            "The learner answers once it has applied everything up to the highest slot reported.",
         ),
         MessageSummary::Fetch { first, last } => Explanation::new(
             match last == Slot(u64::MAX) {
@@ -115,12 +122,12 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "Acceptors drop a slot only when enough learners have synced it.",
         ),
         MessageSummary::Settle { slot } => Explanation::new(
-            format!("{from} asks {to} to get slot {slot} decided."),
+            format!("{from} asks {to} to get a value chosen for slot {slot}."),
             "A reader waits for it, and nobody knows whether it is chosen.",
         ),
         MessageSummary::Full { ballot: _ } => Explanation::new(
             format!("{from} tells {to} that its disk is full."),
-            "It votes on nothing new until there is room. Others can vote without it.",
+            "It accepts no new proposal until there is free space. A quorum can do without it.",
         ),
         MessageSummary::Propose | MessageSummary::Forward => commands(from, to, values),
         MessageSummary::Refused { reason } => refused(from, to, reason),
@@ -180,12 +187,12 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             "Both must have applied the same values.",
         ),
         MessageSummary::Rosters { number, ballot: Some(ballot) } => Explanation::new(
-            format!("{from} asks {to} to vote for members number {number} at {ballot}."),
-            "The acceptors vote for those who succeed them. Until a quorum has, nothing changes.",
+            format!("{from} asks {to} to accept members number {number} in proposal {ballot}."),
+            "The acceptors choose their successors like a value. Until a quorum accepts, nothing changes.",
         ),
         MessageSummary::Rosters { number, ballot: None } => Explanation::new(
             format!("{from} tells {to} that members number {number} are in force."),
-            "A quorum has voted for them. Nothing can change that any more.",
+            "A quorum has accepted them. That is final.",
         ),
         MessageSummary::Reached { .. } => Explanation::new(
             format!("{from} tells {to} how far each acceptor's disk has come."),
@@ -241,9 +248,9 @@ fn refused(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanation {
 }
 
 const WHY_SNAPSHOTS: &str = "Acceptors drop old slots; learners keep what came of them.";
-const WHY_DISK_POSITIONS: &str = "A disk that has lost votes must not count as the one that cast them.";
-const WHY_RECONFIGURATION: &str = "New acceptors catch up first. Then the old ones vote for them.";
-const WHY_FORMATION: &str = "Acceptors vote only after all of them know each other's disks.";
+const WHY_DISK_POSITIONS: &str = "A disk that has lost accepted proposals must not count in a quorum.";
+const WHY_RECONFIGURATION: &str = "New acceptors catch up first. Then the old ones accept them as members.";
+const WHY_FORMATION: &str = "Acceptors take part only after all of them know each other's disks.";
 
 fn slots_in_words(slots: SlotRange) -> String {
     match slots.first == slots.last {
@@ -254,12 +261,12 @@ fn slots_in_words(slots: SlotRange) -> String {
 
 fn up_to(slot: Slot, what: &str) -> String {
     let text = match slot {
-        Slot::ZERO => format!("nothing {what}"),
+        Slot::ZERO => format!("no slot {what}"),
         slot => format!("everything up to slot {slot} {what}"),
     };
     text.trim_end().to_string()
 }
 
-fn is_or_are(slots: SlotRange, values: &str) -> &'static str {
-    if slots.first == slots.last || !values.is_empty() { "is" } else { "are" }
+fn is_or_are(slots: SlotRange) -> &'static str {
+    if slots.first == slots.last { "is" } else { "are" }
 }

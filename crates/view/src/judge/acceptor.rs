@@ -1,178 +1,234 @@
-//! Checks a student's acceptor. The acceptor is bound by the messages that it has sent. After a
-//! crash in the middle of a step it may also know more: it may have saved a promise or a vote that
-//! it never sent.
+//! Checks a student's acceptor against P1a and Phase 1b of "Paxos Made Simple", so every safe
+//! variant passes, not only Synod's. The acceptor is bound by the messages that it has sent. After
+//! a crash in the middle of a step it may also know more: it may have saved a promise or a proposal
+//! that it never confirmed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::checker::{Exchange, RuleChecker};
 use super::describe;
-use super::rule::{Exchange, Rule, RuleChecker, Violation};
+use super::habits::{Habit, Habits};
+use super::rule::{Rule, Violation};
 use crate::trace::{Line, Vote};
 
 #[derive(Default)]
 pub(super) struct Acceptor {
-    /// The highest ballot that it has promised or voted in, the step, and whether it was a vote.
-    bound: (u64, usize, bool),
-    /// The highest ballot that it may have saved.
-    max_ballot: u64,
-    /// The last vote that it has reported for each slot, and the step.
-    reported: BTreeMap<u64, (Vote, usize)>,
-    /// Every vote that it may have cast.
-    cast: Vec<Vote>,
+    /// The highest number that it has promised, and the step.
+    promised: (u64, usize),
+    /// The highest number of a proposal that it has accepted.
+    highest_accepted: u64,
+    /// The numbers of all requests so far. It may have saved any of them as its promise.
+    seen: BTreeSet<u64>,
+    /// The step at which it first confirmed or reported each proposal, by slot and number.
+    confirmed: BTreeMap<(u64, u64), (Vote, usize)>,
+    /// Every proposal that it may have accepted, and the step.
+    accepted: Vec<(Vote, usize)>,
     refused: Vec<Vote>,
 }
 
 impl RuleChecker for Acceptor {
-    fn check(&mut self, exchange: &Exchange<'_>) -> Result<(), Violation> {
+    fn check(&mut self, exchange: &Exchange<'_>, habits: &mut Habits) -> Result<(), Violation> {
         let asked = exchange.read.ballot();
-        let what = || {
-            let (read, said) = (
-                describe::line(exchange.read, exchange.is_log),
-                describe::lines(exchange.said, exchange.is_log),
-            );
-            format!("At step {} you answered {read} with {said}.", exchange.step)
-        };
+        self.observe_order(exchange, habits);
         match (exchange.read, exchange.said) {
             (Line::Start { .. }, []) => {}
             (Line::Prepare(_), [Line::Promise(ballot, votes)]) if *ballot == asked => {
-                self.raise(exchange, false)?;
+                self.check_promise_is_kept(exchange, habits)?;
+                if asked > self.promised.0 {
+                    self.promised = (asked, exchange.step);
+                }
                 self.check_report(exchange, votes)?;
             }
             (Line::Accept(vote), [Line::Accepted { ballot, slot }])
                 if (*ballot, *slot) == (asked, vote.slot) =>
             {
-                self.raise(exchange, true)?;
-                self.reported.insert(vote.slot, (vote.clone(), exchange.step));
-                self.cast.push(vote.clone());
+                self.check_promise_is_kept(exchange, habits)?;
+                self.confirm(vote, exchange.step);
+                self.accepted.push((vote.clone(), exchange.step));
             }
             (read, []) if exchange.is_cut => {
                 if let Line::Accept(vote) = read
-                    && asked >= self.bound.0
+                    && asked >= self.promised.0
                 {
-                    self.cast.push(vote.clone());
+                    self.accepted.push((vote.clone(), exchange.step));
                 }
             }
             (Line::Prepare(_) | Line::Accept(_), [] | [Line::Refuse { .. }])
                 if exchange.said.iter().all(|said| said.ballot() == asked) =>
             {
+                if let Some(why) = self.missing_response(exchange, habits) {
+                    return Err((Rule::Progress, format!("{} {why}", answered(exchange))));
+                }
+                if let [Line::Refuse { promised, .. }] = exchange.said {
+                    self.check_refusal(exchange, *promised)?;
+                }
                 if let Line::Accept(vote) = exchange.read {
                     self.refused.push(vote.clone());
                 }
-                if let Some(why) = self.missing_response(exchange) {
-                    return Err((Rule::Progress, format!("{} {why}", what())));
-                }
-                if let [Line::Refuse { promised, .. }] = exchange.said
-                    && !(asked..=self.max_ballot).contains(promised)
-                {
-                    return Err((
-                        Rule::Answer,
-                        format!(
-                            "{} The field \"promised\" must name your promise, which is {}.",
-                            what(),
-                            self.max_ballot
-                        ),
-                    ));
-                }
             }
             _ => {
-                let right = "A prepare gets one promise or refuse, an accept one accepted or refuse, with the question's own numbers.";
-                return Err((Rule::Answer, format!("{} {right}", what())));
+                let right = "A prepare request gets one promise or refuse, and an accept request one accepted \
+                             or refuse, with the request's own numbers.";
+                return Err((Rule::Answer, format!("{} {right}", answered(exchange))));
             }
         }
-        self.max_ballot = self.max_ballot.max(asked);
+        self.seen.insert(asked);
         Ok(())
     }
 }
 
+fn answered(exchange: &Exchange<'_>) -> String {
+    let read = describe::line(exchange.read, exchange.is_log);
+    let said = describe::lines(exchange.said, exchange.is_log);
+    format!("At step {} you answered {read} with {said}.", exchange.step)
+}
+
 impl Acceptor {
-    /// Explains why the acceptor had to promise or vote, if it had to. A prepare that it has
-    /// promised before needs no second promise.
-    fn missing_response(&self, exchange: &Exchange<'_>) -> Option<String> {
-        let (asked, max_ballot) = (exchange.read.ballot(), self.max_ballot);
-        let texts =
-            if asked.to_string() < max_ballot.to_string() { " Do you compare ballots as text?" } else { "" };
-        match exchange.read {
-            Line::Accept(_) if asked == max_ballot => Some(
-                "That is the very ballot that you promised, so you must vote: only lower ones are refused."
-                    .into(),
-            ),
-            Line::Accept(_) if asked > max_ballot => Some(format!(
-                "You had promised no higher ballot, so you must vote, also after another vote or without a prepare.{texts}"
-            )),
-            Line::Prepare(_) if asked > max_ballot => {
-                Some(format!("That ballot is higher than all before it, so you must promise it.{texts}"))
-            }
-            _ => None,
+    fn highest_seen(&self) -> u64 {
+        self.seen.last().copied().unwrap_or(0)
+    }
+
+    fn confirm(&mut self, vote: &Vote, step: usize) {
+        self.highest_accepted = self.highest_accepted.max(vote.ballot);
+        self.confirmed.entry((vote.slot, vote.ballot)).or_insert_with(|| (vote.clone(), step));
+    }
+
+    /// The step at which it last may have accepted a proposal.
+    fn accepted_at(&self, vote: &Vote) -> Option<usize> {
+        self.accepted.iter().rfind(|(accepted, _)| accepted == vote).map(|(_, step)| *step)
+    }
+
+    /// Tests whether it compares a prepare request with its promise as text.
+    fn observe_order(&self, exchange: &Exchange<'_>, habits: &mut Habits) {
+        let (Line::Prepare(asked), (promised, _)) = (exchange.read, self.promised) else { return };
+        let is_higher_as_text = asked.to_string() > promised.to_string();
+        if !exchange.is_cut && promised == self.highest_seen() && is_higher_as_text != (*asked > promised) {
+            let promises = matches!(exchange.said, [Line::Promise(..)]);
+            habits.observe(Habit::NumbersAsText, promises == is_higher_as_text);
         }
     }
 
-    fn raise(&mut self, exchange: &Exchange<'_>, is_vote: bool) -> Result<(), Violation> {
-        let (ballot, (bound, since, was_vote)) = (exchange.read.ballot(), self.bound);
-        if ballot > bound || (ballot == bound && was_vote && !is_vote) {
-            self.bound = (ballot, exchange.step, is_vote);
+    /// Explains why the acceptor had to promise or accept, if it had to: a proposer that is alone
+    /// must get its value chosen. Every other request may be ignored.
+    fn missing_response(&self, exchange: &Exchange<'_>, habits: &mut Habits) -> Option<&'static str> {
+        let (asked, highest) = (exchange.read.ballot(), self.highest_seen());
+        match exchange.read {
+            _ if asked < highest => {}
+            Line::Accept(vote) if self.accepted_at(vote).is_some() => {
+                habits.observe(Habit::IgnoresRepeats, true)
+            }
+            Line::Accept(_) if asked == self.promised.0 => {
+                return Some("That is the very number that you promised, so accept: refuse only lower ones.");
+            }
+            Line::Accept(_) if asked == self.highest_accepted => {
+                return Some(
+                    "You have accepted that number for another slot, and seen no higher one, so accept.",
+                );
+            }
+            Line::Accept(_) => habits.observe(Habit::NeedsPromise, true),
+            _ if asked > highest => return Some("That number is higher than all before it, so promise it."),
+            _ => {}
         }
-        if ballot >= bound {
+        None
+    }
+
+    /// A refusal names the highest promise. The acceptor may count any request above that as one.
+    fn check_refusal(&self, exchange: &Exchange<'_>, named: u64) -> Result<(), Violation> {
+        let (asked, (promised, since)) = (exchange.read.ballot(), self.promised);
+        let is_known = named == promised || named == asked || self.seen.contains(&named);
+        let why = if !is_known {
+            format!("You never promised {named}.")
+        } else if named < promised {
+            let crash = exchange.blame_crash(since, "your promise").map(|blame| format!(" {blame}"));
+            format!("But at step {since} you promised {promised}.{}", crash.unwrap_or_default())
+        } else if named < asked && asked < self.highest_accepted {
+            format!("But you accepted proposal {}, which counts as your promise here.", self.highest_accepted)
+        } else {
+            return Ok(());
+        };
+        let right =
+            "The field \"promised\" must name your highest promise: the proposer needs a number above it.";
+        Err((Rule::Answer, format!("{} {why} {right}", answered(exchange))))
+    }
+
+    fn check_promise_is_kept(&self, exchange: &Exchange<'_>, habits: &mut Habits) -> Result<(), Violation> {
+        let (asked, (promised, since)) = (exchange.read.ballot(), self.promised);
+        if asked >= promised {
+            habits.observe(Habit::AnswersBelowAccepted, asked < self.highest_accepted);
             return Ok(());
         }
-        let did = |is_vote| if is_vote { "voted in" } else { "promised" };
-        let lost = if was_vote { "your vote's ballot, which is a promise too," } else { "your promise" };
-        let why = exchange.blame_crash(since, lost).unwrap_or_else(|| match (was_vote, is_vote) {
-            (true, _) => {
-                "A vote is a promise too: raise your promise to its ballot, and refuse what is below.".into()
+        let (rule, did, why) = match exchange.read {
+            Line::Accept(_) => {
+                (Rule::Vote, "accepted proposal", "That is a proposal below your promise: refuse it (P1a).")
             }
-            (false, true) => "That is a vote below your promise: refuse it.".into(),
-            (false, false) => "Your promise has fallen: refuse a prepare below it.".into(),
-        });
-        let what = format!(
-            "At step {since} you {} ballot {bound}, at step {} you {} ballot {ballot}.",
-            did(was_vote),
-            exchange.step,
-            did(is_vote)
-        );
-        Err((if is_vote { Rule::Vote } else { Rule::Promise }, format!("{what} {why}")))
+            _ => (Rule::Promise, "promised", "Your promise has fallen: refuse a prepare request below it."),
+        };
+        let why = exchange.blame_crash(since, "your promise").unwrap_or(why.into());
+        let step = exchange.step;
+        Err((
+            rule,
+            format!("At step {since} you promised {promised}, at step {step} you {did} {asked}. {why}"),
+        ))
     }
 
     fn check_report(&mut self, exchange: &Exchange<'_>, votes: &[Vote]) -> Result<(), Violation> {
-        let name = |vote| describe::vote(vote, exchange.is_log);
-        for slot in self.reported.keys().copied().chain(votes.iter().map(|vote| vote.slot)) {
-            let (last, reported) = (self.reported.get(&slot), votes.iter().find(|vote| vote.slot == slot));
-            let why = match (last, reported) {
-                (_, Some(reported))
-                    if self.cast.contains(reported)
-                        && last.is_none_or(|(last, _)| last.ballot <= reported.ballot) =>
-                {
-                    continue;
-                }
-                (_, None) => "You hid your vote, and its value may be chosen.",
-                (_, Some(reported)) if self.cast.contains(reported) => {
-                    "That is an older vote: each new vote replaces it."
-                }
-                (_, Some(reported)) if self.refused.contains(reported) => {
-                    "You had refused that vote: a refusal must change nothing."
-                }
-                (Some((last, _)), Some(reported)) if last.value == reported.value => {
-                    "That is the wrong ballot: tell the one in which you voted, and keep it apart from your promise."
-                }
-                (Some((last, _)), Some(reported)) if last.ballot == reported.ballot => {
-                    "That is the wrong value: keep ballot and value of a vote together."
-                }
-                (_, Some(_)) => "You never cast that vote.",
-            };
-            let why =
-                last.and_then(|(_, step)| exchange.blame_crash(*step, "your vote")).unwrap_or(why.into());
-            let before = last.map_or("You had not voted".into(), |(vote, step)| {
-                format!("At step {step} you voted for {}", name(vote))
-            });
-            let reported = reported.map_or(format!("no vote{}", describe::slot(slot, exchange.is_log)), name);
+        if let Some([one, other]) = votes.windows(2).find(|two| two[0].slot == two[1].slot) {
+            let [first, second] = [one, other].map(|vote| describe::proposal(vote, false));
+            let (step, slot) = (exchange.step, one.slot);
             return Err((
                 Rule::Report,
-                format!("{before}, at step {} your promise told of {reported}. {why}", exchange.step),
+                format!(
+                    "At step {step} your promise reported slot {slot} twice: {first} and {second}. \
+                     Report one proposal for each slot, the highest-numbered."
+                ),
             ));
         }
-        for vote in votes {
-            if self.reported.get(&vote.slot).is_none_or(|(last, _)| last != vote) {
-                self.reported.insert(vote.slot, (vote.clone(), exchange.step));
-            }
+        let slots = self.confirmed.keys().map(|(slot, _)| *slot).chain(votes.iter().map(|vote| vote.slot));
+        for slot in slots.collect::<BTreeSet<_>>() {
+            self.check_slot(exchange, slot, votes.iter().find(|vote| vote.slot == slot))?;
         }
+        votes.iter().for_each(|vote| self.confirm(vote, exchange.step));
         Ok(())
+    }
+
+    /// A promise for n must report the highest-numbered proposal below n, or a higher one (P2c).
+    fn check_slot(
+        &self,
+        exchange: &Exchange<'_>,
+        slot: u64,
+        reported: Option<&Vote>,
+    ) -> Result<(), Violation> {
+        let name = |vote| describe::proposal(vote, exchange.is_log);
+        let due =
+            self.confirmed.range((slot, 0)..(slot, exchange.read.ballot())).next_back().map(|(_, due)| due);
+        let before =
+            due.map_or(String::new(), |(vote, step)| format!("At step {step} you accepted {}. ", name(vote)));
+        let shown = || reported.map_or(format!("no proposal{}", describe::slot(slot, exchange.is_log)), name);
+        let what = || format!("{before}At step {} your promise reported {}.", exchange.step, shown());
+        let why = match (due, reported, reported.and_then(|vote| self.accepted_at(vote))) {
+            (None, None, _) | (None, _, Some(_)) => return Ok(()),
+            (Some((due, _)), Some(reported), Some(_)) if due.ballot <= reported.ballot => return Ok(()),
+            (Some((_, since)), _, Some(step)) if step > *since => {
+                let why = format!(
+                    "At step {step} you let that lower-numbered proposal replace the higher one. Refuse it: \
+                     when you accept a proposal, raise your promise to its number, and save both."
+                );
+                return Err((Rule::Vote, format!("{} {why}", what())));
+            }
+            (_, None, _) => "You left out an accepted proposal, and its value may be chosen.",
+            (_, _, Some(_)) => "That is an older proposal: report the highest-numbered one.",
+            (_, Some(reported), _) if self.refused.contains(reported) => {
+                "You had refused that proposal: a refusal must change nothing."
+            }
+            (Some((due, _)), Some(reported), _) if due.value == reported.value => {
+                "That is the wrong number: report that of the accepted proposal, and keep it apart from your promise."
+            }
+            (Some((due, _)), Some(reported), _) if due.ballot == reported.ballot => {
+                "That is the wrong value: keep the number and the value of a proposal together."
+            }
+            (_, Some(_), _) => "You never accepted that proposal.",
+        };
+        let crash = due.and_then(|(_, step)| exchange.blame_crash(*step, "your accepted proposal"));
+        Err((Rule::Report, format!("{} {}", what(), crash.unwrap_or(why.into()))))
     }
 }

@@ -1,8 +1,11 @@
-//! Describes protocol lines for the judge's report.
+//! Describes protocol lines for the judge's report, in the words of "Paxos Made Simple".
 
 use super::json::visible;
-use crate::play::join_with_and;
-use crate::trace::{Line, Vote};
+use crate::play::{NO_OP, join_with_and};
+use crate::trace::{Line, NOTHING, Vote};
+
+/// How many items of a long list are shown at each of its ends.
+const SHOWN_AT_EACH_END: usize = 4;
 
 /// ` for slot 2`, where there are slots.
 pub(super) fn slot(slot: u64, is_log: bool) -> String {
@@ -11,16 +14,34 @@ pub(super) fn slot(slot: u64, is_log: bool) -> String {
 
 /// A value, with quotes unless it is a word.
 pub(super) fn value(value: &str) -> String {
-    let is_word = !value.is_empty() && value.chars().all(char::is_alphanumeric);
-    if is_word { visible(value) } else { format!("\"{}\"", visible(value)) }
+    match value {
+        NOTHING => NO_OP.into(),
+        _ if !value.is_empty() && value.chars().all(char::is_alphanumeric) => visible(value),
+        _ => format!("\"{}\"", visible(value)),
+    }
 }
 
-/// `tea in ballot 3`.
-pub(super) fn vote(vote: &Vote, is_log: bool) -> String {
-    format!("{} in ballot {}{}", value(&vote.value), vote.ballot, slot(vote.slot, is_log))
+/// `proposal 3 (tea) for slot 2`.
+pub(super) fn proposal(vote: &Vote, is_log: bool) -> String {
+    format!("proposal {} ({}){}", vote.ballot, value(&vote.value), slot(vote.slot, is_log))
 }
 
-/// `prepare 3`, `promise 4 (voted tea in ballot 3)`.
+/// Replaces the middle of a long list, which begins at `first`, by what `more` says of its length.
+pub(super) fn abridge<T>(items: &mut Vec<T>, first: usize, more: impl FnOnce(usize) -> T) {
+    let middle = first + SHOWN_AT_EACH_END..items.len().saturating_sub(SHOWN_AT_EACH_END);
+    if middle.len() > 1 {
+        let more = more(middle.len());
+        items.splice(middle, [more]);
+    }
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    let mut items: Vec<String> = items.collect();
+    abridge(&mut items, 0, |count| format!("{count} more"));
+    join_with_and(items)
+}
+
+/// `prepare 3`, `promise 4 with proposal 3 (tea)`.
 pub(super) fn line(line: &Line, is_log: bool) -> String {
     match line {
         Line::Start { .. } => "start".into(),
@@ -28,22 +49,17 @@ pub(super) fn line(line: &Line, is_log: bool) -> String {
         Line::Propose(value) => format!("propose {value}"),
         Line::Append(value) => format!("append {value}"),
         Line::Prepare(ballot) => format!("prepare {ballot}"),
-        Line::Promise(ballot, votes) if votes.is_empty() => format!("promise {ballot} (no vote)"),
-        Line::Promise(ballot, votes) => format!(
-            "promise {ballot} (voted {})",
-            join_with_and(votes.iter().map(|it| vote(it, is_log)).collect())
-        ),
-        Line::Accept(it) => format!("accept {} ({}{})", it.ballot, value(&it.value), slot(it.slot, is_log)),
+        Line::Promise(ballot, votes) if votes.is_empty() => format!("promise {ballot} with no proposal"),
+        Line::Promise(ballot, votes) => {
+            format!("promise {ballot} with {}", list(votes.iter().map(|it| proposal(it, is_log))))
+        }
+        Line::Accept(it) => format!("accept {} ({}){}", it.ballot, value(&it.value), slot(it.slot, is_log)),
         Line::Accepted { ballot, slot: at } => format!("accepted {ballot}{}", slot(*at, is_log)),
         Line::Refuse { ballot, promised } => format!("refuse {ballot} (promised {promised})"),
-        Line::Chosen { slot: at, value: it } => format!("chosen ({}{})", value(it), slot(*at, is_log)),
+        Line::Chosen { slot: at, value: it } => format!("chosen ({}){}", value(it), slot(*at, is_log)),
     }
 }
 
 pub(super) fn lines(lines: &[Line], is_log: bool) -> String {
-    if lines.is_empty() {
-        "nothing".into()
-    } else {
-        join_with_and(lines.iter().map(|it| line(it, is_log)).collect())
-    }
+    if lines.is_empty() { "silence".into() } else { list(lines.iter().map(|it| line(it, is_log))) }
 }

@@ -8,8 +8,8 @@ use crate::trace::{Line, Vote};
 
 /// Above this, JavaScript's numbers aren't exact.
 const MAX_NUMBER: u64 = 1 << 52;
-/// No schedule orders so many values.
-const MAX_SLOT: u64 = 200;
+/// No schedule makes the log so long.
+pub(super) const MAX_SLOT: u64 = 2_000;
 /// Characters of a program's text that are shown.
 const MAX_SHOWN_CHARS: usize = 300;
 
@@ -92,7 +92,7 @@ pub(super) fn read(line: &str, role: Role, is_log: bool) -> Result<Option<Line>,
         ("save", _) => Line::Save(text("state")?),
         ("promise", Role::Acceptor) if is_log => {
             let votes = votes(&text("votes")?).ok_or_else(|| {
-                lacks("votes", "slot, ballot and value of one vote a slot: \"1 4 tea 2 3 milk\"")
+                lacks("votes", "slot, number and value of each accepted proposal: \"1 4 tea 2 3 milk\"")
             });
             Line::Promise(number("ballot")?, votes?)
         }
@@ -118,6 +118,7 @@ pub(super) fn read(line: &str, role: Role, is_log: bool) -> Result<Option<Line>,
     }))
 }
 
+/// The proposals in a promise, in the order of their slots.
 fn votes(text: &str) -> Option<Vec<Vote>> {
     let vote = |words: &[&str]| {
         let [slot, ballot, value] = words else { return None };
@@ -126,5 +127,5 @@ fn votes(text: &str) -> Option<Vec<Vote>> {
     let mut votes: Vec<Vote> =
         text.split_whitespace().collect::<Vec<_>>().chunks(3).map(vote).collect::<Option<_>>()?;
     votes.sort_by_key(|vote| vote.slot);
-    votes.windows(2).all(|two| two[0].slot != two[1].slot).then_some(votes)
+    Some(votes)
 }

@@ -8,19 +8,17 @@ use synod_proposer::Timer;
 use synod_protocol::command::{BatchVersion, SessionId};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
-    Accept, Accepted, Message, Promise, Propose, StreamMode, Subscribe, ToAcceptor, ToProposer,
+    Accept, Message, Promise, Propose, StreamMode, Subscribe, ToAcceptor, ToProposer,
 };
 use synod_protocol::role::{NothingToPersist, Role, step};
 use synod_protocol::value::Entry;
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, ProposerId, Slot, SlotRange, Value, message,
+    AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, ProposerId, Slot, Value, message,
 };
 
+use super::json::MAX_SLOT;
 use crate::play::{Disk, Formed, drinks, order};
-use crate::trace::{Line, Vote};
-
-/// The value that fills a gap in a log.
-pub(super) const NOTHING: &str = "nothing";
+use crate::trace::{Line, NOTHING, Vote};
 
 fn formed(acceptors: u16) -> &'static Formed {
     static ALL: LazyLock<[Formed; 3]> =
@@ -43,7 +41,8 @@ fn value(word: &str) -> Value {
 
 fn vote(slot: Slot, ballot: Ballot, value: &Value) -> Vote {
     // Of a batch, the first order stands for all.
-    Vote { slot: slot.0, ballot: ballot.round, value: drinks([value]).split(' ').take(1).collect() }
+    let value = if value.is_noop() { NOTHING.into() } else { drinks([value]).split(' ').take(1).collect() };
+    Vote { slot: slot.0, ballot: ballot.round, value }
 }
 
 pub(super) struct Acceptor {
@@ -88,7 +87,8 @@ impl Acceptor {
     }
 }
 
-/// A proposer, for one ballot.
+/// A proposer, for one ballot. Synod's role runs Phase 1 and picks the safe values. From then on
+/// every higher slot is free, and a schedule may put a value into any of them.
 pub(super) struct Proposer {
     role: synod_proposer::Proposer,
     formed: &'static Formed,
@@ -98,19 +98,28 @@ pub(super) struct Proposer {
     asked: Vec<Line>,
     /// The number of its latest pre-vote.
     probe: u64,
+    ballot: u64,
+    /// The highest slot for which it has proposed a value. Zero until it leads.
+    last_slot: u64,
 }
 
 impl Proposer {
     /// Starts a proposer, and makes it campaign at this ballot.
     pub(super) fn campaign(round: u64, acceptors: u16, pending_value: String) -> Proposer {
         let formed = formed(acceptors);
-        let role = synod_proposer::Proposer::new(synod_proposer::Config::new(
-            ProposerId(owner(round)),
-            1,
-            &formed.cluster,
-        ));
-        let mut proposer =
-            Proposer { role, formed, pending_value: Some(pending_value), asked: Vec::new(), probe: 0 };
+        let mut config = synod_proposer::Config::new(ProposerId(owner(round)), 1, &formed.cluster);
+        // With this window it proposes for all reported slots, and its own value, at once.
+        config.tuning.window_slots = 2 * MAX_SLOT;
+        let (role, pending_value) = (synod_proposer::Proposer::new(config), Some(pending_value));
+        let mut proposer = Proposer {
+            role,
+            formed,
+            pending_value,
+            asked: Vec::new(),
+            probe: 0,
+            ballot: round,
+            last_slot: 0,
+        };
         proposer.step(|role, effects| role.on_rosters(&formed.rosters, effects));
         let known = formed.rosters.version();
         let subscribe = Subscribe {
@@ -153,6 +162,7 @@ impl Proposer {
                     self.asked.push(Line::Prepare(ballot.round))
                 }
                 Message::Acceptor(ToAcceptor::Accept(Accept { ballot, entries, .. })) => {
+                    self.last_slot = entries.iter().map(|entry| entry.slot.0).fold(self.last_slot, u64::max);
                     self.asked.extend(
                         entries.iter().map(|entry| Line::Accept(vote(entry.slot, *ballot, &entry.value))),
                     );
@@ -174,8 +184,25 @@ impl Proposer {
         !self.deliver(ClientId(1).into(), ToProposer::Propose(Propose { tag: 0, commands: value(word) }))
     }
 
+    /// If it leads, makes `slot` the next one to use, and returns the free slots that it leaves out.
+    pub(super) fn skip_to(&mut self, slot: u64) -> Option<(u64, u64)> {
+        let first = self.last_slot + 1;
+        (first > 1 && slot > first).then(|| {
+            self.last_slot = slot - 1;
+            (first, self.last_slot)
+        })
+    }
+
     /// An acceptor's answer arrives, or one more order.
     pub(super) fn receive(&mut self, from: u16, line: &Line) {
+        if self.last_slot > 0 {
+            if let Line::Append(value) = line {
+                self.last_slot += 1;
+                let (slot, ballot, value) = (self.last_slot, self.ballot, value.clone());
+                self.asked.push(Line::Accept(Vote { slot, ballot, value }));
+            }
+            return;
+        }
         let (disk, rosters) = (DiskId(from.into()).into(), &self.formed.rosters);
         let (asked, held, floor) = (ballot(line.ballot()), Slot::ZERO, Slot::FIRST);
         let message = match line {
@@ -198,18 +225,6 @@ impl Proposer {
                     })
                     .collect(),
             }),
-            Line::Accepted { slot, .. } => {
-                let slots = vec![SlotRange { first: Slot(*slot), last: Slot(*slot) }];
-                ToProposer::Accepted(Accepted {
-                    ballot: asked,
-                    disk,
-                    slots,
-                    held,
-                    floor,
-                    room_bytes: u64::MAX,
-                    known: rosters.version(),
-                })
-            }
             Line::Refuse { promised, .. } => ToProposer::Nack { ballot: asked, promised: ballot(*promised) },
             Line::Append(word) => {
                 self.order(word);

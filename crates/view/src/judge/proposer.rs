@@ -3,11 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use super::checker::{Exchange, RuleChecker};
 use super::describe;
-use super::peers::{NOTHING, owner};
-use super::rule::{Exchange, Rule, RuleChecker, Violation};
+use super::habits::{Habit, Habits};
+use super::peers::owner;
+use super::rule::{Rule, Violation};
 use crate::play::join_with_and;
-use crate::trace::{Line, Vote};
+use crate::trace::{Line, NOTHING, Vote};
 
 #[derive(Default)]
 pub(super) struct Proposer {
@@ -21,12 +23,12 @@ pub(super) struct Proposer {
     highest: (u64, usize),
     /// The value that it must work for, until it crashes or is refused.
     pending_value: Option<String>,
-    /// What it has asked votes for, and at which step.
+    /// The proposals that it has issued, and at which step.
     asked: Vec<(Vote, usize)>,
 }
 
 impl RuleChecker for Proposer {
-    fn check(&mut self, exchange: &Exchange<'_>) -> Result<(), Violation> {
+    fn check(&mut self, exchange: &Exchange<'_>, habits: &mut Habits) -> Result<(), Violation> {
         let led = self.leads(self.highest.0);
         let knew = matches!(exchange.read, Line::Accepted { slot, .. } if self.chosen(*slot).is_some());
         match exchange.read {
@@ -43,10 +45,13 @@ impl RuleChecker for Proposer {
         if let Line::Refuse { .. } = exchange.read {
             self.pending_value = None;
         }
+        if !led && self.leads(self.highest.0) && !exchange.is_cut {
+            self.observe_last_slot(exchange, habits);
+        }
         for said in exchange.said {
             match said {
                 Line::Prepare(ballot) => self.check_ballot(exchange, *ballot)?,
-                Line::Accept(vote) => self.check_accept(exchange, vote)?,
+                Line::Accept(vote) => self.check_accept(exchange, vote, habits)?,
                 Line::Chosen { slot, value } => self.check_chosen(exchange, *slot, value)?,
                 _ => unreachable!("no proposer's line: {said:?}"),
             }
@@ -54,6 +59,26 @@ impl RuleChecker for Proposer {
         match self.missing_response(exchange, led, knew).filter(|_| !exchange.is_cut) {
             Some(why) => Err((Rule::Progress, format!("At step {}, {why}", exchange.step))),
             None => Ok(()),
+        }
+    }
+}
+
+/// Tests each wrong way to pick a value from the `reported` proposals, which are in the order of
+/// their arrival, against the value that the proposer took.
+fn observe_value(reported: &[(u16, &Vote)], taken: &str, habits: &mut Habits) {
+    let all = || reported.iter().map(|(_, vote)| *vote);
+    let Some(right) = all().max_by_key(|vote| vote.ballot) else { return };
+    for (habit, pick) in [
+        (Habit::FirstReported, all().next()),
+        (Habit::LastReported, all().next_back()),
+        (Habit::LowestNumbered, all().min_by_key(|vote| vote.ballot)),
+        (Habit::GreatestValue, all().max_by_key(|vote| &vote.value)),
+        (Habit::SmallestValue, all().min_by_key(|vote| &vote.value)),
+        (Habit::NumbersAsText, all().max_by_key(|vote| vote.ballot.to_string())),
+    ] {
+        let is_followed = pick.is_some_and(|pick| pick.value == taken);
+        if !is_followed || taken != right.value {
+            habits.observe(habit, is_followed);
         }
     }
 }
@@ -103,6 +128,21 @@ impl Proposer {
         })
     }
 
+    /// Tests whether a new leader takes the last reported slot in the order of texts for the end of
+    /// the log, and puts its own value after that one.
+    fn observe_last_slot(&self, exchange: &Exchange<'_>, habits: &mut Habits) {
+        let reported = || self.reported(Some(self.highest.0)).map(|(_, vote)| vote.slot);
+        let proposed = exchange.said.iter().filter_map(|said| match said {
+            Line::Accept(vote) => Some(vote.slot),
+            _ => None,
+        });
+        if let (Some(as_text), Some(last)) = (reported().max_by_key(u64::to_string), proposed.max())
+            && Some(as_text) != reported().max()
+        {
+            habits.observe(Habit::SlotsAsText, last == as_text + 1);
+        }
+    }
+
     fn check_ballot(&mut self, exchange: &Exchange<'_>, ballot: u64) -> Result<(), Violation> {
         let ((highest, since), step, id) = (self.highest, exchange.step, self.id);
         if ballot == 0 || owner(ballot) != id {
@@ -110,63 +150,81 @@ impl Proposer {
             return Err((
                 Rule::Ballot,
                 format!(
-                    "At step {step} you began ballot {ballot}, which isn't yours: {own}. Two proposers must never share a ballot."
+                    "At step {step} you sent prepare {ballot}, a number which isn't yours: {own}. Two proposers must never share a proposal number."
                 ),
             ));
         }
-        let blame_crash = exchange.blame_crash(since, "your ballot");
+        let blame_crash = exchange.blame_crash(since, "your proposal number");
         let is_repeated = ballot == highest
             && (since == step || blame_crash.is_none() && !matches!(exchange.read, Line::Propose(_)));
         if ballot > highest {
             self.highest = (ballot, step);
         } else if !is_repeated {
-            let why = blame_crash.unwrap_or("Each attempt needs a new, higher ballot.".into());
+            let why = blame_crash.unwrap_or_else(|| {
+                "To repeat a prepare request is safe as long as the proposal keeps its value. But in this \
+                 exercise, each propose begins a new proposal with a higher number."
+                    .into()
+            });
             return Err((
                 Rule::Ballot,
-                format!("At step {since} you began ballot {highest}, at step {step} ballot {ballot}. {why}"),
+                format!("At step {since} you sent prepare {highest}, at step {step} prepare {ballot}. {why}"),
             ));
         }
         Ok(())
     }
 
-    /// Why the answers for `ballot` that `is_yes` picks are too few. `what` names one of them.
+    /// Why the answers for `ballot` that `is_yes` picks are too few. `what` is their type. A way of
+    /// miscounting is named only if it reaches a majority.
     fn miscounted(&self, what: &str, ballot: u64, is_yes: impl Fn(&Line) -> bool) -> String {
         let counts = |line: &Line| is_yes(line) && line.ballot() == ballot;
         let (right, majority) = (self.senders(counts), self.majority());
-        let is_twice =
-            |id: &&u16| self.received.iter().filter(|(from, line)| from == *id && counts(line)).count() > 1;
+        let copies =
+            |id: u16| self.received.iter().filter(|(from, line)| *from == id && counts(line)).count();
+        let adds_up = right.iter().map(|id| copies(*id)).sum::<usize>() >= majority;
         let find = |is_it: &dyn Fn(&Line) -> bool| {
-            self.received.iter().rfind(|(from, line)| is_it(line) && !right.contains(from))
+            let all = self.received.iter().filter(|(_, line)| counts(line) || is_it(line));
+            let other = all.clone().rfind(|(from, _)| !right.contains(from));
+            other.filter(|_| all.count() >= majority)
         };
-        let why = if let Some(id) = right.iter().find(is_twice) {
-            format!("You counted the {what} of a{id} twice: count acceptors, not messages.")
+        let why = if let Some(id) = right.iter().find(|id| adds_up && copies(**id) > 1) {
+            format!("You counted the answer of a{id} twice: count acceptors, not messages.")
         } else if let Some((id, line)) = find(&is_yes) {
             format!(
-                "You counted a {what} of a{id} from another ballot, {}: count anew in each ballot, and ignore late answers.",
+                "You counted the answer of a{id} for another proposal, {}: count anew for each number, and ignore late answers.",
                 line.ballot()
             )
         } else if let Some((id, _)) = find(&|line| matches!(line, Line::Refuse { .. })) {
-            format!("You counted the refusal of a{id} as a {what}.")
+            format!("You counted the refusal of a{id} too.")
         } else if let Some((id, Line::Accepted { slot, .. })) =
-            find(&|line| what == "vote" && matches!(line, Line::Accepted { .. }))
+            find(&|line| what == "accepted" && matches!(line, Line::Accepted { .. }))
         {
-            format!("You counted a vote of a{id} for another slot, {slot}.")
+            format!("You counted the answer of a{id} for another slot, {slot}.")
         } else {
-            format!(
-                "That is no majority: it takes the {what}s of {majority} of the {} acceptors.",
-                self.acceptors
-            )
+            format!("That is no majority: it takes {majority} of the {} acceptors.", self.acceptors)
         };
         let only = if right.is_empty() { "" } else { "only " };
-        format!("but you had a {what} in ballot {ballot} from {only}{}. {why}", names(&right))
+        format!("but you had read {what} {ballot} from {only}{}. {why}", names(&right))
     }
 
-    fn check_accept(&mut self, exchange: &Exchange<'_>, vote: &Vote) -> Result<(), Violation> {
+    fn check_accept(
+        &mut self,
+        exchange: &Exchange<'_>,
+        vote: &Vote,
+        habits: &mut Habits,
+    ) -> Result<(), Violation> {
         let Vote { slot, ballot, ref value } = *vote;
-        let name = |vote| describe::vote(vote, exchange.is_log);
+        let name = |vote| describe::proposal(vote, exchange.is_log);
         let broken = |rule, why: String| {
-            Err((rule, format!("At step {} you asked for votes for {}, {why}", exchange.step, name(vote))))
+            Err((
+                rule,
+                format!("At step {} you sent an accept request for {}, {why}", exchange.step, name(vote)),
+            ))
         };
+        if ballot == 1 && self.id == 1 && self.highest.0 == 0 {
+            let why = "without Phase 1. That can be safe for the lowest number, once. But in this exercise, \
+                       every proposal begins with a prepare request.";
+            return broken(Rule::Majority, why.into());
+        }
         if !self.leads(ballot) {
             return broken(
                 Rule::Majority,
@@ -175,7 +233,7 @@ impl Proposer {
         }
         let resumed = match exchange.crashes.last().filter(|crash| crash.step >= self.highest.1) {
             Some(crash) => format!(
-                " You went on with a ballot from before the crash at step {}: ignore its answers.",
+                " You went on with a proposal from before the crash at step {}: ignore its answers.",
                 crash.step
             ),
             None => String::new(),
@@ -183,37 +241,36 @@ impl Proposer {
         match self.asked.iter().find(|(earlier, _)| (earlier.slot, earlier.ballot) == (slot, ballot)) {
             Some((earlier, _)) if earlier == vote => return Ok(()),
             Some((earlier, step)) => {
-                let why =
-                    "That makes two values in one ballot: once you have asked, nothing may change the value.";
+                let why = "That makes two values under one number: a proposal's value must never change.";
                 return broken(
                     Rule::Once,
-                    format!("but at step {step} for {}. {why}{resumed}", earlier.value),
+                    format!("but at step {step} for {}. {why}{resumed}", name(earlier)),
                 );
             }
             None => {}
         }
-        // The value is safe if a majority has reported no vote above a proposal of this value.
+        // The value is safe if a majority has reported no proposal above one with this value (P2c).
         let source = self.known(slot).filter(|known| known.value == *value).map(|known| known.ballot).max();
         let is_above = |reported: &Vote| reported.slot == slot && Some(reported.ballot) > source;
         let allows = |line: &Line| matches!(line, Line::Promise(at, votes) if *at == ballot && !votes.iter().any(is_above));
         let reported: Vec<(u16, &Vote)> =
             self.reported(Some(ballot)).filter(|(_, reported)| reported.slot == slot).collect();
+        observe_value(&reported, value, habits);
         let highest = reported.iter().max_by_key(|(_, reported)| reported.ballot);
         if let Some((from, highest)) = highest.filter(|_| self.senders(allows).len() < self.majority()) {
-            let why = match reported.iter().position(|(_, reported)| reported.value == *value) {
-                Some(at) => {
-                    let which = if at == 0 { "the first vote" } else if at + 1 == reported.len() { "the last vote" } else { "another vote" };
-                    format!("You took {which} that you heard, from the lower ballot {}, instead of the highest.", reported[at].1.ballot)
-                }
-                None => "You ignored that vote, and its value may be chosen: take your own only if no promise tells of a vote.".into(),
+            let why = match reported.iter().find(|(_, reported)| reported.value == *value) {
+                Some((_, lower)) => format!(
+                    "Your value is that of proposal {}, but you must take that of the highest-numbered one (P2c).",
+                    lower.ballot
+                ),
+                None => "That value may be chosen: take another only if no promise reports a proposal (P2c)."
+                    .into(),
             };
-            return broken(
-                Rule::Value,
-                format!("but a{from} had told of its vote for {}. {why}", name(highest)),
-            );
+            return broken(Rule::Value, format!("but a{from} had reported {}. {why}", name(highest)));
         }
         if source.is_none() && !self.orders.contains(value) && !(exchange.is_log && value == NOTHING) {
-            return broken(Rule::Value, format!("but nobody has proposed that value.{resumed}"));
+            let no_op = if exchange.is_log { " The no-op is written \"nothing\"." } else { "" };
+            return broken(Rule::Value, format!("but no client has given you that value.{no_op}{resumed}"));
         }
         self.asked.push((vote.clone(), exchange.step));
         Ok(())
@@ -223,11 +280,11 @@ impl Proposer {
         let why = match self.chosen(slot) {
             Some(chosen) if chosen.value == value => return Ok(()),
             Some(chosen) => format!(
-                "but the votes were for {}. Name the value that you asked votes for in that ballot.",
-                describe::vote(chosen, false)
+                "but the majority accepted {}. Name the value of that proposal.",
+                describe::proposal(chosen, false)
             ),
             None => self.miscounted(
-                "vote",
+                "accepted",
                 self.highest.0,
                 |line| matches!(line, Line::Accepted { slot: at, .. } if *at == slot),
             ),
@@ -244,7 +301,11 @@ impl Proposer {
         let is_open = |slot: &u64| !asked().any(|vote| vote.slot == *slot) && self.chosen(*slot).is_none();
         let lacks = |value: &String| {
             let lacks = exchange.is_log && !asked().any(|vote| vote.value == *value);
-            lacks.then(|| format!("you led in ballot {ballot}, and gave {value} no slot. Ask for votes for it in the next free one."))
+            lacks.then(|| {
+                format!(
+                    "you led with number {ballot}, and gave {value} no slot. Propose it in the next free one."
+                )
+            })
         };
         let enough = format!("{} of {} acceptors", self.majority(), self.acceptors);
         match exchange.read {
@@ -252,7 +313,7 @@ impl Proposer {
                 if self.highest.1 != exchange.step && (exchange.is_log || self.chosen(1).is_none()) =>
             {
                 Some(format!(
-                    "you were to propose {pending_value}, and sent no prepare. Begin a new ballot: the last one may never be answered."
+                    "you were to propose {pending_value}, and sent no prepare. Begin a new proposal: the last one may never be answered."
                 ))
             }
             Line::Append(value) if led => lacks(value),
@@ -262,11 +323,11 @@ impl Proposer {
                 let why = match asked().next() {
                     None => "A majority is enough: the others may be dead.",
                     Some(_) => {
-                        "Leave no gap: ask again for each slot that has a vote, and for \"nothing\" in those between."
+                        "Leave no gap: up to the highest slot reported, propose the reported value, or else the no-op \"nothing\"."
                     }
                 };
                 Some(format!(
-                    "{enough} had promised ballot {ballot}, and you asked for no votes{}. {why}",
+                    "{enough} had promised {ballot}, and you sent no accept request{}. {why}",
                     describe::slot(slot, exchange.is_log)
                 ))
             }
@@ -279,7 +340,7 @@ impl Proposer {
                     .said
                     .iter()
                     .any(|said| matches!(said, Line::Chosen { slot: at, .. } if at == slot));
-                (!is_said).then(|| format!("{enough} had voted in ballot {ballot}, and you didn't say chosen. A majority is enough: the others may be dead."))
+                (!is_said).then(|| format!("{enough} had accepted proposal {ballot}{}, and you didn't say chosen. A majority is enough: the others may be dead.", describe::slot(*slot, exchange.is_log)))
             }
             _ => None,
         }

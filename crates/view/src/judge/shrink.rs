@@ -1,8 +1,10 @@
 //! Shrinks a schedule that breaks a rule, until no step or pair of steps can be taken away.
 
+use super::habits::Habits;
 use super::program::Program;
 use super::rule::Rule;
-use super::world::{Act, Outcome, Schedule, Step, replay};
+use super::schedule::{SKIPS, SLOTS};
+use super::world::{Act, Outcome, Schedule, Step, Stream, replay};
 use super::{JudgeOptions, json};
 use crate::trace::Trace;
 
@@ -10,6 +12,8 @@ use crate::trace::Trace;
 const REPLAYS: usize = 4_000;
 /// What a new process counts for, in replays.
 const RESTART: usize = 40;
+/// Ends the reason of a run that lacks progress.
+const SAFE_BUT_STUCK: &str = "This run is safe, but the exercise asks for progress too.";
 
 impl Outcome {
     /// The measure that shrinking minimizes: steps first, then all that makes them harder to read.
@@ -18,12 +22,13 @@ impl Outcome {
             let act = match step.act {
                 Act::Propose { skip, .. } => skip,
                 Act::Ask { returns, .. } => returns.into(),
+                Act::Stream(Stream { slot, values, .. }) => slot + values as u64,
                 Act::Append(_) | Act::Answer { .. } | Act::Crash => 0,
             };
             act + u64::from(step.cut.is_some()) + u64::from(step.is_real)
         };
         let Schedule { acceptors, steps, .. } = &self.schedule;
-        (steps.len(), *acceptors, steps.iter().map(odd).sum())
+        (self.trace.steps.len(), *acceptors, steps.iter().map(odd).sum())
     }
 }
 
@@ -43,8 +48,22 @@ fn simpler(schedule: &Schedule) -> Vec<Schedule> {
     for (at, step) in schedule.steps.iter().enumerate() {
         add(&|it| it.steps[at].cut = None);
         match step.act {
-            Act::Propose { who, attempt, is_above, .. } => {
-                add(&|it| it.steps[at].act = Act::Propose { who, attempt, is_above, skip: 0 })
+            Act::Propose { who, attempt, is_above, skip } => {
+                for skip in [0].into_iter().chain(SKIPS).filter(|lower| *lower < skip) {
+                    add(&|it| it.steps[at].act = Act::Propose { who, attempt, is_above, skip });
+                }
+            }
+            Act::Stream(stream) => {
+                let slots = [0].into_iter().chain(SLOTS).filter(|slot| *slot < stream.slot);
+                let values = [1, stream.values / 2, stream.values * 7 / 8, stream.values - 1];
+                let shorter =
+                    values.into_iter().filter(|values| *values > 0).map(|values| Stream { values, ..stream });
+                let lower = slots.map(|slot| Stream { slot, ..stream });
+                // A dense log may give way to a gap before its last slots.
+                let sparse = SLOTS.map(|slot| Stream { slot, values: stream.values.min(2), ..stream });
+                for stream in shorter.chain(lower).chain(sparse).chain([Stream { copies: 1, ..stream }]) {
+                    add(&|it| it.steps[at].act = Act::Stream(stream));
+                }
             }
             Act::Ask { name, acceptor, .. } => {
                 add(&|it| it.steps[at].act = Act::Ask { name, acceptor, returns: false })
@@ -98,10 +117,12 @@ fn shrink(options: &JudgeOptions, program: &mut Program, mut best: Outcome, budg
 }
 
 /// The shortest run that some schedules shrink to, and the rule that a new process breaks in it.
+/// `habits` are those of all schedules.
 pub(super) fn shortest(
     options: &JudgeOptions,
     program: &mut Program,
     candidates: Vec<Outcome>,
+    habits: &Habits,
 ) -> (Rule, Trace) {
     let (mut shrunk, mut budget) = (Vec::new(), REPLAYS);
     for candidate in candidates {
@@ -122,7 +143,12 @@ pub(super) fn shortest(
     }
     let again = replay(options, program, &best.schedule);
     match (again.broken, program.stray()) {
-        (Some(rule @ Rule::Lines), _) | (Some(rule), None) => (rule, again.trace),
+        (Some(rule @ Rule::Lines), _) | (Some(rule), None) => {
+            let is_safe = (rule == Rule::Progress).then(|| SAFE_BUT_STUCK.into());
+            let sentences = [Some(again.trace.mistake), habits.hint(rule, &again.habits), is_safe];
+            let mistake = sentences.into_iter().flatten().collect::<Vec<_>>().join(" ");
+            (rule, Trace { mistake, ..again.trace })
+        }
         (_, Some(line)) => {
             let mistake = format!(
                 "You printed `{}` when you were done. Each answer has one done, as its last line.",

@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 
+use super::habits::Habit;
 use super::template::{Language, solution, template};
 use super::*;
 
@@ -127,24 +128,57 @@ fn logs_pass_and_so_do_other_safe_programs() {
 }
 
 #[test]
+fn safe_variants_pass_with_a_note() {
+    let accept = "if ballot < promised:";
+    let raise = "promised, voted, value = ballot, ballot, message[\"value\"]";
+    for (find, put, note) in [
+        (accept, "if ballot != promised:", "accept requests above your promise"),
+        (accept, "if ballot == voted: pass\n        elif ballot < promised:", "a repeated accept request"),
+        (raise, "voted, value = max((voted, value), (ballot, message['value']))", "below a proposal"),
+    ] {
+        if has("python3") {
+            let schedules = if is_long() { 10_000 } else { 40 };
+            let report = judge(JudgeOptions { schedules, ..python("acceptor", find, put) }).unwrap();
+            assert!(report.exit_code() == 0 && report.to_string().contains(note), "{put}: {report}");
+        }
+    }
+}
+
+#[test]
+fn a_hint_needs_one_habit_that_no_schedule_refutes() {
+    let seen = |cases: &[(Habit, bool)]| {
+        let mut habits = Habits::default();
+        cases.iter().for_each(|(habit, is_followed)| habits.observe(*habit, *is_followed));
+        habits
+    };
+    let (first, greatest) = ((Habit::FirstReported, true), (Habit::GreatestValue, true));
+    let run = seen(&[first, greatest]);
+    let mut all = seen(&[first, greatest].repeat(3));
+    assert_eq!(all.hint(Rule::Value, &run), None, "both fit");
+    all.merge(&seen(&[(Habit::FirstReported, false)]));
+    assert!(all.hint(Rule::Value, &run).unwrap().contains("highest value"));
+    assert_eq!(all.hint(Rule::Chosen, &run), None, "the habit can't break that rule");
+    assert_eq!(seen(&[greatest]).hint(Rule::Value, &run), None, "one case may be chance");
+}
+
+#[test]
 fn mistakes_are_found_shrunk_named_and_drawn() {
     if !has("python3") {
         return;
     }
     let all: BTreeMap<String, Vec<[String; 3]>> = toml::from_str(include_str!("mistakes.toml")).unwrap();
-    let max_ballot = |name: &str| {
+    let wanted = |name: &str| {
         if is_long() {
             usize::MAX
         } else if name.starts_with("log") {
-            1
+            3
         } else {
             6
         }
     };
     let mut missed = Vec::new();
-    for (name, [says, find, put]) in all
-        .iter()
-        .flat_map(|(name, mistakes)| mistakes.iter().take(max_ballot(name)).map(move |it| (name, it)))
+    for (name, [says, find, put]) in
+        all.iter().flat_map(|(name, mistakes)| mistakes.iter().take(wanted(name)).map(move |it| (name, it)))
     {
         for seed in 1..=if is_long() { 2 } else { 1 } {
             // Most show in a few schedules.
@@ -160,7 +194,10 @@ fn mistakes_are_found_shrunk_named_and_drawn() {
                         let question =
                             serde_json::json!({ "run": serde_json::to_string(trace).unwrap(), "step": 99 });
                         crate::play::answer(serde_json::from_value(question).unwrap()).unwrap();
-                        report.exit_code() == 1 && trace.mistake.contains(says) && trace.steps.len() <= 12
+                        let max_steps = if name.starts_with("log") { 24 } else { 12 };
+                        report.exit_code() == 1
+                            && trace.mistake.contains(says)
+                            && trace.steps.len() <= max_steps
                     })
                 });
             missed.extend((!is_named).then_some((seed, says)));

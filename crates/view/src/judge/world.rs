@@ -3,14 +3,22 @@
 //! The network keeps every message for ever. A message that no step names is lost; one that two
 //! steps name is doubled. Steps name messages so that other steps can be taken away.
 
+use std::collections::BTreeSet;
+
+use super::checker::{Crash, Exchange, RuleChecker};
+use super::habits::Habits;
 use super::program::Program;
-use super::rule::{Crash, Exchange, Rule, RuleChecker, Violation};
+use super::rule::{Rule, Violation};
 use super::{JudgeOptions, Role, acceptor, describe, json, peers, proposer};
 use crate::play::count;
-use crate::trace::{Line, Trace, Visit};
+use crate::trace::{Line, NOTHING, Trace, Visit};
 
 /// Lines that one answer may have.
-const MAX_LINES: usize = 1_000;
+const MAX_LINES: usize = 5_000;
+/// Of the no-ops that Synod's proposer sends at once, so many can arrive. The others are lost.
+const MAX_NO_OPS: usize = 8;
+/// Of the requests that the last step has sent, the board shows so many.
+const MAX_DRAWN: usize = 4;
 const DRINKS: [&str; 8] = ["tea", "coffee", "water", "juice", "milk", "cocoa", "soda", "broth"];
 
 /// A prepare or accept: the proposer's attempt, and how many others it had sent in that attempt.
@@ -27,6 +35,8 @@ pub(super) enum Act {
         skip: u64,
     },
     Append(u16),
+    /// A leader's log grows. Each request and its answer arrive at once.
+    Stream(Stream),
     /// A question reaches an acceptor. If it `returns`, the answer reaches the proposer too.
     Ask {
         name: Name,
@@ -40,6 +50,19 @@ pub(super) enum Act {
         is_last: bool,
     },
     Crash,
+}
+
+/// Many appends in one step of a schedule, so that long logs shrink as fast as short ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stream {
+    pub(super) who: u16,
+    /// Synod's proposer begins at this slot or above. Its requests for the slots before are lost.
+    pub(super) slot: u64,
+    /// The number of appends.
+    pub(super) values: usize,
+    /// Each accept request reaches `copies` acceptors, counting round from this one.
+    pub(super) acceptor: u16,
+    pub(super) copies: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +88,7 @@ pub(super) struct Outcome {
     pub(super) schedule: Schedule,
     pub(super) trace: Trace,
     pub(super) broken: Option<Rule>,
+    pub(super) habits: Habits,
 }
 
 pub(super) struct Request {
@@ -86,8 +110,10 @@ pub(super) struct World<'a> {
     acceptors: Vec<peers::Acceptor>,
     /// Each proposer's attempt, and the role if it is Synod's.
     proposers: [(usize, Option<peers::Proposer>); 2],
-    orders: usize,
+    pub(super) orders: usize,
     pub(super) requests: Vec<Request>,
+    /// The lines of `requests`.
+    posted: BTreeSet<Line>,
     pub(super) outcome: Outcome,
 }
 
@@ -121,7 +147,8 @@ impl<'a> World<'a> {
             proposers: [(usize::MAX, None), (usize::MAX - 1, None)],
             orders: 0,
             requests: Vec::new(),
-            outcome: Outcome { schedule, trace, broken: None },
+            posted: BTreeSet::new(),
+            outcome: Outcome { schedule, trace, broken: None, habits: Habits::default() },
         };
         let started = world.start();
         world.note(started);
@@ -133,7 +160,9 @@ impl<'a> World<'a> {
             (self.outcome.broken, self.outcome.trace.mistake) = (Some(rule), mistake);
             // The board shows what was sent last as on its way.
             let (sent, trace) = (self.step(), &mut self.outcome.trace);
-            for Request { from, line, .. } in self.requests.iter().filter(|it| it.sent == sent) {
+            for Request { from, line, .. } in
+                self.requests.iter().rev().filter(|it| it.sent == sent).take(MAX_DRAWN)
+            {
                 let visit = |acceptor| Visit::new(*from, acceptor, line, sent, sent + 1);
                 trace.visits.extend((1..=trace.acceptors).map(visit));
             }
@@ -200,17 +229,15 @@ impl<'a> World<'a> {
                 self.question(name).filter(|_| acceptor <= self.outcome.schedule.acceptors)
             }
             Act::Answer { name, acceptor, is_last } => self.answered(name, acceptor, is_last),
-            Act::Propose { .. } | Act::Append(_) | Act::Crash => Some(0),
+            Act::Propose { .. } | Act::Append(_) | Act::Stream(_) | Act::Crash => Some(0),
         };
         let (Some(index), None) = (index, self.outcome.broken) else { return };
         self.outcome.schedule.steps.push(step);
         self.outcome.trace.steps.push(String::new());
         let played = match step.act {
             Act::Propose { who, attempt, is_above, skip } => self.propose(who, attempt, is_above, skip),
-            Act::Append(who) => {
-                let line = Line::Append(self.order());
-                self.give_proposer(who, 0, &line)
-            }
+            Act::Append(who) => self.append(who),
+            Act::Stream(stream) => self.stream(stream),
             Act::Ask { acceptor, returns, .. } => self.ask(index, acceptor, returns),
             Act::Answer { .. } => self.answer(index),
             Act::Crash => {
@@ -236,6 +263,34 @@ impl<'a> World<'a> {
         let campaign = || peers::Proposer::campaign(ballot, self.outcome.schedule.acceptors, value.clone());
         self.proposers[usize::from(who) - 1] = (attempt, (!self.is_you(Role::Proposer, who)).then(campaign));
         self.give_proposer(who, 0, &Line::Propose(value))
+    }
+
+    fn append(&mut self, who: u16) -> Result<(), Violation> {
+        let line = Line::Append(self.order());
+        self.give_proposer(who, 0, &line)
+    }
+
+    /// Plays a stream, with a step of the trace for each append and each request.
+    fn stream(&mut self, Stream { who, slot, values, acceptor, copies }: Stream) -> Result<(), Violation> {
+        let synods = self.proposers[usize::from(who) - 1].1.as_mut();
+        if let Some((first, last)) = synods.and_then(|proposer| proposer.skip_to(slot)) {
+            let slots =
+                if first == last { format!("slot {first}") } else { format!("slots {first} to {last}") };
+            self.narrate(&format!("The accept requests of p{who} for {slots} are lost."));
+        }
+        for value in 0..values {
+            self.outcome.trace.steps.extend((value > 0).then(String::new));
+            let request = self.requests.len();
+            self.append(who)?;
+            if !self.requests.get(request).is_some_and(|request| matches!(request.line, Line::Accept(_))) {
+                break;
+            }
+            for copy in 0..copies {
+                self.outcome.trace.steps.push(String::new());
+                self.ask(request, (acceptor - 1 + copy) % self.outcome.schedule.acceptors + 1, true)?;
+            }
+        }
+        Ok(())
     }
 
     fn ask(&mut self, question: usize, acceptor: u16, returns: bool) -> Result<(), Violation> {
@@ -275,6 +330,13 @@ impl<'a> World<'a> {
         }
         said.retain(|line| self.options.log || !matches!(line, Line::Accept(vote) if vote.slot > 1));
         self.narrate_step((Role::Proposer, who), from, line, &said);
+        // A long gap would crowd out the requests that matter.
+        let mut no_ops = 0;
+        said.retain(|line| {
+            let is_no_op = matches!(line, Line::Accept(vote) if vote.value == NOTHING);
+            no_ops += usize::from(is_no_op);
+            !is_no_op || no_ops <= MAX_NO_OPS
+        });
         self.post(who, &said);
         Ok(())
     }
@@ -282,10 +344,11 @@ impl<'a> World<'a> {
     /// Gives a proposer's questions to the network.
     fn post(&mut self, from: u16, said: &[Line]) {
         let attempt = self.proposers[usize::from(from) - 1].0;
+        let mut earlier = self.requests.iter().filter(|question| question.name.0 == attempt).count();
         for line in said.iter().filter(|line| matches!(line, Line::Prepare(_) | Line::Accept(_))) {
-            if self.requests.iter().all(|question| question.line != *line) {
-                let name =
-                    (attempt, self.requests.iter().filter(|question| question.name.0 == attempt).count());
+            if self.posted.insert(line.clone()) {
+                let name = (attempt, earlier);
+                earlier += 1;
                 self.requests.push(Request {
                     name,
                     from,
@@ -302,6 +365,7 @@ impl<'a> World<'a> {
         let (step, mut printed) = (self.step(), Vec::new());
         let lines = &mut self.outcome.trace.lines;
         lines.push((step, format!("> {line}")));
+        let first = lines.len();
         self.program.write(line)?;
         for _ in 0..MAX_LINES {
             let text = self.program.read()?;
@@ -311,6 +375,7 @@ impl<'a> World<'a> {
             let read = json::read(&text, self.options.role, self.options.log);
             let Some(read) = read.map_err(|why| format!("you printed `{}`. {why}", json::visible(&text)))?
             else {
+                describe::abridge(lines, first, |count| (step, format!("< … {count} more lines")));
                 return Ok(printed);
             };
             let lost =
@@ -349,15 +414,8 @@ impl<'a> World<'a> {
             (Role::Proposer, _) => self.post(you.1, &said),
         }
         let (step, is_log, is_cut) = (self.step(), self.options.log, cut.is_some());
-        self.checker.check(&Exchange {
-            step,
-            is_log,
-            from,
-            read,
-            said: &said,
-            is_cut,
-            crashes: &self.crashes,
-        })?;
+        let exchange = Exchange { step, is_log, from, read, said: &said, is_cut, crashes: &self.crashes };
+        self.checker.check(&exchange, &mut self.outcome.habits)?;
         if !is_cut {
             return Ok(());
         }

@@ -58,12 +58,21 @@ const doubt = hash => {
   return made && made !== version ? `This address was made with Synod ${made}, and this is ${version}: something else may happen now.` : "";
 };
 
+/** What Next does when no moment is left to replay: it plays a move, goes back to show a solution, or opens the next part. */
+function afterLastMoment({ lesson, name, part }, { picture, twin, rewind, solved }) {
+  if (picture.next && !twin) return { move: picture.next };
+  if (rewind !== null) return { kept: rewind, note: `Next goes back to moment ${rewind}, and shows a solution.` };
+  if (solved && lesson.parts[part + 1]) return { hash: `learn/${word(name)}/${part + 1}`, note: `Next opens part ${part + 2}.` };
+}
+
 function App() {
   const [scene, setScene] = useState({});
   const [recorded, setRecorded] = useState({});
   const [answer, setAnswer] = useState(null), [trouble, setTrouble] = useState(""), [height, setHeight] = useState(innerHeight);
   // What was asked for last: keys may come faster than answers.
   const latest = useRef({ number: 0, moments: undefined, step: 0 }), shown = useRef(null);
+  // What the author of a dropped lesson should know. Readers of its address needn't.
+  const warnings = useRef("");
   shown.current = answer;
 
   /** Shows the scenario after `step` of `moments`; without them, the lesson's own story. */
@@ -100,7 +109,7 @@ function App() {
       if (file.size > 2 << 20) throw new Error("it is too large for a lesson or a saved minute.");
       const source = await file.text();
       if (/\.json$/i.test(file.name) || source[0] === "{") return record(source);
-      await ask({ source, load: true });
+      warnings.current = (await ask({ source, load: true })).lesson.warnings.map(warning => `${file.name}: ${warning}`).join("\n");
       location.hash = `learn/${await pack(source)}`;
     } catch (error) {
       setTrouble(`${file.name}: ${error.message}`);
@@ -113,7 +122,8 @@ function App() {
     scrollTo(0, 0);
     if (!next.about) return latest.current.number++, setTrouble(next.trouble), setScene(next);
     await show(next, next.moments, next.step);
-    setTrouble(trouble => trouble || doubt(hash));
+    setTrouble(trouble => trouble || warnings.current || doubt(hash));
+    warnings.current = "";
   };
   useEffect(() => {
     open(location.hash);
@@ -126,7 +136,14 @@ function App() {
   const asked = () => latest.current.moments ?? moments;
   const go = to => to >= 0 && to <= asked().length && show(scene, latest.current.moments, to);
   const act = move => show(scene, [...asked().slice(0, latest.current.step), move], latest.current.step + 1);
-  const next = () => (latest.current.step < asked().length ? go(latest.current.step + 1) : answer?.number === latest.current.number && !answer.twin && answer.picture.next && act(answer.picture.next));
+  const onward = answer && scene.about && afterLastMoment(scene, answer);
+  const next = () => {
+    if (latest.current.step < asked().length) return go(latest.current.step + 1);
+    if (answer.number !== latest.current.number || !onward) return;
+    if (onward.move) act(onward.move);
+    else if (onward.hash) location.hash = onward.hash;
+    else show(scene, moments.slice(0, onward.kept), onward.kept);
+  };
   const back = () => go(latest.current.step - 1);
   const keys = useRef(null);
   keys.current = !scene.about ? {} : { ArrowRight: next, ArrowLeft: back };
@@ -162,15 +179,15 @@ function App() {
       ${trouble && html`<p class="trouble" role="alert">${trouble}</p>`}
       ${scene.lesson ? html`<${Lesson} lessons=${lessons} scene=${scene} verdict=${answer.verdict} />` : isJudged ? html`<${Judged} mistake=${answer.title} />` : html`<${Free} cast=${scene.about.cast} />`}
       ${twin ? html`<${Twins} answer=${answer} />` : html`<div class="stage">
-        <${Board} picture=${picture} hot=${now?.who} pulses=${scene.name === "agreement" && answer.isStory && picture.next} act=${!isJudged && act} height=${height - (isJudged ? 440 : 340)} />
-        <${Now} moment=${now} lines=${isJudged} trouble=${!scene.lesson && answer.stuck} /><${Legend} />
+        <${Board} picture=${picture} hot=${now?.who} pulses=${scene.name === "agreement" && answer.isStory && picture.next} act=${!isJudged && act} height=${height - (isJudged ? 440 : 360)} />
+        <${Now} moment=${now} lines=${isJudged} trouble=${!scene.lesson && answer.stuck} note=${step === moments.length && onward?.note} /><${Legend} />
       </div>`}
       <${More} part=${scene.lesson?.parts[scene.part]} />
       <p class="extras"><${Opener} take=${take} />${scene.lesson && html`<a class="small" href=${`#print/${word(scene.name)}`}>Print</a>`}${alone && html`<${Copy} name="Copy HTML for your page" text=${embed} />`}</p>
     </main>
     <footer>
       <button class="small" id="back" disabled=${step === 0} onClick=${back}>← Back</button>
-      <button class="big" id="next" disabled=${step === moments.length && (!picture.next || !!twin)} onClick=${next}>Next →</button>
+      <button class="big" id="next" disabled=${step === moments.length && !onward} onClick=${next}>Next →</button>
       <${Track} told=${(twin ?? answer).told} step=${step} ballots=${picture.ballots} go=${go} />
       <span class="where">${isJudged ? "step" : "moment"} ${step} of ${moments.length}</span>
       <button class="small" id="again" onClick=${() => show(scene, undefined, undefined)}>Start over</button>
@@ -216,7 +233,7 @@ const Judged = ({ mistake }) => html`<section class="lesson">
 function Free({ cast }) {
   const sizes = [1, 3, 5, 7], change = event => (location.hash = `play/2-2-${event.target.value}-${cast.learners}`);
   return html`<section class="lesson">
-    <div><h1>Play</h1><p>Do whatever you like to this cluster: lose messages, kill processes, let two of them lead. Can you get two drinks into one slot?</p></div>
+    <div><h1>Play</h1><p>Do whatever you like to this cluster: lose messages, kill processes, let two of them lead. Can you get two values chosen for one slot?</p></div>
     <div class="task"><small>Acceptors</small>
       <select aria-label="Acceptors" onChange=${change}>${sizes.map(size => html`<option value=${size} selected=${size === cast.acceptors}>${size}</option>`)}</select>
       <span> ${Math.floor((cast.acceptors - 1) / 2)} of them may fail.</span></div>

@@ -37,15 +37,15 @@ export function Board({ picture, hot, pulses, act, aside, height }) {
       ${picture.lanes.map(lane => html`<${Head} key=${lane.id} lane=${lane} tight=${place.row < 46} at=${place.y[lane.id]} hot=${lane.id === hot} act=${act} />`)}
     </div>
     <div class="lanes">${width > 0 && html`<${Lanes} picture=${picture} place=${place} width=${width - heads - side} hasDoors=${hasDoors} hot=${hot} pulses=${pulses} act=${act} />`}</div>
-    ${!hasDoors && waiting.length > 0 && html`<${Waiting} picture=${picture} act=${act} />`}
+    ${!hasDoors && (act || waiting.length > 0) && html`<${Waiting} picture=${picture} act=${act} />`}
     <${isWide ? Table : Under} picture=${picture} place=${place} aside=${aside} />
   </section>`;
 }
 
-/** The messages on their way, as buttons that a finger can hit. */
+/** The messages on their way, as buttons that a finger can hit. Those that can be moved stay in sight, above the footer. */
 function Waiting({ picture, act }) {
-  const { of } = colours(picture.ballots);
-  return html`<div class="waiting"><h2>On the way</h2>${picture.letters.map(({ from, to, text, move, end, ballot }, i) => {
+  const { of } = colours(picture.ballots), number = picture.letters.filter(letter => letter.end === null).length, count = `(${number})`;
+  return html`<div class=${act ? "waiting dock" : "waiting"}><h2>On the way${act && html` <small>${count}. Tap: arrives. ×: lost.</small>`}</h2>${picture.letters.map(({ from, to, text, move, end, ballot }, i) => {
     const words = html`<small>${from} → ${to}</small> ${text}`;
     const fate = (mark, what, sign) => html`<button disabled=${!move} title=${what} aria-label=${`${what}: ${from} to ${to}, ${text}`} onClick=${() => act(move + mark)}>${sign}</button>`;
     return end === null && html`<div key=${i} style=${`color:${of(ballot)}`}>${act
@@ -100,7 +100,7 @@ function Race({ picture: { race, ballots } }) {
     ${race.values.map(value => html`<div class="runner">
       <b style=${`color:${of(value.ballot)}`}>${value.value}</b>
       <span class="pips">${Array.from({ length: race.needed }, (_, i) => html`<i class="pip" style=${`border-color:${of(value.ballot)};background:${i < value.votes ? of(value.ballot) : "none"}`} />`)}
-        ${Math.min(value.votes, race.needed)} of ${race.needed} votes</span>
+        ${Math.min(value.votes, race.needed)} of ${race.needed} accepted</span>
       <p>${value.note}</p>
     </div>`)}`;
 }
@@ -115,7 +115,7 @@ function Under({ picture, aside }) {
     ${(race || aside) && html`<div class="race">${race ? html`<${Race} picture=${picture} />` : aside}</div>`}
     <table><tr><td /><td />${used.map(i => html`<td>slot ${slots[i]}</td>`)}</tr>
       ${lanes.map(lane => html`<tr class=${lane.group}><th>${lane.id}</th><td>${rich(lane.says.replace("\n", "; "))}</td>
-        ${used.map(i => lane.cells[i]).map(cell => html`<td class="held" style=${paint(cell, of)}>${cell?.value}${cell?.ballot && ` at ${cell.ballot}`}</td>`)}</tr>`)}</table>
+        ${used.map(i => lane.cells[i]).map(cell => html`<td class="held" style=${paint(cell, of)}>${cell?.ballot && `${cell.ballot}: `}${cell?.value}</td>`)}</tr>`)}</table>
   </div>`;
 }
 
@@ -127,13 +127,13 @@ function Table({ picture, place, aside }) {
   const high = Math.min(40, row - 6), above = lane => y[lane.id] - row / 2;
   return html`<div class="table">
     <div class="race" style=${`max-height:${above(acceptors[0]) - 46}px;overflow:auto`}>${race ? html`<${Race} picture=${picture} />` : aside}</div>
-    <div class="group" style=${`left:14px;top:${above(acceptors[0]) - 33}px`}><b>On their disks</b></div>
+    <div class="group" style=${`left:14px;top:${above(acceptors[0]) - 33}px`}><b>Accepted, on their disks</b></div>
     ${slots.map((slot, i) => html`<div class="group" style=${`left:${left(i)};width:${wide};text-align:center;top:${above(acceptors[0]) - 16}px`}>slot ${slot}</div>`)}
     ${learners.length > 0 && html`<div class="group" style=${`left:14px;top:${above(learners[0]) - 15}px`}><b>Learned</b></div>`}
     ${[...acceptors, ...learners].flatMap(lane => lane.cells.map((cell, i) => {
       const colour = paint(cell, of);
       return html`<div class=${cell ? "cell" : "cell none"} style=${`${colour}left:${left(i)};top:${y[lane.id] - high / 2}px;width:${wide};height:${high}px`}>
-        ${cell && html`${cell.value}${high > 26 && html`<small>${cell.ballot ? `at ${cell.ballot}` : "learned"}</small>`}`}</div>`;
+        ${cell && html`${cell.value}${high > 26 && html`<small>${cell.ballot ?? "learned"}</small>`}`}</div>`;
     }))}
   </div>`;
 }
@@ -162,10 +162,10 @@ const legend = (picture, text) => html`<span><svg width="34" height="16">${pictu
 
 /** What lines and colours mean. */
 export const Legend = () => html`<div class="legend">
-  ${legend(html`<path d="M0 8h30" stroke="var(--soft)" stroke-dasharray="5 4" stroke-width="1.6" />`, "about a promise")}
+  ${legend(html`<path d="M0 8h30" stroke="var(--soft)" stroke-dasharray="5 4" stroke-width="1.6" />`, "Phase 1: prepare, promise")}
   ${legend(html`<rect width="32" height="14" y="1" fill="var(--b1t)" /><rect width="3" height="16" fill="var(--b1)" />`, "keeps that promise")}
-  ${legend(html`<path d="M0 8h30" stroke="var(--soft)" stroke-width="2.4" />`, "about a vote")}
-  ${legend(html`<rect width="32" height="16" rx="5" fill="var(--b1)" />`, "a vote, on disk")}
+  ${legend(html`<path d="M0 8h30" stroke="var(--soft)" stroke-width="2.4" />`, "Phase 2: accept, accepted")}
+  ${legend(html`<rect width="32" height="16" rx="5" fill="var(--b1)" />`, "accepted, on disk")}
   ${legend(html`<path d="M0 8h30" stroke="var(--b1)" stroke-width="9" />`, "believes it leads")}
-  ${legend(html`<rect width="15" height="14" y="1" fill="var(--b1)" /><rect x="17" width="15" height="14" y="1" fill="var(--b2)" />`, "a colour for each ballot")}
+  ${legend(html`<rect width="15" height="14" y="1" fill="var(--b1)" /><rect x="17" width="15" height="14" y="1" fill="var(--b2)" />`, "one proposal number each")}
 </div>`;

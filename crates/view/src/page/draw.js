@@ -13,9 +13,9 @@ const CAPTION = 23;
 
 const GROUPS = {
   clients: ["Clients", "ask"],
-  proposers: ["Proposers", "put into order"],
-  acceptors: ["Acceptors", "vote, and never forget"],
-  learners: ["Learners", "answer"],
+  proposers: ["Proposers", "propose values"],
+  acceptors: ["Acceptors", "promise and accept"],
+  learners: ["Learners", "learn what is chosen"],
 };
 
 /** Where each lane lies, at `least` pixels high: its middle, and the captions of the groups. A lane grows with the messages `waiting` in it. */
@@ -176,7 +176,7 @@ function Chip({ letter, x, y, colour, pulses, act }) {
     data-move=${move} aria-disabled=${!move} aria-label=${`To ${letter.to} from ${letter.from}: ${letter.text}.${act ? " Enter: it arrives. X: it is lost. 2: it arrives twice." : ""}`}>
     <path d="M-15 0H0" stroke=${colour} stroke-width="1.5" />
     <rect class="box" y="-11" width=${length} height="22" rx="7" fill="var(--card)" stroke=${colour} stroke-width="1.5" />
-    <text x="9" y="4.2" textLength=${letter.text.length > 20 ? length - 32 : undefined} lengthAdjust="spacingAndGlyphs" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
+    <text x="9" y="4.2" textLength=${letter.text.length > 23 ? length - 32 : undefined} lengthAdjust="spacingAndGlyphs" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
     ${act && html`<g class="tool twice" onClick=${event => does("*", event)}><title>It arrives twice</title>
       <rect x=${length - 44} y="-9" width="22" height="18" fill="var(--card)" /><text x=${length - 33} y="4.4" font-size="11.5" text-anchor="middle" fill="var(--ink)">2×</text></g>
     <g class="tool lose" onClick=${event => does("x", event)}><title>It is lost</title>

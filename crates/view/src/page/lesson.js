@@ -18,20 +18,23 @@ export function Lesson({ lessons, scene, verdict: { state, reason } }) {
         ${lessons.map((each, i) => html`<option value=${each.name} selected=${i === at}>${i + 1} of ${lessons.length}: ${each.title}</option>`)}
       </select>
       ${lesson.title}${lesson.parts.length > 1 && html`<nav>${lesson.parts.map((_, i) => html`<a href=${`#learn/${word(lesson.name)}/${i}`} aria-current=${i === scene.part ? "page" : undefined}>part ${i + 1}</a>`)}</nav>`}</h1>
-      <p>${rich(part.story)}</p></div>
+      <p>${rich(part.story)}</p><${Paper} part=${part} /></div>
     <div class=${`task ${solved ? "won" : state}`} aria-live="polite"><small>${STATES[state]}</small>
       <span>${rich(solved ? part.done : part.task)}${solved && on && html` <a href=${on}>${more ? "Go on" : `Next: ${next.title}`} →</a>`}</span>
       ${state !== "open" && reason && html`<p class="reason">${reason}</p>`}</div>
   </section>`;
 }
 
+const Paper = ({ part }) => part.paper && html`<p class="paper">Read: ${rich(part.paper)}.</p>`;
+
 export const More = ({ part }) => part?.more && html`<p class="more">${rich(part.more)}</p>`;
 
 /** What happened at a moment, and why. */
-export const Now = ({ moment, lines, trouble }) => html`<div class=${`now ${moment?.mark === "broken" ? "broken" : ""}`} aria-live="polite">
+export const Now = ({ moment, lines, trouble, note }) => html`<div class=${`now ${moment?.mark === "broken" ? "broken" : ""}`} aria-live="polite">
   ${trouble && html`<p class="trouble">${trouble}</p>`}
   <h3>${moment ? moment.what : "Nothing has happened yet."}</h3>
   ${lines ? html`<pre>${moment?.why}</pre>` : html`<p>${moment ? html`<b>Why?</b> ${moment.why}` : "Press Next, or the right arrow key."}</p>`}
+  ${note && html`<p><b>${note}</b></p>`}
 </div>`;
 
 /** The same moments without a mistake, and with it. Only proposers and acceptors matter here. */
@@ -44,7 +47,7 @@ export const Twins = ({ answer }) => html`<div class="twins">${[answer, answer.t
 /** Lessons as sheets: a page for each part, and the answers on the last. */
 export const Sheets = ({ sheets }) => html`<main class="sheets">
   <p class="extras"><button class="big" onClick=${() => print()}>Print</button><a href="#print">All lessons</a></p>
-  ${sheets.map(({ title, part, answer }) => html`<article><h1>${title}</h1><p>${rich(part.story)}</p>
+  ${sheets.map(({ title, part, answer }) => html`<article><h1>${title}</h1><p>${rich(part.story)}</p><${Paper} part=${part} />
     ${answer.twin ? html`<${Twins} answer=${answer} />` : html`<${Board} picture=${answer.picture} height=${0} /><${Legend} />
       <ol>${answer.told.slice(0, answer.step).map(moment => html`<li>${moment.what}</li>`)}</ol>`}
     <div class="task"><small>Your turn</small>${rich(part.task)}</div><${More} part=${part} /></article>`)}

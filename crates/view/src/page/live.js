@@ -98,29 +98,39 @@ function Journey() {
     </svg></section>`;
 }
 
+/** The lanes. With less room the events and the slots move below them, and then the words about each process. */
 function Board({ scene, height, act }) {
   const lanes = [{ id: "all", group: "clients" }, ...scene.lanes.map(lane => ({ ...lane, group: GROUPS[lane.role] }))];
-  const place = layout(lanes, height, 28), [middle, width] = useWidth();
+  const [box, width] = useWidth(), isWide = width >= 1100, isNarrow = width < 600;
+  const place = layout(lanes, isWide ? height : 0, isNarrow ? 32 : 28), heads = isNarrow ? 74 : 262, side = isWide ? 286 : 0;
   const numbers = Object.fromEntries(scene.ballots.map(ballot => [ballot.name, ballot.number]));
   const of = ballot => (ballot in numbers ? `var(--b${(numbers[ballot] % 3) + 1})` : "var(--faint)");
   const tint = ballot => (ballot in numbers ? `var(--b${(numbers[ballot] % 3) + 1}t)` : "var(--lane)");
-  return html`<section class="board minutes" style=${`height:${place.height + 26}px`}>
-    <div class="heads">${place.captions.map(caption)}
+  return html`<section class=${isNarrow ? "board minutes narrow" : "board minutes"} ref=${box} style=${`grid-template-columns:${heads}px minmax(0,1fr) ${side}px`}>
+    <div class="heads" style=${`height:${place.height + 24}px`}>${place.captions.map(caption)}
       <div class="head" style=${`top:${place.y.all - 21}px`}><span class="id">all</span><span class="says">${scene.work.unit}</span></div>
       ${scene.lanes.map(lane => html`<${Head} key=${lane.id} lane=${lane} at=${place.y[lane.id]} act=${act} />`)}</div>
-    <div class="lanes" ref=${middle}>${width > 0 && html`<${Minutes} scene=${scene} place=${place} width=${width} of=${of} tint=${tint} />`}</div>
-    <${Side} scene=${scene} place=${place} of=${of} />
+    <div class="lanes">${width > 0 && html`<${Minutes} scene=${scene} place=${place} width=${width - heads - side} of=${of} tint=${tint} />`}</div>
+    <${isWide ? Side : Under} hasWords=${isNarrow} scene=${scene} place=${place} of=${of} />
   </section>`;
 }
 
+function words(lane) {
+  const text = lane.since_ms === null ? lane.words : `${lane.words} since ${clock(lane.since_ms)}`;
+  return lane.notable ? html`<b>${text}</b>` : text;
+}
+
 function Head({ lane, at, act }) {
-  const words = lane.since_ms === null ? lane.words : `${lane.words} since ${clock(lane.since_ms)}`, down = lane.up === false;
+  const down = lane.up === false;
   return html`<div class=${lane.notable ? "head hot" : "head"} style=${`top:${at - 21}px`} title=${lane.why.join(" ")}>
-    <span class="id">${lane.id}</span><span class="says">${lane.notable ? html`<b>${words}</b>` : words}</span>
+    <span class="id">${lane.id}</span><span class="says">${words(lane)}</span>
     ${act && html`<span class="tools"><button aria-label=${`${down ? "Start" : "Kill"} ${lane.id}`} title=${`${down ? "Start" : "Kill"} ${lane.id}`}
       onClick=${() => act({ [down ? "start" : "kill"]: lane.id })}>${POWER}</button></span>`}
   </div>`;
 }
+
+/** Pixels that a label of the time axis needs. */
+const LABEL = 72;
 
 /** The last minutes. */
 function Minutes({ scene, place, width, of, tint }) {
@@ -156,33 +166,53 @@ function Minutes({ scene, place, width, of, tint }) {
       last = span.ballot ?? last;
     }
   }
-  const unit = scene.window_ms > 120000 ? 60000 : 10000;
-  const marks = Array.from({ length: Math.floor(scene.window_ms / unit) }, (_, i) => (i + 1) * unit).filter(ago => ago < scene.window_ms * 0.97);
+  // The finest scale whose labels don't touch.
+  const unit = [10, 20, 30, 60, 120, 300].map(seconds => seconds * 1000).find(unit => now - x(unit) >= LABEL) ?? scene.window_ms;
+  const marks = Array.from({ length: Math.floor(scene.window_ms / unit) }, (_, i) => (i + 1) * unit).filter(ago => x(ago) >= LABEL / 2 - 8);
   return html`<svg width=${width} height=${height + 24} style="display:block" role="img" aria-label="The last minutes of each process">
     <defs><pattern id="behind" width="8" height="8" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect width="4" height="8" fill="var(--card)" opacity=".75" /></pattern></defs>
     ${below}${above}
-    ${marks.map(ago => html`<text x=${x(ago)} y=${height + 10} font-size="11" text-anchor="middle" fill="var(--faint)">${unit === 60000 ? `${ago / unit} min ago` : `${ago / 1000} s ago`}</text>`)}
+    ${marks.map(ago => html`<text x=${x(ago)} y=${height + 10} font-size="11" text-anchor="middle" fill="var(--faint)">${ago % 60000 === 0 ? `${ago / 60000} min ago` : `${ago / 1000} s ago`}</text>`)}
     <text x=${now} y=${height + 10} font-size="11" text-anchor="end" fill="var(--faint)">now</text>
   </svg>`;
 }
 
-/** What happened, and who has which of the newest slots. */
+const Happened = ({ scene }) => html`<h2>What happened</h2>
+  ${scene.happened.length === 0 && html`<p>Nothing since this page watches.</p>`}
+  ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${sentence}</p>`)}`;
+
+/** Which of the newest slots a process has. */
+const Slots = ({ scene: { columns }, lane, of, style }) => html`<svg class="slots" viewBox=${`0 0 ${columns.length * 8} 16`} preserveAspectRatio="none"
+  style=${style} role="img" aria-label=${`${lane.id} has ${lane.columns} of the newest ${columns.length} columns`}>
+  ${columns.map((column, i) => i < lane.columns
+    ? html`<rect x=${i * 8 + 0.6} width="6.8" height="16" rx="1.5" fill=${lane.role === "learner" ? "var(--soft)" : of(column.ballot)} />`
+    : html`<rect x=${i * 8 + 1} y=".8" width="6" height="14.4" rx="1.5" fill="none" stroke="var(--line)" stroke-width="1.2" />`)}</svg>`;
+
+function scale({ columns: [column] }) {
+  const each = column && column.last - column.first + 1;
+  return each > 0 && `each column: ${each === 1 ? "1 slot" : `${grouped(each)} slots`}; newest at the right`;
+}
+
+/** What happened, and who has which of the newest slots, beside the lanes. */
 function Side({ scene, place, of }) {
-  const first = scene.lanes.find(lane => lane.role === "acceptor"), top = first ? place.y[first.id] - place.row / 2 - 18 : 200, count = scene.columns.length;
-  const high = Math.min(16, place.row - 10), each = scene.columns[0] && scene.columns[0].last - scene.columns[0].first + 1;
+  const first = scene.lanes.find(lane => lane.role === "acceptor"), top = first ? place.y[first.id] - place.row / 2 - 18 : 200;
+  const high = Math.min(16, place.row - 10);
   return html`<div class="table">
-    <div class="race" style=${`max-height:${top - 16}px;overflow:auto`}><h2>What happened</h2>
-      ${scene.happened.length === 0 && html`<p>Nothing since this page watches.</p>`}
-      ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${sentence}</p>`)}</div>
+    <div class="race" style=${`max-height:${top - 16}px;overflow:auto`}><${Happened} scene=${scene} /></div>
     <div class="group" style=${`left:14px;top:${top}px`}><b>Slots on their disks</b></div>
-    ${scene.lanes.filter(lane => lane.columns !== null).map(lane => html`<svg class="slots" viewBox=${`0 0 ${count * 8} 16`} preserveAspectRatio="none"
-      style=${`top:${place.y[lane.id] - high / 2}px;height:${high}px`} role="img" aria-label=${`${lane.id} has ${lane.columns} of the newest ${count} columns`}>
-      ${scene.columns.map((column, i) => i < lane.columns
-        ? html`<rect x=${i * 8 + 0.6} width="6.8" height="16" rx="1.5" fill=${lane.role === "learner" ? "var(--soft)" : of(column.ballot)} />`
-        : html`<rect x=${i * 8 + 1} y=".8" width="6" height="14.4" rx="1.5" fill="none" stroke="var(--line)" stroke-width="1.2" />`)}</svg>`)}
-    ${each > 0 && html`<div class="group" style=${`left:14px;top:${place.height + 1}px`}>each column: ${each === 1 ? "1 slot" : `${grouped(each)} slots`}; newest at the right</div>`}
+    ${scene.lanes.filter(lane => lane.columns !== null).map(lane => html`<${Slots} scene=${scene} lane=${lane} of=${of} style=${`top:${place.y[lane.id] - high / 2}px;height:${high}px`} />`)}
+    <div class="group" style=${`left:14px;top:${place.height + 1}px`}>${scale(scene)}</div>
   </div>`;
 }
+
+/** The same below the lanes. */
+const Under = ({ scene, of, hasWords }) => html`<div class="under">
+  <table><tr><td />${hasWords && html`<td />`}<td><b>Slots on their disks</b></td></tr>
+    ${scene.lanes.filter(lane => hasWords || lane.columns !== null).map(lane => html`<tr><th>${lane.id}</th>${hasWords && html`<td>${words(lane)}</td>`}
+      <td class="bar">${lane.columns !== null && html`<${Slots} scene=${scene} lane=${lane} of=${of} />`}</td></tr>`)}
+    <tr><td /><td colspan="2">${scale(scene)}</td></tr></table>
+  <div class="race"><${Happened} scene=${scene} /></div>
+</div>`;
 
 /** Shown where no cluster is watched. */
 export const NoCluster = () => html`<main class="words"><h1>Live cluster</h1>

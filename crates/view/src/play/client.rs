@@ -13,6 +13,9 @@ use super::actor::Sent;
 /// The key that all orders set.
 const KEY: &[u8] = b"drink";
 
+/// The name of the value that fills a gap in the log.
+pub(crate) const NO_OP: &str = "no-op";
+
 /// A client.
 pub(crate) struct Client {
     id: ClientId,
@@ -164,7 +167,7 @@ pub(crate) fn openings(clients: u16) -> Value {
     batch.finish().0
 }
 
-/// The drinks in these values: `tea`, `tea and coffee`; `nothing` for a noop.
+/// The drinks in these values: `tea`, `tea and coffee`; [`NO_OP`] for a no-op.
 pub(crate) fn drinks<'a>(values: impl IntoIterator<Item = &'a Value>) -> String {
     let ordered = |bytes: &Bytes| {
         let drink = |command| match command {
@@ -177,9 +180,14 @@ pub(crate) fn drinks<'a>(values: impl IntoIterator<Item = &'a Value>) -> String 
     };
     let names: Vec<String> = values
         .into_iter()
-        .flat_map(|value| if value.is_noop() { vec!["nothing".to_string()] } else { ordered(value.bytes()) })
+        .flat_map(|value| if value.is_noop() { vec![NO_OP.to_string()] } else { ordered(value.bytes()) })
         .collect();
     names.join(" and ")
+}
+
+/// Drinks as they stand in a sentence: `tea`, `a no-op`.
+pub(crate) fn with_article(drinks: &str) -> String {
+    drinks.replace(NO_OP, "a no-op")
 }
 
 impl Client {

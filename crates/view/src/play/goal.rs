@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use synod_protocol::{NodeId, Slot};
 
+use super::client::NO_OP;
 use super::moves::node;
 
 /// One condition. A lesson's file names it as in the comments.
@@ -12,7 +13,11 @@ use super::moves::node;
 pub(crate) enum Goal {
     /// `slot 2 is tea`, or `slot 2 is tea at 1.p1`
     Slot(Slot, String, Option<String>),
-    /// `3.p1 goes on with coffee in slot 2`, because of a vote; `p1` stands for any of its ballots
+    /// `tea is chosen`, for any slot
+    Chosen(String),
+    /// `3.p1 is preempted in slot 2`: higher promises stop it before any value is chosen
+    Preempted(String, Slot),
+    /// `3.p1 goes on with coffee in slot 2`, as a promise made it; `p1` stands for any of its ballots
     Adopts(String, String, Slot),
     /// `c1 has tea`
     Has(NodeId, String),
@@ -20,7 +25,7 @@ pub(crate) enum Goal {
     Read { client: NodeId, drink: String, learner: NodeId, is_peek: bool },
     /// `c1 was refused`
     Refused(NodeId),
-    /// `at max 7 messages` have arrived until the last order was served
+    /// `at most 7 messages` have arrived until the last order was served
     Messages(usize),
     /// `1 message is lost`, or more, until the last order was served
     Lost(usize),
@@ -42,7 +47,7 @@ impl Goal {
     /// The slot that it is about.
     pub(super) fn slot(&self) -> Option<Slot> {
         match self {
-            Goal::Slot(slot, ..) | Goal::Adopts(_, _, slot) => Some(*slot),
+            Goal::Slot(slot, ..) | Goal::Adopts(_, _, slot) | Goal::Preempted(_, slot) => Some(*slot),
             _ => None,
         }
     }
@@ -56,7 +61,9 @@ impl Goal {
             | Goal::Replaced(who)
             | Goal::Dead(who) => vec![*who],
             Goal::Read { client, learner, .. } => vec![*client, *learner],
-            Goal::Adopts(ballot, ..) | Goal::Slot(_, _, Some(ballot)) => owner(ballot).into_iter().collect(),
+            Goal::Adopts(ballot, ..) | Goal::Preempted(ballot, _) | Goal::Slot(_, _, Some(ballot)) => {
+                owner(ballot).into_iter().collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -77,13 +84,17 @@ fn number<N: FromStr>(word: &str) -> Option<N> {
 
 fn parse(words: &[&str]) -> Option<Goal> {
     let ballot = |name: &str| owner(name).map(|_| name.to_string());
+    // A lesson's file may call the no-op `nothing`.
+    let value = |name: &str| if name == "nothing" { NO_OP } else { name }.to_string();
     Some(match *words {
-        ["slot", slot, "is", drink] => Goal::Slot(Slot(number(slot)?), drink.into(), None),
+        [drink, "is", "chosen"] => Goal::Chosen(value(drink)),
+        [who, "is", "preempted", "in", "slot", slot] => Goal::Preempted(ballot(who)?, Slot(number(slot)?)),
+        ["slot", slot, "is", drink] => Goal::Slot(Slot(number(slot)?), value(drink), None),
         ["slot", slot, "is", drink, "at", at] => {
-            Goal::Slot(Slot(number(slot)?), drink.into(), Some(ballot(at)?))
+            Goal::Slot(Slot(number(slot)?), value(drink), Some(ballot(at)?))
         }
         [who, "goes", "on", "with", drink, "in", "slot", slot] => {
-            Goal::Adopts(ballot(who)?, drink.into(), Slot(number(slot)?))
+            Goal::Adopts(ballot(who)?, value(drink), Slot(number(slot)?))
         }
         [client, "has", how @ ("read" | "peeked"), drink, "at", learner] => Goal::Read {
             client: of_kind('c', client)?,

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::client::NO_OP;
 use super::envelope::Fate;
 use super::moment::{Mark, Moment};
 use super::picture::{Arrow, Cell, Lane, Picture, Run, Voted};
-use crate::trace::{Line, Trace, Visit, Vote};
+use crate::trace::{Line, NOTHING, Trace, Visit, Vote};
 
 /// A step is this wide on the lanes: a question arrives, and then its answer.
 const WIDE: f64 = 1.6;
@@ -18,17 +19,22 @@ fn middle_of(step: usize) -> f64 {
     end_of(step) - WIDE / 2.0
 }
 
+/// What the board calls a value of the judge's lines.
+fn name(value: &str) -> String {
+    if value == NOTHING { NO_OP } else { value }.into()
+}
+
 fn arrow(from: &str, to: &str, line: &Line, sent: f64, end: Option<f64>) -> Arrow {
     let ballot = line.ballot();
     let (kind, text) = match line {
-        Line::Prepare(_) => ("promise", format!("promise {ballot}?")),
+        Line::Prepare(_) => ("promise", format!("prepare {ballot}")),
         Line::Promise(_, votes) => match &votes[..] {
-            [vote] => ("promise", format!("promised; {} at {}", vote.value, vote.ballot)),
-            _ => ("promise", format!("promised {ballot}")),
+            [vote] => ("promise", format!("promise {ballot} ({}: {})", vote.ballot, name(&vote.value))),
+            _ => ("promise", format!("promise {ballot}")),
         },
-        Line::Accept(vote) => ("vote", format!("vote for {}?", vote.value)),
-        Line::Refuse { promised, .. } => ("vote", format!("no, I promised {promised}")),
-        _ => ("vote", format!("voted at {ballot}")),
+        Line::Accept(vote) => ("vote", format!("accept {ballot}: {}", name(&vote.value))),
+        Line::Refuse { promised, .. } => ("vote", format!("refuse: promised {promised}")),
+        _ => ("vote", format!("accepted {ballot}")),
     };
     let (asks, fate) = (from.starts_with('p'), end.map(|_| Fate::Arrived));
     Arrow {
@@ -74,7 +80,7 @@ fn lane(trace: &Trace, id: String, step: usize, slots: &[u64]) -> Lane {
     }
     let cell = |slot: &u64| {
         let vote = own.clone().filter_map(Visit::vote).rfind(|vote| vote.slot == *slot)?;
-        Some(Cell { at: 0.0, value: vote.value.clone(), ballot: Some(vote.ballot.to_string()) })
+        Some(Cell { at: 0.0, value: name(&vote.value), ballot: Some(vote.ballot.to_string()) })
     };
     let whose = if id == trace.you { "**your program**" } else { "Synod’s" };
     let crashes = trace.crashes.iter().filter(|at| **at <= step && id == trace.you);
@@ -100,7 +106,8 @@ pub(super) fn draw(trace: &Trace, step: usize) -> Result<Run, String> {
     }
     let slots: BTreeSet<u64> =
         trace.visits.iter().filter_map(Visit::vote).map(|vote| vote.slot).chain([1]).collect();
-    let slots: Vec<u64> = slots.into_iter().take(4).collect();
+    // Mistakes in long logs show at their end.
+    let slots: Vec<u64> = slots.iter().copied().skip(slots.len().saturating_sub(4)).collect();
     let ballots: BTreeSet<u64> = trace.visits.iter().map(|visit| visit.question.ballot()).collect();
     let ids = ["p1".into(), "p2".into()].into_iter().chain((1..=trace.acceptors).map(|id| format!("a{id}")));
     let voted = |visit: &Visit| {
@@ -109,7 +116,7 @@ pub(super) fn draw(trace: &Trace, step: usize) -> Result<Run, String> {
             acceptor: format!("a{}", visit.acceptor),
             at: middle_of(visit.arrived),
             ballot: ballot.to_string(),
-            value,
+            value: name(&value),
         })
     };
     let picture = Picture {

@@ -4,7 +4,7 @@ use synod_protocol::message::{Message, PhaseName, ProposeRefusal, ToClient, ToPr
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot};
 
-use super::client::Client;
+use super::client::{Client, NO_OP};
 use super::envelope::{Envelope, Fate};
 use super::sandbox::{FIRST, Sandbox};
 
@@ -34,7 +34,7 @@ pub(super) fn two_phase_label(envelope: &Envelope) -> String {
         MessageSummary::Prepare { .. } => "can you?".to_string(),
         MessageSummary::Promise { .. } => "yes".to_string(),
         MessageSummary::Nack { .. } | MessageSummary::Refused { .. } => "no".to_string(),
-        MessageSummary::Accept { .. } if envelope.drinks == "nothing" => "forget it".to_string(),
+        MessageSummary::Accept { .. } if envelope.drinks == NO_OP => "forget it".to_string(),
         MessageSummary::Accept { .. } => format!("serve {}", envelope.drinks),
         MessageSummary::Accepted { .. } => "done".to_string(),
         MessageSummary::Replies { .. } => "here you are".to_string(),
@@ -45,18 +45,18 @@ pub(super) fn two_phase_label(envelope: &Envelope) -> String {
 /// What a message says, in three words. `values` names what it carries.
 pub(super) fn label(summary: MessageSummary, values: &str) -> String {
     match summary {
-        MessageSummary::Prepare { ballot } => format!("promise {ballot}?"),
-        MessageSummary::Promise { ballot, .. } if values.is_empty() => format!("promised {ballot}"),
-        MessageSummary::Promise { .. } => format!("promised; voted {values}"),
-        MessageSummary::Nack { promised, .. } => format!("no, {promised} is higher"),
-        MessageSummary::Accept { .. } => format!("vote for {values}?"),
-        MessageSummary::Accepted { .. } => format!("voted {values}"),
+        MessageSummary::Prepare { ballot } => format!("prepare {ballot}"),
+        MessageSummary::Promise { ballot, .. } if values.is_empty() => format!("promise {ballot}"),
+        MessageSummary::Promise { ballot, .. } => format!("promise {ballot} ({values})"),
+        MessageSummary::Nack { promised, .. } => format!("refuse: promised {promised}"),
+        MessageSummary::Accept { ballot, .. } => format!("accept {ballot}: {values}"),
+        MessageSummary::Accepted { ballot, .. } => format!("accepted {ballot}: {values}"),
         MessageSummary::Chosen { .. } => format!("chosen: {values}"),
         MessageSummary::Fetch { first, .. } => format!("slot {first}, please"),
         MessageSummary::QuorumRead => "highest slot?".to_string(),
         MessageSummary::QuorumReadReply { highest } => format!("slot {highest}"),
-        MessageSummary::Rosters { .. } => "new members?".to_string(),
-        MessageSummary::Settle { slot } => format!("decide slot {slot}"),
+        MessageSummary::Rosters { .. } => "accept new members".to_string(),
+        MessageSummary::Settle { slot } => format!("fill slot {slot}"),
         MessageSummary::Propose | MessageSummary::Forward => format!("order: {values}"),
         MessageSummary::Refused { reason: ProposeRefusal::NotLeader { leader: Some(leader) } } => {
             format!("ask {leader}")
@@ -71,7 +71,7 @@ pub(super) fn envelope_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
     if let Message::Proposer(ToProposer::Promise(promise)) = &envelope.message
         && let [vote] = &promise.votes[..]
     {
-        return format!("promised; {} at {}", envelope.drinks, vote.ballot);
+        return format!("promise {} ({}: {})", promise.ballot, vote.ballot, envelope.drinks);
     }
     match envelope.summary {
         MessageSummary::Replies { slots, .. } => format!("your {}", sandbox.drinks_at(slots.last)),
@@ -80,7 +80,7 @@ pub(super) fn envelope_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
             Message::Client(ToClient::ReadReplies(replies)) => read(replies),
             _ => String::new(),
         },
-        summary => label(summary, &envelope.drinks),
+        summary => label(summary, &envelope.drinks.replace(" and ", ", ")),
     }
 }
 
@@ -98,11 +98,11 @@ pub(super) fn node_label(sandbox: &Sandbox, node: NodeId, state: &str) -> String
                 return String::new();
             };
             match sandbox.waits_for(node).filter(|_| sandbox.cast().two_phase) {
-                _ if head.formation.cluster().is_none() => "**empty disk**, may not vote".to_string(),
+                _ if head.formation.cluster().is_none() => "**empty disk**, takes no part".to_string(),
                 _ if !sandbox.is_member(node) => "**new disk**, no member yet".to_string(),
                 Some(ballot) => format!("said yes; **waits for {}**", ballot.proposer),
                 None if sandbox.cast().two_phase => "is free".to_string(),
-                None if head.promised.is_none() => "has promised nothing".to_string(),
+                None if head.promised.is_none() => "has made no promise".to_string(),
                 None => format!("refuses below **{}**", head.promised),
             }
         }
@@ -133,14 +133,14 @@ fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
         },
         PhaseName::Preparing => {
             format!(
-                "**wants to lead**\n{} of {} promises",
+                "**in Phase 1**\n{} of {} promises",
                 sandbox.promisers(node, ballot).len(),
                 quorums.phase1()
             )
         }
         PhaseName::Leading => match votes_received(sandbox, node, ballot) {
             Some((drinks, votes)) if status.in_flight > 0 => {
-                format!("**believes it leads**\n{votes} of {} votes for {drinks}", quorums.phase2())
+                format!("**believes it leads**\n{votes} of {} accepted {drinks}", quorums.phase2())
             }
             _ => "**believes it leads**".to_string(),
         },

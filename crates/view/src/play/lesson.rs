@@ -2,7 +2,8 @@
 //!
 //! A lesson has one or several parts, each with its own sandbox. The reader takes over after some
 //! moments of the script. A file may name answers that are right and wrong: they are played when it
-//! is loaded, and must be what they claim.
+//! is loaded, and must be what they claim. Next leads along the first right answer, so a reader can
+//! finish every part with Next alone.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,10 @@ pub struct Lesson {
     /// The text of a teacher's file. The page sends it with each question.
     #[serde(skip_deserializing)]
     source: Option<String>,
+    /// Where the page words a reason otherwise than a sample answer expects. That is no error, so
+    /// that a lesson still opens when the wording changes.
+    #[serde(skip_deserializing)]
+    pub(crate) warnings: Vec<String>,
     pub(crate) title: String,
     #[serde(rename(deserialize = "part"))]
     pub(crate) parts: Vec<Part>,
@@ -38,6 +43,9 @@ pub(crate) struct Part {
     pub(crate) task: String,
     /// What to say when it is done.
     pub(crate) done: String,
+    /// Where to read about it in the literature.
+    #[serde(default)]
+    pub(super) paper: String,
     /// More to read below the board.
     #[serde(default)]
     more: String,
@@ -58,6 +66,9 @@ pub(crate) struct Part {
     /// All must hold.
     #[serde(skip_serializing)]
     pub(super) goal: Vec<Goal>,
+    /// Further goals, which the reader needn't meet.
+    #[serde(default, skip_serializing)]
+    bonus: Vec<Goal>,
     #[serde(default, skip_serializing)]
     pub(super) right: Vec<Answer>,
     #[serde(default, skip_serializing)]
@@ -80,6 +91,15 @@ pub(super) struct Answer {
     pub(super) says: String,
 }
 
+/// What Next does when the page has no more moments to replay.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Play(String),
+    /// It keeps only so many moments: those that the reader shares with the first right answer.
+    Rewind(usize),
+    Nothing,
+}
+
 macro_rules! lessons {
     ($($file:literal)+) => { &[$(($file, include_str!(concat!("../../lessons/", $file, ".toml")))),+] };
 }
@@ -100,8 +120,11 @@ impl Lesson {
     /// Reads a teacher's lesson, and plays its stories and answers. The error says what to mend.
     pub fn load(name: &str, text: &str) -> Result<Lesson, String> {
         let lesson = Lesson::read(text)?;
-        lesson.each_part(Part::verify_answers)?;
-        Ok(Lesson { name: name.into(), source: Some(text.into()), ..lesson })
+        let warnings = lesson.each_part(Part::verify_answers)?.into_iter().zip(1..);
+        let warnings = warnings
+            .flat_map(|(all, number)| all.into_iter().map(move |warning| format!("part {number}: {warning}")))
+            .collect();
+        Ok(Lesson { name: name.into(), source: Some(text.into()), warnings, ..lesson })
     }
 
     pub(super) fn read(text: &str) -> Result<Lesson, String> {
@@ -113,11 +136,12 @@ impl Lesson {
         Ok(lesson)
     }
 
-    fn each_part(&self, check: fn(&Part) -> Result<(), String>) -> Result<(), String> {
+    fn each_part<T>(&self, check: fn(&Part) -> Result<T, String>) -> Result<Vec<T>, String> {
         self.parts
             .iter()
             .zip(1..)
-            .try_for_each(|(part, number)| check(part).map_err(|why| format!("part {number}: {why}")))
+            .map(|(part, number)| check(part).map_err(|why| format!("part {number}: {why}")))
+            .collect()
     }
 }
 
@@ -139,7 +163,8 @@ impl Part {
                 self.script.len()
             ));
         }
-        let mut named = self.goal.iter().flat_map(Goal::nodes).chain(self.mistake.map(Mistake::who));
+        let mut named =
+            self.goal.iter().chain(&self.bonus).flat_map(Goal::nodes).chain(self.mistake.map(Mistake::who));
         match named.find(|node| !self.cast.nodes().contains(node)) {
             Some(unknown_node) => Err(format!("{unknown_node} is named, but the cast has no {unknown_node}")),
             None if self.goal.is_empty() => Err("it needs a goal, such as `c1 has tea`".into()),
@@ -160,7 +185,30 @@ impl Part {
         [&self.script[..answer.keep.unwrap_or(self.begin())], &answer.moments].concat()
     }
 
-    fn verify_answers(&self) -> Result<(), String> {
+    /// The moments along which Next leads.
+    fn guide(&self) -> Option<Vec<String>> {
+        self.right.first().filter(|_| self.mistake.is_none()).map(|answer| self.moments_of(answer))
+    }
+
+    /// What Next does after these moments, which led to `sandbox`.
+    pub(super) fn next(&self, sandbox: &Sandbox, moments: &[String]) -> Next {
+        let autoplay = || sandbox.next().map_or(Next::Nothing, Next::Play);
+        let Some(guide) = self.guide() else { return autoplay() };
+        let shared = moments.iter().zip(&guide).take_while(|(played, guided)| played == guided).count();
+        if shared == moments.len() {
+            return guide.get(shared).cloned().map_or_else(autoplay, Next::Play);
+        }
+        let has_ended = sandbox.next().is_none() || (moments == self.script && shared < guide.len());
+        if has_ended && self.verdict(sandbox, moments).state != State::Met {
+            Next::Rewind(shared)
+        } else {
+            autoplay()
+        }
+    }
+
+    /// Plays the sample answers. Returns a warning for each whose reason lacks the expected words.
+    fn verify_answers(&self) -> Result<Vec<String>, String> {
+        let mut warnings = Vec::new();
         self.after(&self.script)?;
         Sandbox::new(self.cast, None).play_all(&self.script)?;
         for (kind, answers) in [("right", &self.right), ("wrong", &self.wrong)] {
@@ -174,15 +222,21 @@ impl Part {
                     moments.push(next);
                 }
                 let Verdict { state, reason } = self.verdict(&sandbox, &moments);
-                if (state == State::Met) != (kind == "right") || !reason.contains(&answer.says) {
+                if (state == State::Met) != (kind == "right") {
                     let does = if state == State::Met { "meets" } else { "doesn't meet" };
                     return Err(format!(
                         "{kind} answer {number} {does} the goal, and the page says: {reason}"
                     ));
                 }
+                if !reason.contains(&answer.says) {
+                    let says = &answer.says;
+                    warnings.push(format!(
+                        "{kind} answer {number} expects `{says}`, but the page says: {reason}"
+                    ));
+                }
             }
         }
-        Ok(())
+        Ok(warnings)
     }
 
     /// How far the reader is after these moments, which led to `sandbox`.
@@ -196,13 +250,28 @@ impl Part {
         if moments.len() <= self.begin() && self.script.starts_with(moments) {
             return State::Open.because("");
         }
-        match check_goals(sandbox, &self.goal) {
+        let verdict = match check_goals(sandbox, &self.goal) {
+            Verdict { state: State::Met, .. } if !self.bonus.is_empty() => self.judge_bonus(sandbox),
             Verdict { state: State::Open, reason } if self.mistake.is_none() && sandbox.next().is_none() => {
                 State::Wrong.because(
                     sandbox.viable_proposers().err().map_or(reason.clone(), |why| format!("{reason} {why}")),
                 )
             }
             verdict => verdict,
-        }
+        };
+        // A reader who follows the story, or Next, has made no mistake.
+        let is_led =
+            self.guide().is_some_and(|guide| self.script.starts_with(moments) || guide.starts_with(moments));
+        if is_led { Verdict { state: verdict.state.min(State::Open), ..verdict } } else { verdict }
+    }
+
+    /// The verdict once the goals are met.
+    fn judge_bonus(&self, sandbox: &Sandbox) -> Verdict {
+        let Verdict { state, reason } = check_goals(sandbox, &self.bonus);
+        State::Met.because(match state {
+            State::Met => "You have earned the bonus too.".to_string(),
+            State::Open | State::Wrong => format!("The bonus is still open. {reason}"),
+            State::Missed => format!("For the bonus, start over. {reason}"),
+        })
     }
 }

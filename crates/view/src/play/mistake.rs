@@ -10,7 +10,7 @@ use super::moves::node;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) enum Mistake {
-    /// `p1 takes the lowest vote`
+    /// `p1 takes the lowest proposal`, or `vote`
     Lowest(NodeId),
     /// `a2 saves nothing`
     Forgets(NodeId),
@@ -21,10 +21,12 @@ impl TryFrom<String> for Mistake {
 
     fn try_from(text: String) -> Result<Mistake, String> {
         match text.split_once(' ').and_then(|(who, what)| Some((node(who)?, what))) {
-            Some((who @ NodeId::Proposer(_), "takes the lowest vote")) => Ok(Mistake::Lowest(who)),
+            Some((who @ NodeId::Proposer(_), "takes the lowest proposal" | "takes the lowest vote")) => {
+                Ok(Mistake::Lowest(who))
+            }
             Some((who @ NodeId::Acceptor(_), "saves nothing")) => Ok(Mistake::Forgets(who)),
             _ => Err(format!(
-                "`{text}` is no mistake; there are `p1 takes the lowest vote` and `a2 saves nothing`"
+                "`{text}` is no mistake; there are `p1 takes the lowest proposal` and `a2 saves nothing`"
             )),
         }
     }
@@ -39,8 +41,10 @@ impl Mistake {
     /// Headings of the run without the mistake, and of the one with it.
     pub(super) fn titles(self) -> [String; 2] {
         let does = match self {
-            Mistake::Lowest(_) => ["takes the highest vote", "takes the lowest vote"],
-            Mistake::Forgets(_) => ["saves its promise and its vote", "saves nothing"],
+            Mistake::Lowest(_) => {
+                ["takes the highest-numbered proposal", "takes the lowest-numbered proposal"]
+            }
+            Mistake::Forgets(_) => ["saves what it promises and accepts", "saves nothing"],
         };
         does.map(|does| format!("{} {does}", self.who()))
     }

@@ -78,7 +78,7 @@ pub(super) fn merge(mut narrated: Vec<Moment>) -> Option<Moment> {
         };
         if let [first, _, ..] = narrated.as_slice()
             && let Some(rest) = does(first)
-            && !rest.contains(" tells ")
+            && !rest.contains(" reports ")
             && narrated.iter().all(|moment| does(moment).as_ref() == Some(&rest))
         {
             let who = join_with_and(narrated.iter().map(|moment| moment.who.clone()).collect());

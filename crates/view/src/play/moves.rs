@@ -8,6 +8,7 @@
 //! p1-a2*     it arrives, and once more later
 //! kill-a2 start-a2 pause-a2 resume-a2 wipe-a2 replace-a2
 //! wait-p1    time passes for p1
+//! probe-p2   the same, but not for the acceptors, which may still hear a leader
 //! cut-p1-a2 mend-p1-a2
 //! put-c1-tea read-c1-l2 peek-c1-l2
 //! ```
@@ -62,6 +63,8 @@ pub(crate) enum Move {
     Replace(AcceptorId),
     /// Time passes for this process alone.
     Wait(NodeId),
+    /// A proposer asks the acceptors whether the leader is silent, and campaigns only if so.
+    Probe(ProposerId),
     /// Messages between the two are lost.
     Cut(NodeId, NodeId),
     /// They arrive again.
@@ -100,6 +103,7 @@ impl fmt::Display for Move {
             Move::Wipe(node) => write!(f, "wipe-{node}"),
             Move::Replace(node) => write!(f, "replace-{node}"),
             Move::Wait(node) => write!(f, "wait-{node}"),
+            Move::Probe(node) => write!(f, "probe-{node}"),
             Move::Cut(one, other) => write!(f, "cut-{one}-{other}"),
             Move::Mend(one, other) => write!(f, "mend-{one}-{other}"),
             Move::Put(client, value) => write!(f, "put-{client}-{value}"),
@@ -153,6 +157,7 @@ fn parse(text: &str) -> Option<Move> {
         ("start", _) => Some(Move::Start(one)),
         ("pause", _) => Some(Move::Pause(one)),
         ("resume", _) => Some(Move::Resume(one)),
+        ("probe", NodeId::Proposer(proposer)) => Some(Move::Probe(proposer)),
         ("wipe", NodeId::Acceptor(acceptor)) => Some(Move::Wipe(acceptor)),
         ("replace", NodeId::Acceptor(acceptor)) => Some(Move::Replace(acceptor)),
         _ => None,
@@ -191,7 +196,7 @@ mod tests {
     #[test]
     fn every_move_is_read_as_it_is_written() {
         let moves = "p1-a2 p1-a2.2 p1-a2x p1-a2.3* kill-a2 start-p1 pause-l1 resume-l1 wipe-a3 replace-a3 wait-c1 \
-                     cut-p1-a2 mend-p1-a2 put-c1-tea read-c1-l2 peek-c1-l2";
+                     probe-p2 cut-p1-a2 mend-p1-a2 put-c1-tea read-c1-l2 peek-c1-l2";
         for text in moves.split_whitespace() {
             assert_eq!(text.parse::<Move>().unwrap().to_string(), text);
         }

@@ -154,7 +154,7 @@ pub(crate) fn picture(sandbox: &Sandbox, watched: Option<Slot>) -> Picture {
         acceptor: vote.acceptor.to_string(),
         at: vote.at,
         ballot: vote.ballot.to_string(),
-        value: drinks([&vote.value]),
+        value: sandbox.name(drinks([&vote.value])),
     };
     Picture {
         at: sandbox.at(),
@@ -231,7 +231,7 @@ fn cell(sandbox: &Sandbox, node: NodeId, slot: Slot) -> Option<Cell> {
     match node {
         NodeId::Acceptor(_) => {
             let voted = sandbox.processes().get(&node)?.disk.as_ref()?.0.vote(slot)?;
-            let value = drinks([voted.value.in_memory()?]);
+            let value = sandbox.name(drinks([voted.value.in_memory()?]));
             Some(Cell { at: 0.0, value, ballot: Some(voted.ballot.to_string()) })
         }
         NodeId::Learner(_) => {
@@ -263,6 +263,9 @@ fn actions(sandbox: &Sandbox, node: NodeId, state: &str) -> Vec<Action> {
         "paused" => add("Let it go on".to_string(), format!("resume-{node}")),
         _ => {
             add("Let time pass for it".to_string(), format!("wait-{node}"));
+            if sandbox.is_follower(node) {
+                add("Let it ask who leads".to_string(), format!("probe-{node}"));
+            }
             add("Kill".to_string(), format!("kill-{node}"));
             add("Pause".to_string(), format!("pause-{node}"));
         }

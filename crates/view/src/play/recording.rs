@@ -18,7 +18,7 @@ use super::envelope::Fate;
 use super::labels::label;
 use super::moment::{Mark, Moment, names};
 use super::picture::{Arrow, Cell, Lane, Picture, Voted, asks, ballot_of, group_of, kind_of};
-use super::sandbox::narration::elected_with;
+use super::sandbox::narration::{PROPOSER_RESTARTS, elected_with};
 use elections::elections;
 
 /// Changes whenever older files can't be read any more.
@@ -151,8 +151,8 @@ impl Script<'_> {
             }
             Event::Starts(who) => {
                 let why = match who {
-                    NodeId::Acceptor(_) => "It reads its promise and its votes from its disk.",
-                    NodeId::Proposer(_) => "It has no disk: acceptors tell it all that it needs.",
+                    NodeId::Acceptor(_) => "It reads its promise and its accepted proposals from its disk.",
+                    NodeId::Proposer(_) => PROPOSER_RESTARTS,
                     NodeId::Learner(_) | NodeId::Client(_) => "It asks the others for what it missed.",
                 };
                 Moment::new(*who, Mark::Plain, Explanation::new(format!("{who} starts again."), why))
@@ -169,7 +169,7 @@ impl Script<'_> {
                     MessageSummary::Accepted { .. }
                         if self.votes_before(index, brief) + 1 == self.minute.votes =>
                     {
-                        said.why = "With this vote a quorum has voted at one ballot: the value is chosen, \
+                        said.why = "With that, a quorum has accepted one proposal: its value is chosen, \
                                     though nobody knows it yet."
                             .to_string();
                         Moment::new(*from, Mark::Chosen, said)
@@ -276,7 +276,7 @@ impl Script<'_> {
         for (index, (_, event)) in self.events.iter().enumerate() {
             if matches!(event, Event::Says { from, brief: MessageSummary::Prepare { .. }, .. } if *from == node)
             {
-                says.push((index as f64 + 1.0, "**wants to lead**".to_string()));
+                says.push((index as f64 + 1.0, "**in Phase 1**".to_string()));
             }
         }
         let cells: Vec<Option<Cell>> = slots.iter().map(|slot| self.cell(node, *slot)).collect();

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cast::Cast;
 use super::goal::Goal;
-use super::lesson::{Lesson, OWN};
+use super::lesson::{Lesson, Next, OWN};
 use super::moves::check_length;
 use super::picture::{Run, picture};
 use super::sandbox::Sandbox;
@@ -49,6 +49,8 @@ pub struct PlayResponse {
     verdict: Option<Verdict>,
     /// Why Next can do nothing.
     stuck: Option<String>,
+    /// How many moments Next keeps, if it goes back to show a solution.
+    rewind: Option<usize>,
     lesson: Option<Lesson>,
 }
 
@@ -67,6 +69,7 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
             solved: false,
             verdict: None,
             stuck: None,
+            rewind: None,
             lesson: None,
         });
     }
@@ -91,12 +94,17 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
     let moments = moments.or(part.map(|part| part.script.clone())).unwrap_or_default();
     check_length(&moments)?;
     let step = request.step.unwrap_or(part.map_or(moments.len(), |part| part.begin())).min(moments.len());
-    let (mut verdict, mut stuck) = (None, None);
+    let (mut verdict, mut stuck, mut rewind) = (None, None, None);
     let mut play = |mistake, title| {
         let mut sandbox = Sandbox::new(cast, mistake);
         let mut narrated = sandbox.play_all(&moments[..step])?;
-        let picture = picture(&sandbox, part.and_then(|part| part.goal.iter().find_map(Goal::slot)));
+        let mut picture = picture(&sandbox, part.and_then(|part| part.goal.iter().find_map(Goal::slot)));
         verdict = part.map(|part| part.verdict(&sandbox, &moments[..step]));
+        match part.map(|part| part.next(&sandbox, &moments[..step])) {
+            Some(Next::Play(moment)) => picture.next = Some(moment),
+            Some(Next::Rewind(kept)) => (picture.next, rewind) = (None, Some(kept)),
+            Some(Next::Nothing) | None => {}
+        }
         stuck = sandbox.viable_proposers().err().filter(|_| picture.next.is_none());
         narrated.extend(sandbox.play_all(&moments[step..])?);
         Ok::<Run, String>(Run { title, narrated, picture })
@@ -113,6 +121,7 @@ pub fn answer(request: PlayRequest) -> Result<PlayResponse, String> {
         solved,
         verdict,
         stuck,
+        rewind,
         lesson: lesson.filter(|_| request.load),
     })
 }

@@ -26,7 +26,7 @@ use synod_store::{MemoryStorage, StateMachine};
 
 use super::actor::{Actor, Disk, Sent, values};
 use super::cast::{Cast, Formed};
-use super::client::{Client, drinks, openings};
+use super::client::{Client, NO_OP, drinks, openings, with_article};
 use super::envelope::{Envelope, Fate, accept_of, is_shown};
 use super::lanes::{Lanes, Vote};
 use super::mistake::Mistake;
@@ -502,6 +502,25 @@ impl Sandbox {
         self.lanes.leads.iter().filter(|(_, spans)| leads(spans)).map(|(node, _)| *node).collect()
     }
 
+    /// Whether a node is a proposer of Paxos that doesn't believe that it leads.
+    pub(super) fn is_follower(&self, node: NodeId) -> bool {
+        matches!(node, NodeId::Proposer(_)) && !self.cast.two_phase && !self.leaders().contains(&node)
+    }
+
+    /// What the board calls a value. Two-phase commit sends its abort as a no-op.
+    pub(super) fn name(&self, drinks: String) -> String {
+        if self.cast.two_phase && drinks == NO_OP { "abort".into() } else { drinks }
+    }
+
+    /// `a no-op is chosen for slot 2 and tea is chosen for slot 3`, of those slots that are chosen.
+    pub(super) fn describe_chosen(&self, is_wanted: impl Fn(&Slot) -> bool) -> Option<String> {
+        let slots = self.chosen.keys().copied().filter(is_wanted);
+        let clauses: Vec<String> = slots
+            .map(|slot| format!("{} is chosen for slot {slot}", with_article(&self.drinks_at(slot))))
+            .collect();
+        (!clauses.is_empty()).then(|| join_with_and(clauses))
+    }
+
     /// What is chosen for a slot.
     pub(crate) fn drinks_at(&self, slot: Slot) -> String {
         self.chosen.get(&slot).map_or("unknown".to_string(), |(_, value)| drinks([value]))
@@ -513,15 +532,15 @@ impl Sandbox {
         Participant::waits_for(&disk.0)
     }
 
-    /// `a1 and a2 voted for tea at 1.p1`.
+    /// `a1 and a2 accepted proposal 1.p1 (tea)`.
     pub(super) fn describe_votes(&self, slot: Slot, ballot: Ballot) -> String {
         let votes = self.lanes.votes.iter().filter(|vote| (vote.slot, vote.ballot) == (slot, ballot));
         let votes: BTreeMap<NodeId, _> = votes.map(|vote| (vote.acceptor, &vote.value)).collect();
         match votes.values().next() {
             Some(value) => {
-                format!("{} voted for {} at {ballot}", names(votes.keys().copied()), drinks([*value]))
+                format!("{} accepted proposal {ballot} ({})", names(votes.keys().copied()), drinks([*value]))
             }
-            None => format!("nobody voted at {ballot}"),
+            None => format!("no acceptor accepted proposal {ballot}"),
         }
     }
 
@@ -530,10 +549,10 @@ impl Sandbox {
         let highest = self.lanes.votes.iter().filter(|vote| vote.slot == slot).map(|vote| vote.ballot).max();
         match (self.chosen.get(&slot), highest) {
             (Some((ballot, _)), _) => {
-                format!("Slot {slot} is decided: {}.", self.describe_votes(slot, *ballot))
+                format!("Slot {slot} has its value: {}.", self.describe_votes(slot, *ballot))
             }
             (None, Some(ballot)) => format!("In slot {slot}, only {}.", self.describe_votes(slot, ballot)),
-            (None, None) => format!("Slot {slot} has no vote."),
+            (None, None) => format!("Slot {slot} has no accepted proposal."),
         }
     }
 
@@ -552,9 +571,10 @@ impl Sandbox {
             if promise.ballot == ballot {
                 let vote = promise.votes.iter().find(|vote| vote.slot == slot);
                 has_vote |= vote.is_some();
-                let vote = vote
-                    .map_or("no vote".into(), |vote| format!("{} at {}", drinks([&vote.value]), vote.ballot));
-                reported.insert(envelope.from, format!("{} told of {vote}", envelope.from));
+                let vote = vote.map_or("no proposal".into(), |vote| {
+                    format!("proposal {} ({})", vote.ballot, drinks([&vote.value]))
+                });
+                reported.insert(envelope.from, format!("{} reported {vote}", envelope.from));
             }
         }
         (format!("For slot {slot}, {}.", join_with_and(reported.into_values().collect())), has_vote)

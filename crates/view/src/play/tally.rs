@@ -3,7 +3,7 @@
 use serde::Serialize;
 use synod_protocol::{Ballot, Slot};
 
-use super::client::drinks;
+use super::client::{NO_OP, drinks, with_article};
 use super::moment::count;
 use super::sandbox::Sandbox;
 
@@ -28,32 +28,35 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let quorums = &sandbox.cluster().quorums;
     let needed = if sandbox.cast().two_phase { quorums.count() } else { quorums.phase2() };
     let candidate = |(ballot, value): (Ballot, String)| {
-        let is_won = sandbox.cast().two_phase && value != "nothing"
+        let is_won = sandbox.cast().two_phase && value != NO_OP
             || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
         let votes = if is_won { needed } else { sandbox.voters(slot, ballot).len() };
         let note = match sandbox.why_cannot_win(slot, ballot) {
             _ if sandbox.cast().two_phase => "The coordinator has decided so.".to_string(),
-            _ if is_won => format!("Chosen at {ballot}."),
-            Some(why) => format!("Can’t win at {ballot} any more: {why}."),
-            None if sandbox.drinks_at(slot) == value => format!("Chosen already; {ballot} repeats it."),
+            _ if is_won => format!("Chosen in proposal {ballot}."),
+            Some(why) => format!("Proposal {ballot} is preempted: {why}."),
+            None if sandbox.drinks_at(slot) == value => {
+                format!("Chosen already; proposal {ballot} repeats it.")
+            }
             None => {
-                format!("Can still win: {} at {ballot}.", count(needed.saturating_sub(votes), "more vote"))
+                format!("Proposal {ballot} needs {}.", count(needed.saturating_sub(votes), "more acceptor"))
             }
         };
-        Candidate { value, ballot: ballot.to_string(), votes, note }
+        Candidate { value: sandbox.name(value), ballot: ballot.to_string(), votes, note }
     };
     let mut values: Vec<Candidate> = sandbox.proposals(slot).into_iter().map(candidate).collect();
     let title = match sandbox.chosen().get(&slot) {
         Some(_) if sandbox.broken().is_some() => "Agreement is broken".to_string(),
-        Some((_, value)) => format!("Slot {slot} is decided: {}", drinks([value])),
+        _ if sandbox.cast().two_phase && !values.is_empty() => format!("The decision: {}", values[0].value),
+        None if sandbox.cast().two_phase => "No decision yet".to_string(),
+        Some((_, value)) => format!("Slot {slot}: {} is chosen", with_article(&drinks([value]))),
         None if values.is_empty() => format!("Slot {slot} is empty"),
-        None if sandbox.cast().two_phase => format!("Slot {slot} is decided: {}", values[0].value),
-        None => format!("Slot {slot} isn’t decided"),
+        None => format!("Slot {slot}: no value is chosen"),
     };
     let rule = match sandbox.cast().two_phase {
         true => format!("All {needed} participants must say yes before anything is done."),
         false => format!(
-            "A value is chosen when {needed} of the {} acceptors have voted for it at the same ballot.",
+            "A value is chosen when {needed} of the {} acceptors have accepted one proposal with that value.",
             quorums.count()
         ),
     };

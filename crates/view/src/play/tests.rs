@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use synod_protocol::random::Random;
 
 use super::cast::Cast;
-use super::lesson::{Lesson, OWN, Part};
+use super::lesson::{Lesson, Next, OWN, Part};
 use super::picture::picture;
 use super::sandbox::Sandbox;
 use super::tally::tally;
@@ -93,7 +93,8 @@ impl<'a> Game<'a> {
 fn right_answers_solve_their_lesson_and_wrong_ones_get_their_reason() {
     let loaded =
         OWN.iter().map(|(name, text)| Lesson::load(name, text).map_err(|why| format!("{name}: {why}")));
-    assert_eq!(loaded.filter_map(Result::err).collect::<Vec<_>>(), [""; 0]);
+    let complaints = loaded.flat_map(|loaded| loaded.map_or_else(|why| vec![why], |lesson| lesson.warnings));
+    assert_eq!(complaints.collect::<Vec<_>>(), [""; 0]);
     for part in Lesson::own().iter().flat_map(|lesson| &lesson.parts) {
         assert!(!part.right.is_empty() && !part.wrong.is_empty(), "{}", part.task);
         assert!(part.wrong.iter().all(|answer| !answer.says.is_empty()), "{}", part.task);
@@ -138,6 +139,66 @@ fn after_every_choice_the_page_tells_the_truth_to_the_end() {
     println!("{games} games");
 }
 
+/// Presses Next until it does nothing. Returns each verdict, and all that the page has said.
+fn press_next(part: &Part, mut moments: Vec<String>) -> (Vec<State>, String) {
+    let (mut sandbox, mut states, mut page) = (part.after(&moments).unwrap(), Vec::new(), String::new());
+    for _ in 0..250 {
+        let verdict = part.verdict(&sandbox, &moments);
+        states.push(verdict.state);
+        page += &format!(
+            " {} {}",
+            verdict.reason,
+            json!(tally(&sandbox, sandbox.highest_slot()))["values"][0]["note"]
+        );
+        match part.next(&sandbox, &moments) {
+            Next::Play(moment) => {
+                let narrated = sandbox.play(&moment).unwrap();
+                page += &format!(" {} {}", narrated.what, narrated.why);
+                moments.push(moment);
+            }
+            Next::Rewind(kept) => {
+                moments.truncate(kept);
+                sandbox = part.after(&moments).unwrap();
+            }
+            Next::Nothing => return (states, page),
+        }
+    }
+    panic!("Next leads nowhere: {}", part.task);
+}
+
+#[test]
+fn next_alone_finishes_every_part_in_the_words_of_the_paper() {
+    for part in Lesson::own().iter().flat_map(|lesson| &lesson.parts) {
+        assert!(part.paper.contains("section"), "{}", part.task);
+        if part.mistake.is_some() {
+            continue;
+        }
+        let (states, page) = press_next(part, part.script.clone());
+        assert!(states.is_sorted_by(|one, next| one >= next), "{}: {states:?}", part.task);
+        assert!(states[0] <= State::Open && states.ends_with(&[State::Met]), "{}: {states:?}", part.task);
+        let page = [page.as_str(), &part.story, &part.task, &part.done].join(" ");
+        for strange in ["vote", "ballot", "nothing is chosen", "nothing and"] {
+            assert!(!page.contains(strange), "`{strange}` in: {page}");
+        }
+        for answer in &part.wrong {
+            let (states, _) = press_next(part, part.moments_of(answer));
+            assert_eq!(states.last(), Some(&State::Met), "after {answer:?}");
+        }
+    }
+}
+
+#[test]
+fn a_shared_lesson_opens_though_it_uses_other_words() {
+    let log = OWN.iter().find(|(name, _)| *name == "log").unwrap().1;
+    let source =
+        log.replace("is no-op", "is nothing").replace("accepted proposal 1.p1 (tea)", "voted for tea");
+    let opened = ask(json!({ "source": source, "load": true })).unwrap();
+    assert!(
+        opened["lesson"]["warnings"][0].as_str().unwrap().contains("expects `voted for tea`"),
+        "{opened}"
+    );
+}
+
 #[test]
 fn next_ends_every_duel() {
     for seed in 0..if is_long() { 600 } else { 25 } {
@@ -166,7 +227,7 @@ fn two_runs_are_the_same_until_the_leader_chooses() {
     let at = |step: usize| ask(json!({ "lesson": "highest", "part": 1, "step": step })).unwrap();
     let (before, end) = (at(18), at(21));
     assert_eq!(before["picture"], before["twin"]["picture"]);
-    assert_eq!(end["picture"]["race"]["title"], "Slot 2 is decided: coffee");
+    assert_eq!(end["picture"]["race"]["title"], "Slot 2: coffee is chosen");
     assert_eq!(end["twin"]["told"][20]["mark"], "broken");
     assert_eq!(end, at(21), "the same moves give the same picture");
 }
@@ -186,7 +247,7 @@ fn bad_questions_and_lessons_get_an_answer_that_helps() {
         (lesson("c1 has tea", "c2 has tea"), "the cast has no c2"),
         (lesson("begin = 2", "begin = 3"), "which has 2"),
         (lesson("put-c1-tea", "a1-p1"), "part 1: moment 2: `a1-p1` can't happen"),
-        (lesson("most 11", "most 10"), "right answer 1 doesn't meet the goal"),
+        (lesson("goal = [\"tea", "goal = [\"juice"), "right answer 1 doesn't meet the goal"),
     ] {
         let said = ask(request).unwrap_err();
         assert!(said.contains(help), "{said}");

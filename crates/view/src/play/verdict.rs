@@ -4,6 +4,7 @@ use serde::Serialize;
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot};
 
+use super::client::with_article;
 use super::envelope::{Envelope, Fate};
 use super::goal::Goal;
 use super::labels::envelope_label;
@@ -53,19 +54,21 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
     let met_if = |is_met: bool, why_not: String| if is_met { MET } else { State::Open.because(why_not) };
     match goal {
             Goal::Slot(slot, drink, at) => check_slot(sandbox, *slot, drink, at.as_deref()),
+            Goal::Chosen(drink) => met_if(sandbox.chosen().keys().any(|slot| sandbox.drinks_at(*slot) == *drink), format!("No majority has accepted {}.", with_article(drink))),
+            Goal::Preempted(who, slot) => check_preemption(sandbox, who, *slot),
             Goal::Adopts(who, drink, slot) => check_adoption(sandbox, who, drink, *slot),
             Goal::Has(client, drink) => met_if(sandbox.clients()[client].got.as_ref() == Some(drink), format!("{client} has no {drink}.")),
             Goal::Read { client, drink, learner, is_peek } => check_read(sandbox, *client, drink, *learner, *is_peek),
             Goal::Refused(client) => met_if(sandbox.clients()[client].was_refused, format!("Nobody has told {client} no.")),
             Goal::Messages(max) => check_messages(sandbox, *max),
             Goal::Lost(min) => {
-                let lost = until_served(sandbox, ).filter(|(_, fate)| *fate == Fate::Lost).count();
+                let lost = until_served(sandbox).filter(|(_, fate)| *fate == Fate::Lost).count();
                 met_if(lost >= *min, format!("You have lost {} before the answer came.", count(lost, "message")))
             }
             Goal::Served(dead) => match sandbox.clients().values().filter_map(|client| client.served_without).max() {
                 Some(max) if max >= *dead => MET,
                 Some(max) => State::Wrong.because(format!(
-                    "The drink came with {} from the order to the answer. {} {} votes are enough, so more may die.",
+                    "The drink came with {} from the order to the answer. {} {} acceptors are enough, so more may die.",
                     count(max, "dead acceptor"),
                     sandbox.describe_slot(sandbox.highest_slot()),
                     sandbox.cluster().quorums.phase2()
@@ -81,7 +84,7 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
             }
             Goal::Replaced(acceptor) => {
                 let is_new = sandbox.lanes().promises.get(acceptor).into_iter().flatten().any(|(_, ballot)| ballot.is_none());
-                met_if(is_new && sandbox.is_member(*acceptor), format!("No majority has voted for a new disk of {acceptor}."))
+                met_if(is_new && sandbox.is_member(*acceptor), format!("No majority has accepted a new disk of {acceptor}."))
             }
             Goal::Dead(node) => met_if(!sandbox.runs(*node), format!("{node} lives, and must be dead for this task.")),
             Goal::Broken => sandbox.broken().map_or(State::Open.because("No slot has two values."), |how| State::Met.because(how)),
@@ -98,28 +101,38 @@ fn check_slot(sandbox: &Sandbox, slot: Slot, drink: &str, at: Option<&str>) -> V
     };
     let Some((ballot, _)) = sandbox.proposals(slot).into_iter().rfind(|(ballot, _)| is_named(*ballot, name))
     else {
-        return State::Open.because(format!("{name} has proposed nothing for slot {slot}."));
+        return State::Open.because(format!("{name} has proposed no value for slot {slot}."));
     };
     let votes = sandbox.describe_votes(slot, ballot);
     match sandbox.why_cannot_win(slot, ballot) {
         _ if sandbox.is_won(slot, ballot) => State::Met.because(format!("{votes}.")),
-        Some(why) => {
-            State::Missed.because(format!("{drink} can’t win at {ballot} any more: {votes}, but {why}."))
-        }
-        None => State::Open.because(format!("Too few votes: {votes}.")),
+        Some(why) => State::Missed.because(format!("Proposal {ballot} is preempted: {votes}, but {why}.")),
+        None => State::Open.because(format!("That is no majority yet: {votes}.")),
+    }
+}
+
+fn check_preemption(sandbox: &Sandbox, who: &str, slot: Slot) -> Verdict {
+    let chosen_at = sandbox.chosen().get(&slot).map(|(ballot, _)| *ballot);
+    let own = sandbox.proposals(slot).into_keys().filter(|ballot| is_named(*ballot, who));
+    let mut preempted = own.filter(|ballot| chosen_at.is_none_or(|chosen_at| chosen_at > *ballot));
+    match preempted.find_map(|ballot| Some((ballot, sandbox.why_cannot_win(slot, ballot)?))) {
+        Some((ballot, why)) => State::Met.because(format!("Proposal {ballot} is preempted: {why}.")),
+        None if chosen_at.is_some() => State::Missed.because(sandbox.describe_slot(slot)),
+        None => State::Open.because(format!("No majority has promised a number above {who}.")),
     }
 }
 
 fn check_adoption(sandbox: &Sandbox, who: &str, drink: &str, slot: Slot) -> Verdict {
-    let mut verdict = State::Open.because(format!("{who} has proposed nothing for slot {slot}."));
+    let mut verdict = State::Open.because(format!("{who} has proposed no value for slot {slot}."));
     for (ballot, value) in sandbox.proposals(slot).into_iter().filter(|(ballot, _)| is_named(*ballot, who)) {
         let (delivered, has_vote) = sandbox.describe_phase1(ballot, slot);
         if has_vote && value == drink {
             return State::Met.because(delivered);
         }
         let state = if ballot.to_string() == who { State::Missed } else { State::Wrong };
-        let did = if has_vote { "had to go on with" } else { "was free to propose" };
-        verdict = state.because(format!("{delivered} So {} {did} {value}.", ballot.proposer));
+        let did = if has_vote { "had to propose" } else { "was free to propose" };
+        verdict =
+            state.because(format!("{delivered} So {} {did} {}.", ballot.proposer, with_article(&value)));
     }
     verdict
 }
@@ -172,10 +185,10 @@ fn check_messages(sandbox: &Sandbox, max: usize) -> Verdict {
                 Some(format!("{to} had to refuse “{}” when it came.", envelope_label(sandbox, envelope)))
             }
             MessageSummary::Prepare { ballot } if before().count() >= needed => {
-                Some(format!("{to} was asked to promise {ballot}, but {needed} promises are enough."))
+                Some(format!("{to} got a prepare request for {ballot}, but {needed} promises are enough."))
             }
             MessageSummary::Accept { ballot, .. } if before().count() >= needed => {
-                Some(format!("{to} was asked to vote at {ballot}, but {needed} votes are enough."))
+                Some(format!("{to} got an accept request for {ballot}, but {needed} acceptors are enough."))
             }
             _ if before().any(|(other, _)| (other.from, other.to) == (*from, *to)) => {
                 Some(format!("{to} heard “{}” from {from} again.", envelope_label(sandbox, envelope)))

@@ -24,10 +24,10 @@ fn far_and_calm(seed: u64) -> Option<Plan> {
 /// The acceptor, slots and ballot of a request for votes, if this line of a story describes one.
 fn request(line: &str) -> Option<(&str, std::ops::RangeInclusive<u64>, &str)> {
     let (_, request) = line.split_once(" asks ")?;
-    let (acceptor, rest) = request.split_once(" to vote for slot")?;
-    let (slots, rest) = rest.trim_start_matches('s').trim_start().split_once(" at ")?;
+    let (acceptor, rest) = request.split_once(" to accept proposal ")?;
+    let (ballot, rest) = rest.split_once(" for slot")?;
+    let (slots, _) = rest.trim_start_matches('s').trim_start().split_once(". ")?;
     let (first, last) = slots.split_once('-').unwrap_or((slots, slots));
-    let (ballot, _) = rest.split_once(". ")?;
     Some((acceptor, first.parse().unwrap()..=last.parse().unwrap(), ballot))
 }
 

@@ -58,15 +58,15 @@ fn a_killed_leader_and_the_election_after_it_are_narrated_in_order() {
     let narrated: Vec<&str> = recording.narrated.iter().map(|moment| moment.what.as_str()).collect();
     let wanted = [
         "p1 stops answering.",
-        "p2 asks a1, a2 and a3 to promise 2.p2.",
-        "a1 promises 2.p2, and tells its votes.",
-        "a2 promises 2.p2, and tells its votes.",
+        "p2 sends a1, a2 and a3 a prepare request for proposal 2.p2.",
+        "a1 promises to accept no proposal below 2.p2, and reports that it accepted earlier ones.",
+        "a2 promises to accept no proposal below 2.p2, and reports that it accepted earlier ones.",
         "a1 and a2 have promised: p2 leads.",
-        "a3 promises 2.p2, and tells its votes.",
-        "p2 asks a1, a2 and a3 to vote for slot 8 at 2.p2.",
-        "a1 has voted for slot 8 at 2.p2.",
-        "a2 has voted for slot 8 at 2.p2.",
-        "a3 has voted for slot 8 at 2.p2.",
+        "a3 promises to accept no proposal below 2.p2, and reports that it accepted earlier ones.",
+        "p2 asks a1, a2 and a3 to accept proposal 2.p2 for slot 8.",
+        "a1 has accepted proposal 2.p2 for slot 8.",
+        "a2 has accepted proposal 2.p2 for slot 8.",
+        "a3 has accepted proposal 2.p2 for slot 8.",
         "p2 tells l1 that slot 8 is chosen.",
         "l1 answers c1.",
     ];
@@ -87,7 +87,7 @@ fn a_lost_answer_is_lost_and_nothing_arrives_before_it_was_sent() {
     let envelopes = &recording.picture.envelopes;
     let lost: Vec<&Arrow> = envelopes.iter().filter(|envelope| envelope.fate == Some(Fate::Lost)).collect();
     assert!(
-        matches!(lost[..], [envelope] if envelope.from == "a3" && envelope.text == "promised 2.p2"),
+        matches!(lost[..], [envelope] if envelope.from == "a3" && envelope.text == "promise 2.p2"),
         "{lost:?}"
     );
     assert!(
@@ -125,5 +125,5 @@ fn a_leader_that_died_later_was_elected_all_the_same() {
     minute.messages.iter_mut().filter(|it| it.to == P2).for_each(|it| it.arrived_us = None);
     let narrated = Recording::new(&minute).narrated;
     assert_eq!(narrated[4].what, "a1 and a2 have promised: p2 leads.");
-    assert!(narrated.last().unwrap().why.starts_with("It has no disk"));
+    assert!(narrated.last().unwrap().why.contains("has no disk"));
 }

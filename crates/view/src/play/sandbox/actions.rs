@@ -45,7 +45,7 @@ impl Sandbox {
         let narrated = merge(narrated).ok_or("a moment needs a move")?;
         Ok(match self.broken.clone().filter(|_| !was_broken) {
             Some(why) => Moment {
-                what: format!("{} votes, and agreement is broken.", narrated.who),
+                what: format!("{} accepts, and agreement is broken.", narrated.who),
                 why,
                 mark: Mark::Broken,
                 ..narrated
@@ -76,6 +76,7 @@ impl Sandbox {
             Move::Wipe(acceptor) => Ok(self.on_wipe(*acceptor)),
             Move::Replace(acceptor) => self.on_replace(*acceptor),
             Move::Wait(node) => self.on_wait(*node),
+            Move::Probe(proposer) => self.on_probe((*proposer).into()),
             Move::Cut(one, other) => self.on_cut(*one, *other),
             Move::Mend(one, other) => self.on_mend(*one, *other),
             Move::Put(client, value) => Ok(self.on_put(*client, value)),
@@ -98,6 +99,7 @@ impl Sandbox {
                 vec![*node]
             }
             Move::Wipe(acceptor) | Move::Replace(acceptor) => vec![(*acceptor).into()],
+            Move::Probe(proposer) => vec![(*proposer).into()],
             Move::Put(client, _) => vec![(*client).into()],
             Move::Read(client, learner) | Move::Peek(client, learner) => {
                 vec![(*client).into(), (*learner).into()]
@@ -128,7 +130,7 @@ impl Sandbox {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
             self.settle();
             let what = format!("A message from {from} to {to} is lost.");
-            let why = "Messages may always be lost, late or doubled. The sender isn’t told.";
+            let why = "Messages may always be lost, delayed or duplicated. The sender isn’t told.";
             return Ok(Moment::new(to, Mark::Trouble, Explanation::new(what, why)));
         }
         if !self.runs(to) {
@@ -198,12 +200,14 @@ impl Sandbox {
         self.attach();
         let why = match node {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
-                "It has saved nothing: its promise and its votes are gone."
+                "It has saved nothing: its promise and its accepted proposals are gone."
             }
-            NodeId::Acceptor(_) if !self.is_member(node) => "It had no vote that counts.",
-            NodeId::Acceptor(_) => "Its disk remains, with its promise and its votes.",
+            NodeId::Acceptor(_) if !self.is_member(node) => "It was no member, so no majority counted on it.",
+            NodeId::Acceptor(_) => "Its stable storage remains, with its promise and its accepted proposals.",
             NodeId::Proposer(_) if self.cast.two_phase => "Its disk remains. Does anybody wait for it?",
-            NodeId::Proposer(_) => "It owned nothing that anybody needs.",
+            NodeId::Proposer(_) => {
+                "A proposer may abandon a proposal at any time. What was accepted stays with the acceptors."
+            }
             NodeId::Learner(_) | NodeId::Client(_) => {
                 "What it knew, the acceptors and other learners know too."
             }
@@ -223,12 +227,12 @@ impl Sandbox {
             _ if self.mistake == Some(Mistake::Forgets(node)) => {
                 "It believes that it has never promised anything."
             }
-            NodeId::Acceptor(_) if empty => "Its disk is empty, so it may not vote.",
+            NodeId::Acceptor(_) if empty => "Its disk is empty, so it may neither promise nor accept.",
             NodeId::Acceptor(_) => {
-                "It reads its promise and its votes from its disk, and goes on as if nothing had been."
+                "It reads its promise and its accepted proposals from its disk, and goes on where it stopped."
             }
             NodeId::Proposer(_) if self.cast.two_phase => "Whatever it hadn't decided, it aborts.",
-            NodeId::Proposer(_) => "It knows nothing, and needs to know nothing.",
+            NodeId::Proposer(_) => narration::PROPOSER_RESTARTS,
             NodeId::Learner(_) | NodeId::Client(_) => "It asks the others for what it missed.",
         };
         Ok(Moment::new(node, Mark::Plain, Explanation::new(format!("{node} starts again."), why)))
@@ -276,7 +280,7 @@ impl Sandbox {
         self.lanes.promises.entry(node).or_default().push((at, Ballot::NONE));
         let said = Explanation::new(
             format!("The disk of {node} is lost. It starts with an empty one."),
-            "It has forgotten its promises and its votes. If it voted on, a chosen value could be lost.",
+            "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
         );
         Moment::new(node, Mark::Trouble, said)
     }
@@ -320,8 +324,8 @@ impl Sandbox {
         }
         let said = match answer {
             _ if self.rosters().now.is_member((acceptor, disk)) => Explanation::new(
-                format!("{node} is replaced: its new disk votes, and its old votes count no more."),
-                "A majority has voted for these members. It held everything that was chosen.",
+                format!("{node} is replaced: its new disk is a member, and its old one counts no more."),
+                "A majority has accepted these members. It held everything that was chosen.",
             ),
             ReconfigReply::UnderWay(progress) if progress.slots > 0 || !progress.silent.is_empty() => {
                 Explanation::new(
@@ -330,8 +334,8 @@ impl Sandbox {
                 )
             }
             ReconfigReply::UnderWay(_) | ReconfigReply::Done { .. } => Explanation::new(
-                format!("The leader lets the acceptors vote: shall the new disk of {node} be a member?"),
-                "Until a majority has voted for it, a decision needs the old and the new members.",
+                format!("The leader proposes new members, with the new disk of {node}."),
+                "Until a majority has accepted them, a value needs a majority of the old and of the new members.",
             ),
             ReconfigReply::NotLeading { .. } => Explanation::new(
                 "Nobody leads, so nobody can replace it.",
@@ -465,7 +469,7 @@ impl Sandbox {
             return Err(format!("{node} doesn't run"));
         }
         let before = self.status(node);
-        if matches!(node, NodeId::Proposer(_)) && !self.cast.two_phase && !self.leaders().contains(&node) {
+        if self.is_follower(node) {
             // For as long as it waits, its acceptors hear of no leader either.
             for acceptor in self.cluster.acceptors.keys().copied().collect::<Vec<_>>() {
                 if !self.is_cut(node, acceptor.into()) {
@@ -483,6 +487,16 @@ impl Sandbox {
         } else {
             narration::wait(self, node, before.as_ref(), &sent)
         })
+    }
+
+    /// Time passes for a proposer alone, so its pre-vote finds what the acceptors heard last.
+    fn on_probe(&mut self, node: NodeId) -> Result<Moment, String> {
+        if !self.is_follower(node) || !self.runs(node) || self.processes[&node].is_paused {
+            return Err(format!("{node} doesn't watch for a leader"));
+        }
+        let (before, first) = (self.status(node), self.envelopes.len());
+        self.pass(node, first);
+        Ok(narration::probe(self, node, before.as_ref(), &(first..self.envelopes.len())))
     }
 
     /// Advances a process's clock until more than `first` visible messages exist.

@@ -35,7 +35,7 @@ impl Sandbox {
             let only = if voters.is_empty() { "" } else { "only " };
             let standing = self.describe_slot(self.highest_slot());
             return Err(format!(
-                "{standing} It takes {needed} of {all} acceptors to go on, and {only}{} can vote.",
+                "{standing} It takes {needed} of {all} acceptors to go on, and {only}{} can take part.",
                 names(voters)
             ));
         }
@@ -48,19 +48,19 @@ impl Sandbox {
             |node: NodeId| voters.iter().filter(|voter| !self.is_cut(node, **voter)).count() >= needed;
         if !reaches(attached_learner) {
             return Err(format!(
-                "{attached_learner} is cut off: it reaches no {needed} acceptors that can vote."
+                "{attached_learner} is cut off: it reaches no {needed} acceptors that take part."
             ));
         }
         proposers.retain(|node| reaches(*node) && !self.is_cut(*node, attached_learner));
         match proposers.is_empty() {
             true => Err(format!(
-                "No proposer reaches both {attached_learner} and {needed} acceptors that can vote."
+                "No proposer reaches both {attached_learner} and {needed} acceptors that take part."
             )),
             false => Ok(proposers),
         }
     }
 
-    /// The next move; none if all is done, or if too few are [able](Stage::able).
+    /// The next move; none if all is done, or if too few are [viable](Sandbox::viable_proposers).
     pub(crate) fn next(&self) -> Option<String> {
         if let Some(envelope) = self.waiting().find(|envelope| self.is_up(envelope.to)) {
             return Some(format!("{}-{}", envelope.from, envelope.to));

@@ -1,7 +1,8 @@
 //! Narration: what a node did with a message or a timeout, in one sentence with its reason.
 //!
-//! [`synod_protocol::sentences`] knows what every message means by itself. Here more is known: how
-//! many votes there are, and who else believes that it leads.
+//! [`explain`] knows what every message means by itself. Here more is known: how
+//! many votes there are, and who else believes that it leads. The words are those of Lamport's
+//! "Paxos Made Simple".
 
 pub(super) mod two_phase;
 
@@ -13,9 +14,15 @@ use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot, SlotRange};
 
 use super::Sandbox;
+use crate::play::client::with_article;
 use crate::play::envelope::{Envelope, Fate, accept_of};
 use crate::play::mistake::Mistake;
-use crate::play::moment::{Mark, Moment, count, names};
+use crate::play::moment::{Mark, Moment, count, join_with_and, names};
+
+/// Why a proposer may start again without a disk.
+pub(crate) const PROPOSER_RESTARTS: &str = "It must never use a proposal number twice. The paper’s proposer \
+    keeps its highest number in stable storage. Synod’s has no disk: at each start it draws a random \
+    incarnation, which is a hidden part of its proposal numbers.";
 
 /// A message that has arrived, and what followed.
 pub(crate) struct Delivered {
@@ -36,7 +43,7 @@ pub(crate) fn elected_with(promisers: &[NodeId], proposer: NodeId) -> Explanatio
     let have = if promisers.len() == 1 { "has" } else { "have" };
     Explanation::new(
         format!("{} {have} promised: {proposer} leads.", names(promisers.iter().copied())),
-        "A majority is enough: any two majorities share an acceptor, and that one will remember.",
+        "Phase 1 is complete. A majority is enough, because any two majorities share an acceptor.",
     )
 }
 
@@ -54,8 +61,8 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             to,
             Mark::Plain,
             Explanation::new(
-                format!("{to} votes for the new members, at {ballot}."),
-                "Whoever leads next hears of this vote, and can't overlook it.",
+                format!("{to} accepts the new members, in proposal {ballot}."),
+                "Its promises report that, so the next leader can't overlook it.",
             ),
         ),
         MessageSummary::Promise { ballot, .. } => promise(sandbox, delivered, ballot),
@@ -68,8 +75,8 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 .is_some_and(|status| status.ballot == ballot && status.phase != PhaseName::Probing);
             let said = match steps_down {
                 true => Explanation::new(
-                    format!("{to} hears of {promised}, and steps down."),
-                    "Somebody else leads, or will. Nobody's order is lost: clients ask again.",
+                    format!("{to} hears of {promised}, and abandons proposal {ballot}."),
+                    "A higher-numbered proposal has preempted it. No order is lost: clients ask again.",
                 ),
                 false => Explanation::new(format!("{to} hears an old refusal."), "It changes nothing."),
             };
@@ -77,9 +84,10 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         }
         MessageSummary::Propose | MessageSummary::Forward => match sandbox.among(replies, accept_of) {
             Some(((ballot, slots), drinks)) => {
-                let what = format!("{to} asks for votes for {drinks}, in slot {slots}.");
-                let promisers = "No promise that made it leader told of a vote in this slot";
-                let why = format!("It believes that it leads, at {ballot}. {promisers}.");
+                let what =
+                    format!("{to} sends accept requests: proposal {ballot} ({drinks}) for slot {slots}.");
+                let why = "Phase 2a. The promises that made it leader reported no proposal for this slot, so \
+                           it may propose any value.";
                 Moment::new(to, Mark::Plain, Explanation::new(what, why))
             }
             None => response(sandbox, delivered),
@@ -90,11 +98,12 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 Mark::Chosen,
                 Explanation::new(
                     format!(
-                        "{to} learns that slot {} is {}.",
-                        sandbox.applied(to),
-                        sandbox.drinks_at(sandbox.applied(to))
+                        "{to} learns that {}.",
+                        sandbox
+                            .describe_chosen(|slot| before.1 < *slot && *slot <= sandbox.applied(to))
+                            .unwrap_or_default()
                     ),
-                    "A learner believes only what a quorum has voted for.",
+                    "A learner learns a value only after a majority has accepted it.",
                 ),
             )
         }
@@ -102,7 +111,11 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             to,
             Mark::Plain,
             Explanation::new(
-                format!("{to} keeps {drinks} for later: slot {} is missing.", sandbox.applied(to).next()),
+                format!(
+                    "{to} keeps {} for later: slot {} is missing.",
+                    with_article(drinks),
+                    sandbox.applied(to).next()
+                ),
                 "A learner applies the slots in their order, without a gap.",
             ),
         ),
@@ -140,9 +153,13 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 Explanation::new(read, read_reason(sandbox, &sandbox.envelopes()[delivered.envelope])),
             )
         }
-        _ if replies.is_empty() => Moment::new(to, Mark::Plain, explain(from, to, *summary, drinks)),
+        _ if replies.is_empty() => Moment::new(to, Mark::Plain, explain_drinks(from, to, *summary, drinks)),
         _ => response(sandbox, delivered),
     }
+}
+
+fn explain_drinks(from: NodeId, to: NodeId, summary: MessageSummary, drinks: &str) -> Explanation {
+    explain(from, to, summary, &with_article(drinks))
 }
 
 /// Narrates the first message that the receiver sends.
@@ -153,7 +170,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             let refuses =
                 matches!(answer.summary, MessageSummary::Nack { .. } | MessageSummary::Refused { .. });
             let mark = if refuses { Mark::Trouble } else { Mark::Plain };
-            let mut said = explain(*to, answer.to, answer.summary, &answer.drinks);
+            let mut said = explain_drinks(*to, answer.to, answer.summary, &answer.drinks);
             if let MessageSummary::ReadReplies { .. } = answer.summary {
                 said.why = read_reason(sandbox, answer);
             } else if sandbox.mistake() == Some(Mistake::Forgets(*to)) && !refuses {
@@ -166,10 +183,10 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             Mark::Trouble,
             Explanation::new(
                 format!("{to} takes no part."),
-                "Its disk is empty: it can't know what it has promised, or voted for. First a majority must vote for its new disk.",
+                "Its disk is empty: it can't know what it has promised or accepted. First a majority must accept its new disk as a member.",
             ),
         ),
-        None => Moment::new(*to, Mark::Plain, explain(*from, *to, *summary, drinks)),
+        None => Moment::new(*to, Mark::Plain, explain_drinks(*from, *to, *summary, drinks)),
     }
 }
 
@@ -191,23 +208,28 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     if !is(&after, PhaseName::Leading) {
         let needed = sandbox.cluster().quorums.phase1();
         let what = format!("{to} has {}, and needs {needed}.", count(promisers.len(), "promise"));
-        let why = "Any two majorities share an acceptor, and that one will remember.";
+        let why = "Phase 1 needs a majority, because any two majorities share an acceptor.";
         return Moment::new(to, Mark::Plain, Explanation::new(what, why));
     }
     let leaders = sandbox.leaders();
     let (who, haves) = (names(promisers.iter().copied()), if promisers.len() == 1 { "has" } else { "have" });
-    let said = if let Some(((_, slots), drinks)) = sandbox.among(replies, accept_of) {
+    let said = if let Some(((_, slots), _)) = sandbox.among(replies, accept_of) {
         let (delivered, _) = sandbox.describe_phase1(ballot, slots.last);
         let has_gap = slots.slots().any(|slot| !sandbox.describe_phase1(ballot, slot).1);
         let gap =
-            if has_gap { " A slot without a vote gets “nothing”, so that there is no gap." } else { "" };
+            if has_gap { " A slot with no reported proposal gets a no-op, which fills the gap." } else { "" };
         let (must, rule) = match sandbox.mistake() == Some(Mistake::Lowest(to)) {
-            true => ("goes", "It takes the lowest vote."),
-            false => ("must go", "The value of the highest vote may have been chosen."),
+            true => ("proposes", "It takes the value of the lowest-numbered proposal."),
+            false => (
+                "must propose",
+                "Phase 2a takes the value of the highest-numbered proposal: it may be chosen.",
+            ),
         };
-        let found = drinks.trim_start_matches("nothing and ");
+        let proposed =
+            |slot| Some(format!("{} for slot {slot}", with_article(sandbox.proposals(slot).get(&ballot)?)));
+        let found = join_with_and(slots.slots().filter_map(proposed).collect());
         Explanation::new(
-            format!("{who} {haves} promised: {to} leads, and {must} on with {found}."),
+            format!("{who} {haves} promised: {to} leads, and {must} {found}."),
             format!("{delivered} {rule}{gap}"),
         )
     } else if leaders.len() > 1 {
@@ -232,9 +254,9 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
         _ => None,
     });
     if let Some((promised, _)) = promised {
-        let what = format!("{to} refuses to vote for {drinks}.");
+        let what = format!("{to} refuses proposal {ballot} ({drinks}).");
         let why = format!(
-            "{from} asks at {ballot}, but {to} has promised {promised}, which is higher. If it broke that promise, two drinks could be chosen for one slot."
+            "{to} has promised {promised}, a higher number than that of {from} (P1a). If it broke that promise, two values could be chosen for one slot."
         );
         return Moment::new(*to, Mark::Trouble, Explanation::new(what, why));
     }
@@ -243,38 +265,35 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
     }
     let (votes, needed) = (sandbox.voters(slots.last, ballot).len(), sandbox.cluster().quorums.phase2());
     let all = sandbox.cluster().quorums.count();
-    let decided: Vec<Slot> =
-        sandbox.chosen().keys().copied().filter(|slot| !before.2.contains(slot)).collect();
-    if let Some(slot) = decided.last() {
-        let what = format!(
-            "{to} votes: {} is chosen for slot {slot}, and nobody knows it yet.",
-            sandbox.drinks_at(*slot)
-        );
+    let is_new = |slot: &Slot| !before.2.contains(slot);
+    if let Some((slot, chosen)) =
+        sandbox.chosen().keys().rfind(|slot| is_new(slot)).zip(sandbox.describe_chosen(is_new))
+    {
+        let what = format!("{to} accepts: {chosen}, and nobody knows it yet.");
         let votes = sandbox.describe_votes(*slot, sandbox.chosen()[slot].0);
-        let why = format!(
-            "{votes}: {needed} of {all}, at one ballot. While all keep the rules, nothing can change that."
-        );
+        let why =
+            format!("{votes}: {needed} of {all} are a majority. While all keep the rules, that is final.");
         return Moment::new(*to, Mark::Chosen, Explanation::new(what, why));
     }
-    let may = format!("It may: it has promised nothing higher than {ballot}.");
+    let may = format!("Phase 2b. It has promised no number above {ballot}.");
     let why = match sandbox.why_cannot_win(slots.last, ballot) {
         _ if !sandbox.is_member(*to) => {
-            "Its new disk is no member yet, so this vote decides nothing.".to_string()
+            "Its new disk is no member yet, so it counts in no majority.".to_string()
         }
         _ if sandbox.chosen().contains_key(&slots.last) => {
             format!("{may} {}", sandbox.describe_slot(slots.last))
         }
-        Some(why) => format!("{may} But this ballot can’t win any more: {why}."),
+        Some(why) => format!("{may} But the proposal is preempted: {why}."),
         None => format!(
-            "{may} Slot {} needs {} at {ballot}.",
+            "{may} Slot {} needs {} for {ballot}.",
             slots.last,
-            count(needed.saturating_sub(votes), "more vote")
+            count(needed.saturating_sub(votes), "more acceptor")
         ),
     };
     let saves = sandbox.mistake() != Some(Mistake::Forgets(*to));
     let what = format!(
-        "{to} votes for {drinks}{}.",
-        if saves { ", and has that on disk before it says so" } else { "" }
+        "{to} accepts proposal {ballot} ({drinks}){}.",
+        if saves { ", and saves it before it responds" } else { "" }
     );
     Moment::new(*to, Mark::Plain, Explanation::new(what, why))
 }
@@ -284,26 +303,42 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     let after = sandbox.status(*to);
     let leads = after.as_ref().filter(|after| after.phase == PhaseName::Leading && after.ballot == ballot);
     let Some(after) = leads else {
-        let said = Explanation::new(format!("{to} hears of a vote."), "It doesn't count them any more.");
+        let said = Explanation::new(
+            format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."),
+            "It has abandoned that proposal.",
+        );
         return Moment::new(*to, Mark::Plain, said);
     };
     let knew = before.0.as_ref().map_or(Slot::ZERO, |status| status.chosen);
     let needed = sandbox.cluster().quorums.phase2();
-    let (mark, said) = if after.chosen > knew {
-        let what = format!("{to} has counted {}: it knows that {drinks} is chosen.", count(needed, "vote"));
-        (Mark::Chosen, Explanation::new(what, "It was true before; now somebody knows."))
+    let (mark, said) = if let Some(chosen) =
+        sandbox.describe_chosen(|slot| knew < *slot && *slot <= after.chosen)
+    {
+        let what = format!("{to} has heard from a majority: it knows that {chosen}.");
+        (
+            Mark::Chosen,
+            Explanation::new(
+                what,
+                "It was true before. The leader is the paper’s distinguished learner, and tells the others.",
+            ),
+        )
     } else if sandbox.chosen().values().any(|(chosen, _)| *chosen == ballot) && after.in_flight == 0 {
         (
             Mark::Plain,
             Explanation::new(
-                format!("{to} hears that {from} voted for {drinks}."),
+                format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."),
                 "It knew enough already.",
             ),
         )
     } else {
-        let why =
-            format!("It needs {} for each slot, and tells the slots in their order.", count(needed, "vote"));
-        (Mark::Plain, Explanation::new(format!("{to} hears that {from} voted for {drinks}."), why))
+        let why = format!(
+            "It needs {} for each slot, and announces the slots in order.",
+            count(needed, "acceptor")
+        );
+        (
+            Mark::Plain,
+            Explanation::new(format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."), why),
+        )
     };
     Moment::new(*to, mark, said)
 }
@@ -325,6 +360,23 @@ fn read_reason(sandbox: &Sandbox, answer: &Envelope) -> String {
     }
 }
 
+/// Narrates a pre-vote.
+pub(super) fn probe(
+    sandbox: &Sandbox,
+    node: NodeId,
+    before: Option<&ProposerStatus>,
+    sent: &Range<usize>,
+) -> Moment {
+    if !sent.is_empty() {
+        return wait(sandbox, node, before, sent);
+    }
+    let said = Explanation::new(
+        format!("{node} asks the acceptors whether the leader is silent, and holds back."),
+        "No majority says so, so it sends no prepare request. A leader that nobody preempts gets its values chosen.",
+    );
+    Moment::new(node, Mark::Plain, said)
+}
+
 pub(super) fn wait(
     sandbox: &Sandbox,
     node: NodeId,
@@ -341,19 +393,28 @@ pub(super) fn wait(
         let is_first = sandbox.envelopes()[..sent.start]
             .iter()
             .all(|envelope| !matches!(envelope.summary, MessageSummary::Prepare { ballot: other } if other == ballot));
-        let said = match (is_first, sandbox.lanes().leads.values().all(Vec::is_empty)) {
-            (false, _) => Explanation::new(
-                format!("{node} asks again for {ballot}."),
-                "Some haven't answered. It can't know why.",
-            ),
-            (true, true) => Explanation::new(
-                format!("{node} wants to lead. It asks the acceptors to promise {ballot}."),
-                "A ballot is a number with a name: nobody else can ever use this one.",
-            ),
-            (true, false) => Explanation::new(
-                format!("{node} wants to lead. It asks the acceptors to promise {ballot}."),
+        let leads = &sandbox.lanes().leads;
+        let has_led = leads.get(&node).is_some_and(|spans| !spans.is_empty());
+        let begins = |why: &str| {
+            Explanation::new(format!("{node} begins Phase 1: it sends prepare requests for {ballot}."), why)
+        };
+        let said = if !is_first {
+            Explanation::new(
+                format!("{node} repeats its prepare request for {ballot}."),
+                "Some acceptors haven't responded. It can't know why.",
+            )
+        } else if leads.values().all(Vec::is_empty) {
+            begins(
+                "Phase 1a. The proposal number is a round and the proposer’s name, so no other proposer can use it.",
+            )
+        } else if has_led && !sandbox.leaders().is_empty() {
+            begins(
+                "It tries again, and may preempt its rival in turn. Two proposers can do that for ever: a livelock.",
+            )
+        } else {
+            begins(
                 "It has heard of no leader for a while. It can't know whether the other one is dead or slow. Nobody can.",
-            ),
+            )
         };
         return Moment::new(node, Mark::Ballot, said).at(ballot);
     }
@@ -367,7 +428,7 @@ pub(super) fn wait(
     match sandbox.envelopes().get(sent.clone()).and_then(|envelopes| envelopes.first()) {
         Some(envelope) => {
             let Explanation { what, .. } =
-                explain(envelope.from, envelope.to, envelope.summary, &envelope.drinks);
+                explain_drinks(envelope.from, envelope.to, envelope.summary, &envelope.drinks);
             Moment::new(
                 node,
                 Mark::Plain,

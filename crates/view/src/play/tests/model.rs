@@ -64,19 +64,15 @@ impl Model {
         if is_acceptor(words[0]) {
             let who = words[0];
             let verb = words.iter().position(|word| !is_acceptor(word) && *word != "and").unwrap_or(0);
-            let voted = |drink: &str, at: Option<&str>| {
-                self.votes.iter().any(|vote| {
-                    vote.acceptor == who
-                        && vote.drink.contains(drink)
-                        && at.is_none_or(|at| vote.ballot == at)
-                })
+            let voted = |drink: &str, at: &str| {
+                self.votes
+                    .iter()
+                    .any(|vote| vote.acceptor == who && vote.drink.contains(drink) && vote.ballot == at)
             };
             return match words[verb..] {
-                ["voted", "for", drink, "at", ballot, ..] | ["told", "of", drink, "at", ballot, ..] => {
-                    voted(drink, Some(ballot))
-                }
-                ["votes" | "voted", "for", drink, ..] if drink != "the" => voted(drink, None),
-                ["promises" | "promise" | "promised", ballot, ..]
+                ["accepts" | "accepted" | "reported", "proposal", ballot, drink, ..] => voted(drink, ballot),
+                ["promises" | "promise", "to", "accept", "no", "proposal", "below", ballot, ..]
+                | ["promised", ballot, ..]
                 | ["has" | "have", "promised", ballot, ..]
                     if ballot.contains('.') =>
                 {
@@ -87,20 +83,21 @@ impl Model {
         }
         match *words {
             [drink, "is", "chosen", "for", "slot", slot, ..]
-            | ["learns", "that", "slot", slot, "is", drink, ..] => {
+            | ["Slot", slot, drink, "is", "chosen", ..]
+            | ["Slot", slot, "a", drink, "is", "chosen", ..] => {
                 self.is_chosen(|vote| vote.slot == slot && vote.drink.contains(drink))
             }
-            ["knows", "that", drink, "is", "chosen", ..]
-            | ["gets", "its", drink, ..]
-            | ["the", "drink", "is", drink, ..] => self.is_chosen(|vote| vote.drink.contains(drink)),
-            ["Slot", slot, "is", "decided", ..] => self.is_chosen(|vote| vote.slot == slot),
-            ["Slot", slot, "isn’t", "decided", ..] | ["In", "slot", slot, "only", ..] => {
+            ["gets", "its", drink, ..] | ["the", "drink", "is", drink, ..] => {
+                self.is_chosen(|vote| vote.drink.contains(drink))
+            }
+            ["Slot", slot, "has", "its", "value", ..] => self.is_chosen(|vote| vote.slot == slot),
+            ["Slot", slot, "no", "value", "is", "chosen", ..] | ["In", "slot", slot, "only", ..] => {
                 self.is_wiped || !self.is_chosen(|vote| vote.slot == slot)
             }
-            ["Slot", slot, "is", "empty", ..] | ["Slot", slot, "has", "no", "vote", ..] => {
+            ["Slot", slot, "is", "empty", ..] | ["Slot", slot, "has", "no", "accepted", ..] => {
                 !self.votes.iter().any(|vote| vote.slot == slot)
             }
-            ["Slot", slot, "needs", more, "more", _, "at", ballot, ..] => {
+            ["Slot", slot, "needs", more, "more", _, "for", ballot, ..] => {
                 self.is_wiped || more.parse() == Ok(self.majority - self.count(slot, ballot))
             }
             _ => true,
@@ -116,14 +113,14 @@ impl Model {
             return Ok(());
         }
         let title = race["title"].as_str().unwrap();
-        let slot = title.split(' ').nth(1).unwrap();
+        let slot = title.split([' ', ':']).nth(1).unwrap();
         let mut page = format!("{page} {title}.");
         for candidate in race["values"].as_array().unwrap() {
             let (ballot, note) = (candidate["ballot"].as_str().unwrap(), candidate["note"].as_str().unwrap());
-            if note.starts_with("Can’t win") {
+            if note.contains("is preempted") {
                 self.given_up.insert((slot.into(), ballot.into()));
             }
-            if !self.is_wiped && note.starts_with("Chosen at") != (self.count(slot, ballot) >= self.majority)
+            if !self.is_wiped && note.starts_with("Chosen in") != (self.count(slot, ballot) >= self.majority)
             {
                 return Err(note.into());
             }
@@ -132,11 +129,13 @@ impl Model {
         if !self.is_wiped
             && self.given_up.iter().any(|(slot, ballot)| self.count(slot, ballot) >= self.majority)
         {
-            return Err("Can’t win".into());
+            return Err("is preempted".into());
         }
         for sentence in page.split(". ") {
-            let words: Vec<&str> =
-                sentence.split_whitespace().map(|word| word.trim_end_matches(['.', ',', ':'])).collect();
+            let words: Vec<&str> = sentence
+                .split_whitespace()
+                .map(|word| word.trim_matches(['.', ',', ':', '(', ')']))
+                .collect();
             if !(0..words.len()).all(|at| self.holds(&words[at..])) {
                 return Err(sentence.into());
             }
@@ -153,9 +152,12 @@ impl Model {
         let moves =
             |kind: &str| sandbox.played().iter().map(|moment| moment.matches(kind).count()).sum::<usize>();
         let has = |words: &str| praise.contains(words);
-        if has("Tea has won") {
+        if has("Tea is chosen in proposal 1.p1") {
             chosen("2", "tea") && self.count("2", "1.p1") >= 2
-        } else if has("the highest ballot") {
+        } else if has("That is a livelock") {
+            self.count("2", "3.p1") < 2
+                && self.promises.iter().filter(|(_, ballot)| ballot.round > 3).count() >= 2
+        } else if has("Why that one") {
             let mut delivered: Vec<_> = arrived()
                 .filter(
                     |it| matches!(it.summary, MessageSummary::Promise { ballot, .. } if ballot.round == 3),
@@ -165,8 +167,8 @@ impl Model {
             delivered.dedup_by_key(|envelope| envelope.from);
             delivered[..2].iter().any(|envelope| envelope.drinks == "coffee")
         } else if has("found coffee in slot 3") {
-            chosen("2", "nothing") && chosen("3", "coffee")
-        } else if has("found the vote for tea") {
+            chosen("2", "no-op") && chosen("3", "coffee")
+        } else if has("found the accepted tea") {
             self.is_chosen(|vote| vote.slot == "2" && vote.drink == "tea" && vote.ballot.ends_with("p2"))
         } else if has("l2 first asked a majority") {
             arrived()

@@ -8,6 +8,7 @@ use synod_protocol::trace::explain::Explanation;
 use synod_protocol::trace::summary::MessageSummary;
 
 use super::Delivered;
+use crate::play::client::NO_OP;
 use crate::play::envelope::accept_of;
 use crate::play::moment::{Mark, Moment};
 use crate::play::sandbox::Sandbox;
@@ -75,7 +76,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             Mark::Trouble,
             Explanation::new(format!("{to} decides: no."), format!("{from} can't, so nobody may.")),
         ),
-        MessageSummary::Accept { .. } if drinks == "nothing" => {
+        MessageSummary::Accept { .. } if drinks == NO_OP => {
             (Mark::Trouble, Explanation::new(format!("{to} is told to forget it."), "It is free again."))
         }
         MessageSummary::Accept { .. } => (

@@ -1,0 +1,48 @@
+// Opens a lesson in the page, and presses Next until it is disabled. The driver follows `reader`.
+// It runs in the page, because a round trip through the driver for each press would take minutes.
+async function pressNext(lesson) {
+  const reader = (window.reader = { presses: 0, parts: 0, ended: false, complaints: [] });
+  const find = selector => document.querySelector(selector);
+  const expect = (holds, what) => holds || reader.complaints.push(`${what} at ${location.hash}`);
+  const isOnTop = element => {
+    const { x, y, width, height } = element.getBoundingClientRect();
+    return element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
+  };
+  /** Waits for the page's next answer. It comes with a complete address, or with an error. */
+  const answered = async before => {
+    const isNew = () => location.hash !== before && location.hash.split("/").length >= 4;
+    while (!(isNew() && find(".lanes svg")) && !find(".trouble")) await new Promise(go => setTimeout(go));
+  };
+  // A question always gets the same answer, so further widths needn't wait for the server.
+  window.answers ??= new Map();
+  window.realFetch ??= fetch.bind(window);
+  window.fetch = async (url, request) => {
+    if (!answers.has(request.body)) answers.set(request.body, await realFetch(url, request));
+    return answers.get(request.body).clone();
+  };
+
+  location.hash = `learn/${lesson}`;
+  await answered();
+  for (let part; reader.complaints.length === 0; reader.presses++) {
+    const before = location.hash, wasDone = Boolean(find(".task.won"));
+    if (part !== before.split("/")[2]) {
+      part = before.split("/")[2];
+      const messages = [...document.querySelectorAll(".stage [data-move]")];
+      expect(messages.length === 0 || messages.some(isOnTop), "no message is on the first screen");
+      expect(!wasDone && find(".paper"), "a part begins done, or without its section");
+      reader.parts++;
+    }
+    expect(!find(".task.wrong, .task.missed, .trouble"), "the page is red");
+    expect(document.documentElement.scrollWidth <= innerWidth, "the page is too wide");
+    expect(isOnTop(find("#next")), "Next is hidden");
+    expect(reader.presses < 400, "Next leads nowhere");
+    if (find("#next").disabled) {
+      expect(wasDone, "the lesson ends unfinished");
+      break;
+    }
+    find("#next").click();
+    await answered(before);
+    expect(wasDone || part === location.hash.split("/")[2], "a part ends unfinished");
+  }
+  reader.ended = true;
+}
