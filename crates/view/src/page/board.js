@@ -167,5 +167,5 @@ export const Legend = () => html`<div class="legend">
   ${legend(html`<path d="M0 8h30" stroke="var(--soft)" stroke-width="2.4" />`, "Phase 2: accept, accepted")}
   ${legend(html`<rect width="32" height="16" rx="5" fill="var(--b1)" />`, "accepted, on disk")}
   ${legend(html`<path d="M0 8h30" stroke="var(--b1)" stroke-width="9" />`, "believes it leads")}
-  ${legend(html`<rect width="15" height="14" y="1" fill="var(--b1)" /><rect x="17" width="15" height="14" y="1" fill="var(--b2)" />`, "one proposal number each")}
+  ${legend(html`<rect width="15" height="14" y="1" fill="var(--b1)" /><rect x="17" width="15" height="14" y="1" fill="var(--b2)" />`, "a proposal number")}
 </div>`;

@@ -127,17 +127,21 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
   // Words never cover each other: an older one gives way.
   const free = {};
   for (const [sent, at, text, colour, full] of names) {
-    const long = text.length * 6.6 + 15, end = Math.min(Math.max(sent + 12, long + 3), (free[at] ?? edge) - 2);
-    if (end > long && end > sent - 24) above.push(pill((free[at] = end - long), at, long, text, colour, full));
+    const long = text.length * 6.6 + 15, end = Math.min(Math.max(sent + (full ? long * 0.7 : 12), long + 3), (free[at] ?? edge) - 2);
+    if (end > long && end > sent - 40) above.push(pill((free[at] = end - long), at, long, text, colour, full));
   }
   for (const [left, at] of losses) above.push(badge(left, at, losses.some(([x, y]) => Math.abs(y - at) < 12 && x > left && x < left + 50) ? "" : "lost"));
 
   for (const vote of picture.votes) {
-    const length = vote.value.length * 7.2 + 18, colour = of(vote.ballot), fresh = vote.acceptor === hot && vote.at > now - 0.9;
-    above.push(html`<g transform=${`translate(${x(vote.at) - 6} ${y[vote.acceptor]})`}>
+    // One request may fill several slots. Its first two values share a label.
+    const together = picture.votes.filter(({ acceptor, at }) => acceptor === vote.acceptor && at === vote.at);
+    if (together[0] !== vote) continue;
+    const text = together.slice(0, 2).map(({ value }) => value).join(", ") + (together[2] ? ", …" : "");
+    const length = text.length * 7.2 + 18, colour = of(vote.ballot), fresh = vote.acceptor === hot && vote.at > now - 0.9;
+    above.push(html`<g transform=${`translate(${Math.min(x(vote.at) - 6, edge + 6 - length)} ${y[vote.acceptor]})`}>
       ${fresh && html`<rect x="-5" y="-17" width=${length + 10} height="34" rx="11" fill="none" stroke=${colour} stroke-width="2" opacity=".45" />`}
       <rect y="-12" width=${length} height="24" rx="7" fill=${colour} stroke="var(--card)" stroke-width="1.5" />
-      <text x=${length / 2} y="4.4" text-anchor="middle" font-size="12.5" font-weight="650" fill="var(--on)">${vote.value}</text>
+      <text x=${length / 2} y="4.4" text-anchor="middle" font-size="12.5" font-weight="650" fill="var(--on)">${text}</text>
     </g>`);
   }
 

@@ -172,7 +172,7 @@ function Minutes({ scene, place, width, of, tint }) {
   return html`<svg width=${width} height=${height + 24} style="display:block" role="img" aria-label="The last minutes of each process">
     <defs><pattern id="behind" width="8" height="8" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect width="4" height="8" fill="var(--card)" opacity=".75" /></pattern></defs>
     ${below}${above}
-    ${marks.map(ago => html`<text x=${x(ago)} y=${height + 10} font-size="11" text-anchor="middle" fill="var(--faint)">${ago % 60000 === 0 ? `${ago / 60000} min ago` : `${ago / 1000} s ago`}</text>`)}
+    ${marks.map(ago => html`<text x=${x(ago)} y=${height + 10} font-size="11" text-anchor="middle" fill="var(--faint)">${unit >= 60000 ? `${ago / 60000} min ago` : `${ago / 1000} s ago`}</text>`)}
     <text x=${now} y=${height + 10} font-size="11" text-anchor="end" fill="var(--faint)">now</text>
   </svg>`;
 }

@@ -140,7 +140,7 @@ fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
         }
         PhaseName::Leading => match votes_received(sandbox, node, ballot) {
             Some((drinks, votes)) if status.in_flight > 0 => {
-                format!("**believes it leads**\n{votes} of {} accepted {drinks}", quorums.phase2())
+                format!("**believes it leads**\n{votes} of {} for {drinks}", quorums.phase2())
             }
             _ => "**believes it leads**".to_string(),
         },

@@ -372,7 +372,7 @@ pub(super) fn probe(
     }
     let said = Explanation::new(
         format!("{node} asks the acceptors whether the leader is silent, and holds back."),
-        "No majority says so, so it sends no prepare request. A leader that nobody preempts gets its values chosen.",
+        "No majority says so, so it sends no prepare request. Without a rival, the leader can complete Phase 2.",
     );
     Moment::new(node, Mark::Plain, said)
 }
