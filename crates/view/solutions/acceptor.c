@@ -18,7 +18,7 @@ int main(void) {
             promised = voted = value[0] = 0;
             sscanf(text, "%d %d %99s", &promised, &voted, value);
         } else if (sscanf(line, "{\"type\":\"prepare\",\"ballot\":%d", &ballot) > 0) {
-            // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+            // Gap: promise and report what you have accepted, or refuse (Phase 1b).
             if (ballot >= promised) {
                 promised = ballot;
                 printf(SAVE, promised, voted, value);

@@ -26,7 +26,7 @@ func main() {
 			promised, voted, value = 0, 0, ""
 			fmt.Sscan(in.State, &promised, &voted, &value)
 		case "prepare": // with in.Ballot
-			// Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+			// Gap: promise and report what you have accepted, or refuse (Phase 1b).
 			if in.Ballot < promised {
 				fmt.Printf(refuse, in.Ballot, promised)
 				break

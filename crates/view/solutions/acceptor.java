@@ -25,7 +25,7 @@ class Acceptor {
                 voted = Integer.parseInt(state[1]);
                 value = state[2];
             } else if (type.equals("prepare")) { // with number("ballot")
-                // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+                // Gap: promise and report what you have accepted, or refuse (Phase 1b).
                 if (number("ballot") >= promised) {
                     promised = number("ballot");
                     send(SAVE, promised, voted, value);

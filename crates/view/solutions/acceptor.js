@@ -11,7 +11,7 @@ require("readline").createInterface({ input: process.stdin }).on("line", line =>
   if (type === "start") {
     [promised, voted, value] = JSON.parse(message.state || '[0, 0, ""]');
   } else if (type === "prepare") {
-    // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+    // Gap: promise and report what you have accepted, or refuse (Phase 1b).
     if (ballot > promised) {
       promised = ballot;
       save();

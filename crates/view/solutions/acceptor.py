@@ -20,7 +20,7 @@ for line in sys.stdin:
     if kind == "start":
         promised, voted, value = json.loads(message["state"] or '[0, 0, ""]')
     elif kind == "prepare":
-        # Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+        # Gap: promise and report what you have accepted, or refuse (Phase 1b).
         if ballot >= promised:
             promised = ballot
             save()

@@ -20,7 +20,7 @@ fn main() {
             let word = |at| state.split(' ').nth(at).unwrap_or("").to_string();
             (promised, voted, value) = (word(0).parse().unwrap_or(0), word(1).parse().unwrap_or(0), word(2));
         } else if kind == "prepare" {
-            // Gap: promise and report your highest-numbered accepted proposal, or refuse (Phase 1b).
+            // Gap: promise and report what you have accepted, or refuse (Phase 1b).
             if ballot >= promised {
                 promised = ballot;
                 println!(r#"{{"type":"save","state":"{promised} {voted} {value}"}}"#);

@@ -223,7 +223,8 @@ fn a_live_cluster_shows_how_an_acceptor_is_killed_and_comes_back() {
     browser.click("[aria-label='Start a2']");
     browser.wait_until("document.querySelector(\"[aria-label='Kill a2']\")");
     browser.wait_until("document.querySelector('.race').textContent.includes('a2 stopped answering')");
-    // At every width the headline has room, and the timeline is whole, with labels that don't touch.
+    // At every width the headline has room, and the timeline is whole, with labels that don't
+    // touch.
     for width in [900, 360] {
         browser.narrow(width);
         browser.wait_until(&format!(

@@ -184,7 +184,8 @@ impl Proposer {
         !self.deliver(ClientId(1).into(), ToProposer::Propose(Propose { tag: 0, commands: value(word) }))
     }
 
-    /// If it leads, makes `slot` the next one to use, and returns the free slots that it leaves out.
+    /// If it leads, makes `slot` the next one to use, and returns the free slots that it leaves
+    /// out.
     pub(super) fn skip_to(&mut self, slot: u64) -> Option<(u64, u64)> {
         let first = self.last_slot + 1;
         (first > 1 && slot > first).then(|| {

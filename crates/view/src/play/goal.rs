@@ -17,7 +17,8 @@ pub(crate) enum Goal {
     Chosen(String),
     /// `3.p1 is preempted in slot 2`: higher promises stop it before any value is chosen
     Preempted(String, Slot),
-    /// `3.p1 goes on with coffee in slot 2`, as a promise made it; `p1` stands for any of its ballots
+    /// `3.p1 goes on with coffee in slot 2`, as a promise made it; `p1` stands for any of its
+    /// ballots
     Adopts(String, String, Slot),
     /// `c1 has tea`
     Has(NodeId, String),
