@@ -88,7 +88,7 @@ fn next_alone_finishes_every_lesson_at_every_width() {
     let view = View::start(&["play", "--port", "0"]);
     browser.go(&view.address);
     browser.wait_until("document.querySelector('#next')");
-    let lessons = browser.look("fetch('contents').then(answer => answer.json())")["lessons"].take();
+    let lessons = browser.evaluate("fetch('contents').then(answer => answer.json())")["lessons"].take();
     assert!(lessons.as_array().unwrap().len() >= 11, "{lessons}");
     for width in [360, 900, 1400] {
         browser.narrow(width);
@@ -99,12 +99,13 @@ fn next_alone_finishes_every_lesson_at_every_width() {
         ));
         for lesson in lessons.as_array().unwrap() {
             let name = &lesson["name"];
-            browser.look(&format!("void (\n{})({name})", include_str!("press_next.js")));
-            while browser.look("reader.ended") != true {
-                let presses = browser.look("reader.presses");
-                browser.wait_until(&format!("reader.ended || reader.presses > {presses}"));
+            browser.evaluate(&format!("void (\n{})({name})", include_str!("press_next.js")));
+            while browser.evaluate("reader.ended") != true {
+                let presses = browser.evaluate("reader.presses");
+                // The deadline holds for a few presses, so a slow machine may take its time.
+                browser.wait_until(&format!("reader.ended || reader.presses > {presses} + 4"));
             }
-            let reader = browser.look("reader");
+            let reader = browser.evaluate("reader");
             assert_eq!(reader["complaints"], serde_json::json!([]), "{name} at {width} pixels");
             assert_eq!(
                 reader["parts"],

@@ -11,14 +11,18 @@ async function pressNext(lesson) {
   /** Waits for the page's next answer. It comes with a complete address, or with an error. */
   const answered = async before => {
     const isNew = () => location.hash !== before && location.hash.split("/").length >= 4;
-    while (!(isNew() && find(".lanes svg")) && !find(".trouble")) await new Promise(go => setTimeout(go));
+    // A known answer is drawn within a few microtasks, and then the browser paints no frame for it.
+    for (let turn = 0; !(isNew() && find(".lanes svg")) && !find(".trouble"); turn++)
+      await (turn < 100 ? window.pending : new Promise(go => setTimeout(go, 10)));
   };
   // A question always gets the same answer, so further widths needn't wait for the server.
   window.answers ??= new Map();
   window.realFetch ??= fetch.bind(window);
   window.fetch = async (url, request) => {
-    if (!answers.has(request.body)) answers.set(request.body, await realFetch(url, request));
-    return answers.get(request.body).clone();
+    const ask = () => realFetch(url, request).then(async answer => [answer.ok, await answer.text()]);
+    if (!answers.has(request.body)) answers.set(request.body, (window.pending = ask()));
+    const [ok, text] = await answers.get(request.body);
+    return { ok, text: async () => text, json: async () => JSON.parse(text) };
   };
 
   location.hash = `learn/${lesson}`;

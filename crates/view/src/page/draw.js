@@ -121,7 +121,9 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
     const angle = Math.atan2(y2 - y1, x2 - x1), wing = turn => `${x2 - 8 * Math.cos(angle + turn)} ${y2 - 8 * Math.sin(angle + turn)}`;
     below.push(html`<path d=${`M${x1} ${y1}L${x2} ${y2}`} ...${line} />
       <path d=${`M${wing(0.42)}L${x2} ${y2}L${wing(-0.42)}`} fill="none" stroke=${colour} stroke-width="1.9" />`);
-    if (letter.fate === "refused") above.push(badge(x2, y2, "refused", true));
+    // On narrow lanes, the word would lie under the next refusal.
+    const covers = other => row < 40 && other.fate === "refused" && y[other.to] > y[letter.to] && Math.abs(x(other.end) - x2) < 36;
+    if (letter.fate === "refused") above.push(badge(x2, y2, picture.letters.some(covers) ? "" : "refused", true));
   });
 
   // Words never cover each other: an older one gives way.
