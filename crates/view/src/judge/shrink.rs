@@ -12,6 +12,8 @@ use crate::trace::Trace;
 const REPLAYS: usize = 4_000;
 /// What a new process counts for, in replays.
 const RESTART: usize = 40;
+/// So many printed lines count for one more replay, so a long log takes no longer to shrink.
+const LINES_PER_REPLAY: usize = 50;
 /// Ends the reason of a run that lacks progress.
 const SAFE_BUT_STUCK: &str = "This run is safe, but the exercise asks for progress too.";
 
@@ -102,8 +104,8 @@ fn shrink(options: &JudgeOptions, program: &mut Program, mut best: Outcome, budg
         for (at, schedule) in tries {
             let cost = 1 + RESTART * schedule.steps.iter().filter(|step| step.is_real).count();
             let Some(left) = budget.checked_sub(cost) else { break };
-            *budget = left;
             let outcome = replay(options, program, &schedule);
+            *budget = left.saturating_sub(outcome.printed / LINES_PER_REPLAY);
             if outcome.broken == Some(Rule::Lines) {
                 return outcome;
             }

@@ -89,6 +89,8 @@ pub(super) struct Outcome {
     pub(super) trace: Trace,
     pub(super) broken: Option<Rule>,
     pub(super) habits: Habits,
+    /// How many lines the program has printed.
+    pub(super) printed: usize,
 }
 
 pub(super) struct Request {
@@ -148,7 +150,7 @@ impl<'a> World<'a> {
             orders: 0,
             requests: Vec::new(),
             posted: BTreeSet::new(),
-            outcome: Outcome { schedule, trace, broken: None, habits: Habits::default() },
+            outcome: Outcome { schedule, trace, broken: None, habits: Habits::default(), printed: 0 },
         };
         let started = world.start();
         world.note(started);
@@ -382,6 +384,7 @@ impl<'a> World<'a> {
                 if cut.is_some_and(|cut| printed.len() >= cut) { "   (the crash came first)" } else { "" };
             lines.push((step, format!("< {}{lost}", json::visible(&text))));
             printed.push(read);
+            self.outcome.printed += 1;
         }
         lines.truncate(lines.len() - printed.len().saturating_sub(3));
         Err(format!("you printed {MAX_LINES} lines, and none of them was done"))
