@@ -1,6 +1,6 @@
 //! A learner's MVCC history on disk: a segmented log of pages with a sparse index.
 //!
-//! The learner hands pages over without waiting. [`HistoryFiles::write`] appends them and removes
+//! The learner hands pages over without disk I/O. [`HistoryFiles::write`] appends them and removes
 //! the oldest segments, and [`HistoryFiles::sync`] precedes each checkpoint (I22). After a restart
 //! the history ends where the checkpoint does; the learner appends the rest again while it replays
 //! the log.
@@ -19,8 +19,8 @@ mod writer;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub const HISTORY_DIR: &str = "past";
 const WRITE_BYTES: u64 = 1 << 20;
 /// The limit on pending bytes. Beyond it, the segments and the oldest pending pages are dropped.
 const MAX_PENDING_BYTES: u64 = 64 << 20;
-/// Once half of that limit is pending, the learner should pause this many nanoseconds for each
+/// Once half of that limit is pending, the learner pauses this many nanoseconds for each
 /// further byte, like RocksDB's delayed writes. A disk that hangs costs half a second in all.
 const DELAY_NS_PER_BYTE: u64 = 15;
 /// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
@@ -57,8 +57,8 @@ pub struct HistoryFiles<D> {
     min_age_s: u64,
     /// Whether pages are packed. Releases that don't know cluster version 3 can't read them.
     is_packing: AtomicBool,
-    /// The bytes for which the learner has yet to pause.
-    delayed_bytes: AtomicU64,
+    /// Makes the learner wait for the writer.
+    pause: fn(Duration),
     /// Signals that [`HistoryFiles::write`] has work.
     wake_writer: Box<dyn Fn() + Send + Sync>,
     /// This lock is never held during disk I/O.
@@ -186,7 +186,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             max_bytes,
             min_age_s: 0,
             is_packing: false.into(),
-            delayed_bytes: 0.into(),
+            pause: |_| {},
             wake_writer: Box::new(wake_writer),
             file_set: file_set.into(),
             next: Mutex::new((numbers.last().map_or(1, |last| last + 1), Packer::default())),
@@ -208,11 +208,11 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         self.is_packing.store(version >= Some(ClusterVersion::V3), Relaxed);
     }
 
-    /// How long the learner should pause, so that the writer keeps up and no history is dropped.
-    #[inline]
-    pub fn take_delay(&self) -> Option<Duration> {
-        let bytes = self.delayed_bytes.swap(0, Relaxed);
-        (bytes > 0).then(|| Duration::from_nanos(bytes * DELAY_NS_PER_BYTE))
+    /// Lets the learner wait through `pause` while the writer is far behind, so that no history is
+    /// dropped. One batch of deletes may append gigabytes.
+    #[must_use]
+    pub fn pausing_with(self, pause: fn(Duration)) -> HistoryFiles<D> {
+        HistoryFiles { pause, ..self }
     }
 
     /// Reads from a segment the page that contains `start`. Returns `None` if that page is corrupt
@@ -244,9 +244,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         file_set.times_us.1 = file_set.times_us.1.max(page.head.to.time_us);
         file_set.pending_bytes += page.head.bytes;
-        if file_set.pending_bytes > MAX_PENDING_BYTES / 2 && !file_set.files.is_empty() {
-            self.delayed_bytes.fetch_add(page.head.bytes, Relaxed);
-        }
+        let is_delayed = file_set.pending_bytes > MAX_PENDING_BYTES / 2 && !file_set.files.is_empty();
+        let delay = is_delayed.then(|| Duration::from_nanos(page.head.bytes * DELAY_NS_PER_BYTE));
         file_set.pending.push_back(page);
         while file_set.pending_bytes > MAX_PENDING_BYTES {
             if file_set.drop_files(u64::MAX) {
@@ -257,6 +256,8 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
             (self.wake_writer)();
         }
+        drop(file_set);
+        delay.into_iter().for_each(self.pause);
     }
 
     fn is_behind(&self) -> bool {

@@ -20,8 +20,6 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest time between two writes, each of which also removes what has expired.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause of the event loop for a writer that is behind.
-const MAX_DELAY: Duration = Duration::from_millis(50);
 
 /// The history files, which are shared with the writing thread.
 #[derive(Clone)]
@@ -45,7 +43,7 @@ impl HistoryThread {
         let advice = "if that stays so, remove this folder: it has only older revisions";
         let (files, resume) =
             opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
-        let files = Arc::new(files.retaining_for(min_age_s));
+        let files = Arc::new(files.retaining_for(min_age_s).pausing_with(std::thread::sleep));
         let written = Arc::clone(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
             while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
@@ -64,13 +62,10 @@ impl HistoryThread {
         Ok(HistoryThread(files))
     }
 
-    /// Passes on the cluster version, and pauses the event loop if the writer is far behind.
+    /// Passes on the cluster version, which decides the format of pages.
     #[inline]
     pub(crate) fn after_batch<S: Storage>(&self, learner: &Learner<S>) {
         self.0.set_cluster_version(learner.machine().cluster_version());
-        if let Some(delay) = self.0.take_delay() {
-            std::thread::sleep(delay.min(MAX_DELAY));
-        }
     }
 
     /// Makes the history durable, up to the checkpoint that is about to be written.
