@@ -1,11 +1,14 @@
-//! A client's background work: renewing its leases, and the cleanups that release locks.
+//! What the clones of a client share: renewing its leases, the cleanups that release locks, and the
+//! queues of calls that contend for a key.
 //!
 //! A cleanup is an idempotent write that revokes a lease or removes a ticket from a wait queue. It
 //! is retried until the cluster has answered it, and [`Client::close`](crate::Client::close) waits
 //! for it. A program that returns from `main` stops the runtime before any task can send a cleanup,
 //! so the last cleanups are sent from a thread of their own.
 
+mod additions;
 mod lease_renewal;
+mod retry_queues;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,8 +28,11 @@ use tokio::time::timeout;
 
 use crate::driver::{DEFAULT_DEADLINE, Driver, DriverHandle};
 use crate::outcome::{CallError, Failure};
+use additions::Additions;
+pub(crate) use additions::parse_count;
 use lease_renewal::{LeaseRenewer, TrackedLease};
 pub(crate) use lease_renewal::{LeaseStatus, LossPolicy, renew_leases};
+use retry_queues::RetryQueues;
 
 /// The pause before a failed call is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -38,6 +44,8 @@ pub(crate) struct Background {
     /// The runtime in which the client was connected.
     runtime: Handle,
     leases: LeaseRenewer,
+    additions: Additions,
+    retry_queues: RetryQueues,
     /// Whether `close` has begun. `close` then waits until all receivers are dropped.
     closing: watch::Sender<bool>,
     cleanups: Mutex<Cleanups>,
@@ -100,6 +108,8 @@ impl Background {
         let background = Arc::new(Background {
             runtime: Handle::current(),
             leases: LeaseRenewer::default(),
+            additions: Additions::default(),
+            retry_queues: RetryQueues::default(),
             closing: watch::Sender::new(false),
             cleanups: Mutex::new(Cleanups::Running {
                 pending: BTreeMap::new(),
@@ -127,6 +137,14 @@ impl Background {
 
     pub(crate) fn leases(&self) -> &LeaseRenewer {
         &self.leases
+    }
+
+    pub(crate) fn additions(&self) -> &Additions {
+        &self.additions
+    }
+
+    pub(crate) fn retry_queues(&self) -> &RetryQueues {
+        &self.retry_queues
     }
 
     fn cleanups(&self) -> MutexGuard<'_, Cleanups> {

@@ -26,6 +26,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::clock::FOREVER;
 use crate::session::{Effect, Randomness, Session};
 use backpressure::WriteCredit;
 use connection::{Event, EventSender};
@@ -90,7 +91,9 @@ impl Driver {
     pub(crate) fn new(cluster: Cluster, deadline: Duration, actor: Option<Actor>) -> (Driver, DriverHandle) {
         let randomness = Randomness { seed: rand::random(), nonce: rand::random() };
         let (event_sender, events) = mpsc::channel(MAX_QUEUED_EVENTS.get());
-        let session = Session::new(&cluster, deadline, randomness).acting_for(actor);
+        // The session's own renewals take this deadline, and must have a chance.
+        let renewal_deadline = deadline.clamp(IMPLICIT_CLOSE_DEADLINE, FOREVER);
+        let session = Session::new(&cluster, renewal_deadline, randomness).acting_for(actor);
         let (sender, requests) = mpsc::unbounded_channel();
         let write_credit = WriteCredit::new(session.write_credit());
         let shared = Arc::new(Shared { write_credit, cluster_generation: AtomicU64::new(0) });
@@ -184,6 +187,10 @@ impl Driver {
             Request::Query(reply_to, request, deadline) => {
                 self.session.query(reply_to, request, now + deadline)
             }
+            // `Watch::after` has made the query needless.
+            Request::StartWatch(reply_to, _) if reply_to.is_closed() => {}
+            Request::StartWatch(reply_to, keys) => self.session.start_watch(reply_to, keys),
+            Request::Settle(reply_to, deadline) => self.session.settle(reply_to, now + deadline),
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::CancelDroppedWatches => self.has_dropped_watches = true,
             Request::WatchProgress(keys) => _ = self.progress_requests.insert(keys),

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::background::{LeaseStatus, LossPolicy, renew_leases};
 use crate::client::Client;
+use crate::clock::FOREVER;
 use crate::driver::lease_key;
 use crate::outcome::{At, CallError, Failure};
 
@@ -60,18 +61,20 @@ impl Lease {
 
     /// Waits until the lease has ended, or may have. A revocation by another client is noticed at
     /// the next renewal. To notice it at once, watch a key of the lease, as locks do.
+    ///
+    /// This is cancel-safe, and returns in time even while the client's runtime is blocked.
     pub async fn lost(&self) {
         self.status.lost().await;
     }
 
     /// Waits until the cluster reports that the lease has ended, or the client is closed. During an
-    /// outage, this keeps waiting.
+    /// outage, this keeps waiting. This is cancel-safe.
     pub async fn ended(&self) {
         self.status.ended().await;
     }
 
-    /// Revokes the lease, which deletes its keys. After an error the client keeps trying in the
-    /// background.
+    /// Revokes the lease, which deletes its keys. After an error, or if the future is dropped, the
+    /// client keeps trying in the background.
     pub async fn revoke(mut self) -> Result<(), CallError> {
         self.client.revoke(self.id).await?;
         self.is_revoked = true;
@@ -90,7 +93,7 @@ impl Drop for Lease {
 
 impl Client {
     /// Grants a lease with this time to live, but at least a second, and renews it in the
-    /// background.
+    /// background. If the future is dropped, a lease without keys may remain until it expires.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -109,7 +112,7 @@ impl Client {
 
     /// Grants a lease and renews it in the background, with this policy for a possible expiry.
     pub(crate) async fn renewed_lease(&self, ttl: Duration, policy: LossPolicy) -> Result<Lease, CallError> {
-        let (sent_at, ttl) = (Instant::now(), ttl.max(MIN_TTL));
+        let (sent_at, ttl) = (Instant::now(), ttl.clamp(MIN_TTL, FOREVER));
         let id = self.grant(ttl).await?;
         let (status, is_tracked) = self.background().leases().track(id, ttl, sent_at, policy);
         // If the client is closing, the handle is dropped here, which revokes the lease.

@@ -2,22 +2,31 @@
 //! list shows one snapshot of the keys (D14).
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use futures::stream::BoxStream;
 use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangeQuery};
 use synod_protocol::{LeaseId, Revision};
 
 use crate::client::Client;
 use crate::outcome::{CallError, Failure, Response};
+use crate::stream;
 
 /// An iterator over the keys in a range, created by [`Client::list`]. It shows all keys as they
 /// were at one revision, while other clients go on writing.
 ///
 /// A learner keeps that revision for some seconds after each request for a page. After a longer
 /// pause between two keys, the list may fail with [`Failure::Compacted`].
+///
+/// All options can be combined, in any order. Set them before you read the first key.
 #[derive(Debug)]
 pub struct List {
     client: Client,
     query: RangeQuery,
+    /// Only the keys of this lease are listed.
+    lease: Option<LeaseId>,
+    /// Whether the user has named the revision.
+    has_revision: bool,
     /// The keys of the latest page that weren't returned yet.
     buffered: VecDeque<KeyValue>,
     /// Whether a page has arrived, whose revision fixes all later ones.
@@ -50,7 +59,15 @@ impl List {
     fn new(client: Client, keys: KeyRange) -> List {
         let (consistency, want) = (Consistency::Linearizable, QueryKind::Records);
         let query = RangeQuery { id: 0, consistency, revision: None, keys, limit: u64::MAX, want };
-        List { client, query, buffered: VecDeque::new(), has_begun: false, is_complete: false }
+        List {
+            client,
+            query,
+            lease: None,
+            has_revision: false,
+            buffered: VecDeque::new(),
+            has_begun: false,
+            is_complete: false,
+        }
     }
 
     /// Lists the keys as they were at this revision.
@@ -68,7 +85,7 @@ impl List {
     /// ```
     #[must_use]
     pub fn at(mut self, revision: Revision) -> List {
-        self.query.revision = Some(revision);
+        (self.query.revision, self.has_revision) = (Some(revision), true);
         self
     }
 
@@ -126,7 +143,9 @@ impl List {
         self
     }
 
-    /// Lists only the keys that are currently attached to this lease, without their values.
+    /// Lists only the keys that are attached to this lease, without their values. Each page shows
+    /// the keys that are attached when it is read, unless [`List::at`] names a revision. Then the
+    /// whole range is scanned, which takes the right to read it.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -142,7 +161,7 @@ impl List {
     /// ```
     #[must_use]
     pub fn attached_to(mut self, lease: LeaseId) -> List {
-        self.query.want = QueryKind::Attached(lease);
+        self.lease = Some(lease);
         self
     }
 
@@ -168,7 +187,8 @@ impl List {
         self.query.revision
     }
 
-    /// Returns the next key with its record, or `None` after the last one.
+    /// Returns the next key with its record, or `None` after the last one. This is cancel-safe, and
+    /// may be called again after an error. The deadline applies to each page.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -188,7 +208,7 @@ impl List {
         Ok(self.buffered.pop_front())
     }
 
-    /// Counts the keys, without fetching them.
+    /// Counts the keys that [`List::next`] hasn't returned, and skips them. This is cancel-safe.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -199,28 +219,58 @@ impl List {
     /// # }
     /// ```
     pub async fn count(&mut self) -> Result<u64, CallError> {
-        self.query.want = QueryKind::Count;
-        let mut count = 0;
-        while !self.is_complete {
-            count += self.fetch_page().await?;
+        let query = RangeQuery { want: QueryKind::Count, ..self.query.clone() };
+        let mut rest = List { client: self.client.clone(), query, buffered: VecDeque::new(), ..*self };
+        let mut count = self.buffered.len() as u64;
+        while !rest.is_complete {
+            count += rest.fetch_page().await?;
+            rest.buffered.clear();
         }
+        *self = rest;
         Ok(count)
+    }
+
+    /// Turns the list into a [`Stream`](futures::Stream), which ends after the last key or the
+    /// first error.
+    pub fn into_stream(self) -> BoxStream<'static, Result<KeyValue, CallError>> {
+        stream::until_error(self, |_| false, async |mut list| (list.next().await, list))
+    }
+
+    /// Sets the deadline of the next page, if that is due.
+    pub(crate) fn set_deadline(&mut self, deadline: Duration) {
+        if self.buffered.is_empty() {
+            self.client = self.client.with_deadline(deadline);
+        }
     }
 
     /// Fetches the next page, and returns how many keys it has.
     async fn fetch_page(&mut self) -> Result<u64, CallError> {
+        // Learners index only the present keys of a lease, so earlier ones are filtered here.
+        let filter = self.lease.filter(|_| self.has_revision);
+        let query = match self.lease {
+            None => self.query.clone(),
+            Some(_) if filter.is_some() => {
+                RangeQuery { want: QueryKind::Keys, limit: u64::MAX, ..self.query.clone() }
+            }
+            Some(lease) => RangeQuery { want: QueryKind::Attached(lease), ..self.query.clone() },
+        };
         // Once the list has begun, any learner that has its revision answers alike. A quorum read
         // is then needed only to wait for a learner that lags.
         let consistency = if self.has_begun { Consistency::Stale } else { self.query.consistency };
-        let mut response = self.client.driver().query(RangeQuery { consistency, ..self.query.clone() }).await;
+        let mut response = self.client.driver().query(RangeQuery { consistency, ..query.clone() }).await;
         if consistency != self.query.consistency
             && matches!(response, Err(CallError::Failed(Failure::Future)))
         {
-            response = self.client.driver().query(self.query.clone()).await;
+            response = self.client.driver().query(query).await;
         }
-        let Response::Part(page) = response? else { return Err(Failure::Closed.into()) };
+        let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
         // The keys of a lease are listed as they are, not at a revision.
-        self.has_begun = !matches!(self.query.want, QueryKind::Attached(_));
+        self.has_begun = self.lease.is_none() || self.has_revision;
+        if filter.is_some() {
+            page.found.retain(|found| found.record.lease == filter);
+            page.found.truncate(usize::try_from(self.query.limit).unwrap_or(usize::MAX));
+            page.count = page.found.len() as u64;
+        }
         self.is_complete = !self.query.next_page(&page);
         self.buffered.extend(page.found);
         Ok(page.count)

@@ -90,18 +90,28 @@ pub enum CallError {
     /// The call has had no effect, and never will.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The write may have taken effect, or may still do so. It can't take effect any more once all
-    /// earlier calls of the session have ended and a later write was answered. Reads never end as
-    /// unknown.
+    /// The write may have taken effect, or may still do so, at most once. After
+    /// [`Client::settle`](crate::Client::settle), a read shows which. Reads never end as unknown.
     #[error(
-        "no answer before the deadline: the call may have happened, or may still happen; nothing else is affected; read the \
-         key to see"
+        "no answer before the deadline: the call may have happened, or may still happen, even after a read that doesn't show \
+         it; nothing else is affected; call `Client::settle` before you read, or repeat the write only with a condition"
     )]
     Unknown,
 }
 
 impl CallError {
-    /// Whether the same call may succeed if it is retried.
+    /// Whether the call has had no effect, and may succeed if it is made again later. That is
+    /// false for [`CallError::Unknown`], since a second write might take effect beside the first.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy | Failure::TooManySessions))
+    }
+
+    /// Whether the history that a read or a watch needs is gone, so that it must start over.
+    pub(crate) fn needs_new_snapshot(&self) -> bool {
+        matches!(self, CallError::Failed(Failure::Compacted { .. } | Failure::Future))
+    }
+
+    /// Whether an idempotent task may succeed if it starts over.
     pub(crate) fn is_transient(&self) -> bool {
         !matches!(self, CallError::Failed(Failure::Closed | Failure::Mismatch { .. } | Failure::Refused(_)))
     }

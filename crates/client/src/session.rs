@@ -130,6 +130,23 @@ impl<T> Session<T> {
         }
     }
 
+    /// Asks for the revision after which a watch of these keys starts. Writes that begin later are
+    /// sent only once it is known, or the watch is cancelled.
+    pub(crate) fn start_watch(&mut self, reply_to: T, keys: KeyRange) {
+        match self.early_failure(Ok(())) {
+            Some(failure) => self.effects.fail(reply_to, failure),
+            None => self.queries.begin_start(reply_to, keys, self.writes.next_id()),
+        }
+    }
+
+    /// Begins a call that succeeds once no earlier write can take effect any more.
+    pub(crate) fn settle(&mut self, reply_to: T, deadline: Duration) {
+        match self.early_failure(Ok(())) {
+            Some(failure) => self.effects.fail(reply_to, failure),
+            None => self.writes.begin_fence(reply_to, deadline),
+        }
+    }
+
     /// The reason to fail a call without sending it: the client is closing, or `checked` says that
     /// the call exceeds the cluster's limits.
     fn early_failure(&self, checked: Result<(), Refusal>) -> Option<Failure> {
@@ -166,6 +183,8 @@ impl<T> Session<T> {
         if self.lifecycle.accepts_calls() {
             self.lifecycle.begin_draining(reply_to, deadline);
             self.queries.fail_watches(&Failure::Closed, &mut self.effects);
+            self.queries.fail_starts(&Failure::Closed, &mut self.effects);
+            self.writes.advance_fences(Duration::MAX, &Failure::Closed, &mut self.effects);
         } else {
             self.effects.fail(reply_to, Failure::Closed);
         }
@@ -181,6 +200,12 @@ impl<T> Session<T> {
     pub fn step(&mut self, now: Duration) {
         self.writes.expire_congestion(now);
         self.expire_calls(now);
+        if self.writes.has_fences() {
+            self.writes.advance_fences(now, &self.router.failure(), &mut self.effects);
+        }
+        if self.queries.has_starts() {
+            self.writes.pause_from(self.queries.first_paused_write());
+        }
         if self.queries.take_failover_request(now) {
             self.switch_learner(now);
         }

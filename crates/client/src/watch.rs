@@ -5,13 +5,15 @@
 
 use std::collections::VecDeque;
 
-use synod_protocol::message::{KeyRange, WatchCursor, WatchEvent};
+use futures::stream::BoxStream;
+use synod_protocol::message::{KeyRange, RangePage, WatchCursor, WatchEvent};
 use synod_protocol::{Revision, message};
 
 use crate::client::Client;
 use crate::driver::ReplyReceiver;
 use crate::outcome::{CallError, Failure, Response};
 use crate::session::QueryRequest;
+use crate::stream;
 
 /// A stream of the changes of some keys, created by [`Client::watch`]. Each change comes once and
 /// in order, also if it happened while this client was failing over to another learner.
@@ -25,6 +27,8 @@ pub struct Watch {
     keys: KeyRange,
     /// Where the next poll resumes. A watch without a start revision has none until it has begun.
     cursor: Option<WatchCursor>,
+    /// The reply with the revision after which the watch starts, until it has begun.
+    start: Option<ReplyReceiver>,
     /// The changes that have arrived and weren't returned yet.
     buffered: VecDeque<WatchEvent>,
     /// The reply to the poll in flight.
@@ -36,7 +40,11 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches some keys from the current revision on. Each change comes once and in order.
+    /// Watches some keys from now on. Each change comes once and in order.
+    ///
+    /// The watch reports every write that this client or a clone makes after this call: such a
+    /// write is sent only once the watch has begun, which takes one read. To be sure of other
+    /// clients' writes too, wait for [`Watch::begin`].
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -73,6 +81,7 @@ impl Watch {
     fn new(client: Client, keys: KeyRange) -> Watch {
         Watch {
             cluster_generation: client.driver().cluster_generation(),
+            start: client.driver().submit_watch_start(keys.clone()).ok(),
             client,
             keys,
             cursor: None,
@@ -97,9 +106,8 @@ impl Watch {
     /// # }
     /// ```
     #[must_use]
-    pub fn after(mut self, revision: Revision) -> Watch {
-        self.cursor = Some(WatchCursor { revision, more: 0 });
-        self
+    pub fn after(self, revision: Revision) -> Watch {
+        self.resume(WatchCursor { revision, more: 0 })
     }
 
     /// Continues where an earlier watch of the same keys has stopped: at its [`Watch::cursor`],
@@ -119,13 +127,17 @@ impl Watch {
     /// ```
     #[must_use]
     pub fn resume(mut self, cursor: WatchCursor) -> Watch {
-        self.cursor = Some(cursor);
+        self.cancel_poll();
+        (self.start, self.cursor) = (None, Some(cursor));
+        self.buffered.clear();
+        self.cluster_generation = self.client.driver().cluster_generation();
         self
     }
 
-    /// Fixes the revision after which the watch starts, and returns it. That is the current
-    /// revision, unless [`Watch::after`] has set one. No later change is missed. [`Watch::next`]
-    /// calls this if it wasn't called before.
+    /// Waits until the watch has begun, and returns the revision after which it starts. No later
+    /// change is missed, whichever client makes it. [`Watch::next`] calls this first.
+    ///
+    /// This is cancel-safe. If the deadline comes first, the watch still begins as soon as it can.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -142,11 +154,22 @@ impl Watch {
         if let Some(cursor) = self.cursor {
             return Ok(cursor.revision);
         }
-        let mut list = self.client.list(self.keys.clone()).limit(0);
-        list.next().await?;
-        self.cluster_generation = self.client.driver().cluster_generation();
-        let revision = list.revision().unwrap_or(Revision::ZERO);
-        self.cursor = Some(WatchCursor { revision, more: 0 });
+        let start = match &mut self.start {
+            Some(start) => start,
+            None => self.start.insert(self.client.driver().submit_watch_start(self.keys.clone())?),
+        };
+        // The start query has no deadline. This one has, and says why no answer comes.
+        let mut probe = self.client.list(self.keys.clone()).limit(0);
+        let started = tokio::select! {
+            biased;
+            started = start => started.unwrap_or(Err(Failure::Closed.into())),
+            Err(error) = probe.next() => return Err(error),
+        };
+        self.start = None;
+        let Response::Part(RangePage { revision, count: generation, .. }) = started?.value else {
+            return Err(Failure::Closed.into());
+        };
+        (self.cursor, self.cluster_generation) = (Some(WatchCursor { revision, more: 0 }), generation);
         Ok(revision)
     }
 
@@ -230,16 +253,30 @@ impl Watch {
     }
 
     /// The position up to which [`Watch::next_batch`] has returned all changes, or `None` before
-    /// the watch has begun.
+    /// the watch has begun. After [`Watch::next`], some changes before it may still be buffered.
     pub fn cursor(&self) -> Option<WatchCursor> {
         self.cursor
+    }
+
+    /// Turns the watch into a [`Stream`](futures::Stream), which ends after an error that isn't
+    /// [retryable](CallError::is_retryable).
+    pub fn into_stream(self) -> BoxStream<'static, Result<WatchEvent, CallError>> {
+        stream::until_error(self, CallError::is_retryable, async |mut watch| {
+            (watch.next().await.map(Some), watch)
+        })
+    }
+
+    fn cancel_poll(&mut self) {
+        if self.reply.take().is_some() {
+            self.client.driver().cancel_dropped_watches();
+        }
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if self.reply.take().is_some() {
-            self.client.driver().cancel_dropped_watches();
-        }
+        // A watch waits for at most one of the two.
+        self.reply = self.reply.take().or(self.start.take());
+        self.cancel_poll();
     }
 }

@@ -105,7 +105,7 @@ pub async fn run(
     let prefix: Arc<str> = format!("workload/{:016x}", rand::random::<u64>()).into();
     let keys_per_client = config.keys.div_ceil(config.clients.max(1)).max(1);
     let recorder: Shared = Arc::new(Mutex::new(Recorder::new(Instant::now(), config.mix.get < 100)));
-    let until = Instant::now() + config.duration;
+    let until = Instant::now() + config.duration.min(crate::clock::FOREVER);
     let running: Vec<_> = (0..config.clients)
         .map(|number| {
             let worker = Worker {

@@ -252,6 +252,7 @@ where
                 Input::Control(peer, control, credit) => {
                     match *control {
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
+                        Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         control => self.process.handle_control(now, peer.1, control, &mut batch),
                     }
                     continue;
@@ -331,6 +332,11 @@ where
                 let report =
                     VersionReport::new(synod_console::RELEASE, self.version, self.version_retry_at.is_none());
                 self.transport.send_control(node, &Control::Versions(report));
+            }
+            Chore::ReportSettings((node, _), _credit) => {
+                let Cluster { name, limits, tuning, .. } = self.transport.cluster();
+                let (name, limits, session_ttl_ms) = (name.clone(), *limits, tuning.session_ttl_ms);
+                self.transport.send_control(node, &Control::ClientSettings { name, limits, session_ttl_ms });
             }
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),

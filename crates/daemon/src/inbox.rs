@@ -49,6 +49,8 @@ pub(crate) enum Chore {
     ReportTrace(Peer, TraceRequest, OwnedSemaphorePermit),
     /// A peer asks for the release and the cluster version.
     ReportVersions(Peer, OwnedSemaphorePermit),
+    /// A client without a cluster file asks for the settings that it needs.
+    ReportSettings(Peer, OwnedSemaphorePermit),
     /// An HTTP probe or scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
     /// An inbound connection was closed during its handshake, for this reason.

@@ -29,6 +29,7 @@
 mod compat;
 mod config;
 mod data_dir;
+mod embedded;
 mod event_loop;
 mod failure;
 mod flight_recorder;
@@ -45,6 +46,7 @@ mod transport;
 pub use compat::*;
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
+pub use embedded::serve;
 pub use failure::Failure;
 pub use logging::READY;
 pub use setup::{Setup, main};

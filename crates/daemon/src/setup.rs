@@ -70,8 +70,9 @@ pub fn main<C: Parser>(
     umask(Mode::RWXG | Mode::RWXO);
     let command = ExtraArguments::augment_args(C::command()).after_long_help(help::after(kind));
     let known = command.get_arguments().filter_map(|argument| Some(argument.get_env()?.to_string_lossy()));
-    // Proposers have no data, but one environment may serve all processes of a host.
-    let known: BTreeSet<String> = known.map(Into::into).chain(["SYNOD_DATA_DIR".into()]).collect();
+    // One environment may serve all processes of a host, also its clients.
+    let of_others = ["SYNOD_DATA_DIR", "SYNOD_ENDPOINTS"].map(String::from);
+    let known: BTreeSet<String> = known.map(Into::into).chain(of_others).collect();
     let matches = command.get_matches();
     let parsed = C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let extra = ExtraArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -43,6 +43,16 @@ pub async fn send_greeting(
     let credentials = credentials(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
     let tls =
         credentials.map(|own| own.client_session(certified_name(&holder(to), &cluster.name))).transpose()?;
+    greet_at(cluster, address, tls, greeting).await
+}
+
+/// Connects to an address, in this TLS session if there is one, and sends the first greeting.
+pub(crate) async fn greet_at(
+    cluster: &Cluster,
+    address: &str,
+    tls: Option<(rustls::Connection, Credentials)>,
+    greeting: &Greeting,
+) -> Result<PendingLink, LinkError> {
     let mut other = PendingLink::new(open(cluster, crate::dns::connect(address).await?, tls).await?);
     if let Greeting::AskRosters { .. } = greeting {
         other.reader.set_max_frame_bytes(wire::CAP_MEMBERS);

@@ -12,6 +12,7 @@ mod error;
 mod handshake;
 mod listener;
 mod outbox;
+mod seed;
 mod stream;
 mod tls;
 
@@ -26,6 +27,7 @@ pub use handshake::{
 };
 pub use listener::Listener;
 pub use outbox::Outbox;
+pub use seed::describe_cluster;
 pub use stream::{Incoming, Outgoing};
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,

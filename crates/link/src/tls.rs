@@ -8,6 +8,7 @@
 //! For etcd's clients, a gateway may have certificates of another CA, such as those of the etcd
 //! that it replaces.
 
+mod any_member;
 mod errors;
 pub mod inspect;
 mod reload;
@@ -247,6 +248,22 @@ pub fn own_user(cluster: &Cluster) -> Result<Option<String>, CredentialsError> {
     Ok(user(&chain[0], &cluster.name))
 }
 
+/// The name of the cluster whose client certificate is in `directory`.
+pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError> {
+    let path = directory.join(holder(ClientId(0).into())).with_extension("pem");
+    let chain = certificates(&path)?;
+    let name = |name: &str| {
+        let labels = format!(".{}", name.strip_suffix(".synod.internal")?);
+        Some(labels.rsplit_once(".client.")?.1.to_string())
+    };
+    let found = EndEntityCert::try_from(&chain[0]).ok().and_then(|own| own.valid_dns_names().find_map(name));
+    found.ok_or_else(|| CredentialsError {
+        path,
+        why: "it isn't a client's certificate".into(),
+        source: None,
+    })
+}
+
 /// The user that a certificate names. The cluster's own client certificate names none: it is
 /// unrestricted.
 pub(crate) fn user(certificate: &CertificateDer<'_>, cluster: &str) -> Option<String> {
@@ -289,6 +306,15 @@ impl Credentials {
         session
             .map(|session| (session.into(), self.clone()))
             .map_err(|error| io::Error::other(describe(&error)))
+    }
+
+    /// Starts a TLS session as the client, with whichever member of the cluster answers.
+    pub(crate) fn session_with_any_member(&self, cluster: &str) -> io::Result<(Connection, Credentials)> {
+        let mut config = ClientConfig::clone(&self.client);
+        let verifier = any_member::AnyMember::new(Arc::clone(&self.verifier), &certified_name("", cluster));
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        Credentials { client: Arc::new(config), ..self.clone() }
+            .client_session(certified_name("any", cluster))
     }
 
     /// Starts a TLS session as the server.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::fair_scheduling::CallerId;
 use crate::ids::{LearnerId, Slot};
 use crate::keys::KeyMetadata;
+use crate::limits::Limits;
 use crate::version::ClusterVersion;
 
 /// A control message, between any two processes.
@@ -47,12 +48,23 @@ pub enum Control {
     /// A learner has applied this slot, and reports to the leader what one transaction of each of
     /// these callers costs, in bytes of work (A8).
     TxnCosts(Slot, Vec<(CallerId, u64)>),
+    /// A client without a cluster file asks a daemon for its [`Control::ClientSettings`].
+    AskClientSettings,
+    /// What a client needs of the cluster file besides the members.
+    ClientSettings {
+        /// The cluster's name.
+        name: String,
+        /// Its limits.
+        limits: Limits,
+        /// Milliseconds without any command after which a session expires.
+        session_ttl_ms: u64,
+    },
 }
 
 impl Control {
     /// Whether a client with a user's certificate may send it.
     pub fn is_for_any_user(&self) -> bool {
-        matches!(self, Control::AskVersions)
+        matches!(self, Control::AskVersions | Control::AskClientSettings)
     }
 }
 

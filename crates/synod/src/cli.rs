@@ -9,11 +9,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use rustix::fs::{FileType, fstat};
-use synod_console::cluster::ClusterFlags;
+use synod_client::{ConnectError, Endpoints};
+use synod_console::cluster::{ClusterFileError, ClusterFlags};
 use synod_console::{duration, fail};
-use synod_protocol::cluster::Override;
+use synod_protocol::cluster::{Override, Protection, Settings};
 use synod_protocol::tuning::Tuning;
 
 use crate::auth;
@@ -37,12 +39,16 @@ Exit codes:
 /// A put or delete that was acknowledged is on the disks of a quorum of acceptors and takes effect
 /// once. A get sees every write acknowledged before it began. Data goes to standard output,
 /// messages to standard error. Without a command, this is a prompt, or runs the lines of standard
-/// input. Without a cluster file, it uses the cluster that `synod-supervisor up` has made.
+/// input. Without a cluster file or addresses, it uses the cluster that `synod-supervisor up` has
+/// made.
 #[derive(Debug, Parser)]
 #[command(name = "synod", version, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: ClusterFlags,
+    /// Instead of a cluster file: the addresses of one or more members, with commas between them
+    #[arg(long, env = "SYNOD_ENDPOINTS", value_name = "HOST:PORT", global = true)]
+    endpoints: Option<String>,
     #[command(flatten)]
     deadline_flag: DeadlineFlag,
     /// What is logged to standard error: error, warn, info, debug, trace, or by module
@@ -64,6 +70,20 @@ impl Arguments {
             if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
         };
         examples::below(examples::with(Arguments::command().mut_args(apart), "synod"), "")
+    }
+
+    /// Keeps the addresses only if they name the cluster. A flag wins over a variable, and of two
+    /// variables the addresses win, unless the command needs the file.
+    fn choose_cluster(&mut self, matches: &ArgMatches, needs_file: bool) -> anyhow::Result<()> {
+        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        if !is_flag("endpoints") {
+            self.endpoints.take_if(|addresses| addresses.is_empty() || needs_file || is_flag("cluster"));
+        } else if is_flag("cluster") {
+            bail!("--cluster and --endpoints both name a cluster; nothing was done; leave one of them out");
+        } else if needs_file {
+            bail!(admin::NEEDS_FILE);
+        }
+        Ok(())
     }
 }
 
@@ -119,8 +139,8 @@ pub(crate) fn run() -> ExitCode {
     if let Some(ended) = lock::guard::run_if_asked() {
         return ended;
     }
-    let parsed = Arguments::from_arg_matches(&Arguments::with_examples().get_matches());
-    let mut arguments = parsed.unwrap_or_else(|error| error.exit());
+    let matches = Arguments::with_examples().get_matches();
+    let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let command = match arguments.command.take() {
         // Needs no cluster, and so no cluster file.
         Some(ref command) if let Some(ended) = command.run_offline(false).transpose() => {
@@ -138,11 +158,14 @@ pub(crate) fn run() -> ExitCode {
         // A cluster on other hosts can be used only once it has certificates.
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
-    let (mut invocation, runtime) = match prepare(&arguments) {
+    let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
+    let prepared = arguments.choose_cluster(&matches, needs_file).and_then(|()| prepare(&arguments));
+    let (mut invocation, runtime) = match prepared {
         Ok(prepared) => prepared,
         Err(error) => {
             fail("synod", error.as_ref());
-            return Exit::Usage.into();
+            let is_unreachable = error.downcast_ref().is_some_and(ConnectError::is_retryable);
+            return if is_unreachable { Exit::NoQuorum } else { Exit::Usage }.into();
         }
     };
     let ended = runtime.block_on(async {
@@ -255,10 +278,21 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<(Invocation, tokio::runtime:
     let filter = tracing_subscriber::EnvFilter::try_new(&arguments.log)
         .with_context(|| format!("--log {:?} is no filter", arguments.log))?;
     synod_console::log_lines().with_env_filter(filter).init();
-    let flags = arguments.cluster.clone().or_local()?;
-    let (cluster, settings) = flags.load_with_settings(&overrides())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let deadline = Duration::from_millis(arguments.deadline_flag.deadline_ms);
+    if let Some(addresses) = &arguments.endpoints {
+        let protection = match (&arguments.cluster.tls, arguments.cluster.insecure) {
+            (Some(_), true) => bail!(ClusterFileError::Contradiction),
+            (Some(directory), false) => Protection::Tls(directory.clone()),
+            (None, true) => Protection::Insecure,
+            (None, false) => Protection::OwnHost,
+        };
+        let endpoints = Endpoints::from(addresses).protection(protection).timeout(deadline);
+        let cluster = runtime.block_on(endpoints.discover())?;
+        return Ok((Invocation::new(cluster, Settings::default(), None, deadline), runtime));
+    }
+    let flags = arguments.cluster.clone().or_local()?;
+    let (cluster, settings) = flags.load_with_settings(&overrides())?;
     Ok((Invocation::new(cluster, settings, flags.cluster, deadline), runtime))
 }
 

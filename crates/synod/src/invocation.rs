@@ -29,7 +29,7 @@ pub(crate) enum Source {
 pub(crate) struct Invocation {
     pub(crate) cluster: Cluster,
     pub(crate) settings: Settings,
-    /// The path of the cluster file.
+    /// The path of the cluster file, unless addresses name the cluster.
     pub(crate) file: Option<PathBuf>,
     pub(crate) deadline: Duration,
     /// Absent until a command needs it. All lines of a prompt share its session.

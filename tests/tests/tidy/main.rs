@@ -39,6 +39,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     // The store defines the format of backups, for `synod backup` and `synod restore`.
     ("operator", &["protocol", "link", "store", "client"]),
     ("synod", &["protocol", "link", "operator", "client", "console"]),
+    // The three roles in the daemons' event loop, inside a user's test.
+    ("test-cluster", &["protocol", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
     // These form clusters or ask processes how they are, as the `synod` command does.
     ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
     // The supervisor's library starts the clusters that are measured.

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::clock::timeout_at;
 use crate::driver::{DriverHandle, WeakDriverHandle, lease_key};
 use crate::outcome::{CallError, Failure};
 
@@ -51,9 +52,15 @@ impl LeaseStatus {
     }
 
     pub(crate) async fn lost(&self) {
-        if !self.is_lost() {
+        let mut is_lost = self.is_lost.clone();
+        // The timer fires even if the renewal task doesn't run.
+        while !self.is_lost() {
+            let expires_at = *self.expires_at.borrow();
             // An error means that the lease isn't tracked any more.
-            let _has_ended = self.is_lost.clone().wait_for(|is_lost| *is_lost).await.is_err();
+            let reported = async { is_lost.wait_for(|is_lost| *is_lost).await.is_ok() };
+            if timeout_at(expires_at, reported).await.is_some() {
+                return;
+            }
         }
     }
 
@@ -271,6 +278,10 @@ fn on_renewed(leases: &mut Leases, Renewed { sent_at, ids, ended }: Renewed, now
     }
     for id in ids {
         if let Some(lease) = leases.get_mut(&id) {
+            // The holder may have seen the expiry before this task did, and a lost lock stays lost.
+            if lease.policy == LossPolicy::GiveUp && lease.expires_at() <= now {
+                lease.mark_lost();
+            }
             lease.expires_at.send_replace(lease.expires_at().max(sent_at + lease.ttl));
             if lease.expires_at() > now && lease.policy == LossPolicy::KeepRenewing {
                 lease.is_lost.send_if_modified(std::mem::take);

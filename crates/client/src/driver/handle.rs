@@ -12,6 +12,7 @@ use synod_protocol::message::{Consistency, KeyRange, LeaseInfo, RangeQuery};
 use tokio::sync::{mpsc, oneshot};
 
 use super::backpressure::WriteCredit;
+use crate::clock::FOREVER;
 use crate::outcome::{At, CallError, CallResult, Failure, Response};
 use crate::session::QueryRequest;
 
@@ -30,6 +31,9 @@ pub(super) enum Request {
     Write(ReplySender, Operation<Bytes>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, QueryRequest, Duration),
+    /// Find the revision after which a watch of these keys starts, before any later write.
+    StartWatch(ReplySender, KeyRange),
+    Settle(ReplySender, Duration),
     /// Cancel the watches whose receivers were dropped.
     CancelDroppedWatches,
     /// Make the watches of these keys return soon, even if nothing has changed.
@@ -76,7 +80,7 @@ impl DriverHandle {
         shared: Arc<Shared>,
         deadline: Duration,
     ) -> DriverHandle {
-        DriverHandle { requests, shared, deadline }
+        DriverHandle { requests, shared, deadline: deadline.min(FOREVER) }
     }
 
     pub(crate) fn downgrade(&self) -> WeakDriverHandle {
@@ -88,7 +92,7 @@ impl DriverHandle {
     }
 
     pub(crate) fn with_deadline(&self, deadline: Duration) -> DriverHandle {
-        DriverHandle { deadline, ..self.clone() }
+        DriverHandle { deadline: deadline.min(FOREVER), ..self.clone() }
     }
 
     /// A number that changes when another cluster answers, which counts its revisions anew.
@@ -121,6 +125,17 @@ impl DriverHandle {
     /// Queues a range query or a watch.
     pub(crate) fn submit_query(&self, request: QueryRequest) -> Result<ReplyReceiver, CallError> {
         self.submit(|reply_to| Request::Query(reply_to, request, self.deadline))
+    }
+
+    /// Queues the query for the start of a watch.
+    pub(crate) fn submit_watch_start(&self, keys: KeyRange) -> Result<ReplyReceiver, CallError> {
+        self.submit(|reply_to| Request::StartWatch(reply_to, keys))
+    }
+
+    /// Waits until no write that was queued before can take effect any more.
+    pub(crate) async fn settle(&self) -> Result<(), CallError> {
+        let receiver = self.submit(|reply_to| Request::Settle(reply_to, self.deadline))?;
+        receiver.await.unwrap_or(Err(Failure::Closed.into())).map(drop)
     }
 
     /// Makes a write that isn't a transaction, and waits for its outcome.
@@ -168,7 +183,7 @@ impl DriverHandle {
 
     /// See [`Client::wait_for_counts`](crate::Client::wait_for_counts).
     pub(crate) fn wait_for_counts(&self, longer: Duration) {
-        let _closed = self.requests.send(Request::WaitForCounts(longer));
+        let _closed = self.requests.send(Request::WaitForCounts(longer.min(FOREVER)));
     }
 
     /// Waits for the calls in flight, and ends the session in the cluster.

@@ -2,11 +2,10 @@
 //! compare-and-swap.
 
 use bytes::Bytes;
-use synod_protocol::Revision;
-use synod_protocol::message::{Consistency, KeyRange};
-use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
+use synod_protocol::message::Consistency;
 
 use super::error::RecipeError;
+use crate::background::parse_count;
 use crate::client::Client;
 
 /// An atomic counter in one key, created by [`Client::counter`].
@@ -32,36 +31,22 @@ impl Client {
 }
 
 impl Counter {
-    /// Reads the counter's value.
+    /// Reads the counter's value. This is cancel-safe.
     pub async fn get(&self) -> Result<i64, RecipeError> {
-        self.read().await.map(|(count, _)| count)
+        let read = self.client.record(self.key.clone(), Consistency::Linearizable).await?.value;
+        parse_count(read.record.as_ref()).ok_or(RecipeError::NotANumber)
     }
 
-    /// Adds `delta` atomically, and returns the sum. No concurrent addition is lost.
+    /// Adds `delta` atomically, and returns the sum. No concurrent addition is lost. The concurrent
+    /// additions of a client and its clones share one write. If other clients keep changing the key
+    /// until the deadline, the call fails with [`Failure::Busy`](crate::Failure::Busy).
     ///
-    /// If the call ends as [`Unknown`](crate::CallError::Unknown), the addition may have happened,
-    /// or may still happen, so a retry may count twice. Where that matters, update the count in the
-    /// transaction that does the counted work.
+    /// If the call ends as [`Unknown`](crate::CallError::Unknown) or its future is dropped, the
+    /// addition may have happened, or may still happen, so a retry may count twice. Where that
+    /// matters, update the count in the [transaction](Client::transact) that does the counted work.
     pub async fn add(&self, delta: i64) -> Result<i64, RecipeError> {
-        loop {
-            let (count, modified) = self.read().await?;
-            let sum = count.checked_add(delta).ok_or(RecipeError::NotANumber)?;
-            // Compare-and-swap: if the key has changed since the read, the loop reads it again.
-            let txn = Txn::new()
-                .when(KeyRange::one(self.key.clone()), Predicate::Modified(Comparison::Equal, modified))
-                .then(Action::put(self.key.clone(), sum.to_string()));
-            if self.client.txn(txn).await?.value.held {
-                return Ok(sum);
-            }
-        }
-    }
-
-    /// Reads the value, and the revision that has set it.
-    async fn read(&self) -> Result<(i64, Revision), RecipeError> {
-        let found = self.client.record(self.key.clone(), Consistency::Linearizable).await?;
-        let Some(record) = found.value.record else { return Ok((0, Revision::ZERO)) };
-        let text = std::str::from_utf8(&record.value).map_err(|_| RecipeError::NotANumber)?;
-        let count = text.trim().parse().map_err(|_| RecipeError::NotANumber)?;
-        Ok((count, record.stamp.modified))
+        let background = self.client.background();
+        let sum = background.additions().add(self.client.driver(), background.runtime(), &self.key, delta);
+        sum.await?.ok_or(RecipeError::NotANumber)
     }
 }

@@ -4,13 +4,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyValue, WatchEvent};
 
 use super::error::RecipeError;
-use super::wait_queue::{Holder, WaitQueue};
+use super::wait_queue::{Holder, Ticket, WaitQueue};
 use crate::client::Client;
+use crate::error::Error;
 use crate::outcome::CallError;
+use crate::stream;
 use crate::watch::Watch;
 
 /// The leader of an election.
@@ -92,14 +95,37 @@ impl Leadership {
         self.holder.ticket().made
     }
 
+    /// The key that exists for as long as the leadership lasts. Its creation revision is the token.
+    pub fn key(&self) -> &Bytes {
+        &self.holder.ticket().key
+    }
+
+    /// Publishes another value, without a new election. Fails with [`Error::Fenced`] if the
+    /// leadership has ended. If the future is dropped, the value may still be published.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        let value = Bytes::copy_from_slice(value.as_ref());
+        if self.holder.rewrite(value).await? { Ok(()) } else { Err(Error::Fenced) }
+    }
+
+    /// Whether the leadership is [lost](Leadership::lost), or may be.
+    pub fn is_lost(&self) -> bool {
+        self.holder.is_lost()
+    }
+
     /// Waits until the leadership is lost, or may be, as [`Lock::lost`](crate::Lock::lost) does.
     pub async fn lost(&self) {
         self.holder.lost().await;
     }
 
-    /// Resigns, and waits until that is done.
+    /// Resigns, and waits until that is done, as [`Lock::unlock`](crate::Lock::unlock) does.
     pub async fn resign(self) -> Result<(), CallError> {
         self.holder.release().await
+    }
+}
+
+impl AsRef<Ticket> for Leadership {
+    fn as_ref(&self) -> &Ticket {
+        self.holder.ticket()
     }
 }
 
@@ -140,6 +166,14 @@ impl Observer {
         }
     }
 
+    /// Turns the observer into a [`Stream`](futures::Stream), which ends after an error that isn't
+    /// [retryable](CallError::is_retryable).
+    pub fn into_stream(self) -> BoxStream<'static, Result<Leader, CallError>> {
+        stream::until_error(self, CallError::is_retryable, async |mut observer| {
+            (observer.next().await.map(Some), observer)
+        })
+    }
+
     /// Like [`Observer::next`], but returns the leader's ticket, and also returns when the ticket
     /// was rewritten with the same value.
     pub async fn next_ticket(&mut self) -> Result<KeyValue, CallError> {
@@ -154,7 +188,11 @@ impl Observer {
                 // If this call is dropped or fails from here on, the next one lists the queue
                 // first.
                 self.watch = None;
-                changed?;
+                if let Err(error) = changed
+                    && !error.needs_new_snapshot()
+                {
+                    return Err(error);
+                }
             }
             let (leader, revision) = self.queue.leader().await?;
             self.watch = Some(self.queue.watch_after(revision));

@@ -21,3 +21,15 @@ pub enum RecipeError {
     )]
     NotANumber,
 }
+
+impl RecipeError {
+    /// Whether the call has had no effect, and may succeed if it is made again later. That is true
+    /// for [`RecipeError::Lost`] too.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            RecipeError::Call(error) => error.is_retryable(),
+            RecipeError::Lost => true,
+            RecipeError::NotANumber => false,
+        }
+    }
+}

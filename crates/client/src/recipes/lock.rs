@@ -6,7 +6,7 @@ use bytes::Bytes;
 use synod_protocol::Revision;
 
 use super::error::RecipeError;
-use super::wait_queue::Holder;
+use super::wait_queue::{Holder, Ticket};
 use crate::client::Client;
 use crate::outcome::CallError;
 
@@ -20,8 +20,7 @@ use crate::outcome::CallError;
 /// on for a moment without knowing that its lease has expired, while the next waiter holds the
 /// lock. So send the fencing [`token`](Lock::token) with each request to the protected resource,
 /// and make that resource refuse a token below the highest that it has seen. For keys in the
-/// cluster itself, give transactions the condition that [`Lock::key`] was created at the token's
-/// revision.
+/// cluster itself, use [`Transaction::fence`](crate::Transaction::fence).
 #[derive(Debug)]
 pub struct Lock {
     holder: Holder,
@@ -45,6 +44,23 @@ impl Client {
         let holder = self.wait_queue(name).hold(Bytes::new(), ttl).await?;
         Ok(Lock { holder })
     }
+
+    /// Takes the lock of this name if nobody holds it or waits for it, and returns `None`
+    /// otherwise. The deadline applies to each of its few calls. If the future is dropped, nothing
+    /// is held.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {
+    /// match client.try_lock("reports", std::time::Duration::from_secs(10)).await? {
+    ///     Some(lock) => println!("alone, with token {}", lock.token()),
+    ///     None => println!("another process writes the report"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock>, RecipeError> {
+        Ok(self.wait_queue(name).try_hold(ttl).await?.map(|holder| Lock { holder }))
+    }
 }
 
 impl Lock {
@@ -60,14 +76,25 @@ impl Lock {
 
     /// Waits until the lock is lost, or may be: its key was deleted or overwritten, its lease was
     /// revoked or not renewed in time, or the client was closed. Another client may hold the lock
-    /// then.
+    /// then. This is cancel-safe, and returns in time even while the client's runtime is blocked.
     pub async fn lost(&self) {
         self.holder.lost().await;
     }
 
-    /// Releases the lock, and waits until that is done. After an error the client keeps trying in
-    /// the background.
+    /// Whether the lock is [lost](Lock::lost), or may be. A lost lock stays lost.
+    pub fn is_lost(&self) -> bool {
+        self.holder.is_lost()
+    }
+
+    /// Releases the lock, and waits until that is done. After an error, or if the future is
+    /// dropped, the client keeps trying in the background.
     pub async fn unlock(self) -> Result<(), CallError> {
         self.holder.release().await
+    }
+}
+
+impl AsRef<Ticket> for Lock {
+    fn as_ref(&self) -> &Ticket {
+        self.holder.ticket()
     }
 }

@@ -140,7 +140,7 @@ impl WaitQueue {
     }
 
     /// Returns the first ticket in the queue, if there is one, and the revision at which it was
-    /// read.
+    /// read. This is cancel-safe.
     pub async fn leader(&self) -> Result<(Option<KeyValue>, Revision), CallError> {
         let (tickets, revision) = self.tickets(self.client.list(self.keys())).await?;
         Ok((tickets.into_iter().next(), revision))
@@ -153,17 +153,46 @@ impl WaitQueue {
 
     /// Takes a ticket with a new lease, and waits until it is the first.
     pub(super) async fn hold(self, value: Bytes, ttl: Duration) -> Result<Holder, RecipeError> {
-        let lease = self.client.renewed_lease(ttl, LossPolicy::GiveUp).await?;
-        let first = async {
-            let ticket = self.enter(lease.id(), value).await?;
-            ticket.first().await.map(|()| ticket)
+        let first = |ticket: Ticket| async move { ticket.first().await.map(|()| ticket) };
+        let (ticket, lease) = self.enter_with_new_lease(value, ttl, first).await?;
+        Ok(Holder::new(ticket, lease))
+    }
+
+    /// Takes a ticket with a new lease, and keeps it only if it is the first at once.
+    pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
+        if self.leader().await?.0.is_some() {
+            return Ok(None);
+        }
+        let first = |ticket: Ticket| async move { Ok(ticket.is_first().await?.then_some(ticket)) };
+        match self.enter_with_new_lease(Bytes::new(), ttl, first).await? {
+            (Some(ticket), lease) => Ok(Some(Holder::new(ticket, lease))),
+            (None, lease) => {
+                // After an error the lease is revoked in the background.
+                let _revoked = lease.revoke().await;
+                Ok(None)
+            }
+        }
+    }
+
+    /// Takes a ticket with a new lease, and passes it to `then`, unless the lease is lost first.
+    async fn enter_with_new_lease<T, F: Future<Output = Result<T, RecipeError>>>(
+        &self,
+        value: Bytes,
+        ttl: Duration,
+        then: impl FnOnce(Ticket) -> F,
+    ) -> Result<(T, Lease), RecipeError> {
+        // An unknown write holds nothing here: its lease is revoked, or has no keys and expires.
+        let certain = |error| match error {
+            CallError::Unknown => Failure::NoQuorum { trouble: None }.into(),
+            error @ CallError::Failed(_) => error,
         };
-        let ticket = tokio::select! {
+        let lease = self.client.renewed_lease(ttl, LossPolicy::GiveUp).await.map_err(certain)?;
+        let output = tokio::select! {
             biased;
             () = lease.lost() => Err(RecipeError::Lost),
-            first = first => first,
+            output = async { then(self.enter(lease.id(), value).await.map_err(certain)?).await } => output,
         };
-        Ok(Holder::new(ticket.map_err(|error| self.closed_or(error))?, lease))
+        Ok((output.map_err(|error| self.closed_or(error))?, lease))
     }
 
     /// Replaces the error if the client is closing. Closing removes the client's tickets, which its
@@ -173,7 +202,7 @@ impl WaitQueue {
     }
 
     /// Joins the end of the queue, unless this lease has a ticket in it. The ticket stays until its
-    /// key is deleted or the lease ends.
+    /// key is deleted or the lease ends, also if this future is dropped.
     ///
     /// If the ticket's key exists and isn't attached to the lease, it is somebody's data. It is
     /// left alone, and the call is refused with [`Refusal::LeaseExists`].
@@ -375,6 +404,20 @@ impl Holder {
         self.lease.lost().await;
     }
 
+    pub(super) fn is_lost(&self) -> bool {
+        self.lease.is_lost()
+    }
+
+    /// Replaces the ticket's value. Returns false if the ticket is gone.
+    pub(super) async fn rewrite(&self, value: Bytes) -> Result<bool, CallError> {
+        let Ticket { queue, lease, key, made, .. } = &self.ticket;
+        let rewrite = Txn::new()
+            .when(KeyRange::one(key.clone()), Predicate::Created(Comparison::Equal, *made))
+            .when(KeyRange::one(key.clone()), Predicate::Lease(Comparison::Equal, Some(*lease)))
+            .then(Action::Put { key: key.clone(), value, lease: Some(*lease) });
+        Ok(queue.client.txn(rewrite).await?.value.held)
+    }
+
     /// Releases the lock by revoking the lease.
     pub(super) async fn release(self) -> Result<(), CallError> {
         self.lease.revoke().await
@@ -383,12 +426,12 @@ impl Holder {
 
 impl Ticket {
     /// Waits without a deadline until this ticket is the first in the queue. Fails with
-    /// [`RecipeError::Lost`] if the ticket is removed before that.
+    /// [`RecipeError::Lost`] if the ticket is removed before that. This is cancel-safe.
     pub async fn first(&self) -> Result<(), RecipeError> {
         self.wait(None, &no_check).await.map(drop)
     }
 
-    /// Whether this ticket is the first in the queue at this moment.
+    /// Whether this ticket is the first in the queue at this moment. This is cancel-safe.
     pub async fn is_first(&self) -> Result<bool, CallError> {
         loop {
             let (tickets, revision) = self.list_queue().await?;
@@ -403,7 +446,7 @@ impl Ticket {
 
     /// Waits until the cluster reports that this ticket is gone: its key was deleted, or was
     /// detached from its lease. A partitioned client gets no such report, so wait for
-    /// [`Lease::lost`] too.
+    /// [`Lease::lost`] too. This is cancel-safe.
     pub async fn gone(&self) -> Result<(), CallError> {
         let gone = async || {
             let read = self.queue.client.record(self.key.clone(), Consistency::Linearizable).await?.value;
@@ -423,7 +466,7 @@ impl Ticket {
     }
 
     /// Waits until this ticket is [gone](Ticket::gone), or could go unnoticed because the client
-    /// was closed or may no longer read its key.
+    /// was closed or may no longer read its key. This is cancel-safe.
     pub async fn lost(&self) {
         // While certificates are refused the lease isn't renewed either, so its end is noticed.
         while let Err(CallError::Failed(Failure::Mismatch { .. })) = self.gone().await {

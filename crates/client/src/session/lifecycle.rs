@@ -223,7 +223,7 @@ impl<T> Lifecycle<T> {
             return None;
         }
         self.postpone_renewal(now);
-        Some(now + self.renew_timeout)
+        Some(now.saturating_add(self.renew_timeout))
     }
 
     /// When the request for a session or a renewal is due. The request matters only while a write

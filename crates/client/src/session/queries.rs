@@ -10,6 +10,9 @@
 //! 3. Its reply shows that all watches sent before it have arrived. Further watches wait for that,
 //!    so a learner is never flooded (I14).
 //!
+//! A watch without a start revision first needs a *start query* for the current one. The session
+//! sends no later write until that is answered, so the watch can't miss such a write.
+//!
 //! This relies on connections that deliver in order and lose nothing before they end, as TCP does.
 
 mod delete_counts;
@@ -18,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use synod_protocol::message::{
-    KeyRange, QueryReply, QueryResult, RangeQuery, ToLearner, WatchCursor, WatchRequest,
+    KeyRange, QueryKind, QueryReply, QueryResult, RangeQuery, ToLearner, WatchCursor, WatchRequest,
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::random::Random;
@@ -129,6 +132,11 @@ pub(super) struct Queries<T> {
     /// When the client last failed over for that reason.
     last_failover_at: Option<Duration>,
     delete_counts: DeleteCounts<T>,
+    /// The ids of the start queries, each with the id of the first write that was made after it.
+    /// Some may have ended.
+    starts: BTreeMap<u64, u64>,
+    /// How often another cluster has replaced the known one.
+    cluster_generation: u64,
 }
 
 impl<T> Queries<T> {
@@ -146,6 +154,8 @@ impl<T> Queries<T> {
             wants_failover: false,
             last_failover_at: None,
             delete_counts: DeleteCounts::new(),
+            starts: BTreeMap::new(),
+            cluster_generation: 0,
         }
     }
 
@@ -172,6 +182,36 @@ impl<T> Queries<T> {
         let misses = HistoryMisses::default();
         self.insert(id, Pending { reply_to, request, deadline, due: IMMEDIATELY, was_busy: false, misses });
         id
+    }
+
+    /// Queues a start query, which has no deadline. It lists no keys, but needs the right to read
+    /// them. In place of a count, its page has the generation of the cluster that answered.
+    pub(super) fn begin_start(&mut self, reply_to: T, keys: KeyRange, next_write: u64) {
+        let query = RangeQuery { keys, want: QueryKind::Keys, ..RangeQuery::read_barrier(0) };
+        let id = self.begin(Some(reply_to), QueryRequest::Look(query), NEVER);
+        self.starts.insert(id, next_write);
+    }
+
+    pub(super) fn has_starts(&self) -> bool {
+        !self.starts.is_empty()
+    }
+
+    /// The first write that must wait for a start query.
+    pub(super) fn first_paused_write(&mut self) -> Option<u64> {
+        while let Some(first) = self.starts.first_entry() {
+            if self.pending.contains_key(first.key()) {
+                return Some(*first.get());
+            }
+            first.remove();
+        }
+        None
+    }
+
+    /// The ids of the watches, and of the start queries.
+    fn watch_ids(&self) -> Vec<u64> {
+        let is_watch =
+            |(id, pending): &(&u64, &Pending<T>)| pending.is_watch() || self.starts.contains_key(id);
+        self.pending.iter().filter(is_watch).map(|(id, _)| *id).collect()
     }
 
     /// Puts a request into the table and its indexes.
@@ -315,7 +355,10 @@ impl<T> Queries<T> {
         effects: &mut Effects<T>,
     ) {
         let response = match result {
-            QueryResult::Part(page) => {
+            QueryResult::Part(mut page) => {
+                if self.starts.contains_key(&id) {
+                    page.count = self.cluster_generation;
+                }
                 if is_attached {
                     self.record_progress(id, page.revision);
                 }
@@ -352,6 +395,7 @@ impl<T> Queries<T> {
     /// Forgets the progress, because another cluster counts its revisions anew.
     pub(super) fn reset_progress(&mut self) {
         self.progress.revision = Revision::ZERO;
+        self.cluster_generation += 1;
     }
 
     /// The learner is busy, so the request is retried after `retry_after`, or up to twice as long.
@@ -434,11 +478,9 @@ impl<T> Queries<T> {
     /// Removes the watches whose results nobody waits for. Returns their ids, which the learner
     /// must cancel.
     pub(super) fn cancel_watches(&mut self, is_abandoned: impl Fn(&T) -> bool) -> Vec<u64> {
-        let cancelled = self
-            .ids_where(|pending| pending.is_watch() && pending.reply_to.as_ref().is_some_and(&is_abandoned));
-        for id in &cancelled {
-            self.remove(*id);
-        }
+        let mut cancelled = self.watch_ids();
+        cancelled.retain(|id| self.pending[id].reply_to.as_ref().is_some_and(&is_abandoned));
+        cancelled.retain(|id| self.remove(*id).is_some_and(|pending| pending.is_watch()));
         cancelled
     }
 
@@ -481,6 +523,13 @@ impl<T> Queries<T> {
             self.complete(id, Err(failure.clone().into()), effects);
         }
         assert_eq!(self.watch_count, 0, "I14: watches are left after all have ended as {failure:?}");
+    }
+
+    /// Ends all start queries with this failure.
+    pub(super) fn fail_starts(&mut self, failure: &Failure, effects: &mut Effects<T>) {
+        for id in Vec::from_iter(self.starts.keys().copied()) {
+            self.complete(id, Err(failure.clone().into()), effects);
+        }
     }
 
     /// Sets how long beyond its deadline a transaction waits until its deleted keys are counted.

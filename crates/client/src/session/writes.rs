@@ -69,9 +69,20 @@ pub(super) enum FollowUp {
     SessionGone,
 }
 
+/// A user's request to fence all earlier writes. It waits until they have ended, and then becomes a
+/// renewal of the session, which carries a low-water mark above them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Fence<T> {
+    /// The first write that was made after it.
+    next_id: CallId,
+    reply_to: T,
+    deadline: Duration,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Writes<T> {
     calls: Calls<T>,
+    fences: Vec<Fence<T>>,
     in_flight: InFlight,
     congestion: Congestion,
     latency: LatencyEstimator,
@@ -86,6 +97,7 @@ impl<T> Writes<T> {
     pub(super) fn new(window: u64) -> Writes<T> {
         Writes {
             calls: Calls::new(window),
+            fences: Vec::new(),
             in_flight: InFlight::default(),
             congestion: Congestion::new(),
             latency: LatencyEstimator::default(),
@@ -98,6 +110,39 @@ impl<T> Writes<T> {
     #[inline]
     pub(super) fn begin(&mut self, operation: Operation<Bytes>, reply_to: Option<T>, deadline: Duration) {
         self.calls.begin(operation, reply_to, deadline);
+    }
+
+    /// The id that the next write gets.
+    pub(super) fn next_id(&self) -> CallId {
+        self.calls.next_id()
+    }
+
+    /// Sends no write from `id` on, until this is called again.
+    pub(super) fn pause_from(&mut self, id: Option<CallId>) {
+        self.calls.pause_from(id);
+    }
+
+    /// Queues a fence for all writes that have begun.
+    pub(super) fn begin_fence(&mut self, reply_to: T, deadline: Duration) {
+        self.fences.push(Fence { next_id: self.calls.next_id(), reply_to, deadline });
+    }
+
+    pub(super) fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    /// Fails the fences whose deadline is `until` or earlier with `cause`, and sends those whose
+    /// writes have ended.
+    pub(super) fn advance_fences(&mut self, until: Duration, cause: &Failure, effects: &mut Effects<T>) {
+        for fence in std::mem::take(&mut self.fences) {
+            if fence.deadline <= until {
+                effects.fail(fence.reply_to, cause.clone());
+            } else if self.calls.have_ended_before(fence.next_id) {
+                self.calls.begin(Operation::KeepAlive, Some(fence.reply_to), fence.deadline);
+            } else {
+                self.fences.push(fence);
+            }
+        }
     }
 
     /// How many more writes may wait to be sent.
@@ -153,9 +198,14 @@ impl<T> Writes<T> {
 
     /// When the next deadline comes, or the next proposal times out.
     pub(super) fn next_wake(&self) -> Option<Duration> {
-        match (self.calls.next_deadline(), self.in_flight.next_due()) {
+        let wake = match (self.calls.next_deadline(), self.in_flight.next_due()) {
             (Some(deadline), Some(due)) => Some(deadline.min(due)),
             (deadline, due) => deadline.or(due),
+        };
+        if self.has_fences() {
+            self.fences.iter().map(|fence| fence.deadline).chain(wake).min()
+        } else {
+            wake
         }
     }
 

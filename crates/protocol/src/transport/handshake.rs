@@ -22,6 +22,10 @@ use crate::membership::roster::{RosterVersion, Rosters};
 /// Maximum dial attempts in one [`CallbackRequest`], so that it fits in a frame before the hello.
 pub const MAX_CALLBACK_DIALS: usize = 64;
 
+/// Stands for the hash of the limits in the hello of a client that connects to ask for them. It
+/// counts for clients only: they apply no commands, and the cluster enforces its limits on theirs.
+pub const UNKNOWN_LIMITS: u64 = u64::from_le_bytes(*b"limits ?");
+
 /// How a process introduces itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
@@ -265,7 +269,8 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), HandshakeRefusal> {
     if theirs.to != own.from {
         return Err(HandshakeRefusal::WrongAddress { expected: theirs.to });
     }
-    if theirs.limits != own.limits {
+    let asks = |hello: &Hello| matches!(hello.from, NodeId::Client(_)) && hello.limits == UNKNOWN_LIMITS;
+    if theirs.limits != own.limits && !asks(theirs) && !asks(own) {
         return Err(HandshakeRefusal::Limits { refused_by });
     }
     match (own.standing.cluster, theirs.standing.cluster) {
@@ -298,6 +303,16 @@ mod tests {
             call: 0,
             namesake: None,
         }
+    }
+
+    #[test]
+    fn s12_only_a_client_may_connect_without_knowing_the_limits() {
+        let (a2, client) = (AcceptorId(2), crate::ClientId(7));
+        let asking = |from: NodeId| Hello { limits: UNKNOWN_LIMITS, ..hello(from, a2, None) };
+        assert_eq!(check(&hello(a2, client, None), &asking(client.into())), Ok(()));
+        assert_eq!(check_reply(&asking(client.into()), &hello(a2, client, None)), Ok(()));
+        let refused = Err(HandshakeRefusal::Limits { refused_by: a2.into() });
+        assert_eq!(check(&hello(a2, ProposerId(1), None), &asking(ProposerId(1).into())), refused);
     }
 
     #[test]

@@ -16,6 +16,10 @@ use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId};
 use crate::exit::Exit;
 use crate::invocation::Invocation;
 
+/// The error of a step that was given addresses instead of the cluster file.
+pub(crate) const NEEDS_FILE: &str =
+    "this needs the cluster file; nothing was done; name it with --cluster instead of --endpoints";
+
 /// Form a cluster, change its members, upgrade it, limit its size, make certificates.
 #[derive(Debug, Args)]
 pub(crate) struct Admin {
@@ -162,7 +166,15 @@ impl Admin {
         }
     }
 
+    /// Whether the step needs more of the cluster file than the members report.
+    pub(crate) fn needs_file(&self) -> bool {
+        matches!(self.step, Step::Form | Step::Members { toml: true } | Step::Certificates { .. })
+    }
+
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        if self.needs_file() && invocation.file.is_none() {
+            anyhow::bail!(crate::exit::Usage(NEEDS_FILE.into()));
+        }
         match self.step {
             Step::Form => {
                 let report = |acceptor, line: &str| eprintln!("{acceptor}: {line}");

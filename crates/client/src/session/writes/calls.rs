@@ -78,6 +78,8 @@ pub(super) struct Calls<T> {
     window_size: u64,
     /// The bytes of the writes that were sent and wait for a reply, not for a retry.
     in_flight_bytes: u64,
+    /// The writes from this one on aren't sent yet, because a watch must begin before them.
+    paused_from: CallId,
 }
 
 impl<T> Calls<T> {
@@ -92,11 +94,26 @@ impl<T> Calls<T> {
             low_water_mark: 1,
             window_size,
             in_flight_bytes: 0,
+            paused_from: CallId::MAX,
         }
     }
 
+    /// The id that the next write gets.
+    pub(super) fn next_id(&self) -> CallId {
+        self.first_id + self.calls.len() as u64
+    }
+
+    /// Whether all writes before `id` have ended. The low-water mark has then passed them.
+    pub(super) fn have_ended_before(&self, id: CallId) -> bool {
+        self.first_id >= id
+    }
+
+    pub(super) fn pause_from(&mut self, id: Option<CallId>) {
+        self.paused_from = id.unwrap_or(CallId::MAX);
+    }
+
     pub(super) fn begin(&mut self, operation: Operation<Bytes>, reply_to: Option<T>, deadline: Duration) {
-        let id = self.first_id + self.calls.len() as u64;
+        let id = self.next_id();
         let call = Call {
             operation,
             reply_to,
@@ -159,7 +176,8 @@ impl<T> Calls<T> {
         while self.unsent.front().is_some_and(|id| !self.contains(*id)) {
             self.unsent.pop_front();
         }
-        !self.retries.is_empty() || (!self.unsent.is_empty() && (self.window.len() as u64) < self.window_size)
+        let has_new = self.unsent.front().is_some_and(|id| *id < self.paused_from);
+        !self.retries.is_empty() || (has_new && (self.window.len() as u64) < self.window_size)
     }
 
     /// Whether any sequence number waits for its reply.

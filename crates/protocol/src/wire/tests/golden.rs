@@ -120,6 +120,12 @@ fn controls() -> Vec<Control> {
         Control::LeaseAges(7, vec![(Slot(5), 3)]),
         Control::Stall(StallReport::new("n", "w")),
         Control::TxnCosts(Slot(5), vec![(crate::fair_scheduling::CallerId::User(1), 2)]),
+        Control::AskClientSettings,
+        Control::ClientSettings {
+            name: "n".into(),
+            limits: crate::Limits { key_bytes: 1, value_bytes: 2, session_window: 3, sessions: 4 },
+            session_ttl_ms: 5,
+        },
     ]
 }
 

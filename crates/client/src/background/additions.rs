@@ -1,0 +1,231 @@
+//! Additions to counters, by flat combining (Hendler et al., 2010): one task per key applies all of
+//! the client's waiting additions with one compare-and-swap.
+//!
+//! An addition is either waiting, or part of the one write in flight. It moves between the two only
+//! under the lock. So a caller that finds its addition waiting can withdraw it for certain, and a
+//! write is queued before the `settle` of any caller that has given up on it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use synod_protocol::Revision;
+use synod_protocol::command::{Operation, Record};
+use synod_protocol::message::{Consistency, KeyRange};
+use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::clock::{Deadline, conflict_pause, timeout_at, until};
+use crate::driver::{DriverHandle, ReplyReceiver};
+use crate::outcome::{At, CallError, Failure, Response};
+
+/// The sum after an addition, or `None` if the value or the sum isn't an `i64`.
+type Sum = Result<Option<i64>, CallError>;
+
+#[derive(Debug)]
+struct Addition {
+    delta: i64,
+    deadline: Deadline,
+    reply_to: oneshot::Sender<Sum>,
+}
+
+/// An addition in a write, with its id and the sum that it gets if the write succeeds.
+type Combined = (u64, Addition, Option<i64>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The waiting additions by their ids, for each key that has a task.
+    waiting: BTreeMap<Bytes, BTreeMap<u64, Addition>>,
+    next_id: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Additions(Arc<Mutex<State>>);
+
+/// A caller's handle to its addition. Dropping it withdraws the addition if that is still waiting.
+struct Caller<'a> {
+    additions: &'a Additions,
+    key: &'a Bytes,
+    id: u64,
+    reply: oneshot::Receiver<Sum>,
+}
+
+impl Caller<'_> {
+    /// Returns whether the addition was waiting. It isn't part of any later write.
+    fn withdraw(&mut self) -> bool {
+        let mut state = self.additions.state();
+        self.reply.close();
+        state.waiting.get_mut(self.key).and_then(|waiting| waiting.remove(&self.id)).is_some()
+    }
+}
+
+impl Drop for Caller<'_> {
+    fn drop(&mut self) {
+        self.withdraw();
+    }
+}
+
+/// The number in a counter's key, or `None` if it has other content.
+pub(crate) fn parse_count(record: Option<&Record>) -> Option<i64> {
+    record.map_or(Some(0), |record| str::from_utf8(&record.value).ok()?.trim().parse().ok())
+}
+
+impl Additions {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds `delta` to the counter in `key`, within the deadline of `driver`.
+    pub(crate) async fn add(&self, driver: &DriverHandle, runtime: &Handle, key: &Bytes, delta: i64) -> Sum {
+        let (deadline, (reply_to, reply)) = (Deadline::after(driver.deadline()), oneshot::channel());
+        let (id, has_task) = {
+            let mut state = self.state();
+            let (id, has_task) = (state.next_id, state.waiting.contains_key(key));
+            state.next_id += 1;
+            state.waiting.entry(key.clone()).or_default().insert(id, Addition { delta, deadline, reply_to });
+            (id, has_task)
+        };
+        let mut caller = Caller { additions: self, key, id, reply };
+        if !has_task {
+            let task = Combiner {
+                additions: self.clone(),
+                driver: driver.clone(),
+                key: key.clone(),
+                is_done: false,
+            };
+            runtime.spawn(task.run());
+        }
+        match timeout_at(deadline.end, &mut caller.reply).await {
+            Some(sum) => sum.unwrap_or(Err(CallError::Unknown)),
+            None if caller.withdraw() => Err(Failure::NoQuorum { trouble: None }.into()),
+            None => caller.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
+        }
+    }
+}
+
+/// The task of one key.
+struct Combiner {
+    additions: Additions,
+    driver: DriverHandle,
+    key: Bytes,
+    is_done: bool,
+}
+
+impl Combiner {
+    async fn run(mut self) {
+        let mut conflicts = 0;
+        while let Some((before_id, deadline)) = self.next_round() {
+            let started_at = Instant::now();
+            let read = self.driver.with_deadline(until(deadline.last_commit));
+            let read = async {
+                read.submit_read(self.key.clone(), Consistency::Linearizable)?.await.map_err(closed)?
+            };
+            let record = match read.await {
+                Ok(At { value: Response::Known(read), .. }) => read.record,
+                other => {
+                    let error = other.err().unwrap_or(Failure::Closed.into());
+                    self.fail(before_id, &error, |late| !error.is_transient() || !late.allows_commit());
+                    continue;
+                }
+            };
+            self.fail(before_id, &Failure::Busy.into(), |late| !late.allows_commit());
+            let (combined, write) = self.submit(before_id, record.as_ref(), deadline);
+            let succeeded = match write {
+                Some(write) => match async { write?.await.unwrap_or(Err(CallError::Unknown)) }.await {
+                    Ok(At { value: Response::Committed(committed), .. }) => Ok(committed.held),
+                    other => Err(other.err().unwrap_or(CallError::Unknown)),
+                },
+                None => Ok(true),
+            };
+            if succeeded == Ok(false) {
+                self.requeue(combined);
+                conflicts += 1;
+                tokio::time::sleep(conflict_pause(started_at.elapsed(), conflicts)).await;
+                self.fail(before_id, &Failure::Busy.into(), |late| !late.allows_commit());
+                continue;
+            }
+            conflicts = 0;
+            for (_, addition, sum) in combined {
+                let _gone = addition.reply_to.send(succeeded.clone().map(|_| sum));
+            }
+        }
+    }
+
+    /// The id below which additions take part in the next round, and their latest deadline. Later
+    /// additions wait, since this round's read may be older than their calls.
+    fn next_round(&mut self) -> Option<(u64, Deadline)> {
+        let mut state = self.additions.state();
+        let deadline = state.waiting.get(&self.key)?.values().map(|addition| addition.deadline).max();
+        if deadline.is_none() {
+            state.waiting.remove(&self.key);
+            self.is_done = true;
+        }
+        Some((state.next_id, deadline?))
+    }
+
+    /// Ends those waiting additions of this round whose deadline satisfies `is_over`.
+    fn fail(&self, before_id: u64, error: &CallError, is_over: impl Fn(Deadline) -> bool) {
+        let mut state = self.additions.state();
+        let Some(waiting) = state.waiting.get_mut(&self.key) else { return };
+        let ids = waiting.range(..before_id).filter(|(_, addition)| is_over(addition.deadline));
+        for id in Vec::from_iter(ids.map(|(id, _)| *id)) {
+            let _gone = waiting.remove(&id).map(|addition| addition.reply_to.send(Err(error.clone())));
+        }
+    }
+
+    /// Takes the additions of this round, and queues their write unless none of them has a sum.
+    fn submit(
+        &self,
+        before_id: u64,
+        record: Option<&Record>,
+        deadline: Deadline,
+    ) -> (Vec<Combined>, Option<Result<ReplyReceiver, CallError>>) {
+        let mut state = self.additions.state();
+        let waiting = state.waiting.entry(self.key.clone()).or_default();
+        let later = waiting.split_off(&before_id);
+        let (count, mut total, mut combined) = (parse_count(record), None, Vec::new());
+        for (id, addition) in std::mem::replace(waiting, later) {
+            let sum = total.or(count).and_then(|count| count.checked_add(addition.delta));
+            total = sum.or(total);
+            combined.push((id, addition, sum));
+        }
+        let modified = record.map_or(Revision::ZERO, |record| record.stamp.modified);
+        let write = |total: i64| {
+            let body = Txn::new()
+                .when(KeyRange::one(self.key.clone()), Predicate::Modified(Comparison::Equal, modified))
+                .then(Action::put(self.key.clone(), total.to_string()))
+                .encode();
+            self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body })
+        };
+        (combined, total.map(write))
+    }
+
+    /// Lets the additions of a write that lost its compare-and-swap wait again.
+    fn requeue(&self, combined: Vec<Combined>) {
+        let mut state = self.additions.state();
+        let wanted = combined.into_iter().filter(|(_, addition, _)| !addition.reply_to.is_closed());
+        state
+            .waiting
+            .entry(self.key.clone())
+            .or_default()
+            .extend(wanted.map(|(id, addition, _)| (id, addition)));
+    }
+}
+
+fn closed(_: oneshot::error::RecvError) -> CallError {
+    Failure::Closed.into()
+}
+
+impl Drop for Combiner {
+    /// If the client's runtime has stopped, the waiting additions fail.
+    fn drop(&mut self) {
+        if !self.is_done {
+            let waiting = self.additions.state().waiting.remove(&self.key).unwrap_or_default();
+            waiting
+                .into_values()
+                .for_each(|addition| drop(addition.reply_to.send(Err(Failure::Closed.into()))));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Codecs: how a namespace turns its values into bytes and back.
+
+use std::borrow::Borrow;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::BoxError;
+
+/// The format of a [`Namespace`](crate::Namespace)'s values. Implement it and [`Encode`] for a
+/// format of your own, and choose it with [`Namespace::with_codec`](crate::Namespace::with_codec).
+pub trait Codec: 'static {
+    /// The type that reads return.
+    type Value;
+
+    /// Decodes a stored value.
+    fn decode(bytes: Bytes) -> Result<Self::Value, BoxError>;
+}
+
+/// A [`Codec`] that can write values of the type `V`.
+pub trait Encode<V>: Codec {
+    /// Encodes a value.
+    fn encode(value: V) -> Result<Bytes, BoxError>;
+}
+
+/// Values are bytes. Writes take `&str`, `&String`, `&[u8; N]` and all else that is `AsRef<[u8]>`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Raw;
+
+impl Codec for Raw {
+    type Value = Bytes;
+
+    fn decode(bytes: Bytes) -> Result<Bytes, BoxError> {
+        Ok(bytes)
+    }
+}
+
+impl<V: AsRef<[u8]>> Encode<V> for Raw {
+    fn encode(value: V) -> Result<Bytes, BoxError> {
+        Ok(Bytes::copy_from_slice(value.as_ref()))
+    }
+}
+
+/// Values are of the type `T`, and are stored as JSON. Writes take `T` or `&T`.
+#[derive(Debug)]
+pub struct Json<T>(PhantomData<fn() -> T>);
+
+impl<T: DeserializeOwned + 'static> Codec for Json<T> {
+    type Value = T;
+
+    fn decode(bytes: Bytes) -> Result<T, BoxError> {
+        Ok(serde_json::from_slice(&bytes)?)
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + 'static, V: Borrow<T>> Encode<V> for Json<T> {
+    fn encode(value: V) -> Result<Bytes, BoxError> {
+        let bytes = serde_json::to_vec(value.borrow())?;
+        // JSON has `null` for a float that isn't finite, and no reader could decode that.
+        if bytes.windows(4).any(|word| word == b"null") {
+            serde_json::from_slice::<T>(&bytes)?;
+        }
+        Ok(bytes.into())
+    }
+}

@@ -1,0 +1,260 @@
+//! Connecting without a cluster file: by the addresses of some members, or as the environment says.
+//!
+//! The addresses are seeds. The first member that answers describes the cluster, and from then on
+//! the client follows reconfigurations as it does with a file.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use synod_link::{LinkError, describe_cluster};
+use synod_protocol::cluster::{Protection, ReadError, port_of};
+use synod_protocol::{ClientId, Cluster};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client::{Client, Options};
+use crate::clock::FOREVER;
+use crate::driver::DEFAULT_DEADLINE;
+
+/// The pause before a seed is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The addresses of some members of a cluster, and how to connect to them.
+///
+/// Each is the `host:port` of an acceptor, a proposer or a learner, and one that answers is enough.
+/// It converts from a string with commas between the addresses, and from a list of strings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoints {
+    addresses: Vec<String>,
+    protection: Protection,
+    timeout: Duration,
+}
+
+/// Why no client was created.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// An address or a variable of the environment is missing or wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The cluster file can't be used.
+    #[error(transparent)]
+    File(#[from] ReadError),
+    /// Each address has refused this client's certificate, its lack of one, or its limits.
+    #[error(
+        "the cluster doesn't accept this client ({0}); if it uses TLS, name the certificates (SYNOD_TLS); if it runs an \
+         earlier release with its own [limits], use its cluster file"
+    )]
+    Mismatch(String),
+    /// No member has answered in time.
+    #[error(
+        "no member of a cluster has answered ({0}); name acceptors, proposers or learners that are up, not a gateway; a new \
+         cluster needs `synod admin form` first"
+    )]
+    Unreachable(String),
+}
+
+impl ConnectError {
+    /// Whether connecting may succeed later without a change of the settings.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, ConnectError::Unreachable(_))
+    }
+}
+
+impl Endpoints {
+    /// These addresses, without encryption. That reaches only this host: see
+    /// [`Endpoints::protection`].
+    pub fn new(addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Endpoints {
+        let mut all = Vec::new();
+        for list in addresses {
+            all.extend(
+                list.as_ref().split(',').map(str::trim).filter(|one| !one.is_empty()).map(String::from),
+            );
+        }
+        Endpoints { addresses: all, protection: Protection::OwnHost, timeout: DEFAULT_DEADLINE }
+    }
+
+    /// Sets how connections are protected: by [TLS](Protection::Tls) with `ca.pem` and `client.pem`
+    /// of a directory, or [not at all](Protection::Insecure).
+    #[must_use]
+    pub fn protection(self, protection: Protection) -> Endpoints {
+        Endpoints { protection, ..self }
+    }
+
+    /// Sets how long to wait for a member that answers. The default is 5 seconds.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Endpoints {
+        Endpoints { timeout: timeout.min(FOREVER), ..self }
+    }
+
+    /// Asks the addresses for what a client needs of their cluster file: members, name and limits.
+    /// This needs a tokio runtime, and is cancel-safe.
+    pub async fn discover(&self) -> Result<Cluster, ConnectError> {
+        if self.addresses.is_empty() {
+            return Err(ConnectError::Invalid("no address was given: name a member as host:port".into()));
+        }
+        for address in &self.addresses {
+            port_of(address)
+                .map_err(|why| ConnectError::Invalid(format!("the address {address:?} {why}")))?;
+        }
+        let ask = |index: usize, pause| async move {
+            sleep(pause).await;
+            let own_id = ClientId(rand::random());
+            (
+                index,
+                describe_cluster(&self.addresses[index], &self.protection, own_id, DEFAULT_DEADLINE).await,
+            )
+        };
+        let mut asked: FuturesUnordered<_> =
+            (0..self.addresses.len()).map(|index| ask(index, Duration::ZERO)).collect();
+        let (end, mut errors) =
+            (Instant::now() + self.timeout, vec!["no answer".to_string(); self.addresses.len()]);
+        while let Ok(Some((index, reply))) = timeout_at(end, asked.next()).await {
+            let is_final = matches!(&reply, Err(error) if error.is_mismatch() || matches!(error, LinkError::OtherHost(_)));
+            errors[index] = match reply {
+                Ok(Some(cluster)) => return Ok(cluster),
+                Ok(None) => "knows no members yet".into(),
+                Err(error) => error.to_string(),
+            };
+            asked.extend((!is_final).then(|| ask(index, RETRY_PAUSE)));
+        }
+        let errors = self.addresses.iter().zip(errors).map(|(address, error)| format!("{address}: {error}"));
+        let errors = Vec::from_iter(errors).join("; ");
+        Err(if asked.is_empty() { ConnectError::Mismatch(errors) } else { ConnectError::Unreachable(errors) })
+    }
+}
+
+impl From<&str> for Endpoints {
+    fn from(addresses: &str) -> Endpoints {
+        Endpoints::new([addresses])
+    }
+}
+
+impl From<&String> for Endpoints {
+    fn from(addresses: &String) -> Endpoints {
+        Endpoints::new([addresses])
+    }
+}
+
+impl From<String> for Endpoints {
+    fn from(addresses: String) -> Endpoints {
+        Endpoints::new([addresses])
+    }
+}
+
+impl<S: AsRef<str>, const N: usize> From<[S; N]> for Endpoints {
+    fn from(addresses: [S; N]) -> Endpoints {
+        Endpoints::new(addresses)
+    }
+}
+
+impl<S: AsRef<str>> From<&[S]> for Endpoints {
+    fn from(addresses: &[S]) -> Endpoints {
+        Endpoints::new(addresses)
+    }
+}
+
+impl<S: AsRef<str>> From<Vec<S>> for Endpoints {
+    fn from(addresses: Vec<S>) -> Endpoints {
+        Endpoints::new(addresses)
+    }
+}
+
+impl Client {
+    /// Creates a client of the cluster that has a member at one of these addresses. This needs a
+    /// tokio runtime, as [`Client::connect`] does, and is cancel-safe.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), synod_client::ConnectError> {
+    /// use synod_client::{Client, Endpoints, Protection};
+    ///
+    /// let local = Client::connect_to("127.0.0.1:7301").await?;
+    /// let hosts = Endpoints::new(["s1.example:7301", "s2.example:7301"]);
+    /// let remote =
+    /// Client::connect_to(hosts.protection(Protection::Tls("keys/app".into()))).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn connect_to(endpoints: impl Into<Endpoints>) -> Result<Client, ConnectError> {
+        let endpoints = endpoints.into();
+        Ok(Client::connect(endpoints.discover().await?, Options::default()))
+    }
+
+    /// Creates a client from the variables that the `synod` command reads too. Empty ones count as
+    /// unset. This needs a tokio runtime, as [`Client::connect`] does, and is cancel-safe.
+    ///
+    /// | variable | meaning |
+    /// |---|---|
+    /// | `SYNOD_ENDPOINTS` | addresses of members, with commas between them |
+    /// | `SYNOD_CLUSTER` | the cluster file, if there are no such addresses |
+    /// | `SYNOD_TLS` | the directory with `ca.pem` and `client.pem` |
+    /// | `SYNOD_INSECURE` | `true` allows connections to other hosts without encryption |
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), synod_client::ConnectError> {
+    /// let client = synod_client::Client::from_env().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn from_env() -> Result<Client, ConnectError> {
+        let cluster = cluster_from(|name| std::env::var_os(name).filter(|value| !value.is_empty())).await?;
+        Ok(Client::connect(cluster, Options::default()))
+    }
+}
+
+/// The cluster that the environment with these variables names.
+async fn cluster_from(variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, ConnectError> {
+    let invalid = |why: &str| ConnectError::Invalid(why.into());
+    let is_insecure = match variable("SYNOD_INSECURE") {
+        Some(value) if value != "true" && value != "false" => {
+            return Err(invalid("SYNOD_INSECURE must be true or false"));
+        }
+        value => value.is_some_and(|value| value == "true"),
+    };
+    let protect =
+        |configured| match variable("SYNOD_TLS").map_or(configured, |tls| Protection::Tls(tls.into())) {
+            Protection::Tls(_) if is_insecure => {
+                Err(invalid("SYNOD_INSECURE contradicts the use of TLS: leave one of them out"))
+            }
+            _ if is_insecure => Ok(Protection::Insecure),
+            protection => Ok(protection),
+        };
+    if let Some(addresses) = variable("SYNOD_ENDPOINTS") {
+        let endpoints =
+            Endpoints::new([addresses.to_string_lossy()]).protection(protect(Protection::OwnHost)?);
+        return endpoints.discover().await;
+    }
+    let unnamed =
+        "which cluster? Set SYNOD_ENDPOINTS to host:port of a member, or SYNOD_CLUSTER to the cluster file";
+    let cluster = Cluster::read(variable("SYNOD_CLUSTER").ok_or_else(|| invalid(unnamed))?)?;
+    Ok(Cluster { protection: protect(cluster.protection)?, ..cluster })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read(variables: &[(&str, &str)]) -> Result<Protection, String> {
+        let variable = |name: &str| Some(variables.iter().find(|(known, _)| *known == name)?.1.into());
+        cluster_from(variable).await.map(|cluster| cluster.protection).map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn the_environment_names_a_cluster_or_gets_advice() {
+        let file = ("SYNOD_CLUSTER", concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/local.toml"));
+        let (tls, insecure) = (("SYNOD_TLS", "keys"), ("SYNOD_INSECURE", "true"));
+        assert_eq!(read(&[file]).await, Ok(Protection::OwnHost));
+        assert_eq!(read(&[file, tls]).await, Ok(Protection::Tls("keys".into())));
+        assert_eq!(read(&[file, insecure]).await, Ok(Protection::Insecure));
+        for (variables, advice) in [
+            (&[][..], "which cluster?"),
+            (&[file, tls, insecure], "leave one of them out"),
+            (&[file, ("SYNOD_INSECURE", "yes")], "true or false"),
+            (&[file, ("SYNOD_ENDPOINTS", "http://127.0.0.1:1")], "without http://"),
+            (&[("SYNOD_ENDPOINTS", " , ")], "no address"),
+        ] {
+            let error = read(variables).await.unwrap_err();
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Namespaces: handles for the keys under one prefix, with typed values. They correspond to the
+//! `namespace` package of etcd's client.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use futures::stream::{BoxStream, StreamExt};
+use synod_protocol::message::{KeyRange, WatchEvent};
+use synod_protocol::txn::{Action, Txn};
+use synod_protocol::{LeaseId, Revision};
+
+use crate::client::Client;
+use crate::codec::{Codec, Encode, Json, Raw};
+use crate::error::Error;
+
+/// The keys under one prefix, created by [`Client::namespace`]. Cloning is cheap.
+///
+/// All keys that it takes and returns are relative to the prefix. It takes them as `&str`,
+/// `&String`, `&[u8; N]`, or anything else that is `AsRef<[u8]>`. Values are bytes, unless
+/// [`Namespace::json`] gives them a type.
+pub struct Namespace<C = Raw> {
+    client: Client,
+    prefix: Bytes,
+    codec: PhantomData<fn() -> C>,
+}
+
+/// A key of a [`Namespace`], with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Entry<V> {
+    /// The key, without the prefix.
+    pub key: Bytes,
+    /// The value. In a watch it is an `Option`, which is `None` if the key was deleted.
+    pub value: V,
+    /// The revision of the key's latest change.
+    pub revision: Revision,
+}
+
+impl<V> Entry<V> {
+    /// The key as text. Bytes that aren't UTF-8 are replaced.
+    pub fn key_str(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.key)
+    }
+}
+
+impl Client {
+    /// Returns a handle for the keys that begin with `prefix`. With `""` it has all keys. No
+    /// separator is added, so a prefix usually ends with `/`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client, name: String) -> Result<(),
+    /// synod_client::Error> { let ages = client.namespace("ages/").json::<u8>(); ages.put(&name,
+    /// 36).await?; assert_eq!(ages.get(&name).await?, Some(36));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Namespace {
+        Namespace {
+            client: self.clone(),
+            prefix: Bytes::copy_from_slice(prefix.as_ref()),
+            codec: PhantomData,
+        }
+    }
+}
+
+impl<C: Codec> Namespace<C> {
+    /// The same keys, with values of the type `T` that are stored as JSON.
+    pub fn json<T>(&self) -> Namespace<Json<T>> {
+        self.with_codec()
+    }
+
+    /// The same keys, with values in another format.
+    pub fn with_codec<D>(&self) -> Namespace<D> {
+        Namespace { client: self.client.clone(), prefix: self.prefix.clone(), codec: PhantomData }
+    }
+
+    /// The keys of this namespace that begin with `prefix`.
+    pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Namespace<C> {
+        Namespace { prefix: self.key(prefix), ..self.clone() }
+    }
+
+    /// The whole key, as the calls of a [`Client`] take it.
+    pub fn key(&self, key: impl AsRef<[u8]>) -> Bytes {
+        [&self.prefix[..], key.as_ref()].concat().into()
+    }
+
+    /// The client that makes this namespace's calls.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Reads a key's value. The read is linearizable, and cancel-safe.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<C::Value>, Error> {
+        let key = self.key(key);
+        let value = self.client.get(key.clone()).await?.value;
+        value.map(|value| self.decode(&key, value)).transpose()
+    }
+
+    /// Sets a key, and returns the revision of this put.
+    pub async fn put<V>(&self, key: impl AsRef<[u8]>, value: V) -> Result<Revision, Error>
+    where
+        C: Encode<V>,
+    {
+        let (key, value) = self.encode(key, value)?;
+        Ok(self.client.put(key, value).await?.value)
+    }
+
+    /// Sets a key that is deleted when the lease ends, and returns the revision of this put.
+    pub async fn put_leased<V>(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: V,
+        lease: LeaseId,
+    ) -> Result<Revision, Error>
+    where
+        C: Encode<V>,
+    {
+        let (key, value) = self.encode(key, value)?;
+        Ok(self.client.put_leased(key, value, lease).await?.value)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        Ok(self.client.delete(self.key(key)).await?.value.is_some())
+    }
+
+    /// Deletes all keys of this namespace atomically.
+    pub async fn clear(&self) -> Result<(), Error> {
+        self.client.txn(Txn::new().then(Action::Delete(self.keys()))).await?;
+        Ok(())
+    }
+
+    /// Lists all keys in order, at one revision. The stream ends after an error of the cluster, but
+    /// goes on after a value that can't be decoded. Its `next` is cancel-safe.
+    ///
+    /// ```no_run
+    /// # async fn example(ages: synod_client::Namespace) -> Result<(), synod_client::Error> {
+    /// use synod_client::futures::TryStreamExt;
+    ///
+    /// let all: Vec<_> = ages.list().try_collect().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn list(&self) -> BoxStream<'static, Result<Entry<C::Value>, Error>> {
+        let (namespace, found) = (self.clone(), self.client.list(self.keys()).into_stream());
+        found
+            .map(move |found| {
+                let found = found?;
+                namespace.entry(&found.key, found.record.value, found.record.stamp.modified)
+            })
+            .boxed()
+    }
+
+    /// Watches all keys from now on, as [`Client::watch`] does. The stream goes on after a
+    /// [retryable](Error::is_retryable) error or a value that can't be decoded, and ends after any
+    /// other error. Its `next` is cancel-safe. To know the present keys too, use
+    /// [`Namespace::cache`].
+    pub fn watch(&self) -> BoxStream<'static, Result<Entry<Option<C::Value>>, Error>> {
+        let (namespace, events) = (self.clone(), self.client.watch(self.keys()).into_stream());
+        events
+            .map(move |event| {
+                let WatchEvent { revision, key, after, .. } = event?;
+                let value = after.map(|record| namespace.decode(&key, record.value)).transpose()?;
+                Ok(Entry { key: key.slice(namespace.prefix.len()..), value, revision })
+            })
+            .boxed()
+    }
+
+    /// The range of all keys of this namespace.
+    pub(crate) fn keys(&self) -> KeyRange {
+        KeyRange::prefix(self.prefix.clone())
+    }
+
+    /// The whole key, and the encoded value.
+    pub(crate) fn encode<V>(&self, key: impl AsRef<[u8]>, value: V) -> Result<(Bytes, Bytes), Error>
+    where
+        C: Encode<V>,
+    {
+        let key = self.key(key);
+        match C::encode(value) {
+            Ok(value) => Ok((key, value)),
+            Err(cause) => Err(Error::Codec { key, cause }),
+        }
+    }
+
+    /// Decodes the value of this whole key.
+    pub(crate) fn decode(&self, key: &Bytes, value: Bytes) -> Result<C::Value, Error> {
+        C::decode(value).map_err(|cause| Error::Codec { key: key.clone(), cause })
+    }
+
+    /// The entry of this whole key.
+    pub(crate) fn entry(
+        &self,
+        key: &Bytes,
+        value: Bytes,
+        revision: Revision,
+    ) -> Result<Entry<C::Value>, Error> {
+        Ok(Entry { value: self.decode(key, value)?, key: key.slice(self.prefix.len()..), revision })
+    }
+}
+
+impl<C> Clone for Namespace<C> {
+    fn clone(&self) -> Self {
+        Namespace { client: self.client.clone(), prefix: self.prefix.clone(), codec: PhantomData }
+    }
+}
+
+impl<C> fmt::Debug for Namespace<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Namespace").field("prefix", &self.prefix).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,33 @@
+//! Runs a role inside another program, such as a test. The role gets a daemon's event loop and
+//! sockets, and nothing that belongs to a whole process: no flags, signals, log or data directory.
+
+use synod_process::Maintenance;
+use synod_protocol::role::Role;
+use synod_protocol::trace::summary::Summarize;
+use synod_protocol::wire::Payload;
+use synod_protocol::{Cluster, NodeId};
+use tokio::net::TcpListener;
+
+use crate::event_loop::EventLoop;
+use crate::failure::Failure;
+use crate::transport::listener::{Listener, MAX_HANDSHAKES};
+
+/// Runs `role` as `node` on an open port, until it fails. Give it a current-thread runtime of its
+/// own: dropping that runtime closes all its connections at once, as a crash does.
+pub async fn serve<R, S>(
+    node: NodeId,
+    cluster: Cluster,
+    port: TcpListener,
+    role: R,
+    storage: S,
+) -> Result<(), Failure>
+where
+    R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
+    S: Maintenance<R> + Send + 'static,
+{
+    let port = synod_link::Listener::from_listener(port).map_err(Failure::fatal)?;
+    let listener = Listener::start(node, cluster.clone(), [].into(), port, MAX_HANDSHAKES);
+    // The loop is a task for the sake of its batching; see `event_loop`.
+    let running = tokio::spawn(EventLoop::new(node, cluster, role, storage).run(listener));
+    running.await.unwrap_or_else(|error| Err(Failure::fatal(error)))
+}

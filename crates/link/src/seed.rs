@@ -1,0 +1,86 @@
+//! Seed discovery for clients without a cluster file: the address of any one member leads to all
+//! that a client needs of that file.
+//!
+//! The member sends its roster to any caller. The client then connects to a member of that roster
+//! with [`UNKNOWN_LIMITS`], and asks for the settings. With TLS, the cluster's name comes from the
+//! client's own certificate.
+
+use std::time::Duration;
+
+use futures::future::select_ok;
+use synod_protocol::cluster::{Protection, tables};
+use synod_protocol::message::ToClient;
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, UNKNOWN_LIMITS};
+use synod_protocol::{ClientId, Cluster, Control, NodeId};
+
+use crate::connection::Received;
+use crate::error::LinkError;
+use crate::handshake::{dial, greet_at, with_timeout};
+use crate::tls::{cluster_name, credentials, holder};
+
+/// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
+/// cluster isn't formed or the process has only just started.
+pub async fn describe_cluster(
+    address: &str,
+    protection: &Protection,
+    from: ClientId,
+    timeout: Duration,
+) -> Result<Option<Cluster>, LinkError> {
+    with_timeout(timeout, async {
+        let blank = blank_cluster(protection)?;
+        let own = credentials(&blank, &holder(from.into()))?;
+        let tls = own.map(|own| own.session_with_any_member(&blank.name)).transpose()?;
+        let ask = Greeting::AskRosters { from: from.into() };
+        let cluster = match greet_at(&blank, address, tls, &ask).await?.read_greeting().await?.0 {
+            Greeting::Rosters(known) if known.rosters.now.is_known() => {
+                blank.with_rosters(&known.rosters, None)
+            }
+            Greeting::Rosters(_) => return Ok(None),
+            Greeting::Refused(refused) => return Err(LinkError::Refused(refused)),
+            _ => return Err(LinkError::OutOfTurn),
+        };
+        // If the roster spells the address differently, any member may answer.
+        let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
+        let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);
+        let asked = members.map(|(to, _)| Box::pin(with_settings(cluster.clone(), from, to, timeout)));
+        Ok(Some(select_ok(asked).await?.0))
+    })
+    .await
+}
+
+/// A cluster with the default settings, whose members are placeholders that are never dialed.
+fn blank_cluster(protection: &Protection) -> Result<Cluster, LinkError> {
+    let text = format!("name = ''\n{}", tables((1, 1, 1), |node| format!("{node}.invalid:1")));
+    let mut cluster = Cluster::parse(&text, &[]).expect("this is a cluster file");
+    if let Protection::Tls(directory) = protection {
+        cluster.name = cluster_name(directory)?;
+    }
+    Ok(Cluster { protection: protection.clone(), ..cluster })
+}
+
+/// Completes `cluster` with the settings of the member `to`.
+async fn with_settings(
+    mut cluster: Cluster,
+    from: ClientId,
+    to: NodeId,
+    timeout: Duration,
+) -> Result<Cluster, LinkError> {
+    let hello = Hello::new(from, to, &cluster);
+    let mut link = match dial(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
+        // An earlier release doesn't send its settings, but it shows whether it has the defaults.
+        Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
+            return dial(&cluster, &hello, timeout).await.map(|_| cluster);
+        }
+        dialed => dialed?,
+    };
+    link.outbox.push_control(&Control::AskClientSettings);
+    link.outbox.drain().await?;
+    loop {
+        if let Received::Control(control, _) = link.reader.receive::<ToClient>().await?
+            && let Control::ClientSettings { name, limits, session_ttl_ms } = *control
+        {
+            cluster.tuning.session_ttl_ms = session_ttl_ms;
+            return Ok(Cluster { name, limits, ..cluster });
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Verifies a server of which a client knows only the address, and so not which member it is.
+//!
+//! The certificate must come from the cluster's authority, and name an acceptor, a proposer or a
+//! learner of that cluster. A user's or a gateway's certificate is refused.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use webpki::EndEntityCert;
+
+#[derive(Debug)]
+pub(super) struct AnyMember {
+    /// Verifies chains and signatures. Members dial each other, so they have client certificates.
+    authority: Arc<dyn ClientCertVerifier>,
+    /// What follows the node id in a member's name, in lower case.
+    suffix: String,
+}
+
+impl AnyMember {
+    pub(super) fn new(authority: Arc<dyn ClientCertVerifier>, suffix: &str) -> AnyMember {
+        AnyMember { authority, suffix: suffix.to_lowercase() }
+    }
+}
+
+/// Whether `name` is a node id, such as `l1`, followed by `suffix`.
+fn names_member(name: &str, suffix: &str) -> bool {
+    let name = name.to_lowercase();
+    let id = name.strip_suffix(suffix).and_then(|node| node.strip_prefix(['a', 'p', 'l']));
+    id.is_some_and(|id| id.parse::<u16>().is_ok())
+}
+
+impl ServerCertVerifier for AnyMember {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.authority.verify_client_cert(certificate, intermediates, now)?;
+        let parsed = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let is_member = parsed.valid_dns_names().any(|name| names_member(name, &self.suffix));
+        if is_member {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::NotValidForName.into())
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authority.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authority.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::names_member;
+
+    #[test]
+    fn only_members_of_this_cluster_pass() {
+        let passes = |holder: &str| names_member(&format!("{holder}.synod.internal"), ".c.synod.internal");
+        assert!(["a1.c", "p12.c", "L3.C"].into_iter().all(passes));
+        assert!(!["client.c", "l1.client.c", "gateway.c", "l1.other", "l.c"].into_iter().any(passes));
+    }
+}

@@ -1,0 +1,123 @@
+//! [`TestCluster`]: lays the members out, forms the cluster, and stops and starts its members.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use synod_client::{BlockingClient, Client, Options};
+use synod_operator::bootstrap;
+use synod_protocol::cluster::tables;
+use synod_protocol::{Cluster, NodeId};
+
+use crate::member::Member;
+
+/// How long a start may take on an overloaded machine.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A running cluster without keys. Dropping it stops all members.
+///
+/// Its methods block only for moments, so they suit synchronous and asynchronous tests alike. They
+/// panic if something fails, as a test would.
+#[derive(Debug)]
+pub struct TestCluster {
+    cluster: Cluster,
+    members: BTreeMap<NodeId, Mutex<Member>>,
+}
+
+impl TestCluster {
+    /// Starts 3 acceptors, 2 proposers and 2 learners, so that any one of each kind may be stopped.
+    /// Returns when the cluster serves.
+    pub fn new() -> TestCluster {
+        TestCluster::with_members(3, 2, 2)
+    }
+
+    /// Starts a cluster with these numbers of members. The ids of each kind begin at 1.
+    pub fn with_members(acceptors: u16, proposers: u16, learners: u16) -> TestCluster {
+        let mut ports = BTreeMap::new();
+        let members = tables((acceptors, proposers, learners), |node| {
+            let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a loopback port is free");
+            let address = port.local_addr().expect("an open port has an address");
+            ports.insert(node, port);
+            address.to_string()
+        });
+        let cluster = Cluster::parse(&format!("name = 'test'\n{members}"), &[])
+            .unwrap_or_else(|error| panic!("{error}"));
+        let member = |(node, port)| (node, Mutex::new(Member::new(node, cluster.clone(), port)));
+        let members = ports.into_iter().map(member).collect();
+        let started = TestCluster { cluster, members };
+        // The caller's thread may belong to a runtime, which forbids another one.
+        let formed = std::thread::scope(|scope| scope.spawn(|| started.form()).join());
+        formed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        started
+    }
+
+    /// Forms the cluster before the other members start, so that none of them has to back off.
+    fn form(&self) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a tokio runtime starts").block_on(async {
+            self.cluster.acceptors.keys().for_each(|id| self.start(*id));
+            bootstrap::form(&self.cluster, STARTUP_TIMEOUT, |_, _| {}).await.expect("the cluster is formed");
+            self.members().for_each(|node| self.start(node));
+            let client = self.client().with_deadline(STARTUP_TIMEOUT);
+            // This passes through the log, and changes no key.
+            client.settle().await.expect("the cluster serves");
+            client.close().await.expect("the cluster serves");
+        });
+    }
+
+    /// A new client with the default deadline. Call this within a tokio runtime.
+    pub fn client(&self) -> Client {
+        Client::connect(self.cluster.clone(), Options::default())
+    }
+
+    /// A new blocking client with the default deadline.
+    pub fn blocking_client(&self) -> BlockingClient {
+        BlockingClient::connect(self.cluster.clone(), Options::default())
+    }
+
+    /// The learners' addresses with commas between them, for [`Client::connect_to`] or
+    /// `SYNOD_ENDPOINTS`.
+    pub fn endpoints(&self) -> String {
+        Vec::from_iter(self.cluster.learners.values().map(String::as_str)).join(",")
+    }
+
+    /// What the cluster's file would say, for [`Client::connect`].
+    pub fn config(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The ids of all members, whether they run or not.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.members.keys().copied()
+    }
+
+    /// Crashes a member, such as `AcceptorId(1)`, unless it is stopped already. An acceptor keeps
+    /// its votes, as if on a disk. A proposer or a learner loses its state, and learns it again.
+    #[track_caller]
+    pub fn stop(&self, member: impl Into<NodeId>) {
+        self.member(member.into()).stop();
+    }
+
+    /// Starts a member again at its address, unless it runs already. It catches up in the
+    /// background.
+    #[track_caller]
+    pub fn start(&self, member: impl Into<NodeId>) {
+        self.member(member.into()).start();
+    }
+
+    #[track_caller]
+    fn member(&self, node: NodeId) -> MutexGuard<'_, Member> {
+        let Some(member) = self.members.get(&node) else {
+            let all = Vec::from_iter(self.members().map(|member| member.to_string())).join(", ");
+            panic!("the test cluster has no member {node}, only {all}");
+        };
+        member.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Default for TestCluster {
+    fn default() -> Self {
+        TestCluster::new()
+    }
+}

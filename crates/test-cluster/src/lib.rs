@@ -1,0 +1,35 @@
+//! A throw-away Synod cluster inside a test's own process. It needs no installed program and no
+//! directory, and the test can crash and restart its members.
+//!
+//! ```
+//! use synod_test_cluster::TestCluster;
+//! use synod_test_cluster::synod_client::{AcceptorId, Error, tokio};
+//!
+//! #[tokio::main(flavor = "current_thread")] // In a test: #[tokio::test]
+//! async fn main() -> Result<(), Error> {
+//!     let cluster = TestCluster::new();
+//!     let client = cluster.client();
+//!     let accounts = client.namespace("accounts/").json::<i64>();
+//!     cluster.stop(AcceptorId(1));
+//!     client.transact(async |tx| {
+//!         tx.put(&accounts, "alice", tx.get(&accounts, "alice").await?.unwrap_or(0) - 10)?;
+//!         tx.put(&accounts, "bob", tx.get(&accounts, "bob").await?.unwrap_or(0) + 10)
+//!     }).await?;
+//!     assert_eq!(accounts.get("bob").await?, Some(10));
+//!     Ok(())
+//! }
+//! ```
+//!
+//! The members are the real roles in the daemons' event loop, each on a thread of its own, and they
+//! talk over loopback ports that the system picks. So any number of tests can run at once. Only the
+//! disks are replaced, by memory. The log is never truncated, so a cluster's memory grows with all
+//! that is written to it.
+
+mod cluster;
+mod member;
+#[cfg(test)]
+mod tests;
+
+pub use cluster::TestCluster;
+/// The client, for tests that have no such dependency of their own.
+pub use synod_client;

@@ -1,0 +1,85 @@
+//! Tests of the test cluster, and of the client's calls against it.
+
+mod calls;
+mod transactions;
+mod watches;
+
+use std::time::Duration;
+
+use synod_client::{AcceptorId, BlockingClient, Client, ConnectError, Endpoints, Error, LearnerId, NodeId};
+
+use crate::TestCluster;
+
+/// Long enough that a slow machine changes no outcome.
+const LONG: Duration = Duration::from_secs(60);
+/// The deadline of a call that can't succeed.
+const SHORT: Duration = Duration::from_millis(200);
+
+fn patient(cluster: &TestCluster) -> Client {
+    cluster.client().with_deadline(LONG)
+}
+
+/// Stops the majority of three acceptors.
+fn stop_quorum(cluster: &TestCluster) {
+    [1, 2].into_iter().for_each(|id| cluster.stop(AcceptorId(id)));
+}
+
+fn start_all(cluster: &TestCluster) {
+    cluster.members().for_each(|member| cluster.start(member));
+}
+
+async fn soon<F: Future>(future: F) -> F::Output {
+    tokio::time::timeout(LONG, future).await.expect("it ends")
+}
+
+#[tokio::test]
+async fn keys_survive_a_crash_of_each_member_and_of_all() {
+    let cluster = TestCluster::new();
+    let keys = patient(&cluster).namespace("");
+    for member in [AcceptorId(1).into(), NodeId::from(LearnerId(2))] {
+        cluster.stop(member);
+        keys.put(member.to_string(), "there").await.unwrap();
+        cluster.start(member);
+    }
+    cluster.members().for_each(|member| cluster.stop(member));
+    let error = cluster.client().with_deadline(SHORT).get("a1").await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
+    start_all(&cluster);
+    assert_eq!(keys.get("a1").await.unwrap().unwrap(), "there");
+    assert_eq!(keys.put("more", "").await.unwrap().0, 3, "the start has used no revision");
+}
+
+#[tokio::test]
+async fn one_member_that_answers_is_enough_to_connect() {
+    let cluster = TestCluster::new();
+    cluster.stop(LearnerId(1));
+    let acceptor = &cluster.config().acceptors[&AcceptorId(2)];
+    for endpoints in [Endpoints::from(cluster.endpoints()), [acceptor].into()] {
+        assert_eq!(&endpoints.timeout(LONG).discover().await.unwrap(), cluster.config());
+    }
+    let stopped = &cluster.config().learners[&LearnerId(1)];
+    let error = Client::connect_to(Endpoints::from(stopped).timeout(SHORT)).await.unwrap_err();
+    assert!(matches!(&error, ConnectError::Unreachable(why) if why.contains(stopped)), "{error}");
+}
+
+#[test]
+fn the_blocking_client_needs_no_runtime_and_releases_its_lock_when_it_is_dropped() -> Result<(), Error> {
+    let cluster = TestCluster::with_members(1, 1, 1);
+    let client = BlockingClient::connect_to(Endpoints::from(cluster.endpoints()).timeout(LONG)).unwrap();
+    let client = client.with_deadline(LONG);
+    let visits = client.namespace("visits/").json::<u64>();
+    let (mut changes, mut cache) = (visits.watch(), visits.cache()?);
+    let lock = client.lock("lock", LONG * 10).unwrap();
+    client.transact(|tx| {
+        tx.fence(&lock)?;
+        tx.put(&visits, "home", tx.get(&visits, "home")?.unwrap_or(0) + 1)
+    })?;
+    assert_eq!(changes.next().unwrap()?.value, Some(1));
+    assert!(changes.next_timeout(Duration::ZERO).is_none());
+    cache.changed()?;
+    assert_eq!((cache.get("home")?, visits.list().count()), (Some(1), 1));
+    drop((client, visits, changes, cache, lock));
+    let other = cluster.blocking_client().with_deadline(LONG);
+    assert!(other.wait_timeout(LONG, Client::lock(&other, "lock", LONG)).is_some());
+    Ok(())
+}
