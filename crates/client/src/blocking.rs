@@ -26,7 +26,7 @@ use crate::codec::{Codec, Encode, Json};
 use crate::connect::{ConnectError, Endpoints};
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::namespace::{Entry, Namespace};
+use crate::namespace::{Changes, Entry, Namespace};
 use crate::outcome::{At, CallError, Committed};
 use crate::recipes::{Counter, Leader, Leadership, Lock, RecipeError, Ticket};
 use crate::transaction::Transaction;
@@ -210,9 +210,11 @@ impl Blocking<Client> {
         self.iter(self.inner.list(keys).into_stream())
     }
 
-    /// See [`Client::watch`].
-    pub fn watch(&self, keys: KeyRange) -> Iter<WatchEvent, CallError> {
-        self.iter(self.inner.watch(keys).into_stream())
+    /// See [`Client::watch`]. This returns once the watch has [begun](crate::Watch::begin).
+    pub fn watch(&self, keys: KeyRange) -> Result<Iter<WatchEvent, CallError>, CallError> {
+        let mut watch = self.inner.watch(keys);
+        block_on(watch.begin())?;
+        Ok(self.iter(watch.into_stream()))
     }
 
     /// See [`Client::observe`].
@@ -323,8 +325,13 @@ impl<C: Codec> Blocking<Namespace<C>> {
     }
 
     /// See [`Namespace::watch`].
-    pub fn watch(&self) -> Iter<Entry<Option<C::Value>>, Error> {
-        self.wrap(self.inner.watch())
+    pub fn watch(&self) -> Result<Blocking<Changes<C::Value>>, Error> {
+        Ok(self.wrap(block_on(self.inner.watch())?))
+    }
+
+    /// See [`Namespace::watch_after`].
+    pub fn watch_after(&self, revision: Revision) -> Blocking<Changes<C::Value>> {
+        self.wrap(self.inner.watch_after(revision))
     }
 
     /// See [`Namespace::cache`].

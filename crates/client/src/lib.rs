@@ -148,7 +148,7 @@ pub use error::{BoxError, Error};
 pub use futures;
 pub use lease::Lease;
 pub use list::List;
-pub use namespace::{Entry, Namespace};
+pub use namespace::{Changes, Entry, Namespace};
 pub use outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response, Results};
 pub use recipes::{Counter, Leader, Leadership, Lock, Observer, RecipeError, Ticket, WaitQueue};
 /// The messages that a [`session`] receives and sends, and all other types that Synod's processes

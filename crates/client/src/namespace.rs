@@ -38,6 +38,9 @@ pub struct Entry<V> {
     pub revision: Revision,
 }
 
+/// The stream of a [watch](Namespace::watch): each item is a changed key with its new value.
+pub type Changes<V> = BoxStream<'static, Result<Entry<Option<V>>, Error>>;
+
 impl<V> Entry<V> {
     /// The key as text. Bytes that aren't UTF-8 are replaced.
     pub fn key_str(&self) -> Cow<'_, str> {
@@ -153,12 +156,33 @@ impl<C: Codec> Namespace<C> {
             .boxed()
     }
 
-    /// Watches all keys from now on, as [`Client::watch`] does. The stream goes on after a
-    /// [retryable](Error::is_retryable) error or a value that can't be decoded, and ends after any
-    /// other error. Its `next` is cancel-safe. To know the present keys too, use
-    /// [`Namespace::cache`].
-    pub fn watch(&self) -> BoxStream<'static, Result<Entry<Option<C::Value>>, Error>> {
-        let (namespace, events) = (self.clone(), self.client.watch(self.keys()).into_stream());
+    /// Watches all keys. The stream has every change that any client makes after this has returned,
+    /// once and in order. To know the present keys too, use [`Namespace::cache`].
+    ///
+    /// The stream goes on through outages, and after a value that can't be decoded. It ends with an
+    /// error if it falls out of the history, or the client is closed. This call and the stream's
+    /// `next` are cancel-safe.
+    ///
+    /// ```no_run
+    /// # async fn example(jobs: synod_client::Namespace) -> Result<(), synod_client::Error> {
+    /// use synod_client::futures::TryStreamExt;
+    ///
+    /// let mut changes = jobs.watch().await?;
+    /// while let Some(change) = changes.try_next().await? {
+    ///     println!("{} is {:?}", change.key_str(), change.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn watch(&self) -> Result<Changes<C::Value>, Error> {
+        Ok(self.watch_after(self.client.watch(self.keys()).begin().await?))
+    }
+
+    /// Like [`Namespace::watch`], for the changes after a revision, such as that of a put or of a
+    /// cache. The changes of one transaction share a revision.
+    pub fn watch_after(&self, revision: Revision) -> Changes<C::Value> {
+        let (namespace, events) =
+            (self.clone(), self.client.watch(self.keys()).after(revision).into_stream());
         events
             .map(move |event| {
                 let WatchEvent { revision, key, after, .. } = event?;

@@ -68,7 +68,7 @@ fn the_blocking_client_needs_no_runtime_and_releases_its_lock_when_it_is_dropped
     let client = BlockingClient::connect_to(Endpoints::from(cluster.endpoints()).timeout(LONG)).unwrap();
     let client = client.with_deadline(LONG);
     let visits = client.namespace("visits/").json::<u64>();
-    let (mut changes, mut cache) = (visits.watch(), visits.cache()?);
+    let (mut changes, mut cache) = (visits.watch()?, visits.cache()?);
     let lock = client.lock("lock", LONG * 10).unwrap();
     client.transact(|tx| {
         tx.fence(&lock)?;

@@ -86,7 +86,7 @@ async fn the_manuals_program_needs_one_dependency_and_finds_certificates_beside_
     // The first block is a program. The others are only compiled.
     let mut source = blocks.next().unwrap().to_string();
     source.extend(blocks.enumerate().map(|(number, block)| format!("mod block{number} {{ {block} }}")));
-    assert!(printed(&daemons, &source, &["synod_client"]).contains("hello"));
+    assert!(printed(&daemons, &source, &["synod_client", "synod_test_cluster"]).contains("hello"));
 }
 
 /// Each learner answers alone, so that it can't take the other one's state.

@@ -42,7 +42,7 @@ async fn streams_go_on_after_a_bad_value_and_end_with_the_client() -> Result<(),
     let cluster = TestCluster::with_members(1, 1, 1);
     let client = patient(&cluster);
     let (raw, numbers) = (client.namespace("n/"), client.namespace("n/").json::<f64>());
-    let (mut changes, mut leaders) = (numbers.watch(), client.observe("boss").into_stream());
+    let (mut changes, mut leaders) = (numbers.watch().await?, client.observe("boss").into_stream());
     raw.put("a", "words").await?;
     numbers.put("b", 1.0).await?;
     assert!(matches!(numbers.put("c", f64::NAN).await, Err(Error::Codec { .. })));
