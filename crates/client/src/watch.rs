@@ -29,6 +29,8 @@ pub struct Watch {
     cursor: Option<WatchCursor>,
     /// The reply with the revision after which the watch starts, until it has begun.
     start: Option<ReplyReceiver>,
+    /// Whether `begin` or `next` was called, after which the start can't move.
+    is_start_fixed: bool,
     /// The changes that have arrived and weren't returned yet.
     buffered: VecDeque<WatchEvent>,
     /// The reply to the poll in flight.
@@ -44,7 +46,7 @@ impl Client {
     ///
     /// The watch reports every write that this client or a clone makes after this call: such a
     /// write is sent only once the watch has begun, which takes one read. To be sure of other
-    /// clients' writes too, wait for [`Watch::begin`].
+    /// clients' writes too, call [`Watch::begin`] right away, and wait for it.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
@@ -84,6 +86,7 @@ impl Watch {
             start: client.driver().submit_watch_start(keys.clone()).ok(),
             client,
             keys,
+            is_start_fixed: false,
             cursor: None,
             buffered: VecDeque::new(),
             reply: None,
@@ -134,8 +137,11 @@ impl Watch {
         self
     }
 
-    /// Waits until the watch has begun, and returns the revision after which it starts. No later
-    /// change is missed, whichever client makes it. [`Watch::next`] calls this first.
+    /// Fixes the revision after which the watch starts, and returns it. No later change is missed,
+    /// whichever client makes it.
+    ///
+    /// That is the current revision, so **the changes since [`Client::watch`] are skipped**, unless
+    /// [`Watch::after`], [`Watch::next`] or this call has fixed the start before.
     ///
     /// This is cancel-safe. If the deadline comes first, the watch still begins as soon as it can.
     ///
@@ -153,6 +159,9 @@ impl Watch {
     pub async fn begin(&mut self) -> Result<Revision, CallError> {
         if let Some(cursor) = self.cursor {
             return Ok(cursor.revision);
+        }
+        if !std::mem::replace(&mut self.is_start_fixed, true) {
+            self.start = None;
         }
         let start = match &mut self.start {
             Some(start) => start,
@@ -212,6 +221,7 @@ impl Watch {
     /// # }
     /// ```
     pub async fn next_batch(&mut self, at_once: bool) -> Result<Vec<WatchEvent>, CallError> {
+        self.is_start_fixed = true;
         self.begin().await?;
         if !self.buffered.is_empty() {
             return Ok(std::mem::take(&mut self.buffered).into());

@@ -16,7 +16,9 @@ async fn a_watch_reports_each_later_write_of_its_client_and_no_earlier_one() -> 
     client.put("k", "earlier").await?;
     let (mut fresh, mut polled) = (client.watch(KeyRange::one("k")), client.watch(KeyRange::one("k")));
     assert!(polled.next().now_or_never().is_none());
+    let mut moved = client.watch(KeyRange::one("k"));
     let put = client.put("k", "later").await?.value;
+    assert_eq!((moved.begin().await?, polled.begin().await?.next()), (put, put));
     assert_eq!((soon(fresh.next()).await?.revision, soon(polled.next()).await?.revision), (put, put));
     Ok(())
 }
