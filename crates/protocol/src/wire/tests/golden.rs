@@ -123,7 +123,7 @@ fn controls() -> Vec<Control> {
         Control::AskClientSettings,
         Control::ClientSettings {
             name: "n".into(),
-            limits: crate::Limits { key_bytes: 1, value_bytes: 2, session_window: 3, sessions: 4 },
+            limits: crate::limits::Limits { key_bytes: 1, value_bytes: 2, session_window: 3, sessions: 4 },
             session_ttl_ms: 5,
         },
     ]
