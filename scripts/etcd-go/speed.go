@@ -289,6 +289,13 @@ func (r *round) watch(host int, heard func(revision int64)) {
 	}()
 }
 
+// Returns values that differ in every byte, since Synod's history stores equal bytes only once.
+func changingValues(bytes int) func() string {
+	const offsets = 4096
+	random := bench.RandomBytes(bytes + offsets)
+	return func() string { return random[rand.Intn(offsets):][:bytes] }
+}
+
 // Kubernetes' update: a put if the key is unchanged, and otherwise a get.
 func guardedUpdate(ctx context.Context, client *clientv3.Client, key, value string, revision int64) (*clientv3.TxnResponse, error) {
 	isUnchanged := clientv3.Compare(clientv3.ModRevision(key), "=", revision)
@@ -310,10 +317,10 @@ func updates(r *round) call {
 		}
 		return nil
 	}
-	value, revisions := bench.RandomBytes(*updateBytes), make([]int64, r.callers)
+	value, revisions := changingValues(*updateBytes), make([]int64, r.callers)
 	return func(caller int) error {
 		key := fmt.Sprintf("%s%08d", r.prefix, caller)
-		answer, err := guardedUpdate(r.ctx, r.host(caller%apiServers), key, value, revisions[caller])
+		answer, err := guardedUpdate(r.ctx, r.host(caller%apiServers), key, value(), revisions[caller])
 		if err != nil {
 			return err
 		}
@@ -450,9 +457,9 @@ func mixed(r *round) call {
 }
 
 func large(r *round) call {
-	value := bench.RandomBytes(*largeBytes)
+	value := changingValues(*largeBytes)
 	return func(caller int) error {
-		return errorOf(r.host(caller%2).Put(r.ctx, fmt.Sprintf("large/%08d", caller), value))
+		return errorOf(r.host(caller%2).Put(r.ctx, fmt.Sprintf("large/%08d", caller), value()))
 	}
 }
 
