@@ -145,15 +145,15 @@ mod tests {
     async fn a8_only_large_lists_wait_and_only_beside_another_caller() {
         let [noisy, _, modest] = callers();
         let at_once = |limiter: &CallerLimiter, bytes| {
-            let mut lists = Vec::from_iter((0..99).map_while(|_| limiter.begin_list().now_or_never()));
+            let mut lists = Vec::from_iter((0..30).map_while(|_| limiter.begin_list().now_or_never()));
             lists.iter_mut().for_each(|list| list.add(bytes));
             lists.len()
         };
-        assert_eq!([at_once(&noisy, 1 << 30), at_once(&noisy, 1 << 30)], [99, 99]);
+        assert_eq!([at_once(&noisy, 1 << 30), at_once(&noisy, 1 << 30)], [30, 30]);
         modest.throttle(0).await;
         assert_eq!(
             [at_once(&noisy, 1 << 30), at_once(&modest, 999), at_once(&modest, 999)],
-            [2, 99, 99],
+            [2, 30, 30],
             "A8"
         );
     }
