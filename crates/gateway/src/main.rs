@@ -16,9 +16,6 @@ use synod_gateway::{ListenConfig, Server, ready_message};
 use synod_journal::io_errors::is_transient;
 use synod_link::{CredentialsError, check_gateway_credentials};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
 /// The exit code for a configuration error: restarting won't help.
