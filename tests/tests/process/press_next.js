@@ -32,7 +32,9 @@ async function pressNext(lesson) {
     if (part !== before.split("/")[2]) {
       part = before.split("/")[2];
       const messages = [...document.querySelectorAll(".stage [data-move]")];
-      expect(messages.length === 0 || messages.some(isOnTop), "no message is on the first screen");
+      // Some parts begin with no message in flight, but the first lesson has several.
+      const isQuiet = messages.length === 0 && lesson !== "agreement";
+      expect(isQuiet || messages.some(isOnTop), "no message is on the first screen");
       expect(!wasDone && find(".paper"), "a part begins done, or without its section");
       reader.parts++;
     }

@@ -11,6 +11,12 @@ use super::habits::{Habit, Habits};
 use super::rule::{Rule, Violation};
 use crate::trace::{Line, Vote};
 
+/// Why a promise below an earlier one fails. The response doesn't show which of the two the
+/// acceptor keeps, and section 2.2 of the paper lets it respond to every prepare request.
+const LOWER_PROMISE: &str = "If your promise falls to that number, you may accept a proposal that you \
+    promised to refuse. If it stays, the response is safe. But in this exercise, refuse or ignore a prepare \
+    request below your promise.";
+
 #[derive(Default)]
 pub(super) struct Acceptor {
     /// The highest number that it has promised, and the step.
@@ -67,8 +73,8 @@ impl RuleChecker for Acceptor {
                 }
             }
             _ => {
-                let right = "A prepare request gets one promise or refuse, and an accept request one accepted \
-                             or refuse, with the request's own numbers.";
+                let right = "In this exercise, a prepare request gets one promise or refuse, and an accept \
+                             request one accepted or refuse, with the request's own numbers.";
                 return Err((Rule::Answer, format!("{} {right}", answered(exchange))));
             }
         }
@@ -141,13 +147,11 @@ impl Acceptor {
         } else if named < promised {
             let crash = exchange.blame_crash(since, "your promise").map(|blame| format!(" {blame}"));
             format!("But at step {since} you promised {promised}.{}", crash.unwrap_or_default())
-        } else if named < asked && asked < self.highest_accepted {
-            format!("But you accepted proposal {}, which counts as your promise here.", self.highest_accepted)
         } else {
             return Ok(());
         };
-        let right =
-            "The field \"promised\" must name your highest promise: the proposer needs a number above it.";
+        let right = "A refusal is always safe. But in this exercise, its field \"promised\" must name your highest \
+                     promise: the proposer needs a number above it.";
         Err((Rule::Answer, format!("{} {why} {right}", answered(exchange))))
     }
 
@@ -161,7 +165,7 @@ impl Acceptor {
             Line::Accept(_) => {
                 (Rule::Vote, "accepted proposal", "That is a proposal below your promise: refuse it (P1a).")
             }
-            _ => (Rule::Promise, "promised", "Your promise has fallen: refuse a prepare request below it."),
+            _ => (Rule::Promise, "promised", LOWER_PROMISE),
         };
         let why = exchange.blame_crash(since, "your promise").unwrap_or(why.into());
         let step = exchange.step;

@@ -11,6 +11,10 @@ use super::rule::{Rule, Violation};
 use crate::play::join_with_and;
 use crate::trace::{Line, NOTHING, Vote};
 
+/// Ends the reason if exactly half of the acceptors have responded.
+const HALF: &str = " Half is safe in one phase if the other phase has a majority (Flexible Paxos). But in this \
+    exercise, both phases need a majority.";
+
 #[derive(Default)]
 pub(super) struct Proposer {
     id: u16,
@@ -200,7 +204,8 @@ impl Proposer {
         {
             format!("You counted the answer of a{id} for another slot, {slot}.")
         } else {
-            format!("That is no majority: it takes {majority} of the {} acceptors.", self.acceptors)
+            let half = if 2 * right.len() == usize::from(self.acceptors) { HALF } else { "" };
+            format!("That is no majority: it takes {majority} of the {} acceptors.{half}", self.acceptors)
         };
         let only = if right.is_empty() { "" } else { "only " };
         format!("but you had read {what} {ballot} from {only}{}. {why}", names(&right))

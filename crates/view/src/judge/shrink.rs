@@ -12,8 +12,9 @@ use crate::trace::Trace;
 const REPLAYS: usize = 4_000;
 /// What a new process counts for, in replays.
 const RESTART: usize = 40;
-/// So many printed lines count for one more replay, so a long log takes no longer to shrink.
-const LINES_PER_REPLAY: usize = 50;
+/// So many printed bytes count for one more replay, so a long log takes no longer to shrink. An
+/// acceptor prints its whole log in each save.
+const BYTES_PER_REPLAY: usize = 2_500;
 /// Ends the reason of a run that lacks progress.
 const SAFE_BUT_STUCK: &str = "This run is safe, but the exercise asks for progress too.";
 
@@ -105,7 +106,7 @@ fn shrink(options: &JudgeOptions, program: &mut Program, mut best: Outcome, budg
             let cost = 1 + RESTART * schedule.steps.iter().filter(|step| step.is_real).count();
             let Some(left) = budget.checked_sub(cost) else { break };
             let outcome = replay(options, program, &schedule);
-            *budget = left.saturating_sub(outcome.printed / LINES_PER_REPLAY);
+            *budget = left.saturating_sub(outcome.printed / BYTES_PER_REPLAY);
             if outcome.broken == Some(Rule::Lines) {
                 return outcome;
             }

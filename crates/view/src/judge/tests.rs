@@ -131,7 +131,12 @@ fn logs_pass_and_so_do_other_safe_programs() {
 fn safe_variants_pass_with_a_note() {
     let accept = "if ballot < promised:";
     let raise = "promised, voted, value = ballot, ballot, message[\"value\"]";
+    let refuse = "send(\"refuse\", ballot=ballot, promised=promised)\n        else:\n            ";
+    let whole = format!("{accept}\n            {refuse}promised, voted, value = ballot,");
+    let refuses_below_accepted =
+        format!("if ballot < max(promised, voted):\n            {refuse}voted, value =");
     for (find, put, note) in [
+        (whole.as_str(), refuses_below_accepted.as_str(), "below a proposal"),
         (accept, "if ballot != promised:", "accept requests above your promise"),
         (accept, "if ballot == voted: pass\n        elif ballot < promised:", "a repeated accept request"),
         (raise, "voted, value = max((voted, value), (ballot, message['value']))", "below a proposal"),

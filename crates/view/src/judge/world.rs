@@ -89,7 +89,7 @@ pub(super) struct Outcome {
     pub(super) trace: Trace,
     pub(super) broken: Option<Rule>,
     pub(super) habits: Habits,
-    /// How many lines the program has printed.
+    /// How many bytes the program has printed.
     pub(super) printed: usize,
 }
 
@@ -384,7 +384,7 @@ impl<'a> World<'a> {
                 if cut.is_some_and(|cut| printed.len() >= cut) { "   (the crash came first)" } else { "" };
             lines.push((step, format!("< {}{lost}", json::visible(&text))));
             printed.push(read);
-            self.outcome.printed += 1;
+            self.outcome.printed += text.len();
         }
         lines.truncate(lines.len() - printed.len().saturating_sub(3));
         Err(format!("you printed {MAX_LINES} lines, and none of them was done"))

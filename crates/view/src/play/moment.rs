@@ -3,6 +3,15 @@
 use synod_protocol::trace::explain::Explanation;
 use synod_protocol::{Ballot, NodeId};
 
+/// What several nodes may do in one moment, in the singular and the plural.
+const VERBS: [(&str, &str); 5] = [
+    ("promises", "promise"),
+    ("refuses", "refuse"),
+    ("says", "say"),
+    ("is killed", "are killed"),
+    ("starts", "start"),
+];
+
 /// What a moment means for the whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -71,21 +80,30 @@ pub(super) fn merge(mut narrated: Vec<Moment>) -> Option<Moment> {
             None => Moment { what: loss, ..first },
         });
     }
-    for (one, several) in [("promises ", "promise "), ("is killed.", "are killed."), ("starts ", "start ")] {
-        let does = |moment: &Moment| {
-            let rest = moment.what.strip_prefix(&moment.who)?.strip_prefix(' ')?;
-            rest.strip_prefix(one).map(str::to_string)
-        };
-        if let [first, _, ..] = narrated.as_slice()
-            && let Some(rest) = does(first)
-            && !rest.contains(" reports ")
-            && narrated.iter().all(|moment| does(moment).as_ref() == Some(&rest))
-        {
-            let who = join_with_and(narrated.iter().map(|moment| moment.who.clone()).collect());
-            return Some(Moment { what: format!("{who} {several}{rest}"), ..narrated.swap_remove(0) });
-        }
+    if let Some(merged) = VERBS.into_iter().find_map(|verb| merge_same(&narrated, verb)) {
+        return Some(merged);
     }
     let heaviest = narrated.iter().map(|moment| moment.mark).max()?;
     let at = narrated.iter().rposition(|moment| moment.mark == heaviest)?;
     Some(narrated.swap_remove(at))
+}
+
+/// One sentence for several nodes that did the same. What each of them reports follows it.
+fn merge_same(narrated: &[Moment], (singular, plural): (&str, &str)) -> Option<Moment> {
+    let [first, _, ..] = narrated else { return None };
+    let (mut shared, mut reports, mut reason) = (None, String::new(), first);
+    for moment in narrated {
+        let rest = moment.what.strip_prefix(&format!("{} {singular}", moment.who))?.strip_suffix('.')?;
+        let (rest, report) = rest.split_once(", and reports ").unwrap_or((rest, ""));
+        if *shared.get_or_insert(rest) != rest {
+            return None;
+        }
+        if !report.is_empty() {
+            reports += &format!(" {} reports {report}.", moment.who);
+            reason = moment;
+        }
+    }
+    let who = join_with_and(narrated.iter().map(|moment| moment.who.clone()).collect());
+    let what = format!("{who} {plural}{}.{reports}", shared?);
+    Some(Moment { what, why: reason.why.clone(), ..first.clone() })
 }

@@ -188,6 +188,19 @@ fn next_alone_finishes_every_part_in_the_words_of_the_paper() {
 }
 
 #[test]
+fn a_moment_of_several_moves_names_every_acceptor_and_every_report() {
+    let what = |lesson: &str, part: usize, moment: usize| {
+        ask(json!({ "lesson": lesson, "part": part })).unwrap()["told"][moment - 1]["what"].take()
+    };
+    assert_eq!(what("duel", 1, 16), "a1, a2 and a3 refuse proposal 2.p2 (tea).");
+    assert_eq!(
+        what("highest", 0, 17),
+        "a3, a1 and a2 promise to accept no proposal below 3.p1. a1 reports that it accepted tea. \
+         a2 reports that it accepted coffee."
+    );
+}
+
+#[test]
 fn a_shared_lesson_opens_though_it_uses_other_words() {
     let log = OWN.iter().find(|(name, _)| *name == "log").unwrap().1;
     let source =

@@ -203,7 +203,10 @@ impl Sandbox {
                 "It has saved nothing: its promise and its accepted proposals are gone."
             }
             NodeId::Acceptor(_) if !self.is_member(node) => "It was no member, so no majority counted on it.",
-            NodeId::Acceptor(_) => "Its stable storage remains, with its promise and its accepted proposals.",
+            NodeId::Acceptor(_) if self.cast.two_phase => "A participant keeps its yes on its disk.",
+            NodeId::Acceptor(_) => {
+                "An acceptor keeps its promise and its accepted proposals in stable storage."
+            }
             NodeId::Proposer(_) if self.cast.two_phase => "Its disk remains. Does anybody wait for it?",
             NodeId::Proposer(_) => {
                 "A proposer may abandon a proposal at any time. What was accepted stays with the acceptors."
@@ -228,6 +231,9 @@ impl Sandbox {
                 "It believes that it has never promised anything."
             }
             NodeId::Acceptor(_) if empty => "Its disk is empty, so it may neither promise nor accept.",
+            NodeId::Acceptor(_) if self.cast.two_phase => {
+                "It reads from its disk whether it waits for a decision."
+            }
             NodeId::Acceptor(_) => {
                 "It reads its promise and its accepted proposals from its disk, and goes on where it stopped."
             }

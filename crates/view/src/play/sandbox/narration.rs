@@ -67,7 +67,7 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         ),
         MessageSummary::Promise { ballot, .. } => promise(sandbox, delivered, ballot),
         MessageSummary::Accept { ballot, slots } => accept(sandbox, delivered, ballot, slots),
-        MessageSummary::Accepted { ballot, .. } => vote(sandbox, delivered, ballot),
+        MessageSummary::Accepted { ballot, slots } => vote(sandbox, delivered, ballot, slots),
         MessageSummary::Nack { ballot, promised } => {
             let steps_down = before
                 .0
@@ -247,14 +247,23 @@ fn promise(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
     Moment::new(to, Mark::Ballot, said).at(ballot)
 }
 
+/// `proposal 1.p1 (tea)`. A proposal has one value, so a message with several names its slots.
+fn proposal(ballot: Ballot, drinks: &str, slots: SlotRange) -> String {
+    match slots.first == slots.last {
+        true => format!("proposal {ballot} ({drinks})"),
+        false => format!("proposal {ballot} ({drinks}) for slots {slots}"),
+    }
+}
+
 fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
     let Delivered { from, to, drinks, replies, before, .. } = delivered;
+    let proposal = proposal(ballot, drinks, slots);
     let promised = sandbox.among(replies, |summary| match summary {
         MessageSummary::Nack { promised, .. } => Some(*promised),
         _ => None,
     });
     if let Some((promised, _)) = promised {
-        let what = format!("{to} refuses proposal {ballot} ({drinks}).");
+        let what = format!("{to} refuses {proposal}.");
         let why = format!(
             "{to} has promised {promised}, a higher number than that of {from} (P1a). If it broke that promise, two values could be chosen for one slot."
         );
@@ -291,20 +300,19 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
         ),
     };
     let saves = sandbox.mistake() != Some(Mistake::Forgets(*to));
-    let what = format!(
-        "{to} accepts proposal {ballot} ({drinks}){}.",
-        if saves { ", and saves it before it responds" } else { "" }
-    );
+    let what =
+        format!("{to} accepts {proposal}{}.", if saves { ", and saves it before it responds" } else { "" });
     Moment::new(*to, Mark::Plain, Explanation::new(what, why))
 }
 
-fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
+fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotRange) -> Moment {
     let Delivered { from, to, drinks, before, .. } = delivered;
+    let proposal = proposal(ballot, drinks, slots);
     let after = sandbox.status(*to);
     let leads = after.as_ref().filter(|after| after.phase == PhaseName::Leading && after.ballot == ballot);
     let Some(after) = leads else {
         let said = Explanation::new(
-            format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."),
+            format!("{to} hears that {from} accepted {proposal}."),
             "It has abandoned that proposal.",
         );
         return Moment::new(*to, Mark::Plain, said);
@@ -326,7 +334,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
         (
             Mark::Plain,
             Explanation::new(
-                format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."),
+                format!("{to} hears that {from} accepted {proposal}."),
                 "It knew enough already.",
             ),
         )
@@ -335,10 +343,7 @@ fn vote(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot) -> Moment {
             "It needs {} for each slot, and announces the slots in order.",
             count(needed, "acceptor")
         );
-        (
-            Mark::Plain,
-            Explanation::new(format!("{to} hears that {from} accepted proposal {ballot} ({drinks})."), why),
-        )
+        (Mark::Plain, Explanation::new(format!("{to} hears that {from} accepted {proposal}."), why))
     };
     Moment::new(*to, mark, said)
 }
