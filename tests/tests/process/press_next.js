@@ -27,7 +27,7 @@ async function pressNext(lesson) {
 
   location.hash = `learn/${lesson}`;
   await answered();
-  for (let part; reader.complaints.length === 0; reader.presses++) {
+  for (let part, yieldedAt = performance.now(); reader.complaints.length === 0; reader.presses++) {
     const before = location.hash, wasDone = Boolean(find(".task.won"));
     if (part !== before.split("/")[2]) {
       part = before.split("/")[2];
@@ -49,6 +49,11 @@ async function pressNext(lesson) {
     find("#next").click();
     await answered(before);
     expect(wasDone || part === location.hash.split("/")[2], "a part ends unfinished");
+    // Known answers never leave the microtask queue. On a slow machine the driver would time out.
+    if (performance.now() - yieldedAt > 2000) {
+      await new Promise(go => setTimeout(go));
+      yieldedAt = performance.now();
+    }
   }
   reader.ended = true;
 }

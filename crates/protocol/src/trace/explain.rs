@@ -79,7 +79,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Probe => Explanation::new(
             format!("{from} asks {to} whether the leader is silent."),
-            "It stands for election only if a quorum says so.",
+            "It begins Phase 1 only if a quorum says so.",
         ),
         MessageSummary::ProbeReply { promised, silent: true } => Explanation::new(
             match promised.is_none() {
@@ -90,7 +90,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::ProbeReply { promised, silent: false } => Explanation::new(
             format!("{from} tells {to} that it hears the leader of {promised}."),
-            "While a leader is heard, nobody stands against it.",
+            "While a quorum hears the leader, no other proposer begins Phase 1.",
         ),
         MessageSummary::QuorumRead => Explanation::new(
             format!("{from} asks {to} for the highest slot in which it accepted a proposal."),
@@ -109,7 +109,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Fetched { slots: Some(slots) } => Explanation::new(
             format!("{from} gives {to} {}.", named(slots)),
-            "They are chosen, so it doesn't matter who tells them.",
+            "They are chosen, so it doesn't matter who sends them.",
         ),
         MessageSummary::Fetched { slots: None } => Explanation::new(
             format!("{from} doesn't have the slots that {to} asked for."),
@@ -132,10 +132,10 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         MessageSummary::Propose | MessageSummary::Forward => commands(from, to, values),
         MessageSummary::Refused { reason } => refused(from, to, reason),
         MessageSummary::Attach { .. } => {
-            Explanation::new(format!("{from} asks {to} for its answers."), "Any learner can tell them.")
+            Explanation::new(format!("{from} asks {to} for its answers."), "Any learner can send them.")
         }
         MessageSummary::Attached => {
-            Explanation::new(format!("{from} will tell {to} its answers."), "It has heard of its session.")
+            Explanation::new(format!("{from} will send {to} its answers."), "It has heard of its session.")
         }
         MessageSummary::Opened => Explanation::new(
             format!("{from} tells {to} that its session is open."),
@@ -168,10 +168,10 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Watch => Explanation::new(
             format!("{from} waits to hear from {to} of the next changes."),
-            "Any learner can tell them, in their order.",
+            "Any learner can send them, in their order.",
         ),
         MessageSummary::Seen => {
-            Explanation::new(format!("{from} tells {to} what it sees."), "It is so at one revision.")
+            Explanation::new(format!("{from} sends {to} the result."), "It holds at one revision.")
         }
         MessageSummary::SnapshotFetch => {
             Explanation::new(format!("{from} asks {to} for its whole state."), WHY_SNAPSHOTS)
