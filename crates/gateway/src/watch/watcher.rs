@@ -111,7 +111,7 @@ impl Watcher {
                 command = commands.recv() => match command {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
-                        let result = self.advance_to(up_to).await;
+                        let result = self.advance_to(up_to).await.map(drop);
                         let _closed = reply.send(self.sent);
                         result
                     }
@@ -150,8 +150,7 @@ impl Watcher {
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
             if self.fetched < now && reservation.grow_refetchable(self.buffered_bytes()) {
-                let changes = self.changes.next_batch_or_progress().await;
-                self.buffer(changes).await?;
+                self.fetch_batch().await?;
             }
         }
         // Previous records from before a compaction are gone. Kubernetes then lists again.
@@ -207,27 +206,34 @@ impl Watcher {
         Ok(())
     }
 
-    /// Sends every event up to a revision, and none beyond.
-    async fn advance_to(&mut self, up_to: Revision) -> Result<(), Closed> {
-        self.fetch(up_to).await?;
-        self.send_up_to(up_to).await
+    /// Sends every event up to a revision, and none beyond. Returns whether there were none. Each
+    /// batch is sent before the next is fetched, since the watcher may lag by gigabytes (I14).
+    async fn advance_to(&mut self, up_to: Revision) -> Result<bool, Closed> {
+        let mut is_quiet = true;
+        loop {
+            is_quiet &= self.events.is_empty();
+            let is_fetched = self.fetched >= up_to;
+            self.send_up_to(up_to).await?;
+            if is_fetched {
+                return Ok(is_quiet);
+            }
+            if self.fetched < up_to {
+                self.fetch_batch().await?;
+            }
+        }
     }
 
-    /// Waits until every event up to a revision has been fetched.
-    async fn fetch(&mut self, up_to: Revision) -> Result<(), Closed> {
-        while self.fetched < up_to {
-            let changes = self.changes.next_batch_or_progress().await;
-            self.buffer(changes).await?;
-        }
-        Ok(())
+    /// Fetches the next events, or else learns up to which revision there are none.
+    async fn fetch_batch(&mut self) -> Result<(), Closed> {
+        let changes = self.changes.next_batch_or_progress().await;
+        self.buffer(changes).await
     }
 
     /// Sends a progress notification, unless there are events to send.
     async fn notify_progress(&mut self) -> Result<(), Closed> {
         let now = current_revision(&self.ctx.client, Consistency::Linearizable).await;
         let Some(now) = now.ok().filter(|now| *now >= self.after) else { return Ok(()) };
-        self.fetch(now).await?;
-        let is_quiet = self.events.is_empty();
+        let is_quiet = self.advance_to(now).await?;
         self.send_up_to(self.fetched).await?;
         self.send_all().await?;
         if is_quiet { self.send_response(self.empty_response()).await } else { Ok(()) }
@@ -270,7 +276,9 @@ impl Watcher {
                 (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
                 self.changes.rewind(self.fetched);
                 overdraft = Some(Arc::clone(&self.overdraft).lock_owned().await);
-                Box::pin(self.fetch(up_to)).await?;
+                while self.fetched < up_to {
+                    Box::pin(self.fetch_batch()).await?;
+                }
             }
         }
         self.ctx.limiter.throttle(REFETCH_COST_BYTES).await;

@@ -52,13 +52,36 @@ struct RangeSnapshot<S: Storage> {
     was_used: bool,
     /// The latest keys at which clients may continue. A list that has begun may finish after a
     /// compaction, but no other list may begin (D9).
-    cursors: VecDeque<(ClientId, Bytes)>,
+    cursors: VecDeque<PageCursor>,
+}
+
+/// The key at which a client's list continues.
+#[derive(Clone)]
+struct PageCursor {
+    client: ClientId,
+    key: Bytes,
+    /// Whether the page from this key was served. The client may still ask for it again.
+    is_served: bool,
 }
 
 impl<S: Storage> RangeSnapshot<S> {
     fn add_cursor(&mut self, client: ClientId, page: &RangePage) {
-        self.cursors.extend(page.next.clone().map(|next| (client, next)));
+        self.cursors.extend(page.next.clone().map(|key| PageCursor { client, key, is_served: false }));
         self.cursors.drain(..self.cursors.len().saturating_sub(MAX_CURSORS));
+    }
+
+    /// Notes that the client's page from `first` is served. Returns whether it continues a list.
+    fn take_cursor(&mut self, client: ClientId, first: &Bytes) -> bool {
+        let own = self.cursors.iter_mut().filter(|cursor| cursor.client == client && cursor.key == first);
+        own.fold(false, |_, cursor| {
+            cursor.is_served = true;
+            true
+        })
+    }
+
+    /// Whether every list that began here has had its last page.
+    fn is_finished(&self) -> bool {
+        self.cursors.iter().all(|cursor| cursor.is_served)
     }
 }
 
@@ -157,9 +180,8 @@ impl<S: Storage> RangeQueries<S> {
             return QueryResult::Future;
         }
         if let Some(snapshot) = self.snapshots.iter_mut().find(|snapshot| snapshot.revision == revision) {
-            if revision < history.compacted()
-                && !snapshot.cursors.contains(&(client, query.keys.first.clone()))
-            {
+            let continues_list = snapshot.take_cursor(client, &query.keys.first);
+            if revision < history.compacted() && !continues_list {
                 return read_error_result(HistoryReadError::Forgotten, history, state);
             }
             snapshot.was_used = true;
@@ -177,7 +199,10 @@ impl<S: Storage> RangeQueries<S> {
                 effects.set_timer(Timer::Look, Delay::exactly(state.config.tuning.snapshot_keep_ms));
             }
             if self.snapshots.len() == MAX_SNAPSHOTS.get() {
-                self.snapshots.pop_front();
+                // A young list loses least: little history lies between its revision and the
+                // present.
+                let finished = self.snapshots.iter().position(RangeSnapshot::is_finished);
+                self.snapshots.remove(finished.unwrap_or(MAX_SNAPSHOTS.get() - 1));
             }
             let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases().clone());
             let mut snapshot = RangeSnapshot { revision, keys, leases, was_used: true, cursors: [].into() };
