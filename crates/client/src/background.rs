@@ -151,6 +151,11 @@ impl Background {
         self.cleanups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether a cleanup waits for its reply.
+    pub(crate) fn has_cleanups(&self) -> bool {
+        matches!(&*self.cleanups(), Cleanups::Running { pending, .. } if !pending.is_empty())
+    }
+
     /// Waits before a retry. The timer runs in the client's runtime, since the runtime that polls
     /// this future may have no timers.
     pub(crate) async fn pause_before_retry(&self) {

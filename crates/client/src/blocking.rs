@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
-use synod_protocol::message::{KeyRange, KeyValue, WatchEvent};
+use synod_protocol::message::{Consistency, KeyRange, KeyValue, LeaseInfo, WatchEvent};
+use synod_protocol::rights::{Rights, RightsChange};
 use synod_protocol::txn::Txn;
 use synod_protocol::{Cluster, LeaseId, Revision};
 use tokio::runtime::{Builder, Handle};
@@ -24,14 +25,19 @@ use crate::client::{Client, Options};
 use crate::clock::{FOREVER, timeout_at};
 use crate::codec::{Codec, Encode, Json};
 use crate::connect::{ConnectError, Endpoints};
+use crate::driver::IMPLICIT_CLOSE_DEADLINE;
 use crate::error::Error;
 use crate::lease::Lease;
 use crate::namespace::{Changes, Entry, Namespace};
-use crate::outcome::{At, CallError, Committed};
-use crate::recipes::{Counter, Leader, Leadership, Lock, RecipeError, Ticket};
+use crate::outcome::{At, CallError, Committed, ReadResult};
+use crate::recipe_error::RecipeError;
+use crate::recipes::{Counter, Leader, Leadership, Lock, Ticket};
 use crate::transaction::Transaction;
 
 /// A [`Client`] for programs without `async`. It needs no runtime.
+///
+/// Dropping the last of its handles releases its locks and ends its session. In an outage, that
+/// blocks for up to 3 seconds.
 ///
 /// ```no_run
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -73,7 +79,14 @@ impl RuntimeThread {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a tokio runtime starts");
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
         let thread = thread::Builder::new().name("synod-client".into()).spawn(move || {
-            let _stopped = runtime.block_on(stopped);
+            runtime.block_on(async {
+                let _stopped = stopped.await;
+                // A dropped client's tasks end once they have ended its session in the cluster.
+                let end = Instant::now() + IMPLICIT_CLOSE_DEADLINE;
+                while runtime.metrics().num_alive_tasks() > 0 && Instant::now() < end {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            });
             // This sends the last cleanups, but doesn't wait for a slow name server.
             runtime.shutdown_background();
         });
@@ -112,7 +125,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 impl<T> Blocking<T> {
-    /// Waits for any future of this crate, such as `client.wait(client.compact(revision))`.
+    /// Waits for any future of this crate, such as `client.wait(client.limit_total_bytes(0))`.
     pub fn wait<F: Future>(&self, future: F) -> F::Output {
         let _entered = self.runtime.handle.enter();
         block_on(future)
@@ -268,6 +281,19 @@ impl Blocking<Client> {
         fn put_leased(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Result<At<Revision>, CallError>;
         fn delete(&self, key: impl Into<Bytes>) -> Result<At<Option<Revision>>, CallError>;
         fn txn(&self, txn: Txn) -> Result<At<Committed>, CallError>;
+        fn get_stale(&self, key: impl Into<Bytes>) -> Result<At<Option<Bytes>>, CallError>;
+        fn record(&self, key: impl Into<Bytes>, consistency: Consistency) -> Result<At<ReadResult>, CallError>;
+        fn compact(&self, revision: Revision) -> Result<(), CallError>;
+        fn grant(&self, ttl: Duration) -> Result<LeaseId, CallError>;
+        fn grant_as(&self, lease: LeaseId, ttl: Duration) -> Result<(), CallError>;
+        fn renew(&self, leases: &[LeaseId]) -> Result<Vec<LeaseId>, CallError>;
+        fn revoke(&self, lease: LeaseId) -> Result<bool, CallError>;
+        fn granted(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, CallError>;
+        fn leases(&self) -> Result<Vec<LeaseInfo>, CallError>;
+        fn change_rights(&self, change: RightsChange) -> Result<(), CallError>;
+        fn require_login(&self, is_required: bool) -> Result<(), CallError>;
+        fn rights(&self) -> Result<Rights, CallError>;
+        fn rights_with(&self, consistency: Consistency) -> Result<Rights, CallError>;
         fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Leader>, CallError>;
         fn settle(&self) -> Result<(), CallError>;
         fn close(&self) -> Result<(), CallError>;
@@ -288,6 +314,11 @@ impl<C: Codec> Blocking<Namespace<C>> {
     /// See [`Namespace::namespace`].
     pub fn namespace(&self, prefix: impl AsRef<[u8]>) -> Blocking<Namespace<C>> {
         self.wrap(self.inner.namespace(prefix))
+    }
+
+    /// See [`Namespace::client`].
+    pub fn client(&self) -> BlockingClient {
+        self.wrap(self.inner.client().clone())
     }
 
     /// See [`Namespace::put`].
@@ -373,6 +404,12 @@ impl<C: Codec> Blocking<Cache<C>> {
     /// See [`Cache::changed`].
     pub fn changed(&mut self) -> Result<(), Error> {
         block_on(self.inner.changed())
+    }
+
+    /// Like [`Cache::changed`], but waits at most for `timeout`. Returns whether the keys have
+    /// changed.
+    pub fn changed_timeout(&mut self, timeout: Duration) -> Result<bool, Error> {
+        Ok(block_on_timeout(timeout, self.inner.changed()).transpose()?.is_some())
     }
 
     blocking! { Cache: fn sync(&self) -> Result<(), Error>; }

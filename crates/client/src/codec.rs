@@ -1,6 +1,5 @@
 //! Codecs: how a namespace turns its values into bytes and back.
 
-use std::borrow::Borrow;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
@@ -44,7 +43,8 @@ impl<V: AsRef<[u8]>> Encode<V> for Raw {
     }
 }
 
-/// Values are of the type `T`, and are stored as JSON. Writes take `T` or `&T`.
+/// Values are of the type `T`, and are stored as JSON. Writes take `T` or `&T`, and also
+/// `&str` for a `String` and a slice for a `Vec`.
 #[derive(Debug)]
 pub struct Json<T>(PhantomData<fn() -> T>);
 
@@ -56,13 +56,36 @@ impl<T: DeserializeOwned + 'static> Codec for Json<T> {
     }
 }
 
-impl<T: Serialize + DeserializeOwned + 'static, V: Borrow<T>> Encode<V> for Json<T> {
-    fn encode(value: V) -> Result<Bytes, BoxError> {
-        let bytes = serde_json::to_vec(value.borrow())?;
-        // JSON has `null` for a float that isn't finite, and no reader could decode that.
-        if bytes.windows(4).any(|word| word == b"null") {
-            serde_json::from_slice::<T>(&bytes)?;
-        }
-        Ok(bytes.into())
+impl<T: Serialize + DeserializeOwned + 'static> Encode<T> for Json<T> {
+    fn encode(value: T) -> Result<Bytes, BoxError> {
+        to_json::<T>(&value)
     }
+}
+
+impl<T: Serialize + DeserializeOwned + 'static> Encode<&T> for Json<T> {
+    fn encode(value: &T) -> Result<Bytes, BoxError> {
+        to_json::<T>(value)
+    }
+}
+
+impl Encode<&str> for Json<String> {
+    fn encode(value: &str) -> Result<Bytes, BoxError> {
+        to_json::<String>(&value)
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + 'static> Encode<&[T]> for Json<Vec<T>> {
+    fn encode(value: &[T]) -> Result<Bytes, BoxError> {
+        to_json::<Vec<T>>(&value)
+    }
+}
+
+/// Encodes a value that readers decode as a `T`.
+fn to_json<T: DeserializeOwned>(value: &impl Serialize) -> Result<Bytes, BoxError> {
+    let bytes = serde_json::to_vec(value)?;
+    // JSON has `null` for a float that isn't finite, and no reader could decode that.
+    if bytes.windows(4).any(|word| word == b"null") {
+        serde_json::from_slice::<T>(&bytes)?;
+    }
+    Ok(bytes.into())
 }

@@ -34,7 +34,7 @@ pub struct Endpoints {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// An address or a variable of the environment is missing or wrong.
+    /// An address, a variable of the environment or a certificate's file is missing or wrong.
     #[error("{0}")]
     Invalid(String),
     /// The cluster file can't be used.
@@ -114,6 +114,7 @@ impl Endpoints {
             errors[index] = match reply {
                 Ok(Some(cluster)) => return Ok(cluster),
                 Ok(None) => "knows no members yet".into(),
+                Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
                 Err(error) => error.to_string(),
             };
             asked.extend((!is_final).then(|| ask(index, RETRY_PAUSE)));
@@ -170,8 +171,8 @@ impl Client {
     ///
     /// let local = Client::connect_to("127.0.0.1:7301").await?;
     /// let hosts = Endpoints::new(["s1.example:7301", "s2.example:7301"]);
-    /// let remote =
-    /// Client::connect_to(hosts.protection(Protection::Tls("keys/app".into()))).await?;
+    /// let tls = Protection::Tls("keys/app".into());
+    /// let remote = Client::connect_to(hosts.protection(tls)).await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -36,7 +36,7 @@ use handle::{ReplySender, Request, Shared};
 /// The most events that may wait for the driver.
 const MAX_QUEUED_EVENTS: Cap<usize> = Cap::size(1_024, 1..=4);
 /// How long the driver tries to end the session in the cluster after all handles were dropped.
-const IMPLICIT_CLOSE_DEADLINE: Duration = Duration::from_secs(1);
+pub(crate) const IMPLICIT_CLOSE_DEADLINE: Duration = Duration::from_secs(1);
 /// The rate limit of member discovery: the shortest time between two attempts.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use crate::outcome::{CallError, Failure};
+use crate::recipe_error::RecipeError;
 
 /// An error of any type, from a codec or from a transaction's closure.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a call of a [`Namespace`](crate::Namespace), a [`Transaction`](crate::Transaction) or a
 /// [`Cache`](crate::Cache) didn't succeed. Unless it [is unknown](Error::is_unknown), the call has
-/// written nothing.
+/// written nothing. `?` converts the errors of all other calls of a client to this type.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -38,6 +39,10 @@ pub enum Error {
     /// The lock or the leadership on which the call depends is lost.
     #[error("the lock or the leadership is lost: nothing was done; stop the work that it protects")]
     Fenced,
+    /// A lock, an election or a counter has failed for a reason of its own. Their failed calls
+    /// become [`Error::Call`].
+    #[error(transparent)]
+    Recipe(RecipeError),
     /// A transaction's closure has given up with [`Error::abort`].
     #[error(transparent)]
     Aborted(BoxError),
@@ -53,6 +58,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Call(error) => error.is_retryable(),
+            Error::Recipe(error) => error.is_retryable(),
             Error::TimedOut { .. } => true,
             Error::Codec { .. } | Error::Fenced | Error::Aborted(_) => false,
         }
@@ -68,5 +74,14 @@ impl Error {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
         Error::Call(failure.into())
+    }
+}
+
+impl From<RecipeError> for Error {
+    fn from(error: RecipeError) -> Error {
+        match error {
+            RecipeError::Call(error) => Error::Call(error),
+            RecipeError::Lost | RecipeError::NotANumber => Error::Recipe(error),
+        }
     }
 }

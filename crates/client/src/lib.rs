@@ -63,7 +63,7 @@
 //! fence its writes:
 //!
 //! ```no_run
-//! # async fn example(client: synod_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
 //! let reports = client.namespace("reports/");
 //! let lock = client.lock("reporter", std::time::Duration::from_secs(10)).await?;
 //! client.transact(async |tx| {
@@ -77,8 +77,10 @@
 //! # When a call fails
 //!
 //! A call ends by its deadline, which is 5 seconds unless [`Client::with_deadline`] sets another.
-//! Only waiting for a change, a lock or an election has none. The client's own retries never make a
-//! write take effect twice. Yours might, so ask the error:
+//! Only waiting for a change, a lock or an election has none. Calls and their deadlines depend on
+//! the runtime in which the client was connected, so keep that runtime running.
+//!
+//! The client's own retries never make a write take effect twice. Yours might, so ask the error:
 //!
 //! | the error | the call | what to do |
 //! |---|---|---|
@@ -127,6 +129,7 @@ mod lease;
 mod list;
 mod namespace;
 mod outcome;
+mod recipe_error;
 mod recipes;
 mod restore;
 pub mod session;
@@ -150,7 +153,8 @@ pub use lease::Lease;
 pub use list::List;
 pub use namespace::{Changes, Entry, Namespace};
 pub use outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response, Results};
-pub use recipes::{Counter, Leader, Leadership, Lock, Observer, RecipeError, Ticket, WaitQueue};
+pub use recipe_error::RecipeError;
+pub use recipes::{Counter, Leader, Leadership, Lock, Observer, Ticket, WaitQueue};
 /// The messages that a [`session`] receives and sends, and all other types that Synod's processes
 /// share.
 pub use synod_protocol as protocol;

@@ -53,9 +53,10 @@ impl Client {
     /// separator is added, so a prefix usually ends with `/`.
     ///
     /// ```no_run
-    /// # async fn example(client: synod_client::Client, name: String) -> Result<(),
-    /// synod_client::Error> { let ages = client.namespace("ages/").json::<u8>(); ages.put(&name,
-    /// 36).await?; assert_eq!(ages.get(&name).await?, Some(36));
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
+    /// let ages = client.namespace("ages/").json::<u8>();
+    /// ages.put("ada", 36).await?;
+    /// assert_eq!(ages.get("ada").await?, Some(36));
     /// # Ok(())
     /// # }
     /// ```

@@ -106,6 +106,12 @@ impl CallError {
         matches!(self, CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy | Failure::TooManySessions))
     }
 
+    /// Whether the write may have taken effect, or may still do so. See
+    /// [`Client::settle`](crate::Client::settle).
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, CallError::Unknown)
+    }
+
     /// Whether the history that a read or a watch needs is gone, so that it must start over.
     pub(crate) fn needs_new_snapshot(&self) -> bool {
         matches!(self, CallError::Failed(Failure::Compacted { .. } | Failure::Future))

@@ -3,12 +3,10 @@
 
 mod counter;
 mod election;
-mod error;
 mod lock;
 mod wait_queue;
 
 pub use counter::Counter;
 pub use election::{Leader, Leadership, Observer};
-pub use error::RecipeError;
 pub use lock::Lock;
 pub use wait_queue::{Ticket, WaitQueue};

@@ -137,7 +137,8 @@ impl Client {
             }
             conflicts += 1;
             if let Some(key) = contended {
-                queue_head = timeout_at(deadline.last_commit, queues.of(key).lock_owned()).await;
+                let turn = queues.turn(key, self.background().runtime());
+                queue_head = timeout_at(deadline.last_commit, turn).await;
             } else {
                 let pause = conflict_pause(started_at.elapsed(), conflicts);
                 sleep_until(deadline.last_commit.min(Instant::now() + pause)).await;

@@ -33,6 +33,8 @@ pub struct Watch {
     is_start_fixed: bool,
     /// The changes that have arrived and weren't returned yet.
     buffered: VecDeque<WatchEvent>,
+    /// The position before the first buffered change.
+    returned: WatchCursor,
     /// The reply to the poll in flight.
     reply: Option<ReplyReceiver>,
     /// Whether that reply comes even if nothing changes.
@@ -89,6 +91,7 @@ impl Watch {
             is_start_fixed: false,
             cursor: None,
             buffered: VecDeque::new(),
+            returned: WatchCursor::default(),
             reply: None,
             at_once: false,
         }
@@ -198,6 +201,9 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchEvent, CallError> {
         loop {
             if let Some(event) = self.buffered.pop_front() {
+                let revision = Revision(event.revision.0.saturating_sub(1));
+                self.returned = self.returned.max(WatchCursor { revision, more: 0 });
+                self.returned.more += 1;
                 return Ok(event);
             }
             self.buffered = self.next_batch(false).await?.into();
@@ -258,14 +264,14 @@ impl Watch {
             return Err(Failure::OTHER_HISTORY.into());
         }
         let Response::Changes(events, upto) = result?.value else { return Ok(Vec::new()) };
-        self.cursor = Some(upto);
+        self.returned = self.cursor.replace(upto).unwrap_or_default();
         Ok(events)
     }
 
-    /// The position up to which [`Watch::next_batch`] has returned all changes, or `None` before
-    /// the watch has begun. After [`Watch::next`], some changes before it may still be buffered.
+    /// The position up to which all changes have been returned, or `None` before the watch has
+    /// begun.
     pub fn cursor(&self) -> Option<WatchCursor> {
-        self.cursor
+        if self.buffered.is_empty() { self.cursor } else { Some(self.returned) }
     }
 
     /// Turns the watch into a [`Stream`](futures::Stream), which ends after an error that isn't

@@ -77,10 +77,13 @@ impl Arguments {
     fn choose_cluster(&mut self, matches: &ArgMatches, needs_file: bool) -> anyhow::Result<()> {
         let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         if !is_flag("endpoints") {
-            self.endpoints.take_if(|addresses| addresses.is_empty() || needs_file || is_flag("cluster"));
+            let file_wins = is_flag("cluster") || (needs_file && self.cluster.cluster.is_some());
+            self.endpoints.take_if(|addresses| addresses.is_empty() || file_wins);
         } else if is_flag("cluster") {
             bail!("--cluster and --endpoints both name a cluster; nothing was done; leave one of them out");
-        } else if needs_file {
+        }
+        // The supervisor's cluster can't stand in for the file: the addresses may name another.
+        if needs_file && self.endpoints.is_some() {
             bail!(admin::NEEDS_FILE);
         }
         Ok(())

@@ -34,14 +34,19 @@ impl TestCluster {
 
     /// Starts a cluster with these numbers of members. The ids of each kind begin at 1.
     pub fn with_members(acceptors: u16, proposers: u16, learners: u16) -> TestCluster {
+        TestCluster::with_settings((acceptors, proposers, learners), "")
+    }
+
+    /// Starts a cluster whose file has these further tables.
+    pub(crate) fn with_settings(members: (u16, u16, u16), settings: &str) -> TestCluster {
         let mut ports = BTreeMap::new();
-        let members = tables((acceptors, proposers, learners), |node| {
+        let members = tables(members, |node| {
             let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a loopback port is free");
             let address = port.local_addr().expect("an open port has an address");
             ports.insert(node, port);
             address.to_string()
         });
-        let cluster = Cluster::parse(&format!("name = 'test'\n{members}"), &[])
+        let cluster = Cluster::parse(&format!("name = 'test'\n{settings}\n{members}"), &[])
             .unwrap_or_else(|error| panic!("{error}"));
         let member = |(node, port)| (node, Mutex::new(Member::new(node, cluster.clone(), port)));
         let members = ports.into_iter().map(member).collect();

@@ -6,7 +6,9 @@ mod watches;
 
 use std::time::Duration;
 
-use synod_client::{AcceptorId, BlockingClient, Client, ConnectError, Endpoints, Error, LearnerId, NodeId};
+use synod_client::{
+    AcceptorId, BlockingClient, Client, ConnectError, Endpoints, Error, LearnerId, NodeId, Protection,
+};
 
 use crate::TestCluster;
 
@@ -57,6 +59,8 @@ async fn one_member_that_answers_is_enough_to_connect() {
     for endpoints in [Endpoints::from(cluster.endpoints()), [acceptor].into()] {
         assert_eq!(&endpoints.timeout(LONG).discover().await.unwrap(), cluster.config());
     }
+    let no_keys = Endpoints::from(cluster.endpoints()).protection(Protection::Tls("no-such-keys".into()));
+    assert!(matches!(no_keys.timeout(LONG).discover().await, Err(ConnectError::Invalid(_))));
     let stopped = &cluster.config().learners[&LearnerId(1)];
     let error = Client::connect_to(Endpoints::from(stopped).timeout(SHORT)).await.unwrap_err();
     assert!(matches!(&error, ConnectError::Unreachable(why) if why.contains(stopped)), "{error}");
@@ -69,7 +73,7 @@ fn the_blocking_client_needs_no_runtime_and_releases_its_lock_when_it_is_dropped
     let client = client.with_deadline(LONG);
     let visits = client.namespace("visits/").json::<u64>();
     let (mut changes, mut cache) = (visits.watch()?, visits.cache()?);
-    let lock = client.lock("lock", LONG * 10).unwrap();
+    let lock = client.lock("lock", LONG * 10)?;
     client.transact(|tx| {
         tx.fence(&lock)?;
         tx.put(&visits, "home", tx.get(&visits, "home")?.unwrap_or(0) + 1)
@@ -77,9 +81,20 @@ fn the_blocking_client_needs_no_runtime_and_releases_its_lock_when_it_is_dropped
     assert_eq!(changes.next().unwrap()?.value, Some(1));
     assert!(changes.next_timeout(Duration::ZERO).is_none());
     cache.changed()?;
+    assert!(!cache.changed_timeout(Duration::ZERO)?);
     assert_eq!((cache.get("home")?, visits.list().count()), (Some(1), 1));
     drop((client, visits, changes, cache, lock));
     let other = cluster.blocking_client().with_deadline(LONG);
     assert!(other.wait_timeout(LONG, Client::lock(&other, "lock", LONG)).is_some());
+    Ok(())
+}
+
+#[test]
+fn dropping_a_blocking_client_ends_its_session() -> Result<(), Error> {
+    let settings = "[limits]\nsessions = 6\n[tuning]\nsession_ttl_ms = 600000";
+    let cluster = TestCluster::with_settings((1, 1, 1), settings);
+    for _ in 0..8 {
+        cluster.blocking_client().with_deadline(LONG).put("k", "v")?;
+    }
     Ok(())
 }

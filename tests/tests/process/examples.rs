@@ -192,4 +192,8 @@ async fn an_address_and_a_certificate_are_enough_for_a_cluster_with_its_own_limi
         let ended = synod(learner, arguments);
         assert!(ended.0 == code && ended.1.contains(words), "{arguments:?}: {ended:?}");
     }
+    let mut without_file = command("synod");
+    without_file.env("SYNOD_ENDPOINTS", learner).env_remove("SYNOD_CLUSTER");
+    let stderr = without_file.args(["admin", "members", "--toml"]).output().unwrap().stderr;
+    assert!(String::from_utf8(stderr).unwrap().contains("needs the cluster file"));
 }

@@ -2,12 +2,20 @@
 //!
 //! If N transactions on one key retried at once, they would make about N²/2 attempts, and one could
 //! lose every time. In a FIFO queue, each needs one more attempt unless other clients interfere.
-//! Safety doesn't depend on the queues.
+//! Safety doesn't depend on the queues, and neither does progress: a turn ends after a short time,
+//! also if its closure is slow, waits for another transaction, or isn't polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+/// The longest time for which one transaction keeps the next one waiting.
+const MAX_TURN: Duration = Duration::from_millis(500);
 
 /// The transaction that holds this fair lock may run.
 type Queue = tokio::sync::Mutex<()>;
@@ -25,8 +33,22 @@ impl RetryQueues {
         self.queues().get(key).is_some_and(|queue| queue.strong_count() > 0)
     }
 
+    /// Waits for a turn in the queue of this key. Dropping the result ends the turn.
+    pub(crate) async fn turn(&self, key: Bytes, runtime: &Handle) -> JoinSet<()> {
+        let (queue, (begin, begun), mut turn) = (self.of(key), oneshot::channel(), JoinSet::new());
+        let hold = async move {
+            let _head = queue.lock().await;
+            let _gone = begin.send(());
+            tokio::time::sleep(MAX_TURN).await;
+        };
+        turn.spawn_on(hold, runtime);
+        // If the runtime has stopped, the transaction's next call fails.
+        let _stopped = begun.await;
+        turn
+    }
+
     /// The queue of this key.
-    pub(crate) fn of(&self, key: Bytes) -> Arc<Queue> {
+    fn of(&self, key: Bytes) -> Arc<Queue> {
         let mut queues = self.queues();
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             queues.retain(|_, queue| queue.strong_count() > 0);

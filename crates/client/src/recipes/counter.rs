@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use synod_protocol::message::Consistency;
 
-use super::error::RecipeError;
 use crate::background::parse_count;
 use crate::client::Client;
+use crate::recipe_error::RecipeError;
 
 /// An atomic counter in one key, created by [`Client::counter`].
 #[derive(Clone, Debug)]

@@ -8,11 +8,11 @@ use futures::stream::BoxStream;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyValue, WatchEvent};
 
-use super::error::RecipeError;
 use super::wait_queue::{Holder, Ticket, WaitQueue};
 use crate::client::Client;
 use crate::error::Error;
 use crate::outcome::CallError;
+use crate::recipe_error::RecipeError;
 use crate::stream;
 use crate::watch::Watch;
 

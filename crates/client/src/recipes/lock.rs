@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_protocol::Revision;
 
-use super::error::RecipeError;
 use super::wait_queue::{Holder, Ticket};
 use crate::client::Client;
 use crate::outcome::CallError;
+use crate::recipe_error::RecipeError;
 
 /// A held lock, returned by [`Client::lock`]. Dropping it releases the lock.
 ///

@@ -29,13 +29,13 @@ use synod_protocol::{LeaseId, Revision};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::error::RecipeError;
 use crate::background::LossPolicy;
 use crate::client::Client;
 use crate::driver::DEFAULT_DEADLINE;
 use crate::lease::Lease;
 use crate::list::List;
 use crate::outcome::{CallError, Failure};
+use crate::recipe_error::RecipeError;
 use crate::watch::Watch;
 
 /// The deadline of a write whose outcome must become known, however long an outage lasts.
@@ -160,7 +160,9 @@ impl WaitQueue {
 
     /// Takes a ticket with a new lease, and keeps it only if it is the first at once.
     pub(super) async fn try_hold(self, ttl: Duration) -> Result<Option<Holder>, RecipeError> {
-        if self.leader().await?.0.is_some() {
+        // This read saves the writes. But it would overtake the release of a lock that this client
+        // has just dropped, whereas the writes follow that release.
+        if !self.client.background().has_cleanups() && self.leader().await?.0.is_some() {
             return Ok(None);
         }
         let first = |ticket: Ticket| async move { Ok(ticket.is_first().await?.then_some(ticket)) };

@@ -100,7 +100,9 @@ async fn try_lock_gives_the_lock_to_one_and_leaves_no_ticket() -> Result<(), Rec
     assert_eq!((held.len(), client.list(KeyRange::all()).count().await?), (1, 1));
     assert!(client.try_lock("lock", LONG).await?.is_none());
     held.remove(0).unlock().await?;
-    assert!(client.try_lock("lock", LONG).await?.is_some());
+    for _ in 0..5 {
+        assert!(client.try_lock("lock", LONG).await?.is_some(), "the lock was unlocked or dropped");
+    }
     Ok(())
 }
 
@@ -119,4 +121,16 @@ fn a_lock_is_reported_lost_while_its_runtime_does_not_run() {
     });
     runtime().block_on(soon(lock.lost()));
     assert!(lock.is_lost());
+}
+
+#[tokio::test]
+async fn typed_values_come_back_as_they_were_written() -> Result<(), Error> {
+    let cluster = TestCluster::with_members(1, 1, 1);
+    let keys = patient(&cluster).namespace("");
+    let roots = Vec::from_iter((0..200).map(|number| f64::from(number).sqrt() / 7.0));
+    keys.json::<Vec<f64>>().put("roots", &roots[..]).await?;
+    assert_eq!(keys.json::<Vec<f64>>().get("roots").await?, Some(roots));
+    keys.json::<String>().put("name", "Ada").await?;
+    assert_eq!(keys.json::<String>().get("name").await?.unwrap(), "Ada");
+    Ok(())
 }

@@ -191,3 +191,23 @@ async fn a_deposed_leader_can_neither_write_nor_proclaim() -> Result<(), Error> 
     assert_eq!((keys.get("k").await?, client.leader("boss").await?), (None, None));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_closure_that_waits_does_not_keep_other_transactions_from_its_key() -> Result<(), Error> {
+    let cluster = TestCluster::with_members(1, 1, 1);
+    let (keys, mut runs) = (&patient(&cluster).namespace("").json::<u8>(), 0);
+    let outer = keys.client().transact(|tx| {
+        runs += 1;
+        async move {
+            let count = tx.get(keys, "n").await?;
+            // In its second run, the outer transaction is at the head of the key's queue.
+            if runs <= 2 {
+                assert!(keys.compare_and_swap("n", count, Some(runs)).await?);
+            }
+            tx.put(keys, "n", count.unwrap_or(0) + 10)
+        }
+    });
+    outer.await?;
+    assert_eq!(keys.get("n").await?, Some(12));
+    Ok(())
+}

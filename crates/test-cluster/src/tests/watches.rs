@@ -77,7 +77,7 @@ fn a_cache_lists_again_after_a_compaction() -> Result<(), Error> {
         writer.put(key, "")?;
     }
     writer.delete("k/old")?;
-    writer.wait(writer.compact(writer.put("other", "")?.value))?;
+    writer.compact(writer.put("other", "")?.value)?;
     runtime.block_on(async {
         soon(cache.changed()).await?;
         cache.sync().await
@@ -131,5 +131,24 @@ async fn a_cache_is_stale_in_an_outage_and_catches_up_after_it() -> Result<(), E
     assert_eq!(cache.get("a")?.unwrap(), "2");
     keys.client().close().await?;
     assert!(cache.is_stale());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_watch_resumes_after_each_single_change() -> Result<(), Error> {
+    let cluster = TestCluster::with_members(1, 1, 1);
+    let client = patient(&cluster);
+    let mut watch = client.watch(KeyRange::all());
+    for keys in [&["a", "b", "c"][..], &["d", "e"], &["f"]] {
+        client.txn(keys.iter().fold(Txn::new(), |txn, key| txn.then(Action::put(*key, "")))).await?;
+    }
+    for key in ["a", "b", "c", "d", "e"] {
+        assert_eq!(soon(watch.next()).await?.key, key);
+        if key != "c" {
+            // Without a change that lies ahead, a cursor that skips some would only hang.
+            client.put("z", "").await?;
+            watch = client.watch(KeyRange::all()).resume(watch.cursor().unwrap());
+        }
+    }
     Ok(())
 }

@@ -32,4 +32,10 @@ impl RecipeError {
             RecipeError::NotANumber => false,
         }
     }
+
+    /// Whether the write may have taken effect, or may still do so. See
+    /// [`Client::settle`](crate::Client::settle).
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, RecipeError::Call(CallError::Unknown))
+    }
 }
