@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use synod_client::futures::future::join_all;
 use synod_client::futures::{FutureExt, TryStreamExt};
-use synod_client::{CallError, Client, Endpoints, Error, KeyRange, List, Options, RecipeError};
+use synod_client::{CallError, Client, Endpoints, Error, KeyRange, List, Options, ProposerId, RecipeError};
 
 use super::{LONG, SHORT, patient, soon, start_all, stop_quorum};
 use crate::TestCluster;
@@ -100,9 +100,15 @@ async fn try_lock_gives_the_lock_to_one_and_leaves_no_ticket() -> Result<(), Rec
     assert_eq!((held.len(), client.list(KeyRange::all()).count().await?), (1, 1));
     assert!(client.try_lock("lock", LONG).await?.is_none());
     held.remove(0).unlock().await?;
-    for _ in 0..5 {
-        assert!(client.try_lock("lock", LONG).await?.is_some(), "the lock was unlocked or dropped");
-    }
+    let lock = client.try_lock("lock", LONG).await?.expect("it was unlocked");
+    // Without a proposer, the release waits and reads don't.
+    cluster.stop(ProposerId(1));
+    drop(lock);
+    let (again, ()) = tokio::join!(client.try_lock("lock", LONG), async {
+        tokio::time::sleep(SHORT).await;
+        start_all(&cluster);
+    });
+    assert!(again?.is_some(), "the client has dropped the lock");
     Ok(())
 }
 

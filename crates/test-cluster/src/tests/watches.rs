@@ -93,7 +93,7 @@ async fn a_cache_shows_only_whole_transactions() -> Result<(), Error> {
     let keys = client.namespace("k/");
     // Together they exceed what one reply to a watch holds.
     for key in 0..8 {
-        keys.put([key], vec![0; 500_000]).await?;
+        keys.put([key], vec![0; 700_000]).await?;
     }
     let mut cache = keys.cache().await?;
     let shrink = (0..8).fold(Txn::new(), |txn, key| txn.then(Action::put(keys.key([key]), "")));
