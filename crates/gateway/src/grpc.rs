@@ -93,7 +93,7 @@ impl RequestReader {
     pub(crate) fn streaming<Q: Message + Default + 'static>(self) -> Requests<Q> {
         stream::try_unfold(self, |mut reader| async {
             let Some(next) = reader.next_frame().await? else { return Ok(None) };
-            // A stream is charged but not throttled here, because it may be renewing leases.
+            // A stream is charged but never waits here, because it may be renewing leases.
             reader.limiter.charge(next.len());
             // Yield now and then: any number of messages may have arrived at once.
             tokio::task::coop::consume_budget().await;

@@ -144,7 +144,7 @@ impl WatchSession {
         let id = if create.watch_id == 0 { self.next_id } else { create.watch_id };
         // The keys are stored three times: in the request, the range and the query to the learner.
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
-        // Throttle before any refusal, or a refused request could be repeated at full speed.
+        // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
         self.ctx.limiter.throttle(bytes).await;
         let mut reservation = self.ctx.limiter.empty_reservation();
         if !reservation.grow_for_watch(bytes) {

@@ -202,7 +202,7 @@ pub struct Propose {
 /// Why commands were refused. None of them will be chosen because of this message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ProposeRefusal {
-    /// Backpressure: the receiver is overloaded, or the caller is throttled.
+    /// Backpressure: the receiver is overloaded, or the caller's own queue is full.
     Busy {
         /// Milliseconds after which the sender may try again.
         retry_ms: u64,

@@ -91,16 +91,14 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
             words.why.extend(process.latencies().and_then(|latencies| {
                 let (p50, p99) = (latencies.quantile_us(0.5)?, latencies.quantile_us(0.99)?);
                 let (p50, p99) = (format_milliseconds(p50), format_milliseconds(p99));
-                Some(format!(
-                    "Of the latest slots, half were chosen within {p50}, and 99 of 100 within {p99}."
-                ))
+                Some(format!("Time until the latest slots were chosen: p50 {p50}, p99 {p99}."))
             }));
             words
         }
         PhaseName::Preparing => {
             let why =
                 format!("It asks the acceptors to promise {ballot}. With a quorum of promises, it leads.");
-            Description::new(format!("asks for votes at {ballot}"), [why]).notable()
+            Description::new(format!("campaigns at {ballot}"), [why]).notable()
         }
         PhaseName::Probing => match samples.leader() {
             Some((leader, _)) => Description::new(
@@ -108,8 +106,8 @@ fn proposer(samples: &Samples, process: &ProcessSamples, status: &ProposerStatus
                 [format!("It takes over if a quorum of acceptors says that {leader} is silent.")],
             ),
             None => Description::new(
-                "waits for its turn",
-                ["Nobody leads. It stands for election if a quorum of acceptors hears no leader.".into()],
+                "waits to campaign",
+                ["Nobody leads. It campaigns if a quorum of acceptors hears no leader.".into()],
             ),
         },
     }

@@ -162,7 +162,7 @@ fn a_leader_dies_and_another_is_elected() {
     fake.record(ProposerId(2).into());
     let dashboard = fake.dashboard();
     assert_eq!((verdict(&dashboard).0, verdict(&dashboard).1), (Severity::Bad, "Nobody leads."));
-    assert_eq!(lane(&dashboard, "p1").words, "waits for its turn");
+    assert_eq!(lane(&dashboard, "p1").words, "waits to campaign");
     fake.now += 300;
     fake.leader = Some((3, 5));
     fake.record(ProposerId(3).into());

@@ -150,7 +150,7 @@ pub enum QueryResult {
     },
     /// There is no such revision yet.
     Future,
-    /// Backpressure: the learner is overloaded, or the caller is throttled.
+    /// Backpressure: the learner is overloaded, or the caller has reached a memory limit.
     Busy {
         /// Milliseconds after which the client may try again.
         retry_ms: u64,

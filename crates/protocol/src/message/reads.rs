@@ -154,7 +154,7 @@ pub struct ReadReply {
 pub enum ReadOutcome {
     /// The key's value and revisions, if it has one.
     Value(Option<Record>),
-    /// Backpressure: the learner is overloaded, or the caller is throttled.
+    /// Backpressure: the learner is overloaded, or the caller has reached a memory limit.
     Busy {
         /// Milliseconds after which the client may ask again.
         retry_ms: u64,

@@ -144,7 +144,7 @@ impl fmt::Display for WipeLearner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rest = match self.victim {
             TransferVictim::Nobody => "",
-            TransferVictim::Giver => ", and whoever gives it a snapshot is killed meanwhile",
+            TransferVictim::Giver => ", and the sender of its snapshot is killed meanwhile",
             TransferVictim::Receiver => ", and is killed while it fetches a snapshot",
         };
         write!(f, "{} loses its disk{rest}", self.disk.node)

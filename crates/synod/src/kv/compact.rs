@@ -13,11 +13,12 @@ use crate::invocation::Invocation;
 /// Afterwards `log`, `watch` and reads at older revisions don't show the old value. Compaction is
 /// never needed for space: learners drop their oldest history by themselves.
 ///
-/// No file is erased. Copies remain in each learner's history on disk, until `history_bytes` of
-/// later changes have replaced them and every archive has fetched them; in learners' checkpoints
-/// and tables, until those are rewritten; in acceptors' journals, until the learners have a later
-/// checkpoint and the segment is reused; and in backups, archives and etcd snapshots, until you
-/// delete them. An idle cluster keeps its copies indefinitely, so change a leaked secret too.
+/// No file is erased. Copies remain in each learner's history on disk, until later changes have
+/// pushed them out (see `history_bytes`) and every archive has fetched them; in learners'
+/// checkpoints and tables, until those are rewritten; in acceptors' journals, until the learners
+/// have a later checkpoint and the segment is reused; and in backups, archives and etcd snapshots,
+/// until you delete them. An idle cluster keeps its copies indefinitely, so change a leaked secret
+/// too.
 #[derive(Debug, Args)]
 pub(crate) struct Compact {
     /// The oldest revision that can still be read, and watched from
