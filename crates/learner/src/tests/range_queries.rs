@@ -51,3 +51,23 @@ fn d14_the_snapshot_of_a_range_is_kept_while_it_is_paged() {
     driver.fire(Timer::Look);
     assert!(!driver.timers.contains_key(&Timer::Look), "nobody has asked since, so it is dropped");
 }
+
+#[test]
+fn d14_a_long_list_outlives_other_lists_and_a_compaction() {
+    let mut driver = Driver::tuned(|tuning| tuning.chunk_bytes = 10);
+    let session = driver.open(1);
+    driver.choose(2, &[batch(&[put(session, 1, b"a", b"1"), put(session, 2, b"b", b"1")])]);
+    let sent = driver.receive(C7, query(1, Consistency::Stale, None));
+    let [(_, QueryResult::Part(first))] = &seen(&sent, C7)[..] else { panic!("{sent:?}") };
+    for slot in 3..12 {
+        driver.choose(slot, &[batch(&[put(session, slot, b"b", b"2")])]);
+        driver.receive(C8, query(slot, Consistency::Stale, None));
+    }
+    let operation = Operation::Compact { revision: first.revision.next().next() };
+    driver.choose(12, &[batch(&[Command::Call(Call { session, sequence: 12, lowest: 1, operation })])]);
+    let ToLearner::Look(mut rest) = query(2, Consistency::Stale, None) else { unreachable!() };
+    assert!(rest.next_page(first));
+    let sent = driver.receive(C7, ToLearner::Look(rest));
+    let [(_, QueryResult::Part(last))] = &seen(&sent, C7)[..] else { panic!("D14: {sent:?}") };
+    assert_eq!(last.found[0].record.value, "1");
+}
