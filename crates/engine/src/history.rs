@@ -138,20 +138,20 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             disk.names()?.iter().filter_map(|name| name.strip_prefix("pages-")?.parse().ok()).collect();
         numbers.sort_unstable();
         let mut file_set = FileSet { retention: Retention::read(&mut disk)?, ..FileSet::default() };
-        let (end, mut bookmark) = ((applied.next(), 0), None);
+        let (end, mut resume) = ((applied.next(), 0), None);
         for &number in numbers.iter().rev() {
             let file = disk.open(&segment_name(number))?;
             let from = FrameHeader::read(&file, 0)?.map(|frame| frame.page.from);
             let mut offset = 0;
-            while bookmark.is_none()
+            while resume.is_none()
                 && let Some(FrameHeader { page: head, bytes, .. }) = FrameHeader::read(&file, offset)?
                 && head.to.spot <= end
             {
-                bookmark = Some(head.bookmark).filter(|it| head.to.spot == end && it.chain == chain);
+                resume = Some(head.bookmark).filter(|it| head.to.spot == end && it.chain == chain);
                 offset += bytes;
             }
             let fits = |from: &HistoryPosition| {
-                bookmark.is_some() && file_set.files.front().is_none_or(|next| from.spot <= next.from.spot)
+                resume.is_some() && file_set.files.front().is_none_or(|next| from.spot <= next.from.spot)
             };
             let bytes = file.size()?;
             // A segment ends no later than the next one with a known time begins.
@@ -179,7 +179,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             file_set.dropped.drain(..).try_for_each(|number| disk.remove(&segment_name(number)))?;
             disk.sync_directory()?;
         }
-        let resume = bookmark.unwrap_or_default();
+        let resume = resume.unwrap_or_default();
         file_set.compacted = resume.compacted;
         let files = HistoryFiles {
             disk,

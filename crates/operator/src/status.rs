@@ -192,7 +192,7 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
         }
         Status::Proposer(_) | Status::Acceptor(_) | Status::Learner(_) => None,
     });
-    let heir = statuses().find_map(|(_, status)| match status {
+    let next_roster = statuses().find_map(|(_, status)| match status {
         Status::Proposer(status) => status.heir,
         Status::Acceptor(_) | Status::Learner(_) => None,
     });
@@ -251,7 +251,7 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
         mismatch: false,
         leader,
         members: cluster.members,
-        heir,
+        heir: next_roster,
         acceptors,
         learners,
         processes,

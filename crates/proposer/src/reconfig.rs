@@ -244,8 +244,11 @@ impl Reconfiguration {
                 return (ReconfigReply::Other(Box::new(self.rosters.in_force())), None);
             }
             Some(target) => {
-                let heir = Some((self.ballot, Arc::clone(&target.roster)));
-                return (ReconfigReply::Other(Box::new(Rosters { heir, ..self.rosters.clone() })), None);
+                let next = Some((self.ballot, Arc::clone(&target.roster)));
+                return (
+                    ReconfigReply::Other(Box::new(Rosters { heir: next, ..self.rosters.clone() })),
+                    None,
+                );
             }
             None => Some(self.start(request.heir, request.without)),
         };

@@ -122,7 +122,7 @@ pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster) {
     let files = file_limit::connection_limit();
     let max = files.saturating_sub(32 + (files / 4).min(2 * MAX_HANDSHAKES as u64)).max(files / 4);
     if max < cluster.tuning.connections {
-        info!(most = max, "the limit of open files (ulimit -Hn) allows fewer clients than `connections`");
+        info!(max, "the limit of open files (ulimit -Hn) allows fewer clients than `connections`");
         cluster.tuning.connections = max;
     }
 }

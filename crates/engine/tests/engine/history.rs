@@ -23,11 +23,11 @@ struct Incarnation(History, Arc<HistoryFiles<Folder>>);
 
 impl Incarnation {
     fn begin(folder: &Path, slot: u64, chain: u64) -> Incarnation {
-        let (files, bookmark) =
+        let (files, resume) =
             HistoryFiles::open(Folder(folder.into()), (Slot(slot), chain), BUDGET, || {}).expect("it opens");
         let (mut history, files) =
             (History::new(HistoryPosition::after_slot(Slot(slot), Revision(slot)), BUDGET), Arc::new(files));
-        history.attach_store(files.clone(), bookmark);
+        history.attach_store(files.clone(), resume);
         Incarnation(history, files)
     }
 

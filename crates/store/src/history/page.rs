@@ -95,7 +95,7 @@ impl PageHeader {
             return None;
         }
         let (from, to) = (rest.position()?, rest.position()?);
-        let bookmark = ResumeState {
+        let resume = ResumeState {
             chain: rest.number()?,
             compacted: Revision(rest.number()?),
             is_restored: rest.number()? > 0,
@@ -103,7 +103,7 @@ impl PageHeader {
         Some(PageHeader {
             from,
             to,
-            bookmark,
+            bookmark: resume,
             bytes: rest.number().filter(|bytes| *bytes >= PageHeader::BYTES as u64)?,
         })
     }
@@ -217,9 +217,9 @@ impl OpenPage {
     }
 
     /// Closes and returns the page. The next page begins where it ends.
-    pub(super) fn close(&mut self, bookmark: ResumeState) -> Page {
+    pub(super) fn close(&mut self, resume: ResumeState) -> Page {
         let bytes = (PageHeader::BYTES + self.body.len()) as u64;
-        let head = PageHeader { from: self.from, to: self.to, bookmark, bytes };
+        let head = PageHeader { from: self.from, to: self.to, bookmark: resume, bytes };
         self.from = self.to;
         self.slots.clear();
         if self.body.len() < self.body.capacity() / 4 * 3 {

@@ -205,8 +205,8 @@ impl Admin {
             }
             Step::Members { toml: false } => {
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
-                let heir = status::status(&present.cluster).await.heir;
-                println!("{}", membership::describe(&present, heir));
+                let next_roster = status::status(&present.cluster).await.heir;
+                println!("{}", membership::describe(&present, next_roster));
                 Ok(Exit::Ok)
             }
             Step::Upgrade => {

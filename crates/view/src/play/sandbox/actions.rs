@@ -314,9 +314,9 @@ impl Sandbox {
                 disk
             }
         };
-        let mut heir = Roster { number: now.number + 1, ..(*now).clone() };
-        heir.disks.insert(acceptor, disk);
-        let change = ReconfigRequest { heir, without: BTreeSet::new() };
+        let mut next = Roster { number: now.number + 1, ..(*now).clone() };
+        next.disks.insert(acceptor, disk);
+        let change = ReconfigRequest { heir: next, without: BTreeSet::new() };
         let mut answer = ReconfigReply::NotLeading { leader: None };
         let first = self.envelopes.len();
         for proposer in self.leaders() {
