@@ -142,6 +142,11 @@ impl FairQueue {
         if fits && self.queued_bytes() == 0 && self.txn_windows.is_empty() {
             return Admission::Immediate;
         }
+        // Both queues together stay within `queue_bytes` (I14).
+        let free_bytes = free.queue_bytes.saturating_sub(self.queued_bytes());
+        if propose.commands.len() as u64 > free_bytes {
+            return Admission::QueueFull;
+        }
         let first = first_command(&propose.commands);
         let caller = match (first, from) {
             (Some(Command::Signed { actor, .. }), _) => Some(CallerId::of_actor(actor)),
@@ -159,11 +164,12 @@ impl FairQueue {
             self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
         // Clients retry what isn't answered, so a slow queue would feed itself.
         let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
-        if is_stale || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes) {
-            return Admission::QueueFull;
-        }
         let waiting = Waiting { from, propose: propose.clone(), count, since: self.resend_round };
         let bytes = waiting.bytes();
+        if is_stale || bytes > free_bytes || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes)
+        {
+            return Admission::QueueFull;
+        }
         match is_urgent {
             true => self.queue.push_front(flow, waiting, bytes),
             false => self.queue.push_back(flow, waiting, bytes),
@@ -235,9 +241,10 @@ impl FairQueue {
 }
 
 impl Waiting {
-    /// Bytes of memory that it counts as (I14).
+    /// Bytes of memory that it counts as (I14). Pieces together count no more than their proposal.
     fn bytes(&self) -> u64 {
-        (self.propose.commands.len() as u64).max(CALL_BYTES)
+        let is_piece = matches!(self.from, NodeId::Proposer(_));
+        (self.propose.commands.len() as u64).max(if is_piece { 0 } else { CALL_BYTES })
     }
 
     /// Its pieces, if it exceeds one of these limits and has several commands.

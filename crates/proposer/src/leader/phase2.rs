@@ -62,6 +62,8 @@ pub(crate) struct WindowSpace {
     pub(crate) slot_bytes: u64,
     /// The bytes of commands that may still be sent.
     pub(crate) bytes: u64,
+    /// What the pipeline's own queue leaves of `queue_bytes`.
+    pub(crate) queue_bytes: u64,
 }
 
 /// The leader's slots and values.
@@ -219,13 +221,15 @@ impl Pipeline {
 
     /// The space for further commands in the window, beside those that are queued.
     pub(crate) fn free_space(&self, tuning: &Tuning) -> WindowSpace {
+        let queue_bytes = tuning.queue_bytes.saturating_sub(self.queued_bytes);
         if !self.is_window_open(tuning) {
-            return WindowSpace { slot_bytes: 0, bytes: 0 };
+            return WindowSpace { slot_bytes: 0, bytes: 0, queue_bytes };
         }
         let slots = tuning.slots_in_flight() - self.in_flight.len() as u64;
         WindowSpace {
             slot_bytes: slots.saturating_mul(tuning.batch_bytes).saturating_sub(self.queued_bytes),
             bytes: (tuning.bytes_in_flight() - self.in_flight_bytes).saturating_sub(self.queued_bytes),
+            queue_bytes,
         }
     }
 
