@@ -68,8 +68,8 @@ async fn i12_a_damaged_store_on_disk_is_set_aside_and_the_state_fetched_from_a_p
     assert!(code == Some(1) && text.contains("damaged"), "{text}");
     daemons.start_with(L3, DISK);
     wait_until_level(&daemons, L3).await;
-    let log = daemons.log(L3);
-    assert!(log.contains("set an unusable store aside") && log.contains(INSTALLED), "{log}");
+    let log = log_after_install(&daemons, L3).await;
+    assert!(log.contains("set an unusable store aside"), "{log}");
     wait_until_synced(&daemons, L3, 20).await;
     daemons.kill(L3);
     let (code, text) = verify(&daemons, L3);
@@ -136,7 +136,13 @@ async fn d14_lists_and_a_new_learner_get_past_deleted_keys() {
     wait_for_floor(&daemons, 10).await;
     daemons.start_with(l2, DISK);
     assert_eq!(wait_until_level(&daemons, l2).await.keys, 2);
-    assert!(daemons.log(l2).contains(INSTALLED), "{}", daemons.log(l2));
+    log_after_install(&daemons, l2).await;
+}
+
+/// Waits until the log says that a snapshot was installed: a thread of its own writes the log.
+async fn log_after_install(daemons: &Daemons, id: LearnerId) -> String {
+    let installed = async |daemons: &Daemons| Some(daemons.log(id)).filter(|log| log.contains(INSTALLED));
+    daemons.wait_for(&format!("{id} to log that it has installed a snapshot"), installed).await
 }
 
 #[tokio::test]

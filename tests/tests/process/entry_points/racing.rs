@@ -19,11 +19,12 @@ async fn counters_and_puts_that_keep_a_value_bring_no_older_one_back() {
     counter.add(1).await.unwrap();
     let keeps = api::PutRequest { key: "n".into(), ignore_value: true, ..Default::default() };
     site.hears(HOSTS[0], Conditions { delay_ms: 20, ..Conditions::default() });
+    // One client would combine concurrent additions into one change.
+    let library = tokio::sync::Mutex::new(host.library.counter("n"));
     let late = join_all((0..2).map(async |_| {
-        let (library, gateway) =
-            (host.library.counter("n"), host.gateway.unary::<_, ()>("/etcdserverpb.KV/Put", keeps.clone()));
-        let (library, command, gateway) =
-            tokio::join!(library.add(1), host.command.prints("incr n"), gateway);
+        let add = async { library.lock().await.add(1).await };
+        let gateway = host.gateway.unary::<_, ()>("/etcdserverpb.KV/Put", keeps.clone());
+        let (library, command, gateway) = tokio::join!(add, host.command.prints("incr n"), gateway);
         (library.unwrap(), command.unwrap(), gateway.unwrap())
     }));
     let others = async {
