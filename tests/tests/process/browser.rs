@@ -54,8 +54,13 @@ impl Browser {
     }
 
     fn ask(&self, path: &str, body: Option<Value>) -> Result<Value, String> {
+        // A click waits for the page to be drawn, and a browser is the first to starve on a busy
+        // host.
         let agent = ureq::Agent::new_with_config(
-            ureq::Agent::config_builder().http_status_as_error(false).timeout_global(Some(DEADLINE)).build(),
+            ureq::Agent::config_builder()
+                .http_status_as_error(false)
+                .timeout_global(Some(4 * DEADLINE))
+                .build(),
         );
         let url = format!("{}{path}", self.session);
         let answer = match body {

@@ -83,6 +83,7 @@ fn a_lesson_is_solved_by_mouse_and_by_keyboard_and_shared() {
 }
 
 #[test]
+#[ignore = "takes a minute; scripts/check.sh runs it"]
 fn next_alone_finishes_every_lesson_at_every_width() {
     let Some(browser) = browser() else { return };
     let view = View::start(&["play", "--port", "0"]);
