@@ -27,7 +27,7 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 const MAX_REUSE_AGE_S: u64 = 15;
 /// More bytes than this per second are a burst, which is left to the kernel's writeback. Syncing
 /// it would take the disk from the votes while they need it most.
-const BURST_BYTES: u64 = 32 << 20;
+const BURST_BYTES: u64 = 8 << 20;
 /// Seconds after which the kernel has written a burst back, so that syncing it costs little.
 const WRITEBACK_S: u64 = 60;
 /// The number of expired segments that one write removes. Removing takes time, in which pages wait.
