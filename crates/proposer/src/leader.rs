@@ -365,7 +365,7 @@ impl Leader {
             floor: self.floor(),
             full: &full,
             bytes: tuning.heal_bytes,
-            resend_ticks: tuning.times.resend_ms.div_ceil(tuning.times.heal_ms),
+            patience_ticks: tuning.times.resend_ms.div_ceil(tuning.times.heal_ms),
         };
         for action in self.healing.tick(&active, input) {
             match action {

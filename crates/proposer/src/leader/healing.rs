@@ -56,7 +56,7 @@ pub struct HealingInput<'a> {
     /// Bytes of values for one acceptor in one tick.
     pub bytes: u64,
     /// The timeout, in ticks, after which an unanswered Accept or Fetch is sent again.
-    pub resend_ticks: u64,
+    pub patience_ticks: u64,
 }
 
 impl Healing {
@@ -124,7 +124,7 @@ impl Healing {
             let waiting = self
                 .in_flight
                 .get(acceptor)
-                .is_some_and(|(upto, since)| held < *upto && self.tick < since + input.resend_ticks);
+                .is_some_and(|(upto, since)| held < *upto && self.tick < since + input.patience_ticks);
             if waiting {
                 continue;
             }
@@ -176,7 +176,7 @@ impl Healing {
         }
         self.missing_since = None;
         let tried = match self.pending_fetch {
-            Some((first, _, since)) if first == slot && self.tick < since + input.resend_ticks => {
+            Some((first, _, since)) if first == slot && self.tick < since + input.patience_ticks => {
                 return None;
             }
             Some((_, source, _)) => Some(source),
@@ -206,7 +206,7 @@ mod tests {
         floor: Slot::FIRST,
         full: &[],
         bytes: 100,
-        resend_ticks: 2,
+        patience_ticks: 2,
     };
 
     #[test]
@@ -219,7 +219,7 @@ mod tests {
             floor: Slot::FIRST,
             full: &[],
             bytes: 100,
-            resend_ticks: 100,
+            patience_ticks: 100,
         };
         let sends = |healing: &mut Healing| !healing.tick(&[a1], input).is_empty();
         assert_eq!([(); 4].map(|()| sends(&mut healing)), [false, false, true, false], "once it is due");
@@ -237,7 +237,7 @@ mod tests {
             floor: Slot::FIRST,
             full: &[],
             bytes: 100,
-            resend_ticks: 100,
+            patience_ticks: 100,
         };
         (0..2).for_each(|_| assert_eq!(healing.tick(&[a1], input), []));
         let sent = [0, 1, 2, 4, 5].map(|held| {
