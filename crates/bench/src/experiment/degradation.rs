@@ -152,12 +152,13 @@ impl LoadedCluster {
         Ok(LoadedCluster { synod, services, case: Case { keys, ..config.case } })
     }
 
-    /// Its puts per second while the other cluster is paused.
-    async fn rate(&self, config: &DegradationConfig, other: &LoadedCluster) -> Result<f64> {
+    /// Its puts per second and their latency, while the other cluster is paused.
+    async fn rate(&self, config: &DegradationConfig, other: &LoadedCluster) -> Result<(f64, String)> {
         other.synod.pause();
         let background = BackgroundLoad::start(&self.services, &self.case);
         sleep(config.warm_up).await;
-        let rate = background.rate(config.window).await;
+        background.reset_gap();
+        let rate = background.rate(config.window).await.map(|rate| (rate, background.latency()));
         drop(background);
         other.synod.resume();
         rate
@@ -264,7 +265,12 @@ async fn measure(
         (Some(others), Condition::Listing) => note = format!("{note}; {} listed meanwhile", others.events()),
         _ => {}
     }
-    Ok(Compared::of(condition, degraded.case, &rounds, note))
+    let rates = Vec::from_iter(rounds.iter().map(|(degraded, fresh)| (degraded.0, fresh.0)));
+    rounds.sort_by(|(one, _), (other, _)| one.0.total_cmp(&other.0));
+    if let Some(((_, latency), (_, fresh))) = rounds.get(rounds.len() / 2) {
+        note = format!("{note}; in the median round {latency} (fresh: {fresh})");
+    }
+    Ok(Compared::of(condition, degraded.case, &rates, note))
 }
 
 /// Maintains a condition until this is dropped.
@@ -314,6 +320,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
         degraded.synod.stop(ProcessKind::Learner, joiner.0.into())?;
         sleep(LEARNER_DOWNTIME).await;
         let (started_at, answered) = (Instant::now(), background.answered());
+        background.reset_gap();
         degraded.synod.start_process(ProcessKind::Learner, joiner.0.into())?;
         let lag = loop {
             if let Some(status) = learner_status(&degraded.synod, joiner).await {
@@ -336,7 +343,7 @@ async fn measure_catch_up(config: &DegradationConfig, degraded: &mut LoadedClust
         let took = started_at.elapsed();
         let during = (background.answered() - answered) as f64 / took.as_secs_f64();
         rounds.push((during, before));
-        notes.push(format!("{lag} slots in {took:.1?}"));
+        notes.push(format!("{lag} slots in {took:.1?} ({})", background.latency()));
     }
     let note = format!("down for {LEARNER_DOWNTIME:?}, then level after {}", notes.join(", "));
     Ok(Compared::of(Condition::CatchingUp, degraded.case, &rounds, note))

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use synod_console::eprintln;
 use tokio::time::sleep;
 
 use crate::case::Case;
@@ -96,6 +97,7 @@ pub async fn synod(
             background.reset_gap();
             synod.stop(ProcessKind::Proposer, leader.0.into())?;
             gaps.push(background.longest_gap(MIN_OBSERVATION).await?);
+            eprintln!("synod, after kill {}: {}", gaps.len(), background.latency());
             synod.start_process(ProcessKind::Proposer, leader.0.into())?;
         }
         Ok(FailoverGaps::of("synod", case, &gaps, background.failed()))
@@ -122,6 +124,7 @@ pub async fn etcd(case: Case, sessions: usize, kills: u32, dir: PathBuf) -> Resu
             background.reset_gap();
             etcd.stop(leader)?;
             gaps.push(background.longest_gap(MIN_OBSERVATION).await?);
+            eprintln!("etcd, after kill {}: {}", gaps.len(), background.latency());
             etcd.start_process(leader)?;
         }
         Ok(FailoverGaps::of(&format!("etcd {}", etcd.version), case, &gaps, background.failed()))

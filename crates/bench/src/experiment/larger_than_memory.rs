@@ -111,12 +111,14 @@ async fn watch(synod: &Synod, case: Case, window: Duration) -> Result<()> {
     };
     let write = async {
         let case = Case { in_flight: 4 * BACKGROUND_CLIENTS, keys: 10_000, ..case };
-        let rate = BackgroundLoad::start(&[Service::Synod(client.clone())], &case).rate(window).await?;
+        let load = BackgroundLoad::start(&[Service::Synod(client.clone())], &case);
+        let (rate, latency) = (load.rate(window).await?, load.latency());
+        drop(load);
         client.put("first", "").await?;
-        Ok((rate, Instant::now()))
+        Ok((rate, latency, Instant::now()))
     };
-    let (followed, (rate, written)) = tokio::try_join!(follow, write)?;
-    println!("watched puts   {rate:>7.0} ops/s; the watch ends {:.1?} later", followed - written);
+    let (followed, (rate, latency, written)) = tokio::try_join!(follow, write)?;
+    println!("watched puts   {rate:>7.0} ops/s; {latency}; the watch ends {:.1?} later", followed - written);
     Ok(())
 }
 
@@ -232,10 +234,11 @@ async fn report_impact<T>(
     work.await?;
     let took = started_at.elapsed();
     let rate = (background.answered() - before) as f64 / took.as_secs_f64();
+    let latency = background.latency();
     let pause = background.longest_gap(Duration::ZERO).await?.as_millis();
     let sync = sync_probe.longest()?.as_millis();
     println!(
-        "{name:<14} {took:>7.1?}; background puts {rate:.0} ops/s, max gap {pause} ms, plain sync {sync} ms"
+        "{name:<14} {took:>7.1?}; background puts {rate:.0} ops/s, {latency}, max gap {pause} ms, plain sync {sync} ms"
     );
     Ok(())
 }

@@ -179,6 +179,7 @@ impl PhaseRecorder<'_> {
     }
 
     fn begin(&mut self, synod: &Synod) {
+        self.load.reset_gap();
         self.started_at = Some(self.sample(synod));
     }
 
@@ -187,7 +188,8 @@ impl PhaseRecorder<'_> {
         let ended = self.sample(synod);
         if let Some((started_at, from)) = self.started_at.replace(self.sample(synod)) {
             let phase = Phase::between(name, &started_at, &ended.0, &self.load.seconds()[from..ended.1]);
-            println!("{}", phase.row(self.phases.first().unwrap_or(&phase)));
+            println!("{}  {}", phase.row(self.phases.first().unwrap_or(&phase)), self.load.latency());
+            self.load.reset_gap();
             self.phases.push(phase);
         }
     }

@@ -1,8 +1,8 @@
 //! The noisy-neighbour experiment, which tests fair scheduling: the latency of an ordinary client
-//! beside a greedy one, and the servers' peak memory.
+//! beside a noisy neighbour, and the servers' peak memory.
 //!
-//! The ordinary client alternates puts and gets, with one call in flight. Each kind of greedy load
-//! gets a new cluster. There the ordinary client runs alone, then the greedy one alone, then both;
+//! The ordinary client alternates puts and gets, with one call in flight. Each kind of noisy load
+//! gets a new cluster. There the ordinary client runs alone, then the neighbour alone, then both;
 //! finally the ordinary one calls only rarely. With Synod's client they are two users; at a gateway
 //! they are two addresses.
 
@@ -35,8 +35,8 @@ pub use workloads::NeighbourLoad;
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// The ordinary client's pause between calls in the last phase.
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
-/// The aims: the parts of its rate that the greedy client keeps beside a steady and a rare ordinary
-/// one, and the ordinary one's p99 in milliseconds.
+/// The aims: the parts of its rate that the neighbour keeps beside a steady and a rare ordinary
+/// client, and the ordinary one's p99 in milliseconds.
 const MIN_KEPT_STEADY: f64 = 0.70;
 const MIN_KEPT_RARE: f64 = 0.85;
 const MAX_P99_MS: f64 = 20.0;
@@ -56,7 +56,7 @@ pub async fn run(
         "                       ordinary client: p99 ms           greedy client: ops/s       peak RSS, MiB"
     );
     println!(
-        "neighbour              put alone beside get alone beside     alone   steady     rare proposer learner gateway aims"
+        "neighbour              put alone beside get alone beside     alone   steady     rare proposer learner gateway  p50 beside: put    get  aims"
     );
     for neighbour in if kinds.is_empty() { NeighbourLoad::value_variants() } else { kinds } {
         remove_data_on_success(
@@ -67,8 +67,8 @@ pub async fn run(
     Ok(())
 }
 
-/// Creates both users. Each may read and write the keys that begin with its name, and the greedy
-/// one gets 4 MB of data.
+/// Creates both users. Each may read and write the keys that begin with its name, and the
+/// neighbour gets 4 MB of data.
 async fn prepare(operator: &Client) -> Result<()> {
     for name in ["ordinary", "greedy"] {
         for change in [
@@ -104,13 +104,16 @@ async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -
         })
     });
     let rate = || calls.swap(0, Ordering::Relaxed) as f64 / window.as_secs_f64();
+    // The neighbour is faster until its watches exist and its queues are full.
+    tokio::time::sleep(window / 2).await;
+    rate();
     tokio::time::sleep(window).await;
     let rate_alone = rate();
     ordinary(SETTLE_TIME).await?;
     rate();
     let (shared, rate_shared) = (ordinary(window).await?, rate());
     let started_at = Instant::now();
-    while started_at.elapsed() < window / 2 {
+    while started_at.elapsed() < window {
         tokio::time::sleep(LOW_RATE_INTERVAL).await;
         ordinary(Duration::ZERO).await?;
     }
@@ -123,11 +126,16 @@ async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -
             of_kind.map(|process| process.peak_rss_bytes() >> 20).max().unwrap_or(0)
         });
     let name = neighbour.to_possible_value().unwrap_or_default();
-    let [puts, gets] = [0, 1].map(|kind| format!("{:9.2} {:6.2}", alone[kind], shared[kind]));
+    let [puts, gets] = [0, 1].map(|kind| format!("{:9.2} {:6.2}", alone[kind].p99_ms, shared[kind].p99_ms));
     println!(
-        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {proposer:8} {learner:7} {gateway:7} {}",
+        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {proposer:8} {learner:7} {gateway:7} {:16.2} {:6.2}  {}",
         name.get_name(),
-        verdict(shared, [rate_shared, rate_at_low_load].map(|rate| rate / rate_alone))
+        shared[0].p50_ms,
+        shared[1].p50_ms,
+        verdict(
+            shared.map(|latency| latency.p99_ms),
+            [rate_shared, rate_at_low_load].map(|rate| rate / rate_alone)
+        )
     );
     let max = 3 * (synod.cluster.tuning.held_bytes >> 20);
     ensure!(peaks.iter().all(|peak| *peak <= max), "a process took more than {max} MiB");
@@ -145,9 +153,14 @@ fn verdict(p99_ms: [f64; 2], [steady, rare]: [f64; 2]) -> String {
     if missed.is_empty() { "met".into() } else { format!("missed: {}", missed.join(", ")) }
 }
 
-/// Runs the ordinary client for `window`. Returns the p99 latency of its puts and of its gets, in
-/// milliseconds.
-async fn ordinary(client: &Client, gateway: Option<&Connection>, window: Duration) -> Result<[f64; 2]> {
+#[derive(Clone, Copy)]
+struct Latency {
+    p50_ms: f64,
+    p99_ms: f64,
+}
+
+/// Runs the ordinary client for `window`. Returns the latency of its puts and of its gets.
+async fn ordinary(client: &Client, gateway: Option<&Connection>, window: Duration) -> Result<[Latency; 2]> {
     let (end, mut times) = (Instant::now() + window, [Vec::new(), Vec::new()]);
     while times[0].is_empty() || Instant::now() < end {
         for (is_put, times) in [true, false].into_iter().zip(&mut times) {
@@ -163,6 +176,7 @@ async fn ordinary(client: &Client, gateway: Option<&Connection>, window: Duratio
     }
     Ok(times.map(|mut times| {
         times.sort_unstable();
-        times[times.len() * 99 / 100].as_secs_f64() * 1e3
+        let [p50_ms, p99_ms] = [50, 99].map(|percent| times[times.len() * percent / 100].as_secs_f64() * 1e3);
+        Latency { p50_ms, p99_ms }
     }))
 }

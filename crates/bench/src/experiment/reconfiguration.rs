@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+use synod_console::eprintln;
 use synod_operator::membership;
 use synod_operator::membership::{Edit, MemberAddress};
 use synod_protocol::NodeId;
@@ -174,6 +175,7 @@ impl<T: FnMut(&Impact) -> Result<()>> Reconfigurer<T> {
     async fn report_impact(&mut self, change: &str, before: BaselineLoad) -> Result<()> {
         let seconds = before.at.elapsed().as_secs_f64();
         let rate = (self.load.answered() - before.answered) as f64 / seconds;
+        eprintln!("{change}: {}", self.load.latency());
         let gap = self.load.longest_gap(self.window).await?;
         (self.report)(&Impact {
             change: change.into(),

@@ -1,17 +1,18 @@
 //! A closed-loop load of puts that runs in the background while something happens to the cluster.
-//! Its throughput and its longest stall can be read at any time.
+//! Its throughput, its latency and its longest stall can be read at any time.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
 use crate::case::Case;
-use crate::load;
+use crate::load::{self, MAX_LATENCY_US};
 use crate::system::Service;
 
 /// Delay before a caller retries after a failed put.
@@ -37,6 +38,8 @@ struct Stats {
     last: Instant,
     /// The longest time between two answers since the last reset.
     longest: Duration,
+    /// Latency of each put that was answered since the last reset, in microseconds.
+    latencies: Histogram<u64>,
     /// The total of answered puts, sampled once a second since the start.
     seconds: Vec<u64>,
 }
@@ -50,6 +53,7 @@ impl BackgroundLoad {
             first_failure: None,
             last: Instant::now(),
             longest: Duration::ZERO,
+            latencies: Histogram::new_with_max(MAX_LATENCY_US, 3).expect("the bounds are valid"),
             seconds: Vec::new(),
         }));
         let caller = |number: usize| {
@@ -113,10 +117,18 @@ impl BackgroundLoad {
         self.stats().failed
     }
 
-    /// Begins a new measurement of the longest time without an answer.
+    /// Begins a new measurement of the latency, and of the longest time without an answer.
     pub fn reset_gap(&self) {
         let mut stats = self.stats();
         (stats.last, stats.longest) = (Instant::now(), Duration::ZERO);
+        stats.latencies.reset();
+    }
+
+    /// The p50 and p99 of the puts since the last [`BackgroundLoad::reset_gap`], as text.
+    pub(crate) fn latency(&self) -> String {
+        let stats = self.stats();
+        let [p50, p99] = [0.5, 0.99].map(|quantile| stats.latencies.value_at_quantile(quantile) as f64 / 1e3);
+        format!("p50 {p50:.1} ms, p99 {p99:.1} ms")
     }
 
     /// The longest time without an answer since the last [`BackgroundLoad::reset_gap`]. Waits for
@@ -146,12 +158,14 @@ impl BackgroundLoad {
 async fn put_forever(service: Service, case: Case, number: u64, stats: Arc<Mutex<Stats>>) {
     let mut random = SmallRng::seed_from_u64(number);
     let value = load::value(&mut random, case.value_bytes);
+    let mut called_at = Instant::now();
     loop {
         match service.put(load::key(random.random_range(0..case.keys)), value.clone()).await {
-            Ok(()) => lock(&stats).answered(),
+            Ok(()) => called_at = lock(&stats).answered(called_at),
             Err(error) => {
                 lock(&stats).failed(error.to_string());
                 sleep(RETRY_DELAY).await;
+                called_at = Instant::now();
             }
         }
     }
@@ -172,10 +186,13 @@ fn lock(stats: &Mutex<Stats>) -> MutexGuard<'_, Stats> {
 }
 
 impl Stats {
-    fn answered(&mut self) {
+    /// Counts an answer, and returns its time.
+    fn answered(&mut self, called_at: Instant) -> Instant {
         let now = Instant::now();
+        self.latencies.saturating_record((now - called_at).as_micros() as u64);
         self.ok += 1;
         self.longest = self.longest.max(now - std::mem::replace(&mut self.last, now));
+        now
     }
 
     fn failed(&mut self, why: String) {

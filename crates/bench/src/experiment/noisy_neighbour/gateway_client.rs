@@ -1,4 +1,4 @@
-//! The greedy client of a gateway. It has a source address of its own, and discards the responses.
+//! The noisy neighbour at a gateway. It has a source address of its own, and discards the responses.
 
 use std::iter::{once, repeat_n};
 

@@ -1,4 +1,4 @@
-//! The greedy loads. Each repeats its calls, many at once, whether or not they succeed.
+//! The noisy neighbour's loads. Each repeats its calls, many at once, whether or not they succeed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
