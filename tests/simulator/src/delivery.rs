@@ -164,7 +164,7 @@ impl<T: Tracer> World<T> {
             },
             Message::Learner(ToLearner::SnapshotFetch(fetch)) => {
                 let changed = self.transfers.asked(from, to, !fetch.cursor.is_empty());
-                return self.coverage.add(Happening::GiverChanged, u64::from(changed));
+                return self.coverage.add(Happening::SnapshotSenderChanged, u64::from(changed));
             }
             Message::Learner(ToLearner::SnapshotChunk(_)) => {
                 if let Some((node, down_us)) = self.transfers.given(from, to) {

@@ -145,7 +145,7 @@ impl<T: Tracer> World<T> {
         if error.is_none() && !records.is_empty() {
             self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
             self.ledger.on_persisted(id, &records, &mut self.coverage)?;
-            self.coverage.add(Happening::LeaseLapsed, self.ledger.check_expired(self.now)?);
+            self.coverage.add(Happening::LeaseExpired, self.ledger.check_expired(self.now)?);
             self.coverage.add(Happening::GroupSync, u64::from(messages > 1));
         }
         let error = error.or_else(|| done.as_ref().err().map(ToString::to_string));

@@ -165,7 +165,7 @@ pub enum Fault {
     /// crashes.
     CutShort {
         /// Whether the sender crashes.
-        is_giver: bool,
+        is_sender: bool,
         /// Chunks until then.
         chunks: u64,
         /// Time until it starts again.
@@ -289,7 +289,7 @@ impl fmt::Display for Fault {
             Fault::RestoreDisk { acceptor } => write!(f, "the disk of {acceptor} is copied, to be restored"),
             Fault::ChangeMembers { choice } => write!(f, "members change ({choice})"),
             Fault::WipeDisk { learner, .. } => write!(f, "the disk of {learner} is lost"),
-            Fault::CutShort { is_giver: is_sender, chunks, .. } => {
+            Fault::CutShort { is_sender, chunks, .. } => {
                 let who = if *is_sender { "sender" } else { "receiver" };
                 write!(f, "the {who} of a snapshot crashes {chunks} chunks from here")
             }

@@ -119,7 +119,7 @@ impl<T: Tracer> World<T> {
             rule: "I22",
             what: format!("{id} has lost its history from {owed:?} on"),
         })?;
-        self.coverage.add(Happening::PastRecovered, u64::from(!page.body.is_empty()));
+        self.coverage.add(Happening::HistoryRecovered, u64::from(!page.body.is_empty()));
         self.ledger.is_page(&page)
     }
 
@@ -141,7 +141,7 @@ impl<T: Tracer> World<T> {
             return Ok(());
         }
         disk.get().plant(histories.random.between(0, 30), Fault::Fails);
-        self.coverage.add(Happening::PastUnwritten, u64::from(files.write(0).is_err()));
+        self.coverage.add(Happening::HistoryUnwritten, u64::from(files.write(0).is_err()));
         disk.get().clear_faults();
         if !histories.has_archive
             || self.now < histories.away_until

@@ -44,7 +44,7 @@ impl<T: Tracer> World<T> {
                 self.wipe_disk(learner, down_us);
                 return self.ledger.has_holder(&mut self.coverage);
             }
-            Fault::CutShort { is_giver: is_sender, chunks, down_us } => {
+            Fault::CutShort { is_sender, chunks, down_us } => {
                 self.transfers.cut_short(is_sender, chunks, down_us)
             }
             Fault::Join { observer } => {

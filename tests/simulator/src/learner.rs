@@ -221,7 +221,7 @@ impl<T: Tracer> World<T> {
             return;
         }
         self.see(Happening::SnapshotInstalled);
-        self.coverage.add(Happening::GiverCrashed, u64::from(error.sender_crashed));
+        self.coverage.add(Happening::SnapshotSenderCrashed, u64::from(error.sender_crashed));
         self.coverage.add(Happening::ReceiverCrashed, u64::from(error.receiver_crashed));
     }
 
@@ -262,7 +262,7 @@ impl<T: Tracer> World<T> {
             self.ledger.is_state(id, &learner.state()?)?;
         }
         if swept && role.has_tombstones {
-            self.coverage.add(Happening::AppliedInSweep, applied.0 - before.0);
+            self.coverage.add(Happening::AppliedInCollection, applied.0 - before.0);
         } else if swept {
             self.on_swept(id);
         }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 /// The longest time for which one transaction keeps the next one waiting.
-const MAX_TURN: Duration = Duration::from_millis(500);
+const MAX_ATTEMPT_TIME: Duration = Duration::from_millis(500);
 
 /// The transaction that holds this fair lock may run.
 type Queue = tokio::sync::Mutex<()>;
@@ -39,7 +39,7 @@ impl RetryQueues {
         let hold = async move {
             let _head = queue.lock().await;
             let _gone = begin.send(());
-            tokio::time::sleep(MAX_TURN).await;
+            tokio::time::sleep(MAX_ATTEMPT_TIME).await;
         };
         turn.spawn_on(hold, runtime);
         // If the runtime has stopped, the transaction's next call fails.

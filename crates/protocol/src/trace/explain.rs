@@ -164,7 +164,7 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
         ),
         MessageSummary::Look => Explanation::new(
             format!("{from} asks {to} for a range of keys."),
-            "A large range comes in parts, all of them at one revision.",
+            "A large range comes in pages, all of them at one revision.",
         ),
         MessageSummary::Watch => Explanation::new(
             format!("{from} waits to hear from {to} of the next changes."),
@@ -174,47 +174,51 @@ pub fn explain(from: NodeId, to: NodeId, summary: MessageSummary, values: &str) 
             Explanation::new(format!("{from} sends {to} the result."), "It holds at one revision.")
         }
         MessageSummary::SnapshotFetch => {
-            Explanation::new(format!("{from} asks {to} for its whole state."), WHY_SNAPSHOTS)
+            Explanation::new(format!("{from} asks {to} for a snapshot."), WHY_SNAPSHOTS)
         }
-        MessageSummary::SnapshotChunk { slot } => {
-            Explanation::new(format!("{from} gives {to} a part of its state at slot {slot}."), WHY_SNAPSHOTS)
-        }
+        MessageSummary::SnapshotChunk { slot } => Explanation::new(
+            format!("{from} sends {to} a chunk of its snapshot at slot {slot}."),
+            WHY_SNAPSHOTS,
+        ),
         MessageSummary::NoSnapshot => {
-            Explanation::new(format!("{from} has no state for {to}."), WHY_SNAPSHOTS)
+            Explanation::new(format!("{from} has no snapshot for {to}."), WHY_SNAPSHOTS)
         }
         MessageSummary::Chains => Explanation::new(
-            format!("{from} and {to} compare what they have applied."),
+            format!("{from} and {to} compare their state hashes."),
             "Both must have applied the same values.",
         ),
         MessageSummary::Rosters { number, ballot: Some(ballot) } => Explanation::new(
-            format!("{from} asks {to} to accept members number {number} in proposal {ballot}."),
+            format!("{from} asks {to} to accept roster {number} in proposal {ballot}."),
             "The acceptors choose their successors like a value. Until a quorum accepts, nothing changes.",
         ),
         MessageSummary::Rosters { number, ballot: None } => Explanation::new(
-            format!("{from} tells {to} that members number {number} are in force."),
+            format!("{from} tells {to} that roster {number} is in force."),
             "A quorum has accepted them. That is final.",
         ),
         MessageSummary::Reached { .. } => Explanation::new(
-            format!("{from} tells {to} how far each acceptor's disk has come."),
+            format!("{from} reports the position of each acceptor's disk to {to}."),
             WHY_DISK_POSITIONS,
         ),
-        MessageSummary::Change { number } => {
-            Explanation::new(format!("{from} asks {to} for members number {number}."), WHY_RECONFIGURATION)
-        }
-        MessageSummary::Changes => {
-            Explanation::new(format!("{from} tells {to} how far the change is."), WHY_RECONFIGURATION)
-        }
+        MessageSummary::Change { number } => Explanation::new(
+            format!("{from} asks {to} for a reconfiguration to roster {number}."),
+            WHY_RECONFIGURATION,
+        ),
+        MessageSummary::Changes => Explanation::new(
+            format!("{from} reports the progress of the reconfiguration to {to}."),
+            WHY_RECONFIGURATION,
+        ),
         MessageSummary::Form => {
             Explanation::new(format!("{from} forms the cluster with {to}."), WHY_FORMATION)
         }
-        MessageSummary::Formed => {
-            Explanation::new(format!("{from} tells {to} how far the formation is."), WHY_FORMATION)
-        }
+        MessageSummary::Formed => Explanation::new(
+            format!("{from} reports the progress of forming the cluster to {to}."),
+            WHY_FORMATION,
+        ),
         MessageSummary::AskStatus => {
-            Explanation::new(format!("{from} asks {to} how it is."), "Anybody may ask.")
+            Explanation::new(format!("{from} asks {to} for its status."), "Anybody may ask.")
         }
         MessageSummary::Status => {
-            Explanation::new(format!("{from} tells {to} how it is."), "Anybody may ask.")
+            Explanation::new(format!("{from} reports its status to {to}."), "Anybody may ask.")
         }
     }
 }
@@ -247,7 +251,7 @@ fn refused(from: NodeId, to: NodeId, reason: ProposeRefusal) -> Explanation {
     }
 }
 
-const WHY_SNAPSHOTS: &str = "Acceptors drop old slots; learners keep what came of them.";
+const WHY_SNAPSHOTS: &str = "Acceptors drop old slots; a snapshot has the state that they produced.";
 const WHY_DISK_POSITIONS: &str = "A disk that has lost accepted proposals must not count in a quorum.";
 const WHY_RECONFIGURATION: &str = "New acceptors catch up first. Then the old ones accept them as members.";
 const WHY_FORMATION: &str = "Acceptors take part only after all of them know each other's disks.";

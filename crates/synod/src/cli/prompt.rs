@@ -134,8 +134,8 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
 
 /// Warns, after the terminal's `^C`, that an interrupted write has an unknown outcome.
 fn report_unknown_outcome(is_write: bool) {
-    let doubt = "stopped waiting: what was asked for may have happened, or may still happen";
-    eprintln!("{}", if is_write { format!("\n{doubt}") } else { String::new() });
+    let warning = "stopped waiting: what was asked for may have happened, or may still happen";
+    eprintln!("{}", if is_write { format!("\n{warning}") } else { String::new() });
 }
 
 /// Completes at the next signal that no command listens to.

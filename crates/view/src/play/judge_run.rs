@@ -140,7 +140,7 @@ pub(super) fn draw(trace: &Trace, step: usize) -> Result<Run, String> {
         why: trace.lines_at(step).collect::<Vec<_>>().join("\n"),
         mark: match trace.crashes.contains(&step) {
             _ if step == trace.steps.len() => Mark::Broken,
-            true => Mark::Trouble,
+            true => Mark::Fault,
             false => Mark::Plain,
         },
         ballot: None,

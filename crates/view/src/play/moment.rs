@@ -12,14 +12,15 @@ const VERBS: [(&str, &str); 5] = [
     ("starts", "start"),
 ];
 
-/// What a moment means for the whole.
+/// The kind of a moment, in rising order of importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Mark {
     Plain,
     /// Something was lost, refused or killed.
-    Trouble,
-    /// Somebody begins a ballot, or leads.
+    #[serde(rename = "trouble")]
+    Fault,
+    /// A proposer begins a ballot, or becomes leader.
     Ballot,
     /// Something is chosen, or known to be.
     Chosen,

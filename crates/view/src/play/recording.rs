@@ -147,7 +147,7 @@ impl Script<'_> {
             }
             Event::Stops(who) => {
                 let why = "The others can't know whether it is dead, slow or cut off. They go on without it.";
-                Moment::new(*who, Mark::Trouble, Explanation::new(format!("{who} stops answering."), why))
+                Moment::new(*who, Mark::Fault, Explanation::new(format!("{who} stops answering."), why))
             }
             Event::Starts(who) => {
                 let why = match who {
@@ -165,7 +165,7 @@ impl Script<'_> {
                     MessageSummary::Prepare { ballot } => Moment::new(*from, Mark::Ballot, said).at(*ballot),
                     MessageSummary::Nack { .. }
                     | MessageSummary::Refused { .. }
-                    | MessageSummary::Full { .. } => Moment::new(*from, Mark::Trouble, said),
+                    | MessageSummary::Full { .. } => Moment::new(*from, Mark::Fault, said),
                     MessageSummary::Accepted { .. }
                         if self.votes_before(index, brief) + 1 == self.minute.votes =>
                     {

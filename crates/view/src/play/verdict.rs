@@ -77,8 +77,8 @@ fn check_goal(sandbox: &Sandbox, goal: &Goal) -> Verdict {
             },
             Goal::Knows(learner, slot) => met_if(sandbox.applied(*learner) >= *slot, format!("{learner} doesn’t know slot {slot}.")),
             Goal::Wait(min) => {
-                let is_told = |node: NodeId| sandbox.waiting().any(|envelope| envelope.to == node && matches!(envelope.summary, MessageSummary::Accept { .. }));
-                let blocked: Vec<NodeId> = sandbox.acceptors().filter(|node| sandbox.waits_for(*node).is_some() && !is_told(*node)).collect();
+                let has_accept_pending = |node: NodeId| sandbox.waiting().any(|envelope| envelope.to == node && matches!(envelope.summary, MessageSummary::Accept { .. }));
+                let blocked: Vec<NodeId> = sandbox.acceptors().filter(|node| sandbox.waits_for(*node).is_some() && !has_accept_pending(*node)).collect();
                 let why = "The others haven’t said yes, or the decision was sent to them.";
                 met_if(blocked.len() >= *min, format!("Blocked: {}. {why}", names(blocked)))
             }

@@ -173,7 +173,7 @@ impl<T: Tracer> World<T> {
     pub(super) fn listed(&mut self, listing: &Listing) -> Check {
         let Listing { asked, count, since, found, parts, revision, .. } = listing;
         self.see(if *parts > 1 { Happening::ListInParts } else { Happening::ListInOnePart });
-        self.coverage.add(Happening::ListOfPast, u64::from(asked.revision.is_some()));
+        self.coverage.add(Happening::ListAtOlderRevision, u64::from(asked.revision.is_some()));
         self.ledger.is_range(asked, *revision, *since, (*count, found))?;
         self.ledger.record_reply(*revision);
         if asked.keys == KeyRange::prefix(ACCOUNTS) { sum_is_preserved(found) } else { Ok(()) }

@@ -21,7 +21,7 @@ use crate::world::{Event, World};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Moment {
     /// The request to vote for the next roster.
-    Heir,
+    NextRoster,
     /// The announcement that a new roster is in force.
     InForce,
     Prepare,
@@ -36,7 +36,7 @@ enum Moment {
 impl Moment {
     fn has_come(self, from: NodeId, message: &Message) -> bool {
         match (self, message) {
-            (Moment::Heir, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_some(),
+            (Moment::NextRoster, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_some(),
             (Moment::InForce, Message::Acceptor(ToAcceptor::Rosters(rosters))) => rosters.heir.is_none(),
             (Moment::Accept, Message::Acceptor(ToAcceptor::Accept(accept))) => !accept.entries.is_empty(),
             (Moment::Prepare, Message::Acceptor(ToAcceptor::Prepare { .. }))
@@ -89,7 +89,7 @@ pub(crate) fn draw_ambushes(random: &mut Random, plan: &Plan) -> Vec<(Us, Fault)
         let at = plan.faulty_us.saturating_sub(random.between(100_000, before_us));
         faults.push((at, Fault::ChangeMembers { choice: random.bits() >> 32 }));
         for _ in 0..random.between(0, 2) {
-            faults.push((at, ambush(random, &[Moment::Heir, Moment::Heir, Moment::InForce])));
+            faults.push((at, ambush(random, &[Moment::NextRoster, Moment::NextRoster, Moment::InForce])));
         }
     }
     let duel = [Moment::Prepare, Moment::Promise, Moment::Accept, Moment::Accept];

@@ -167,7 +167,7 @@ fn absence(random: &mut Random, plan: &Plan) -> Fault {
 
 fn cut_short(random: &mut Random, _plan: &Plan) -> Fault {
     let (is_sender, chunks) = (random.happens(500), random.magnitude(1, 30));
-    Fault::CutShort { is_giver: is_sender, chunks, down_us: random.magnitude(1_000, 2_000_000) }
+    Fault::CutShort { is_sender, chunks, down_us: random.magnitude(1_000, 2_000_000) }
 }
 
 /// A learner or an observer.

@@ -22,9 +22,9 @@ use super::servers::{Gateway, Server};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_replies_the_same_without_the_learner_that_saw_it() {
-    let (calm, troubled) =
-        tokio::join!(Daemons::formed("calm", (1, 1, 1)), Daemons::formed("troubled", (1, 1, 2)));
-    let gateways = [Gateway::start(&calm.file), Gateway::start(&troubled.file)];
+    let (calm, failing) =
+        tokio::join!(Daemons::formed("calm", (1, 1, 1)), Daemons::formed("failing", (1, 1, 2)));
+    let gateways = [Gateway::start(&calm.file), Gateway::start(&failing.file)];
     let (one, other) = tokio::try_join!(
         EtcdClient::connect(gateways[0].address()),
         EtcdClient::connect(gateways[1].address())
@@ -61,7 +61,7 @@ async fn a_transaction_replies_the_same_without_the_learner_that_saw_it() {
             let answer: TxnResponse = etcd.unary("/etcdserverpb.KV/Txn", txn.clone()).await.unwrap();
             (answer.header.unwrap().revision, answer.responses)
         };
-        let pid = Pid::from_raw(troubled.pids()[&NodeId::from(LearnerId(learner))] as i32).unwrap();
+        let pid = Pid::from_raw(failing.pids()[&NodeId::from(LearnerId(learner))] as i32).unwrap();
         kill_process(pid, Signal::STOP).unwrap();
         assert_eq!(ask(&other).await, ask(&one).await);
         kill_process(pid, Signal::CONT).unwrap();

@@ -1,9 +1,9 @@
 // Preloaded into a process, this makes its calls of the system fail.
 //
-// TROUBLE_SWITCH  a file of two bytes: whether the trouble is on, and whether it has struck
-// TROUBLE_CALLS   words for the calls that it strikes, each between spaces
-// TROUBLE_ERRNO   their error; with 0 they hang until the trouble is over
-// TROUBLE_PATH    calls on files are struck only at this path, or below it
+// IO_ERROR_SWITCH  a file of two bytes: whether the fault is on, and whether it has struck
+// IO_ERROR_CALLS   words for the calls that it strikes, each between spaces
+// IO_ERROR_ERRNO   their error; with 0 they hang until the fault is switched off
+// IO_ERROR_PATH    calls on files are struck only at this path, or below it
 //
 // No name server is asked: a name means what the link of that name in the working directory says.
 #define _GNU_SOURCE
@@ -37,13 +37,13 @@ static const char *calls, *place;
 static int error;
 
 __attribute__((constructor)) static void begin(void) {
-    if (!(calls = getenv("TROUBLE_CALLS"))) return;
-    place = getenv("TROUBLE_PATH");
-    error = atoi(getenv("TROUBLE_ERRNO"));
+    if (!(calls = getenv("IO_ERROR_CALLS"))) return;
+    place = getenv("IO_ERROR_PATH");
+    error = atoi(getenv("IO_ERROR_ERRNO"));
     srandom(getpid());
     setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     if (NAMED("few-files")) setrlimit(RLIMIT_NOFILE, &(struct rlimit){96, 96});
-    int file = open(getenv("TROUBLE_SWITCH"), O_RDWR);
+    int file = open(getenv("IO_ERROR_SWITCH"), O_RDWR);
     shared = mmap(0, 2, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     close(file);
 }

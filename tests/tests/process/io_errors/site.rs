@@ -47,8 +47,8 @@ impl Switch {
     pub(crate) fn new(command: &mut Command, calls: &str, error: i32, path: &Path) -> Switch {
         let file = path.with_extension("switch");
         fs::write(&file, [0, 0]).unwrap();
-        command.env("LD_PRELOAD", library()).env("TROUBLE_SWITCH", &file).env("TROUBLE_PATH", path);
-        command.env("TROUBLE_CALLS", format!(" {calls} ")).env("TROUBLE_ERRNO", error.to_string());
+        command.env("LD_PRELOAD", library()).env("IO_ERROR_SWITCH", &file).env("IO_ERROR_PATH", path);
+        command.env("IO_ERROR_CALLS", format!(" {calls} ")).env("IO_ERROR_ERRNO", error.to_string());
         Switch(File::options().read(true).write(true).open(file).unwrap())
     }
 

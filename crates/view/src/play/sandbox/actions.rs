@@ -131,7 +131,7 @@ impl Sandbox {
             self.settle();
             let what = format!("A message from {from} to {to} is lost.");
             let why = "Messages may always be lost, delayed or duplicated. The sender isn’t told.";
-            return Ok(Moment::new(to, Mark::Trouble, Explanation::new(what, why)));
+            return Ok(Moment::new(to, Mark::Fault, Explanation::new(what, why)));
         }
         if !self.runs(to) {
             self.envelopes[index].end = Some((self.at, Fate::Lost));
@@ -139,7 +139,7 @@ impl Sandbox {
                 format!("{to} is dead: the message is lost."),
                 "The others will try again, or do without it.",
             );
-            return Ok(Moment::new(to, Mark::Trouble, said));
+            return Ok(Moment::new(to, Mark::Fault, said));
         }
         let before = (self.status(to), self.applied(to), self.chosen.keys().copied().collect());
         let replies = match &message {
@@ -215,7 +215,7 @@ impl Sandbox {
                 "What it knew, the acceptors and other learners know too."
             }
         };
-        Ok(Moment::new(node, Mark::Trouble, Explanation::new(format!("{node} is killed."), why)))
+        Ok(Moment::new(node, Mark::Fault, Explanation::new(format!("{node} is killed."), why)))
     }
 
     fn on_start(&mut self, node: NodeId) -> Result<Moment, String> {
@@ -260,7 +260,7 @@ impl Sandbox {
             ),
             false => Explanation::new(format!("{node} goes on."), "For it, no time has passed."),
         };
-        Ok(Moment::new(node, if pause { Mark::Trouble } else { Mark::Plain }, said))
+        Ok(Moment::new(node, if pause { Mark::Fault } else { Mark::Plain }, said))
     }
 
     /// Notes on the lanes that a process is gone, or back.
@@ -288,7 +288,7 @@ impl Sandbox {
             format!("The disk of {node} is lost. It starts with an empty one."),
             "It has forgotten its promises and its accepted proposals. If it went on, a chosen value could be lost.",
         );
-        Moment::new(node, Mark::Trouble, said)
+        Moment::new(node, Mark::Fault, said)
     }
 
     /// The operator's next step: the new disk joins, as a member of nothing. Then the leader is
@@ -395,7 +395,7 @@ impl Sandbox {
             format!("Nothing gets from {one} to {other} any more, nor back."),
             "Both run. Each of them may believe that the other is dead.",
         );
-        Ok(Moment::new(one, Mark::Trouble, said))
+        Ok(Moment::new(one, Mark::Fault, said))
     }
 
     fn on_mend(&mut self, one: NodeId, other: NodeId) -> Result<Moment, String> {

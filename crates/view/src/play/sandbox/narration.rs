@@ -80,7 +80,7 @@ pub(super) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 ),
                 false => Explanation::new(format!("{to} hears an old refusal."), "It changes nothing."),
             };
-            Moment::new(to, if steps_down { Mark::Trouble } else { Mark::Plain }, said)
+            Moment::new(to, if steps_down { Mark::Fault } else { Mark::Plain }, said)
         }
         MessageSummary::Propose | MessageSummary::Forward => match sandbox.among(replies, accept_of) {
             Some(((ballot, slots), drinks)) => {
@@ -169,7 +169,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         Some(answer) => {
             let refuses =
                 matches!(answer.summary, MessageSummary::Nack { .. } | MessageSummary::Refused { .. });
-            let mark = if refuses { Mark::Trouble } else { Mark::Plain };
+            let mark = if refuses { Mark::Fault } else { Mark::Plain };
             let mut said = explain_drinks(*to, answer.to, answer.summary, &answer.drinks);
             if let MessageSummary::ReadReplies { .. } = answer.summary {
                 said.why = read_reason(sandbox, answer);
@@ -180,7 +180,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
         }
         None if matches!(to, NodeId::Acceptor(_)) && !sandbox.is_member(*to) => Moment::new(
             *to,
-            Mark::Trouble,
+            Mark::Fault,
             Explanation::new(
                 format!("{to} takes no part."),
                 "Its disk is empty: it can't know what it has promised or accepted. First a majority must accept its new disk as a member.",
@@ -267,7 +267,7 @@ fn accept(sandbox: &Sandbox, delivered: &Delivered, ballot: Ballot, slots: SlotR
         let why = format!(
             "{to} has promised {promised}, a higher number than that of {from} (P1a). If it broke that promise, two values could be chosen for one slot."
         );
-        return Moment::new(*to, Mark::Trouble, Explanation::new(what, why));
+        return Moment::new(*to, Mark::Fault, Explanation::new(what, why));
     }
     if replies.is_empty() {
         return response(sandbox, delivered);
@@ -428,7 +428,7 @@ pub(super) fn wait(
             format!("{node} steps down."),
             "For a while no majority of acceptors has answered it, or no learner.",
         );
-        return Moment::new(node, Mark::Trouble, said);
+        return Moment::new(node, Mark::Fault, said);
     }
     match sandbox.envelopes().get(sent.clone()).and_then(|envelopes| envelopes.first()) {
         Some(envelope) => {

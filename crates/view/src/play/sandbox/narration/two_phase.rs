@@ -35,7 +35,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 ),
             ),
             None => (
-                Mark::Trouble,
+                Mark::Fault,
                 Explanation::new(
                     format!("{to} says no."),
                     "It still waits for the decision about something else.",
@@ -53,7 +53,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
                 .iter()
                 .any(|envelope| matches!(envelope.summary, MessageSummary::Prepare { .. })) =>
         {
-            (Mark::Trouble, Explanation::new(format!("{to} is busy."), "It works on one order at a time."))
+            (Mark::Fault, Explanation::new(format!("{to} is busy."), "It works on one order at a time."))
         }
         MessageSummary::Refused { reason: ProposeRefusal::Busy { .. } } => {
             (Mark::Plain, Explanation::new(format!("{to} is told to wait."), format!("{from} was busy.")))
@@ -73,11 +73,11 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             }
         },
         MessageSummary::Nack { .. } => (
-            Mark::Trouble,
+            Mark::Fault,
             Explanation::new(format!("{to} decides: no."), format!("{from} can't, so nobody may.")),
         ),
         MessageSummary::Accept { .. } if drinks == NO_OP => {
-            (Mark::Trouble, Explanation::new(format!("{to} is told to forget it."), "It is free again."))
+            (Mark::Fault, Explanation::new(format!("{to} is told to forget it."), "It is free again."))
         }
         MessageSummary::Accept { .. } => (
             Mark::Plain,
@@ -98,7 +98,7 @@ pub(crate) fn delivery(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
             ),
         ),
         MessageSummary::Refused { .. } => (
-            Mark::Trouble,
+            Mark::Fault,
             Explanation::new(
                 format!("{to} is told: no."),
                 "One that doesn't say yes is enough to stop everything.",
@@ -116,7 +116,7 @@ pub(crate) fn wait(sandbox: &Sandbox, node: NodeId, sent: &Range<usize>) -> Mome
             format!("{node} has waited long enough, and decides: no."),
             "Not everybody has answered. It can't know why, so nobody may do it.",
         );
-        return Moment::new(node, Mark::Trouble, said);
+        return Moment::new(node, Mark::Fault, said);
     }
     let said = match sandbox.waits_for(node) {
         Some(ballot) => Explanation::new(
