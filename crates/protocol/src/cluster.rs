@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use crate::codec;
-use crate::ids::{AcceptorId, LearnerId, ProposerId};
+use crate::ids::{AcceptorId, LearnerId, NodeId, ProposerId};
+use crate::membership::placement::{Location, Placement, Site};
 use crate::quorum::{QuorumError, QuorumSystem};
 use crate::transport::timeouts::{RoundTrips, Timeouts};
 use crate::tuning::{RETIRED, Tuning};
@@ -181,6 +182,31 @@ struct Quorum {
 struct Node {
     id: u16,
     address: String,
+    site: Option<Site>,
+    priority: Option<u32>,
+}
+
+impl File {
+    /// The members' sites and priorities.
+    fn placement(&self) -> Result<Placement, ClusterError> {
+        type Table<'a> = (&'a [Node], fn(u16) -> NodeId);
+        let tables: [Table<'_>; 4] = [
+            (&self.acceptors, |id| AcceptorId(id).into()),
+            (&self.proposers, |id| ProposerId(id).into()),
+            (&self.learners, |id| LearnerId(id).into()),
+            (&self.observers, |id| LearnerId(id).into()),
+        ];
+        let nodes = tables.into_iter().flat_map(|(nodes, id)| nodes.iter().map(move |it| (id(it.id), it)));
+        let locations = nodes.map(|(node, Node { site, priority, .. })| match (node, priority) {
+            (NodeId::Proposer(_), _) | (_, None) => Ok((node, Location::new(site.clone(), *priority))),
+            (_, Some(priority)) => Err(ClusterError::Number {
+                key: format!("priority of {node}"),
+                value: (*priority).into(),
+                needed: "left out, since only proposers lead".into(),
+            }),
+        });
+        locations.collect()
+    }
 }
 
 impl Cluster {
@@ -188,6 +214,7 @@ impl Cluster {
     /// over earlier ones. Paths of certificate directories are not resolved.
     pub fn parse(text: &str, overrides: &[Override]) -> Result<Cluster, ClusterError> {
         let mut file: File = toml::from_str(text)?;
+        file.placement()?;
         for setting in overrides {
             apply_override(&mut file.tuning, setting)?;
         }

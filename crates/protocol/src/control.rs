@@ -11,9 +11,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::fair_scheduling::CallerId;
-use crate::ids::{LearnerId, Slot};
+use crate::handover::{HandoverNote, MoveReply};
+use crate::health::HealthReport;
+use crate::ids::{LearnerId, ProposerId, Slot};
 use crate::keys::KeyMetadata;
 use crate::limits::Limits;
+use crate::membership::placement::PlacementEdits;
 use crate::version::ClusterVersion;
 
 /// A control message, between any two processes.
@@ -59,12 +62,25 @@ pub enum Control {
         /// Milliseconds without any command after which a session expires.
         session_ttl_ms: u64,
     },
+    /// The edits of the placement that the sender knows. Daemons merge them, and pass on news.
+    Placement(PlacementEdits),
+    /// Asks a daemon for its [`Control::Health`].
+    AskHealth,
+    /// A daemon's recent health, and its placement.
+    Health(Box<HealthReport>),
+    /// A note between two proposers. On its way to the acceptor that relays it, it names its
+    /// receiver; from there on, its sender.
+    Relay(ProposerId, HandoverNote),
+    /// An operator asks the leader to hand over to this proposer, or to the best one.
+    MoveLeader(Option<ProposerId>),
+    /// The reply to [`Control::MoveLeader`].
+    LeaderMoved(MoveReply),
 }
 
 impl Control {
     /// Whether a client with a user's certificate may send it.
     pub fn is_for_any_user(&self) -> bool {
-        matches!(self, Control::AskVersions | Control::AskClientSettings)
+        matches!(self, Control::AskVersions | Control::AskClientSettings | Control::AskHealth)
     }
 }
 

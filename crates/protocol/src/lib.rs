@@ -28,6 +28,8 @@ pub mod command;
 mod compat;
 mod control;
 pub mod fair_scheduling;
+mod handover;
+mod health;
 pub mod ids;
 mod keys;
 mod limits;
@@ -50,11 +52,14 @@ pub use backoff::Backoff;
 pub use cluster::Cluster;
 pub use compat::*;
 pub use control::{Control, KeyDigest, StallReport, VersionReport};
+pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
+pub use health::{HealthReport, Symptom};
 pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,
 };
 pub use membership::disk_positions::{DiskPosition, DiskPositions};
+pub use membership::placement::{Location, Placement, PlacementEdits, Site};
 pub use membership::roster::{Roster, Rosters, Voter};
 pub use quorum::QuorumSystem;
 pub use value::Value;

@@ -2,5 +2,6 @@
 //! counted in their quorums (M1, S12).
 
 pub mod disk_positions;
+pub(crate) mod placement;
 pub mod redundancy;
 pub mod roster;

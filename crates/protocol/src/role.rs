@@ -13,8 +13,10 @@ use std::sync::Arc;
 pub use crate::compat::in_role::*;
 use crate::control::{Control, StallReport};
 use crate::fair_scheduling::CallerId;
+use crate::handover::Pace;
 use crate::ids::{ClientId, ClusterId, NodeId, Slot};
 use crate::membership::disk_positions::DiskPositions;
+use crate::membership::placement::Placement;
 use crate::membership::redundancy::SpareDisks;
 use crate::membership::roster::{Roster, Rosters};
 use crate::message::{Address, Message};
@@ -71,6 +73,20 @@ pub trait Role {
     /// A timer set with [`Effects::set_named_timer`] has fired.
     fn on_named_timer(&mut self, _timer: NamedTimer, _effects: &mut Effects<Self::Record, Self::Timer>) {}
 
+    /// A named timer is about to fire, and the process runs at this pace.
+    fn on_pace(&mut self, _pace: Pace) {}
+
+    /// The members' sites and priorities have changed.
+    fn on_placement(&mut self, _placement: &Placement) {}
+
+    /// The process was asked to stop. It goes on while [`Role::delays_stop`].
+    fn on_stop(&mut self, _effects: &mut Effects<Self::Record, Self::Timer>) {}
+
+    /// Whether the role is still passing on its work after [`Role::on_stop`].
+    fn delays_stop(&self) -> bool {
+        false
+    }
+
     /// The process has learned of this cluster version, which is higher than any before.
     fn on_cluster_version(&mut self, _version: ClusterVersion) {}
 
@@ -119,6 +135,11 @@ pub trait Role {
 
     /// How many disks the cluster may lose at the moment. Only a leader knows.
     fn spare_disks(&self) -> Option<SpareDisks> {
+        None
+    }
+
+    /// The members that the cluster could rely on if others failed. Only a leader knows.
+    fn usable_members(&self) -> Option<Vec<NodeId>> {
         None
     }
 

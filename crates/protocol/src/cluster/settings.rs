@@ -7,6 +7,7 @@
 use serde::Deserialize;
 
 use super::{ClusterError, File, Override};
+use crate::membership::placement::Placement;
 use crate::version::ClusterVersion;
 
 /// The values of `[settings]`. Missing ones have their defaults.
@@ -20,11 +21,18 @@ pub struct Settings {
     /// 0 if `history_bytes` is given. It has no key of its own.
     #[serde(skip)]
     pub history_s: u64,
+    /// The keys `site` and `priority` in the tables of the members.
+    #[serde(skip)]
+    pub placement: Placement,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
-        Settings { initial_cluster_version: ClusterVersion::NEWEST, history_s: 600 }
+        Settings {
+            initial_cluster_version: ClusterVersion::NEWEST,
+            history_s: 600,
+            placement: Placement::default(),
+        }
     }
 }
 
@@ -36,7 +44,10 @@ impl Settings {
 
     /// Like [`Settings::parse`], for a process that has these overrides of `[tuning]`.
     pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
-        let File { mut settings, tuning, .. } = toml::from_str(text)?;
+        let file: File = toml::from_str(text)?;
+        let placement = file.placement()?;
+        let File { mut settings, tuning, .. } = file;
+        settings.placement = placement;
         if tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == "history_bytes") {
             settings.history_s = 0;
         }

@@ -104,6 +104,9 @@ fn messages() -> Vec<Message> {
 
 fn controls() -> Vec<Control> {
     use crate::{ClusterVersion, KeyDigest, LearnerId, Revision, Slot, StallReport, VersionReport};
+    use crate::{Fitness, HandoverNote, Symptom};
+    let (p2, mut edits) = (ProposerId(2), crate::PlacementEdits::default());
+    edits.set(p2.into(), crate::Location::new("s".to_string().try_into().ok(), Some(3)));
     let version = Some(ClusterVersion::V2);
     let report = VersionReport { supported: ClusterVersion::V3, ..VersionReport::new("r", version, true) };
     let stamp = KeyMetadata { created: Revision(1), modified: Revision(2), version: 3 };
@@ -126,6 +129,27 @@ fn controls() -> Vec<Control> {
             limits: crate::limits::Limits { key_bytes: 1, value_bytes: 2, session_window: 3, sessions: 4 },
             session_ttl_ms: 5,
         },
+        Control::Placement(edits.clone()),
+        Control::AskHealth,
+        Control::Health(Box::new(crate::HealthReport {
+            symptoms: vec![
+                Symptom::SlowDisk { sync_ms: 1 },
+                Symptom::SlowProcess { lag_ms: 2 },
+                Symptom::SlowPeer { peer: p2.into(), round_trip_ms: 3, usual_ms: 4 },
+                Symptom::Unreachable(p2.into()),
+            ],
+            sync_us: Some(5),
+            placement: crate::Placement::default().with(&edits),
+            edits,
+            are_edits_durable: true,
+        })),
+        Control::Relay(
+            p2,
+            HandoverNote::Candidate(Fitness { priority: 1, peers: 2, usual_ms: 3, delay_ms: 4 }),
+        ),
+        Control::Relay(p2, HandoverNote::TakeOver { ballot: Ballot::NONE, delay_ms: 1 }),
+        Control::MoveLeader(Some(p2)),
+        Control::LeaderMoved(crate::MoveReply::Moved(p2)),
     ]
 }
 

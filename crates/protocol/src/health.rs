@@ -1,0 +1,88 @@
+//! What a daemon reports about its own speed and that of its links. A slow part is a gray failure
+//! (Huang et al., 2017): it answers, so no timeout finds it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+use crate::membership::placement::{Placement, PlacementEdits};
+
+/// A daemon's health in the last few seconds, and the placement that it knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthReport {
+    /// What is slow or broken.
+    pub symptoms: Vec<Symptom>,
+    /// Its slowest recent sync in microseconds, if it has synced.
+    pub sync_us: Option<u64>,
+    /// The placement in its cluster file.
+    pub placement: Placement,
+    /// The operators' edits of that placement.
+    pub edits: PlacementEdits,
+    /// Whether its data directory has those edits.
+    pub are_edits_durable: bool,
+}
+
+/// Something that a daemon finds slow or broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Symptom {
+    /// Its disk is slow.
+    SlowDisk {
+        /// How long a sync takes.
+        sync_ms: u64,
+    },
+    /// Its process runs late: it gets too little CPU, or has too much to do.
+    SlowProcess {
+        /// How long an event waits on average.
+        lag_ms: u64,
+    },
+    /// A peer answers much later than it used to. The cause is the link, or either of its ends.
+    SlowPeer {
+        /// The peer.
+        peer: NodeId,
+        /// The round trip now.
+        round_trip_ms: u64,
+        /// The usual round trip.
+        usual_ms: u64,
+    },
+    /// There is no connection to this peer, or it hasn't answered for seconds.
+    Unreachable(NodeId),
+}
+
+impl Symptom {
+    /// A stable name of its kind, for programs.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Symptom::SlowDisk { .. } => "disk",
+            Symptom::SlowProcess { .. } => "process",
+            Symptom::SlowPeer { .. } => "link",
+            Symptom::Unreachable(_) => "unreachable",
+        }
+    }
+
+    /// The other end, if it is about a link.
+    pub fn peer(&self) -> Option<NodeId> {
+        match self {
+            Symptom::SlowPeer { peer, .. } | Symptom::Unreachable(peer) => Some(*peer),
+            Symptom::SlowDisk { .. } | Symptom::SlowProcess { .. } => None,
+        }
+    }
+}
+
+impl std::fmt::Display for Symptom {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Symptom::SlowDisk { sync_ms } => write!(f, "its disk is slow: a sync takes {sync_ms} ms"),
+            Symptom::SlowProcess { lag_ms } => {
+                write!(f, "its process is slow: it waits {lag_ms} ms for a CPU, or is overloaded")
+            }
+            Symptom::SlowPeer { peer, round_trip_ms, usual_ms } => {
+                write!(
+                    f,
+                    "{peer} or the link to it is slow: a round trip takes {round_trip_ms} ms, usually {usual_ms}"
+                )
+            }
+            Symptom::Unreachable(peer) => write!(f, "it doesn't reach {peer}"),
+        }
+    }
+}
