@@ -75,12 +75,30 @@ pub enum Control {
     MoveLeader(Option<ProposerId>),
     /// The reply to [`Control::MoveLeader`].
     LeaderMoved(MoveReply),
+    /// The sender is in the middle of reading what the receiver has sent: a
+    /// [transfer](crate::transport::transfer) is under way.
+    Receiving,
+    /// A daemon's replies to a client may be late, because it waits for a transfer between servers.
+    /// It is sent with a pong.
+    Delayed,
+    /// A learner that hears no leader asks a peer whether it hears one.
+    Follow {
+        /// Whether the peer should relay the leader's stream for a while.
+        wants_stream: bool,
+        /// The highest slot that the sender's reads wait for, which the leader should settle.
+        awaited: Slot,
+    },
+    /// The reply to [`Control::Follow`] of a learner that hears the leader.
+    HearsLeader,
 }
 
 impl Control {
     /// Whether a client with a user's certificate may send it.
     pub fn is_for_any_user(&self) -> bool {
-        matches!(self, Control::AskVersions | Control::AskClientSettings | Control::AskHealth)
+        matches!(
+            self,
+            Control::AskVersions | Control::AskClientSettings | Control::AskHealth | Control::Receiving
+        )
     }
 }
 

@@ -4,10 +4,12 @@
 //! that depends on a peer pings it regularly ([`crate::wire::PING`]). The peer's host replies at
 //! once, without involving its role. The pongs measure the round trip, from which all timeouts
 //! derive ([`super::timeouts`]). A peer that doesn't reply in time is *silent*: its connection is
-//! closed and dialed again. The caller passes the time, counted from any fixed moment.
+//! closed and dialed again. A [transfer](super::transfer) delays pongs, so its progress counts as a
+//! sign of life too. The caller passes the time, counted from any fixed moment.
 
 use std::time::Duration;
 
+use super::transfer::LINGER;
 use crate::backoff::Backoff;
 use crate::ids::NodeId;
 
@@ -56,8 +58,10 @@ pub struct Keepalive {
     samples: [Option<Duration>; 4],
     /// The usual round trip.
     round_trip: Option<Duration>,
-    /// When the outstanding ping was sent.
+    /// When the outstanding ping was sent, or when the transfer that delays it ends.
     ping_sent_at: Option<Duration>,
+    /// Whether a transfer delays the outstanding ping. Its pong then measures no round trip.
+    is_ping_delayed: bool,
     /// When the next ping is due.
     next_ping_at: Duration,
 }
@@ -78,6 +82,7 @@ impl Keepalive {
             samples: [None; 4],
             round_trip: None,
             ping_sent_at: None,
+            is_ping_delayed: false,
             next_ping_at: Duration::ZERO,
         }
     }
@@ -103,7 +108,7 @@ impl Keepalive {
                     let longer = Backoff::new(self.base_timeout, MAX_TIMEOUT).double(self.timeout);
                     self.timeout = if is_back_at_once { longer } else { self.base_timeout };
                 }
-                self.ping_sent_at = Some(now);
+                (self.ping_sent_at, self.is_ping_delayed) = (Some(now), false);
                 KeepaliveAction::Ask
             }
         }
@@ -114,12 +119,23 @@ impl Keepalive {
         self.ping_sent_at.map_or(self.next_ping_at, |ping_sent_at| ping_sent_at + self.pong_timeout())
     }
 
+    /// A transfer to or from the peer has made progress.
+    pub fn on_transfer(&mut self, now: Duration) {
+        if self.ping_sent_at.is_some() {
+            (self.ping_sent_at, self.is_ping_delayed) = (Some(now + LINGER), true);
+        }
+    }
+
     /// A pong has arrived.
     pub fn on_pong(&mut self, now: Duration) {
         let Some(ping_sent_at) = self.ping_sent_at.take() else { return };
         self.consecutive_pongs += 1;
         if self.consecutive_pongs == PONGS_TO_RESET {
             self.timeout = self.base_timeout;
+        }
+        if self.is_ping_delayed {
+            self.next_ping_at = now + PING_INTERVAL;
+            return;
         }
         self.samples.rotate_right(1);
         self.samples[0] = Some(now.saturating_sub(ping_sent_at));
@@ -228,6 +244,20 @@ mod tests {
             now + CLIENT_TIMEOUT + ms(2),
             "after a minute the timeout is reset"
         );
+    }
+
+    #[test]
+    fn a_transfer_is_a_sign_of_life_and_no_round_trip() {
+        let mut keepalive = keepalive();
+        assert_eq!(keepalive.poll(ms(0)), KeepaliveAction::Ask);
+        for now in (0..60_000).step_by(500).map(ms) {
+            keepalive.on_transfer(now);
+            assert_eq!(keepalive.poll(now + ms(499)), KeepaliveAction::Wait);
+        }
+        let mut stalled = keepalive;
+        assert_eq!(stalled.poll(ms(63_000)), KeepaliveAction::Silent);
+        keepalive.on_pong(ms(60_000));
+        assert_eq!(keepalive.round_trip_time(), None);
     }
 
     #[test]

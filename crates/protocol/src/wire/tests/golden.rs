@@ -150,6 +150,10 @@ fn controls() -> Vec<Control> {
         Control::Relay(p2, HandoverNote::TakeOver { ballot: Ballot::NONE, delay_ms: 1 }),
         Control::MoveLeader(Some(p2)),
         Control::LeaderMoved(crate::MoveReply::Moved(p2)),
+        Control::Receiving,
+        Control::Delayed,
+        Control::Follow { wants_stream: true, awaited: Slot(5) },
+        Control::HearsLeader,
     ]
 }
 
