@@ -405,6 +405,7 @@ where
             started: self.recorder.start(),
             status: status.expect("every role answers this at once"),
             spare_disks: self.process.role.spare_disks(),
+            history_truncations: self.process.role.history_truncations(),
             counts: self.recorder.counts().clone(),
             complaints: network.complaints.clone(),
             dropped: self.transport.dropped().count(),

@@ -41,6 +41,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) status: Status,
     /// Disks that may be lost, if the role knows.
     pub(crate) spare_disks: Option<SpareDisks>,
+    /// How often the disk has cut a learner's history short.
+    pub(crate) history_truncations: u64,
     /// The flight recorder's counters.
     pub(crate) counts: Counters,
     /// The number of open connections.
@@ -184,6 +186,11 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> String {
                 "learner_transferred_bytes",
                 "How much of the state it has fetched; 0 if it fetches none",
                 fetched,
+            );
+            page.counter(
+                "learner_history_truncations_total",
+                "Times that a small, full or slow disk has cut its history short",
+                snapshot.history_truncations,
             );
             page.counter("learner_writes_total", "Writes that it answered", snapshot.counts.writes);
             page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);

@@ -9,9 +9,11 @@
 //! compacted. Either way it takes at most an eighth of the disk, unless an archive needs more.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
-//! memory while they can't be written. A corrupt page is never served: the history then begins
-//! after its segment (D9). The caller provides threads and clocks.
+//! memory while they can't be written, and a slow writer [slows the learner](backpressure). A
+//! corrupt page is never served: the history then begins after its segment (D9). The caller
+//! provides threads and clocks.
 
+mod backpressure;
 mod frame;
 mod retention;
 mod writer;
@@ -31,6 +33,7 @@ use synod_protocol::{ClusterVersion, Revision, Slot};
 use synod_store::history::{HistoryPosition, HistoryReadError, HistoryStore, Page, ResumeState, SeekTarget};
 use tracing::warn;
 
+use backpressure::{Backpressure, MAX_PENDING_BYTES, PAUSE_MS};
 use frame::{FrameHeader, Packer};
 use retention::Retention;
 
@@ -38,11 +41,6 @@ use retention::Retention;
 pub const HISTORY_DIR: &str = "past";
 /// The writer is woken once this many bytes are pending.
 const WRITE_BYTES: u64 = 1 << 20;
-/// The limit on pending bytes. Beyond it, the segments and the oldest pending pages are dropped.
-const MAX_PENDING_BYTES: u64 = 64 << 20;
-/// Once half of that limit is pending, the learner pauses this many nanoseconds for each
-/// further byte, like RocksDB's delayed writes. A disk that hangs costs half a second in all.
-const DELAY_NS_PER_BYTE: u64 = 15;
 /// Bytes between two entries of the sparse index. From an entry on, a page is found by reading one
 /// page header after the other.
 const INDEX_INTERVAL_BYTES: Cap<u64> = Cap::size(512 << 10, 200..=5_000);
@@ -100,6 +98,9 @@ struct FileSet {
     write_rate: (u64, u64),
     /// The last warning that the disk's size has cut the history short, in seconds since 1970.
     warned_s: Option<u64>,
+    backpressure: Backpressure,
+    /// How often pages were dropped that were young, or that an archive lacked.
+    truncations: u64,
     /// Whether the last read has failed.
     is_failing: bool,
 }
@@ -209,7 +210,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     }
 
     /// Lets the learner wait through `pause` while the writer is far behind, so that no history is
-    /// dropped. One batch of deletes may append gigabytes.
+    /// dropped. One slot of deletes may append gigabytes.
     #[must_use]
     pub fn pausing_with(self, pause: fn(Duration)) -> HistoryFiles<D> {
         HistoryFiles { pause, ..self }
@@ -244,24 +245,37 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         file_set.times_us.1 = file_set.times_us.1.max(page.head.to.time_us);
         file_set.pending_bytes += page.head.bytes;
-        let is_delayed = file_set.pending_bytes > MAX_PENDING_BYTES / 2 && !file_set.files.is_empty();
-        let delay = is_delayed.then(|| Duration::from_nanos(page.head.bytes * DELAY_NS_PER_BYTE));
         file_set.pending.push_back(page);
-        while file_set.pending_bytes > MAX_PENDING_BYTES {
-            if file_set.drop_files(u64::MAX) {
-                warn!("its disk doesn't keep up with its history: forgets older revisions; no key is lost");
-            }
-            file_set.pop_pending();
-        }
         if file_set.pending_bytes >= WRITE_BYTES.min(self.max_bytes / 4) {
             (self.wake_writer)();
         }
-        drop(file_set);
-        delay.into_iter().for_each(self.pause);
+        while file_set.must_wait(MAX_PENDING_BYTES, PAUSE_MS) {
+            drop(file_set);
+            (self.pause)(Duration::from_millis(PAUSE_MS));
+            file_set = lock(&self.file_set);
+        }
+        while file_set.pending_bytes > MAX_PENDING_BYTES {
+            file_set.drop_files(u64::MAX);
+            file_set.pop_pending();
+            if file_set.backpressure.on_dropped() {
+                file_set.truncations += 1;
+                warn!(
+                    "its disk is full, or doesn't keep up with its history: forgets older revisions; no key is lost"
+                );
+            }
+        }
     }
 
     fn is_behind(&self) -> bool {
         lock(&self.file_set).pending_bytes > 4 * WRITE_BYTES
+    }
+
+    fn is_congested(&self, waited_ms: u64) -> bool {
+        lock(&self.file_set).must_wait(MAX_PENDING_BYTES / 2, waited_ms)
+    }
+
+    fn truncations(&self) -> u64 {
+        lock(&self.file_set).truncations
     }
 
     fn compact(&self, revision: Revision) {
@@ -331,6 +345,12 @@ impl<D> fmt::Debug for HistoryFiles<D> {
 }
 
 impl FileSet {
+    /// Whether more than `max_bytes` are pending, and the writer is worth waiting for.
+    fn must_wait(&mut self, max_bytes: u64, waited_ms: u64) -> bool {
+        self.pending_bytes > max_bytes
+            && self.backpressure.may_wait(waited_ms, self.retention.lowest().is_some())
+    }
+
     /// Drops the files up to this number. Returns whether there were any.
     fn drop_files(&mut self, last: u64) -> bool {
         let count = self.files.partition_point(|file| file.number <= last);

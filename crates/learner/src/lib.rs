@@ -444,6 +444,9 @@ impl<S: Storage> Learner<S> {
         self.quorum_reads.on_disconnect(client);
         self.range_queries.on_disconnect(client);
         self.watches.on_disconnect(client);
+        self.history.on_disconnect(client);
+        self.tombstones.on_disconnect(client);
+        self.snapshot_sender.on_client_disconnect(client);
     }
 
     /// Checks the invariants of all subsystems. That walks their tables, so it is done at the rare
@@ -545,7 +548,7 @@ impl<S: Storage> Role for Learner<S> {
             }
             (ToLearner::SnapshotFetch(fetch), NodeId::Learner(_) | NodeId::Client(_)) => {
                 if let Some(fetch) =
-                    self.tombstones.defer_snapshot_fetch(from, fetch, state.machine.storage())
+                    self.tombstones.defer_snapshot_fetch(from, fetch, state.machine.storage(), effects)
                 {
                     self.snapshot_sender.on_snapshot_fetch(from, fetch, state, effects)?;
                 }
@@ -634,6 +637,15 @@ impl<S: Storage> Role for Learner<S> {
                 effects.send_control(from, divergence::digest_page(self.state.machine.storage(), after));
                 return Ok(());
             }
+            Control::AskSlotTime(slot) => {
+                let time_us = self.snapshot_sender.time_of(
+                    slot,
+                    self.replication.log().applied_value(slot),
+                    &self.state,
+                );
+                effects.send_control(from, Control::SlotTime(time_us));
+                return Ok(());
+            }
             _ => return Ok(()),
         }
         effects.send_control(from, Control::Divergence(self.suspected_divergence()));
@@ -642,6 +654,10 @@ impl<S: Storage> Role for Learner<S> {
 
     fn stall_report(&self) -> Option<StallReport> {
         self.stall().map(|stall| StallReport::new(stall.name(), stall.to_string()))
+    }
+
+    fn history_truncations(&self) -> u64 {
+        self.history.truncations()
     }
 
     fn on_cluster_version(&mut self, version: ClusterVersion) {
@@ -720,7 +736,7 @@ impl<S: Storage> Role for Learner<S> {
         if self.demand.take_new_demand(self.sessions.has_clients()) {
             self.subscribe_to_all(effects);
         }
-        if self.tombstones.needs_tick(self.state.machine.storage()) {
+        if self.tombstones.needs_tick(self.state.machine.storage()) || self.history.is_congested() {
             let results = self.tombstones.results_mut();
             results.send_completed(&self.sessions, &mut self.outbox, &self.state, effects);
             results.announce_counting(None, &mut self.outbox, effects);

@@ -1,8 +1,8 @@
 //! What range queries and watches have in common: how their key ranges are bounded, and how their
 //! results are sent.
 
-use synod_protocol::ClientId;
 use synod_protocol::message::{KeyRange, QueryReply, QueryResult, ToClient};
+use synod_protocol::{ClientId, Control, StallReport};
 use synod_store::Storage;
 
 use crate::state::State;
@@ -36,4 +36,10 @@ pub(crate) fn truncate_bounds<S: Storage>(keys: &mut KeyRange, state: &State<S>)
     for bound in keys.end.iter_mut().chain([&mut keys.first]).filter(|bound| bound.len() > max_bytes) {
         *bound = bound[..max_bytes].to_vec().into();
     }
+}
+
+/// Tells a backup or an archiver that its request has to wait for tombstone collection.
+pub(crate) fn report_range_delete(client: ClientId, effects: &mut Out) {
+    let report = StallReport::new("range_delete", "it is still removing the keys of a large delete");
+    effects.send_control(client, Control::Stall(report));
 }

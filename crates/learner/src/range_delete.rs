@@ -5,19 +5,20 @@
 //! keys are then collected a part at a time, between other slots. The caller waits for their
 //! [number](results); checkpoints and new snapshots wait for the end. Later changes can't enter the
 //! history before the deleted keys, so they wait in memory, and writes are rate-limited to bound
-//! that memory (I14).
+//! that memory (I14). The same timer ends a pause for a congested history store.
 
 mod results;
 
 use std::collections::BTreeMap;
 
-use synod_protocol::NodeId;
 use synod_protocol::message::SnapshotFetch;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
+use synod_protocol::{ClientId, NodeId};
 use synod_store::{RangeDeleteStorage, StateMachine, Storage};
 
 use crate::history::LocalHistory;
+use crate::query::report_range_delete;
 use crate::timer::{Out, Timer};
 pub(crate) use results::DeleteResults;
 
@@ -93,12 +94,20 @@ impl TombstoneCollector {
         from: NodeId,
         fetch: SnapshotFetch,
         storage: &RangeDeleteStorage<impl Storage>,
+        effects: &mut Out,
     ) -> Option<SnapshotFetch> {
         if fetch.slot.is_none() && fetch.cursor.is_empty() && !storage.is_collected() {
             self.deferred_fetches.insert(from, fetch);
+            if let NodeId::Client(client) = from {
+                report_range_delete(client, effects);
+            }
             return None;
         }
         Some(fetch)
+    }
+
+    pub(crate) fn on_disconnect(&mut self, client: ClientId) {
+        self.deferred_fetches.remove(&client.into());
     }
 
     /// Sets the timer, unless it is set.
@@ -118,6 +127,9 @@ impl TombstoneCollector {
         chunk_bytes: u64,
     ) -> BTreeMap<NodeId, SnapshotFetch> {
         self.is_timer_set = false;
+        if history.is_congested() && history.wait_for_store(BACKLOGGED_TICK_MS) {
+            return BTreeMap::new();
+        }
         let max_bytes = match history.is_store_backlogged() {
             true => chunk_bytes / 2,
             false => self.part_bytes(chunk_bytes, history.deferred_bytes()),

@@ -3,7 +3,7 @@
 //! sender.
 //!
 //! The [receiver] pulls one chunk at a time, within a [rate limit](rate_limit) if it is a
-//! new learner. The [sender] keeps no state for each receiver, but [pins the log](log_pins)
+//! new learner. The [sender] keeps a snapshot for each transfer, and [pins the log](log_pins)
 //! that receivers need after the snapshot. A snapshot is the whole state of its slot (I10).
 
 mod log_pins;

@@ -9,7 +9,8 @@
 //! [synced], and waits for the next slot that changes its keys.
 //!
 //! A restored cluster reuses revisions of the old one. So in a restored cluster, a watch from a
-//! revision that the cluster hasn't reached belongs to another history, and ends.
+//! revision that the cluster hasn't reached belongs to another history, and ends. Whether the
+//! cluster was restored is replicated state; below cluster version 3, only the history records it.
 
 mod event_batch;
 mod synced;
@@ -110,7 +111,7 @@ impl Watches {
             Some(rejection.into_result(state))
         } else if !self.synced.fits(reservation, state.config.tuning.held_bytes) {
             Some(QueryResult::Refused(Refusal::MEMORY_QUOTA_EXCEEDED))
-        } else if after.revision > newest && history.is_restored() {
+        } else if after.revision > newest && (state.machine.is_restored() || history.is_restored()) {
             let is_queued =
                 context.quorum_reads.try_enqueue_query(from, RangeQuery::read_barrier(id), context.demand);
             self.ahead.extend(is_queued.then_some((from, id)));
@@ -241,6 +242,9 @@ impl Watches {
             state,
             effects,
         );
+        if state.machine.is_restored() {
+            self.end_synced(|_, cursor| cursor.revision > oldest, &RETRY_AT_ONCE, state, effects);
+        }
     }
 
     /// Answers with `result` the synced watches whose keys and cursor match.

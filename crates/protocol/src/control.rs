@@ -47,6 +47,7 @@ pub enum Control {
     /// The request id, and slots, each with the expiry ticks counted since it was chosen (D24).
     LeaseAges(u64, Vec<(Slot, u64)>),
     /// Why a learner applies no slots. A stalled learner sends it before its [`Control::Versions`].
+    /// A backup or an archiver gets it when its request has to wait.
     Stall(StallReport),
     /// A learner has applied this slot, and reports to the leader what one transaction of each of
     /// these callers costs, in bytes of work (A8).
@@ -90,6 +91,10 @@ pub enum Control {
     },
     /// The reply to [`Control::Follow`] of a learner that hears the leader.
     HearsLeader,
+    /// Asks a learner for the [`Control::SlotTime`] of a slot that it has applied lately.
+    AskSlotTime(Slot),
+    /// The leader's clock at that slot, in microseconds since 1970, if the learner knows it.
+    SlotTime(Option<u64>),
 }
 
 impl Control {
@@ -97,7 +102,11 @@ impl Control {
     pub fn is_for_any_user(&self) -> bool {
         matches!(
             self,
-            Control::AskVersions | Control::AskClientSettings | Control::AskHealth | Control::Receiving
+            Control::AskVersions
+                | Control::AskClientSettings
+                | Control::AskHealth
+                | Control::AskSlotTime(_)
+                | Control::Receiving
         )
     }
 }

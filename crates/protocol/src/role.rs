@@ -100,6 +100,12 @@ pub trait Role {
         None
     }
 
+    /// How often a small or slow disk has cut this role's MVCC history short. It is only for
+    /// display.
+    fn history_truncations(&self) -> u64 {
+        0
+    }
+
     /// Messages are about to be handled. `now_us` returns the microseconds since 1970. This time is
     /// only for display: no behaviour of a role may depend on it.
     fn on_clock(&mut self, _now_us: &dyn Fn() -> u64) {}

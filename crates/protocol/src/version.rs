@@ -97,6 +97,7 @@ impl BatchVersion {
     /// * The cluster version is replicated state.
     /// * There are [administrative commands](crate::command::AdminCommand).
     /// * Switching logins on again, or restoring users, ends all tokens.
+    /// * The state has the time of its last slot, and records that a restore has ended.
     pub const V3: BatchVersion = BatchVersion(2);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V3;

@@ -1,11 +1,14 @@
-//! The scalar part of the replicated state: applied slot, state hash, revision, cluster version and
-//! the progress of a restore. Commands update it, and every snapshot carries it (I10).
+//! The scalar part of the replicated state: applied slot, state hash, revision, cluster version,
+//! time, and restore. Commands update it, and every snapshot carries it (I10).
 
 use synod_protocol::command::KeyMetadata;
 use synod_protocol::{ClusterVersion, Revision, Slot};
 
 /// The highest revision that a backup may have. Later mutations have the other half.
 pub(crate) const MAX_RESTORED_REVISION: Revision = Revision(u64::MAX / 2);
+
+/// The latest time that a state can have, some 70,000 years after 1970.
+pub(crate) const MAX_TIME_US: u64 = (1 << 61) - 1;
 
 /// The scalar part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -20,6 +23,18 @@ pub(crate) struct ApplyState {
     pub(crate) restoring: Option<RestoreState>,
     /// The cluster version, from 3 on. Below that, each slot applies by its own header.
     pub(crate) version: Option<ClusterVersion>,
+    /// Whether the cluster began with a restore that ended at cluster version 3 or higher.
+    pub(crate) is_restored: bool,
+    /// The time of the last slot that had one, in microseconds since 1970. It is 0 below cluster
+    /// version 3. No command depends on it.
+    pub(crate) time_us: u64,
+}
+
+impl ApplyState {
+    /// The state's time in microseconds since 1970, if it is known.
+    pub(crate) fn time(&self) -> Option<u64> {
+        (self.time_us > 0).then_some(self.time_us)
+    }
 }
 
 /// A restore under way.

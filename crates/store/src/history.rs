@@ -48,6 +48,10 @@ const REVISION_BYTES: Cap<u64> = Cap::size(64 << 20, 1..=20_000);
 /// quickly by reading forwards.
 const MAX_BACK_STEPS: Cap<usize> = Cap::size(8, 1..=3);
 
+/// A page for an archive omits previous values, but only this many times its own size of them.
+/// Reading more would keep the learner from its other clients.
+const MAX_OMITTED_RATIO: u64 = 16;
+
 /// Where a read of the history begins.
 #[derive(Clone, Copy, Debug)]
 pub enum SeekTarget {
@@ -77,13 +81,24 @@ pub enum HistoryReadError {
     Failed,
 }
 
-/// Keeps pages outside memory. Only [`HistoryStore::find`] waits for a disk.
+/// Keeps pages outside memory. Only [`HistoryStore::find`] reads a disk.
 pub trait HistoryStore: Debug + Send + Sync {
-    /// Appends the next page.
+    /// Appends the next page. It may wait for a writer that is far behind.
     fn put(&self, page: Page);
     /// Whether the store is backlogged: many pages wait in memory to be written.
     fn is_behind(&self) -> bool {
         false
+    }
+
+    /// Whether so many pages wait that their source should pause. The caller has paused for
+    /// `waited_ms` since its last call; a store whose writer is stuck ends the pause.
+    fn is_congested(&self, _waited_ms: u64) -> bool {
+        false
+    }
+
+    /// How often a small or slow disk has made the store drop pages that it should retain.
+    fn truncations(&self) -> u64 {
+        0
     }
 
     /// The history was compacted: no client can read the changes before `revision` any more.
@@ -112,6 +127,8 @@ pub struct History {
     resume: ResumeState,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
+    /// The store's last answer to [`HistoryStore::is_congested`].
+    is_congested: bool,
 }
 
 impl History {
@@ -128,6 +145,7 @@ impl History {
             resume,
             store: None,
             holes: Holes::default(),
+            is_congested: false,
         }
     }
 
@@ -168,6 +186,7 @@ impl History {
 
     fn store_page(&mut self, page: Page) {
         self.store.iter().for_each(|store| store.put(page.clone()));
+        self.poll_store(0);
         self.bytes += page.head.bytes;
         self.pages.push_back(page);
         while self.bytes > self.max_bytes && self.pages.len() > MIN_PAGES {
@@ -179,6 +198,23 @@ impl History {
             self.bytes -= oldest.bytes;
             self.pages.pop_front();
         }
+    }
+
+    /// Whether further changes should wait for the history store. It takes
+    /// [`History::poll_store`] to end that.
+    #[inline]
+    pub fn is_congested(&self) -> bool {
+        self.is_congested
+    }
+
+    /// Asks the store whether it is congested, `waited_ms` after the last time.
+    pub fn poll_store(&mut self, waited_ms: u64) {
+        self.is_congested = self.store.iter().any(|store| store.is_congested(waited_ms));
+    }
+
+    /// See [`HistoryStore::truncations`].
+    pub fn truncations(&self) -> u64 {
+        self.store.as_ref().map_or(0, |store| store.truncations())
     }
 
     /// Discards the history, because the state has jumped to `current` and the changes in between
@@ -400,6 +436,7 @@ impl History {
         }
         let (mut page, mut to) =
             (OpenPage::new(HistoryPosition { spot, ..self.end_position() }), self.end_position());
+        let mut omitted_bytes = 0;
         self.read(
             SeekTarget::At(spot),
             |_| false,
@@ -409,14 +446,14 @@ impl History {
                 }
                 if let HistoryEntry::Change(Change { before: Some(RecordRef { value, .. }), .. }) = &mut entry
                 {
-                    *value = &[];
+                    omitted_bytes += std::mem::take(value).len() as u64;
                 }
                 let length = page.body.len();
                 page.to = position;
                 page.push(entry);
                 if length == 0 {
                     page.from = HistoryPosition { spot, ..position };
-                } else if page.body.len() as u64 > max_bytes {
+                } else if (page.body.len() as u64).max(omitted_bytes / MAX_OMITTED_RATIO) > max_bytes {
                     page.body.truncate(length);
                     to = position;
                     return ControlFlow::Break(());

@@ -136,6 +136,11 @@ impl<T: Snapshot> StateSnapshot<T> {
         self.parts.apply_state.version
     }
 
+    /// See [`StateMachine::time_us`].
+    pub fn time_us(&self) -> Option<u64> {
+        self.parts.apply_state.time()
+    }
+
     /// How many keys there are.
     pub fn key_count(&self) -> u64 {
         self.keys.len()
@@ -239,9 +244,7 @@ impl<T: Snapshot> StateSnapshot<T> {
                 Section::Header => Section::Sessions(None),
                 Section::Sessions(after) => {
                     self.fill_sessions(older, encoder, after)?;
-                    if let Some(version) = self.parts.apply_state.version {
-                        encoder.cluster_version(version);
-                    }
+                    encoder.header_extensions(self.parts.apply_state);
                     Section::Leases(None)
                 }
                 Section::Leases(after) => {

@@ -16,7 +16,7 @@ use synod_protocol::command::{
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClusterVersion, Revision, Slot, Value};
 
-use crate::apply_state::ApplyState;
+use crate::apply_state::{ApplyState, MAX_TIME_US};
 use crate::auth::Authorizer;
 use crate::command::lease_ownership::depends_on_owners;
 use crate::command::txn::txn_prefetch_keys;
@@ -150,6 +150,9 @@ impl<S: Storage> StateMachine<S> {
         let version = self.version_of(value);
         if version >= ClusterVersion::V3 {
             self.apply_state.version = Some(version);
+            if let Some(header) = BatchHeader::parse(value.bytes()) {
+                self.apply_state.time_us = header.time_us & MAX_TIME_US;
+            }
         }
         let batch_version = BatchVersion::from(version);
         if batch_version < BatchVersion::V2 && !value.is_noop() {
@@ -299,6 +302,17 @@ impl<S: Storage> StateMachine<S> {
     /// Whether a backup is being restored. Then the state isn't complete yet.
     pub fn is_restoring(&self) -> bool {
         self.apply_state.restoring.is_some()
+    }
+
+    /// Whether the cluster began with a restore, at cluster version 3 or higher.
+    pub fn is_restored(&self) -> bool {
+        self.apply_state.is_restored
+    }
+
+    /// The leader's clock at the last slot with commands, in microseconds since 1970. It is known
+    /// from cluster version 3 on.
+    pub fn time_us(&self) -> Option<u64> {
+        self.apply_state.time()
     }
 
     /// The record of `key` at the applied slot.

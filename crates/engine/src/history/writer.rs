@@ -4,6 +4,7 @@
 use std::io::Result;
 use std::sync::atomic::Ordering::Relaxed;
 
+use synod_journal::io_errors::is_full;
 use synod_journal::{Capacity, Disk, DiskFile};
 use synod_protocol::metamorphic::Cap;
 use synod_store::history::{Page, PageHeader};
@@ -107,6 +108,9 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             let run = frames(run, file.bytes, Some(&mut *packer).filter(|_| self.is_packing.load(Relaxed)));
             let written = append(&mut disk, &mut open, file, &run);
             let mut file_set = lock(&self.file_set);
+            if let Err(error) = &written {
+                file_set.backpressure.on_write_failed(is_full(error));
+            }
             if written.is_err() || !file_set.record_written(file, &run, now_s) {
                 *packer = Packer::default();
                 file_set.dropped.extend((file.bytes == 0).then_some(file.number));
@@ -210,6 +214,7 @@ impl FileSet {
             if is_retained && disk_bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
                 break;
             }
+            let mut is_early = is_retained;
             if min_age_s > 0 {
                 // A watch may begin with the changes at the revision of the compaction.
                 let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
@@ -219,6 +224,7 @@ impl FileSet {
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {
                     break;
                 }
+                is_early |= is_young;
                 if is_young && self.warned_s.is_none_or(|last_s| now_s.abs_diff(last_s) >= min_age_s) {
                     self.warned_s = Some(now_s);
                     warn!(
@@ -230,6 +236,7 @@ impl FileSet {
                     );
                 }
             }
+            self.truncations += u64::from(is_early);
             match self.files.pop_front() {
                 Some(oldest) => {
                     // An oversized file is not recycled, since it would never shrink.
@@ -273,6 +280,8 @@ impl FileSet {
         self.sparse_index
             .drain(..self.sparse_index.partition_point(|((number, _), _)| *number < self.files[0].number));
         run.iter().for_each(|_| self.pop_pending());
+        let page_bytes = run.iter().map(|frame| frame.page.head.bytes).sum();
+        self.backpressure.on_written(page_bytes, self.retention.lowest().is_some());
         true
     }
 }

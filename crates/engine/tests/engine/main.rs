@@ -14,6 +14,7 @@ mod long_history;
 mod range_delete;
 #[path = "../../../../tests/src/skip.rs"]
 mod skip;
+mod slow_history;
 mod stores;
 #[path = "../../../store/tests/store/support.rs"]
 mod support;

@@ -30,6 +30,9 @@ pub enum Stall {
     /// A release without lease owners wrote the state, and the next slot needs them (S7). It ends
     /// when a peer's snapshot is installed.
     MissingLeaseOwners,
+    /// Too much of the history waits to be written (I14, I23). It ends when the disk has caught up,
+    /// is full, or has made no progress for a while.
+    HistoryWriter,
 }
 
 impl Stall {
@@ -53,6 +56,8 @@ impl Stall {
             && needs_lease_owners(state, replication)
         {
             Some(Stall::MissingLeaseOwners)
+        } else if history.is_congested() {
+            Some(Stall::HistoryWriter)
         } else {
             None
         }
@@ -66,6 +71,7 @@ impl Stall {
             Stall::StorageFull => "storage_full",
             Stall::HistoryBacklog => "history_backlog",
             Stall::MissingLeaseOwners => "missing_lease_owners",
+            Stall::HistoryWriter => "history_writer",
         }
     }
 }
@@ -79,6 +85,7 @@ impl fmt::Display for Stall {
             Stall::StorageFull => "too much of the state is in no checkpoint",
             Stall::HistoryBacklog => "too many changes wait for a range delete",
             Stall::MissingLeaseOwners => "the state lacks the lease owners that the next slot needs",
+            Stall::HistoryWriter => "the disk writes the history too slowly",
         })
     }
 }

@@ -6,21 +6,28 @@ use std::ops::ControlFlow;
 use synod_protocol::message::{HistoryReply, HistoryRequest, KeyRange, ToClient};
 use synod_protocol::{ClientId, Revision};
 use synod_store::Storage;
-use synod_store::history::{History, HistoryReadError};
+use synod_store::history::{History, HistoryReadError, PageHeader};
 
+use super::LocalHistory;
 use super::scan::{cursor_after, hide_compacted, max_scan_bytes, unchanged_until};
 use crate::admission::{Admission, Rejection, Request};
+use crate::query::report_range_delete;
 use crate::state::State;
 use crate::timer::Out;
 
 pub(crate) fn on_history_fetch<S: Storage>(
     from: ClientId,
     request: HistoryRequest,
-    history: &History,
+    LocalHistory { history, page_cursors }: &mut LocalHistory,
     admission: &mut Admission,
     state: &State<S>,
     effects: &mut Out,
 ) {
+    // A request ahead continues only a page that was sent.
+    let request = match page_cursors.remove(&from) {
+        Some(cursor) if request == HistoryRequest::NEXT_PAGE => HistoryRequest::Page { from: cursor },
+        Some(_) | None => request,
+    };
     let refusal = match admission.admit(from, Request::HistoryFetch(&request), state) {
         Ok(()) => None,
         Err(Rejection::Denied(refusal)) => Some(refusal),
@@ -33,6 +40,7 @@ pub(crate) fn on_history_fetch<S: Storage>(
     if let HistoryRequest::Key { after, .. } = &request {
         admission.charge_history_scan(from, *after, state);
     }
+    let is_page = matches!(request, HistoryRequest::Page { .. });
     let reply = match refusal {
         Some(refusal) => HistoryReply::Refused(refusal),
         None => serve(request, history, state).unwrap_or_else(|error| match error {
@@ -40,6 +48,11 @@ pub(crate) fn on_history_fetch<S: Storage>(
             HistoryReadError::Failed => HistoryReply::Later,
         }),
     };
+    if let HistoryReply::Page(bytes) = &reply {
+        page_cursors.extend(PageHeader::read(bytes).map(|header| (from, header.to.spot)));
+    } else if is_page && reply == HistoryReply::Later && !state.machine.storage().is_collected() {
+        report_range_delete(from, effects);
+    }
     effects.send(from, ToClient::Recalled(reply));
 }
 

@@ -70,11 +70,13 @@ impl<S: Storage> RangeSnapshot<S> {
         self.cursors.drain(..self.cursors.len().saturating_sub(MAX_CURSORS));
     }
 
-    /// Notes that the client's page from `first` is served. Returns whether it continues a list.
-    fn take_cursor(&mut self, client: ClientId, first: &Bytes) -> bool {
+    /// Notes that the client's page is served, unless the query asks for no keys and only keeps the
+    /// snapshot alive. Returns whether it continues a list.
+    fn take_cursor(&mut self, client: ClientId, query: &RangeQuery) -> bool {
+        let first = &query.keys.first;
         let own = self.cursors.iter_mut().filter(|cursor| cursor.client == client && cursor.key == first);
         own.fold(false, |_, cursor| {
-            cursor.is_served = true;
+            cursor.is_served |= query.limit > 0;
             true
         })
     }
@@ -180,7 +182,7 @@ impl<S: Storage> RangeQueries<S> {
             return QueryResult::Future;
         }
         if let Some(snapshot) = self.snapshots.iter_mut().find(|snapshot| snapshot.revision == revision) {
-            let continues_list = snapshot.take_cursor(client, &query.keys.first);
+            let continues_list = snapshot.take_cursor(client, query);
             if revision < history.compacted() && !continues_list {
                 return read_error_result(HistoryReadError::Forgotten, history, state);
             }

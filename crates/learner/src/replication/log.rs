@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// The value of an applied slot, while it is in the tail.
-    fn applied_value(&self, slot: Slot) -> Option<&Value> {
+    pub(crate) fn applied_value(&self, slot: Slot) -> Option<&Value> {
         let index = slot.0.checked_sub(self.tail_first().0)?;
         self.tail.get(usize::try_from(index).ok()?)
     }

@@ -1,22 +1,26 @@
-//! The snapshot sender: serves a snapshot to peers, and to clients that make a backup, chunk by
+//! The snapshot sender: serves snapshots to peers, and to clients that make a backup, chunk by
 //! chunk (I10).
 //!
-//! The learner keeps one snapshot of its state while anybody fetches it. A snapshot costs next to
+//! Each transfer keeps its snapshot, and transfers of one slot share it. A snapshot costs next to
 //! nothing to take, and the learner goes on applying. If a peer fetches it, acceptors keep the log
 //! above it, which the peer needs next (S11; without this, a transfer may never end: Consul's issue
-//! 9609). Clients don't need that log. The snapshot is dropped when nobody has asked for a while,
-//! or when the log has outgrown its limit: `pin_bytes`, plus three times the bytes sent so far. So
-//! only a transfer that is slower than the log must start over. Peers that have the whole snapshot
-//! keep a pin while they fetch the log ([`LogPins`]). The sender doesn't track transfers: each
-//! request names its own cursor.
+//! 9609). Clients don't need that log. Peers that have the whole snapshot keep a pin while they
+//! fetch the log ([`LogPins`]).
+//!
+//! A snapshot is dropped when nobody has asked for a while. A client that stays connected may pause
+//! for much longer, since it may write to a pipe. What a snapshot keeps alive grows with the log,
+//! so it is also dropped when the log has outgrown its limit: `pin_bytes`, plus three times the
+//! bytes sent so far (I14). So only a transfer that is slower than the log must start over.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
+use synod_protocol::command::BatchHeader;
 use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToClient, ToLearner};
 use synod_protocol::role::{Delay, ProtocolViolation};
-use synod_protocol::{LearnerId, NodeId, Slot, wire};
+use synod_protocol::{ClientId, Control, LearnerId, NodeId, Slot, StallReport, Value, wire};
 use synod_store::{Cursor, StateSnapshot, Storage};
 use tracing::{info, warn};
 
@@ -27,11 +31,18 @@ use crate::timer::{Out, Timer};
 /// Bytes of log that may be pinned for each byte sent. A joining learner never needs more
 /// ([`super::rate_limit`]).
 const PINNED_PER_SENT_BYTE: u64 = 3;
+/// Maximum number of snapshots that are kept at once.
+const MAX_SNAPSHOTS: usize = 8;
+/// Milliseconds for which a connected client may pause.
+const MAX_PAUSE_MS: u64 = 3_600_000;
+/// Milliseconds of a pause after which a snapshot gives way if there are too many.
+const EVICTION_PAUSE_MS: u64 = 60_000;
 
-/// The snapshot that others fetch, if any, and the log that they pin.
+/// The snapshots that others fetch, and the log that they pin.
 #[derive(Clone)]
 pub(crate) struct SnapshotSender<S: Storage> {
-    served: Option<ServedSnapshot<S>>,
+    /// Oldest first.
+    served: Vec<ServedSnapshot<S>>,
     /// Peers that have the whole snapshot, and fetch the log after it.
     pins: LogPins,
 }
@@ -39,10 +50,18 @@ pub(crate) struct SnapshotSender<S: Storage> {
 #[derive(Clone)]
 struct ServedSnapshot<S: Storage> {
     snapshot: StateSnapshot<S::Snapshot>,
-    /// Whether anybody has asked for it since the timer was set.
-    was_requested: bool,
-    /// Whether a learner has asked for it.
-    is_pinned: bool,
+    usage: Usage,
+}
+
+/// Who fetches a snapshot, and how far they have come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Usage {
+    /// The connected clients that lack a part of it, each with the cursor of its next chunk.
+    clients: BTreeMap<ClientId, Bytes>,
+    /// Milliseconds of the ticks since the last request.
+    idle_ms: u64,
+    /// Ticks for which the log stays pinned unless a peer asks again.
+    pinned_ticks: u8,
     /// Bytes of values applied since it was taken.
     since_bytes: u64,
     /// The furthest cursor up to which it was sent, and the bytes before that cursor.
@@ -50,15 +69,7 @@ struct ServedSnapshot<S: Storage> {
     sent_bytes: u64,
 }
 
-/// The values that are compared and hashed. Slot and hash chain stand for the snapshot.
-type Identity = (Slot, u64, bool, bool, u64, u64);
-
-impl<S: Storage> ServedSnapshot<S> {
-    fn identity(&self) -> Identity {
-        let ServedSnapshot { snapshot, was_requested, is_pinned, since_bytes, sent_bytes, .. } = self;
-        (snapshot.applied(), snapshot.state_hash(), *was_requested, *is_pinned, *since_bytes, *sent_bytes)
-    }
-
+impl Usage {
     /// A chunk was sent that ends before `next`. A chunk that is sent again doesn't count:
     /// otherwise repeated requests would pin the log for ever.
     fn on_sent(&mut self, next: &Cursor, bytes: u64) {
@@ -72,21 +83,45 @@ impl<S: Storage> ServedSnapshot<S> {
     fn max_log_bytes(&self, pin_bytes: u64) -> u64 {
         pin_bytes.saturating_add(self.sent_bytes.saturating_mul(PINNED_PER_SENT_BYTE))
     }
+
+    fn is_pinned(&self) -> bool {
+        self.pinned_ticks > 0
+    }
+
+    /// Milliseconds since a transfer has last made progress. `u64::MAX` if none is under way.
+    fn pause_ms(&self) -> u64 {
+        if self.is_pinned() || !self.clients.is_empty() { self.idle_ms } else { u64::MAX }
+    }
 }
 
 impl<S: Storage> SnapshotSender<S> {
-    fn identity(&self) -> (Option<Identity>, &LogPins) {
-        (self.served.as_ref().map(ServedSnapshot::identity), &self.pins)
+    /// The values that are compared and hashed. Slot and hash chain stand for a snapshot.
+    fn identity(&self) -> (Vec<(Slot, u64, &Usage)>, &LogPins) {
+        let served =
+            self.served.iter().map(|it| (it.snapshot.applied(), it.snapshot.state_hash(), &it.usage));
+        (served.collect(), &self.pins)
     }
 
-    /// The slot of the snapshot that is being served.
+    /// The slot of the newest snapshot that is being served.
     pub(crate) fn slot(&self) -> Option<Slot> {
-        self.served.as_ref().map(|served| served.snapshot.applied())
+        self.served.last().map(|served| served.snapshot.applied())
+    }
+
+    /// The leader's clock at `slot`, if the state or a served snapshot is of that slot, or its
+    /// `value` is at hand.
+    pub(crate) fn time_of(&self, slot: Slot, value: Option<&Value>, state: &State<S>) -> Option<u64> {
+        let current = state.machine.time_us().filter(|_| state.machine.applied() == slot);
+        let served = || self.served[self.index_of(slot)?].snapshot.time_us();
+        current.or_else(served).or_else(|| Some(BatchHeader::parse(value?.bytes())?.time_us))
+    }
+
+    fn index_of(&self, slot: Slot) -> Option<usize> {
+        self.served.iter().position(|served| served.snapshot.applied() == slot)
     }
 
     /// This learner has installed a peer's snapshot, so its former state is served no more.
     pub(crate) fn on_installed(&mut self) {
-        self.served = None;
+        self.served.clear();
         self.pins.clear();
     }
 
@@ -99,101 +134,170 @@ impl<S: Storage> SnapshotSender<S> {
         self.pins.release(peer);
     }
 
-    /// A slot was applied.
-    pub(crate) fn on_applied(&mut self, value_bytes: u64, pin_bytes: u64) {
-        self.pins.on_applied(value_bytes);
-        if let Some(served) = &mut self.served {
-            served.since_bytes += value_bytes;
-            let max_log_bytes = served.max_log_bytes(pin_bytes);
-            if served.since_bytes > max_log_bytes {
-                warn!(
-                    slot = %served.snapshot.applied(),
-                    budget_bytes = max_log_bytes,
-                    "the log grew over pin_bytes while a snapshot was fetched: drops the snapshot, and the transfer starts over"
-                );
-                self.served = None;
+    /// The client's snapshot stays for another tick, in which the client may connect again.
+    pub(crate) fn on_client_disconnect(&mut self, client: ClientId) {
+        for ServedSnapshot { usage, .. } in &mut self.served {
+            if usage.clients.remove(&client).is_some() {
+                usage.idle_ms = 0;
             }
         }
     }
 
-    /// Sends the requested chunk. A request for the start may take a new snapshot.
+    /// A slot was applied.
+    #[inline]
+    pub(crate) fn on_applied(&mut self, value_bytes: u64, pin_bytes: u64) {
+        self.pins.on_applied(value_bytes);
+        if !self.served.is_empty() {
+            self.drop_outgrown(value_bytes, pin_bytes);
+        }
+    }
+
+    #[cold]
+    fn drop_outgrown(&mut self, value_bytes: u64, pin_bytes: u64) {
+        self.served.retain_mut(|ServedSnapshot { snapshot, usage }| {
+            usage.since_bytes += value_bytes;
+            let max_log_bytes = usage.max_log_bytes(pin_bytes);
+            if usage.since_bytes > max_log_bytes {
+                warn!(
+                    slot = %snapshot.applied(),
+                    budget_bytes = max_log_bytes,
+                    "the log grew over pin_bytes while a snapshot was fetched: drops the snapshot, and the transfer starts over"
+                );
+            }
+            usage.since_bytes <= max_log_bytes
+        });
+    }
+
+    /// Sends the requested chunk. A request may take a new snapshot.
     pub(crate) fn on_snapshot_fetch(
         &mut self,
         from: NodeId,
-        fetch: SnapshotFetch,
+        mut fetch: SnapshotFetch,
         state: &State<S>,
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
-        let SnapshotFetch { slot, least: min_slot, cursor } = fetch;
-        let is_start = cursor.is_empty();
-        let position = if is_start { Ok(Cursor::start()) } else { wire::decode_opaque(&cursor) };
+        let none = NoSnapshot { slot: fetch.slot, applied: state.machine.applied() };
+        if fetch.is_next_chunk() {
+            let Some(cursor) = self.next_cursor(from, fetch.slot) else {
+                send_no_snapshot(from, none, effects);
+                return Ok(());
+            };
+            fetch.cursor = cursor;
+        }
+        let position =
+            if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
         let position = position
             .map_err(|error| ProtocolViolation::new(from, format!("the cursor of a snapshot: {error}")))?;
-        if slot.is_none() && is_start {
-            self.take_snapshot(min_slot, state, effects);
-        }
-        let kept = self.served.as_mut().filter(|served| {
-            let applied = served.snapshot.applied();
-            slot.map_or(is_start && applied >= min_slot, |slot| slot == applied)
-        });
         // Nobody gets a state that may be wrong (S7).
-        let Some(served) = kept.filter(|_| !state.suspects_divergence) else {
-            send_no_snapshot(from, NoSnapshot { slot, applied: state.machine.applied() }, effects);
+        let index =
+            if state.suspects_divergence { None } else { self.find_or_take(from, &fetch, state, effects) };
+        let Some(index) = index else {
+            send_no_snapshot(from, none, effects);
             return Ok(());
         };
-        served.was_requested = true;
-        served.is_pinned |= matches!(from, NodeId::Learner(_));
-        let chunk = served.snapshot.chunk(&position, state.config.tuning.chunk_bytes);
-        let (slot, bytes) = (served.snapshot.applied(), chunk.bytes);
-        match (&chunk.next, from) {
-            (Some(next), _) => served.on_sent(next, bytes.len() as u64),
-            (None, NodeId::Learner(peer)) => {
-                let max_log_bytes = served.max_log_bytes(state.config.tuning.pin_bytes);
-                self.pins.pin(peer, slot, served.since_bytes, max_log_bytes);
-            }
-            (None, NodeId::Acceptor(_) | NodeId::Proposer(_) | NodeId::Client(_)) => {}
-        }
+        let ServedSnapshot { snapshot, usage } = &mut self.served[index];
+        let chunk = snapshot.chunk(&position, state.config.tuning.chunk_bytes);
+        let (slot, cursor, bytes) = (snapshot.applied(), fetch.cursor, chunk.bytes);
+        chunk.next.iter().for_each(|next| usage.on_sent(next, bytes.len() as u64));
         let next = chunk.next.map(|next| wire::encode_opaque(&next));
+        usage.idle_ms = 0;
+        match (from, &next) {
+            (NodeId::Client(client), Some(next)) => drop(usage.clients.insert(client, next.clone())),
+            (NodeId::Client(client), None) => drop(usage.clients.remove(&client)),
+            (NodeId::Learner(peer), _) => {
+                usage.pinned_ticks = 2;
+                if next.is_none() {
+                    self.pins.pin(
+                        peer,
+                        slot,
+                        usage.since_bytes,
+                        usage.max_log_bytes(state.config.tuning.pin_bytes),
+                    );
+                }
+            }
+            (NodeId::Acceptor(_) | NodeId::Proposer(_), _) => {}
+        }
         let checksum = SnapshotChunk::checksum(slot, &cursor, &bytes, next.as_deref());
         send_chunk(from, SnapshotChunk { slot, cursor, bytes, next, checksum }, effects);
         Ok(())
     }
 
-    /// Takes a snapshot of the state, unless there is one of `min_slot` or a later slot already.
-    fn take_snapshot(&mut self, min_slot: Slot, state: &State<S>, effects: &mut Out) {
-        let kept = self.slot().is_some_and(|slot| slot >= min_slot);
-        if kept || state.machine.applied() < min_slot || state.machine.applied() == Slot::ZERO {
-            return;
+    /// The cursor after the last chunk of this snapshot that was sent to a client.
+    fn next_cursor(&self, from: NodeId, slot: Option<Slot>) -> Option<Bytes> {
+        let NodeId::Client(client) = from else { return None };
+        self.served[self.index_of(slot?)?].usage.clients.get(&client).cloned()
+    }
+
+    /// The index of the snapshot that answers `fetch`.
+    fn find_or_take(
+        &mut self,
+        from: NodeId,
+        fetch: &SnapshotFetch,
+        state: &State<S>,
+        effects: &mut Out,
+    ) -> Option<usize> {
+        let (applied, is_peer) = (state.machine.applied(), matches!(from, NodeId::Learner(_)));
+        if let Some(slot) = fetch.slot {
+            // In a quiet cluster, any learner can continue a backup.
+            let may_take = !is_peer && slot == applied && state.machine.storage().is_collected();
+            return if may_take { self.take_snapshot(from, state, effects) } else { self.index_of(slot) };
+        }
+        if let NodeId::Client(client) = from {
+            self.on_client_disconnect(client);
+        }
+        if !fetch.cursor.is_empty() || applied < fetch.least.max(Slot::FIRST) {
+            return None;
+        }
+        // Peers share a snapshot, since the log above it is pinned. A backup gets the newest state.
+        let is_shared =
+            |it: &ServedSnapshot<S>| is_peer && it.usage.is_pinned() && it.snapshot.applied() >= fetch.least;
+        self.served.iter().rposition(is_shared).or_else(|| self.take_snapshot(from, state, effects))
+    }
+
+    /// The index of a snapshot of the applied slot. If too many transfers are under way, a client
+    /// has to wait, whereas a peer displaces the one that has paused longest.
+    fn take_snapshot(&mut self, from: NodeId, state: &State<S>, effects: &mut Out) -> Option<usize> {
+        if let Some(index) = self.index_of(state.machine.applied()) {
+            return Some(index);
+        }
+        if self.served.len() >= MAX_SNAPSHOTS {
+            let pauses = self.served.iter().map(|served| served.usage.pause_ms());
+            let (pause_ms, index) = pauses.zip(0..).max()?;
+            if matches!(from, NodeId::Client(_)) && pause_ms < EVICTION_PAUSE_MS {
+                let report =
+                    StallReport::new("snapshots", format!("it is sending {MAX_SNAPSHOTS} other snapshots"));
+                effects.send_control(from, Control::Stall(report));
+                return None;
+            }
+            self.served.remove(index);
+        }
+        if self.served.is_empty() {
+            effects.set_timer(Timer::Give, Delay::exactly(state.config.tuning.snapshot_keep_ms));
         }
         info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
-        let snapshot = state.machine.snapshot();
-        let (furthest, sent_bytes) = (Cursor::start(), 0);
-        let (is_pinned, since_bytes) = (false, 0);
-        self.served = Some(ServedSnapshot {
-            snapshot,
-            was_requested: true,
-            is_pinned,
-            since_bytes,
-            furthest,
-            sent_bytes,
-        });
-        effects.set_timer(Timer::Give, Delay::exactly(state.config.tuning.snapshot_keep_ms));
+        self.served.push(ServedSnapshot { snapshot: state.machine.snapshot(), usage: Usage::default() });
+        Some(self.served.len() - 1)
     }
 
     pub(crate) fn on_tick(&mut self, keep_ms: u64, effects: &mut Out) {
-        let Some(served) = &mut self.served else { return };
-        if std::mem::take(&mut served.was_requested) {
+        self.served.retain_mut(|ServedSnapshot { snapshot, usage }| {
+            let stays = usage.idle_ms == 0 || !usage.clients.is_empty() && usage.idle_ms < MAX_PAUSE_MS;
+            usage.idle_ms = usage.idle_ms.saturating_add(keep_ms);
+            usage.pinned_ticks = usage.pinned_ticks.saturating_sub(1);
+            if !stays {
+                info!(slot = %snapshot.applied(), "nobody fetches the snapshot: drops it");
+            }
+            stays
+        });
+        if !self.served.is_empty() {
             effects.set_timer(Timer::Give, Delay::exactly(keep_ms));
-        } else {
-            info!(slot = %served.snapshot.applied(), "nobody fetches the snapshot: drops it");
-            self.served = None;
         }
     }
 
     /// The slot above which acceptors must keep the log, for a transfer or for the catch-up after
     /// one.
     pub(crate) fn pinned(&self) -> Option<Slot> {
-        let served = self.served.as_ref().filter(|served| served.is_pinned);
+        let served = self.served.iter().find(|served| served.usage.is_pinned());
         let served = served.map(|served| served.snapshot.applied());
         served.into_iter().chain(self.pins.lowest()).min()
     }
@@ -201,7 +305,7 @@ impl<S: Storage> SnapshotSender<S> {
 
 impl<S: Storage> Default for SnapshotSender<S> {
     fn default() -> Self {
-        SnapshotSender { served: None, pins: LogPins::default() }
+        SnapshotSender { served: Vec::new(), pins: LogPins::default() }
     }
 }
 

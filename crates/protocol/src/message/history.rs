@@ -32,6 +32,12 @@ pub enum HistoryRequest {
     },
 }
 
+impl HistoryRequest {
+    /// Asks for the page after the last one that the learner has sent to this client. So a client
+    /// can ask ahead. Below protocol 15 the reply is always [`HistoryReply::Later`].
+    pub const NEXT_PAGE: HistoryRequest = HistoryRequest::Page { from: (Slot(u64::MAX), 0) };
+}
+
 /// The reply to a [`HistoryRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum HistoryReply {

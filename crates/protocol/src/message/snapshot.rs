@@ -17,6 +17,19 @@ pub struct SnapshotFetch {
     pub cursor: Bytes,
 }
 
+impl SnapshotFetch {
+    /// Asks for the chunk after the last one that the learner has sent to this client. So a client
+    /// can ask ahead, before it knows the cursor. Learners understand it from protocol 15 on.
+    pub fn next_chunk(slot: Slot) -> SnapshotFetch {
+        SnapshotFetch { slot: Some(slot), least: Slot(u64::MAX), cursor: Bytes::new() }
+    }
+
+    /// Whether this is a [`SnapshotFetch::next_chunk`].
+    pub fn is_next_chunk(&self) -> bool {
+        self.least == Slot(u64::MAX) && self.slot.is_some()
+    }
+}
+
 /// One chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotChunk {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use synod_protocol::command::Record;
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Revision, wire};
+use synod_protocol::{LeaseId, Revision, Slot, wire};
 
 use super::entry::HistoryEntry;
 use super::{HistoryPosition, Page};
@@ -16,7 +16,7 @@ use super::{HistoryPosition, Page};
 /// The target of a point-in-time recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryTarget {
-    /// The last state in which the cluster had this revision.
+    /// The state right after the command that made this revision.
     Revision(Revision),
     /// Before the first slot with a later time, in microseconds since 1970.
     Time(u64),
@@ -47,6 +47,10 @@ pub struct Replay {
     pub reached: HistoryPosition,
     /// Whether the next entry lies beyond the target.
     is_past_target: bool,
+    /// The last slot to replay, if the target is a slot.
+    last_slot: Option<Slot>,
+    /// The slot and the former lease of the key that the last entry deleted.
+    emptied_lease: Option<(Slot, LeaseId)>,
     /// The first revision after which changes had no time, unless a later one had.
     untimed: Option<Revision>,
     /// Pages that end within a slot. They wait for the rest of it, since half a transaction is no
@@ -71,12 +75,20 @@ impl Replay {
             target,
             reached: base,
             is_past_target: false,
+            last_slot: None,
+            emptied_lease: None,
             untimed: None,
             partial_slot: Vec::new(),
             changed: BTreeMap::new(),
             leases,
             rights,
         }
+    }
+
+    /// Makes the end of `slot` the target.
+    #[must_use]
+    pub fn up_to_slot(self, slot: Slot) -> Replay {
+        Replay { target: RecoveryTarget::Latest, last_slot: Some(slot), ..self }
     }
 
     /// Replays the next page. Pages from before the backup are ignored. Returns whether more are
@@ -115,12 +127,19 @@ impl Replay {
         if position.revision != self.reached.revision {
             return Err(hole);
         }
+        let (slot, emptied_lease) = (position.spot.0, self.emptied_lease.take());
         self.is_past_target = match self.target {
-            RecoveryTarget::Revision(target) => {
-                matches!(entry, HistoryEntry::Change(change) if change.revision > target)
-            }
+            // Users, roles and leases change without a revision of their own. Only the end of a
+            // lease belongs to the revision that deleted its keys.
+            RecoveryTarget::Revision(target) => match entry {
+                HistoryEntry::Change(change) => change.revision > target,
+                HistoryEntry::Ended(lease) if emptied_lease == Some((slot, lease)) => false,
+                HistoryEntry::Granted(..) | HistoryEntry::Ended(_) | HistoryEntry::Rights(_) => {
+                    position.revision >= target
+                }
+            },
             RecoveryTarget::Time(target) => position.time_us > target,
-            RecoveryTarget::Latest => false,
+            RecoveryTarget::Latest => self.last_slot.is_some_and(|last| slot > last),
         };
         if self.is_past_target {
             return Ok(());
@@ -130,6 +149,7 @@ impl Replay {
         match entry {
             HistoryEntry::Change(change) => {
                 self.reached.revision = change.revision;
+                self.emptied_lease = change.leases[0].filter(|_| change.after.is_none()).map(|it| (slot, it));
                 self.changed.insert(Bytes::copy_from_slice(change.key), change.record_after());
             }
             HistoryEntry::Granted(lease, ttl_ms) => drop(self.leases.insert(lease, ttl_ms)),
@@ -147,7 +167,9 @@ impl Replay {
             (RecoveryTarget::Time(_), Some(revision)) => Err(ReplayError::NoTime(revision)),
             (RecoveryTarget::Time(target), None) => Ok(self.is_past_target || self.reached.time_us >= target),
             (RecoveryTarget::Revision(target), _) => Ok(self.reached.revision == target),
-            (RecoveryTarget::Latest, _) => Ok(true),
+            (RecoveryTarget::Latest, _) => {
+                Ok(self.is_past_target || self.last_slot.is_none_or(|last| self.reached.spot.0 > last))
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use synod_protocol::rights::Rights;
 use synod_protocol::{ClusterVersion, LeaseId, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::apply_state::{ApplyState, RestoreState};
+use crate::apply_state::{ApplyState, MAX_TIME_US, RestoreState};
 use crate::lease::Lease;
 use crate::outcome_codec;
 use crate::quota::Quota;
@@ -29,6 +29,10 @@ const OWNER_SLOT: u64 = 3 << 62;
 /// The cluster version is written in the same way, between the sessions and the leases. So clients
 /// and gateways of older releases still read the snapshots and backups of an upgraded cluster.
 const VERSION_SLOT: u64 = 2 << 62;
+/// This one follows it if the cluster began with a restore.
+const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
+/// Then comes the state's time, as an offset from this slot.
+const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
 /// Kinds of items.
 mod kind {
@@ -76,6 +80,10 @@ pub(crate) enum Item<'a> {
     Rights(Box<Rights>),
     Quota(Quota),
     ClusterVersion(ClusterVersion),
+    /// The cluster began with a restore.
+    Restored,
+    /// The state's time, in microseconds since 1970.
+    Time(u64),
     /// The owner of the preceding lease, as an index into the
     /// [candidates](crate::lease::owners::owner_candidates).
     Owner(u32),
@@ -124,7 +132,7 @@ impl Encoder {
     pub(crate) fn header(&mut self, header: &Header) -> bool {
         self.item(kind::HEADER, |encoder| {
             let Header { limits, apply_state, base, sessions, keys } = *header;
-            let ApplyState { applied, state_hash, revision, restoring, version: _ } = apply_state;
+            let ApplyState { applied, state_hash, revision, restoring, .. } = apply_state;
             encoder.out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
             encoder.out.extend_from_slice(&limits.to_le_bytes());
             [applied.0, state_hash, revision.0].into_iter().for_each(|number| encoder.number(number));
@@ -145,10 +153,16 @@ impl Encoder {
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
-    /// Follows the sessions in their chunk, even if that is full.
-    pub(crate) fn cluster_version(&mut self, version: ClusterVersion) -> bool {
-        self.first = true;
-        self.session_ended(SessionId { slot: Slot(VERSION_SLOT), position: version.number() })
+    /// Writes the parts of `state` that the header lacks. They follow the sessions in their chunk,
+    /// even if that is full.
+    pub(crate) fn header_extensions(&mut self, state: ApplyState) {
+        let version = state.version.map(|version| (VERSION_SLOT, version.number()));
+        let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
+        let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
+        for (slot, position) in [version, restored, time].into_iter().flatten() {
+            self.first = true;
+            self.session_ended(SessionId { slot: Slot(slot), position });
+        }
     }
 
     /// Follows a lease in its chunk, even if that is full.

@@ -236,6 +236,8 @@ impl<S: Storage> SnapshotLoader<S> {
             }
             Item::Lease(id, lease) => self.lease(id, lease),
             Item::ClusterVersion(version) => self.cluster_version(version),
+            Item::Restored => self.extend_header(|state| state.is_restored = true),
+            Item::Time(time_us) => self.extend_header(|state| state.time_us = time_us),
             Item::Owner(index) => self.owner(index),
             Item::Quota(quota) => {
                 self.authorizer.set_quota(Some(quota));
@@ -282,6 +284,15 @@ impl<S: Storage> SnapshotLoader<S> {
         // The keys of a newer version can be read, but no slot can be applied to its state.
         let is_supported = self.any_limits || version <= ClusterVersion::NEWEST;
         self.check(is_supported, "a cluster version that this release doesn't support")
+    }
+
+    /// Takes an item that follows the cluster version.
+    fn extend_header(&mut self, extend: impl FnOnce(&mut ApplyState)) -> Result<(), SnapshotError> {
+        let Stage::Sessions(header, _) = &mut self.stage else {
+            return self.check(false, "a time or a restore in the wrong place");
+        };
+        extend(&mut header.apply_state);
+        self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
     }
 
     fn session_in_order(&mut self, id: SessionId) -> Result<(), SnapshotError> {
@@ -379,7 +390,8 @@ impl<S: Storage> SnapshotLoader<S> {
         Ok(())
     }
 
-    fn apply_state(&self) -> ApplyState {
+    /// The scalar part of the state: all of it, once the first key has come.
+    pub(crate) fn apply_state(&self) -> ApplyState {
         match self.stage {
             Stage::Header => ApplyState::default(),
             Stage::Sessions(header, _) | Stage::Keys(header) | Stage::Ended(header) => header.apply_state,

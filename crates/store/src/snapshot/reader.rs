@@ -61,6 +61,12 @@ impl SnapshotReader {
         self.0.authorizer().quota_usage().map(|total| total.most_bytes)
     }
 
+    /// See [`StateMachine::time_us`](crate::StateMachine::time_us); known once the first key has
+    /// come.
+    pub fn time_us(&self) -> Option<u64> {
+        self.0.apply_state().time()
+    }
+
     /// The slot of the state. `None` before the first chunk.
     pub fn applied(&self) -> Option<Slot> {
         self.0.applied()

@@ -154,6 +154,8 @@ fn controls() -> Vec<Control> {
         Control::Delayed,
         Control::Follow { wants_stream: true, awaited: Slot(5) },
         Control::HearsLeader,
+        Control::AskSlotTime(Slot(5)),
+        Control::SlotTime(Some(7)),
     ]
 }
 

@@ -8,7 +8,7 @@ use synod_protocol::command::{KeyMetadata, SessionId};
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 
-use super::{Base, FORMAT_VERSION, Header, Item, OWNER_SLOT, VERSION_SLOT, kind};
+use super::{Base, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESTORED_SLOT, TIME_SLOT, VERSION_SLOT, kind};
 use crate::apply_state::{ApplyState, RestoreState};
 use crate::lease::Lease;
 use crate::outcome_codec;
@@ -49,6 +49,8 @@ impl<'a> Decoder<'a> {
             kind::SESSION_ENDED => match self.session_id()? {
                 id if id.slot.0 >= OWNER_SLOT => Item::Owner(id.position),
                 id if id.slot.0 == VERSION_SLOT => Item::ClusterVersion(ClusterVersion::new(id.position)?),
+                id if id.slot.0 == RESTORED_SLOT => Item::Restored,
+                id if id.slot.0 >= TIME_SLOT => Item::Time(id.slot.0 - TIME_SLOT),
                 id => Item::SessionEnded(id),
             },
             kind::QUOTA => Item::Quota(self.encoded()?),
@@ -88,7 +90,7 @@ impl<'a> Decoder<'a> {
         let restoring =
             restoring.map(|[backup, highest]| RestoreState { backup, highest: Revision(highest) });
         let base = self.optional()?.map(|[applied, state_hash]| Base { applied: Slot(applied), state_hash });
-        let apply_state = ApplyState { applied, state_hash, revision, restoring, version: None };
+        let apply_state = ApplyState { applied, state_hash, revision, restoring, ..ApplyState::default() };
         Some(Header { limits, apply_state, base, sessions: self.number()?, keys: self.number()? })
     }
 
