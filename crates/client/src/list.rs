@@ -16,7 +16,7 @@ use crate::stream;
 /// were at one revision, while other clients go on writing.
 ///
 /// A learner keeps that revision for some seconds after each request for a page. After a longer
-/// pause between two keys, the list may fail with [`Failure::Compacted`].
+/// pause between two keys, the list may fail with [`Failure::Compacted`]; see [`List::keep_alive`].
 ///
 /// All options can be combined, in any order. Set them before you read the first key.
 #[derive(Debug)]
@@ -206,6 +206,25 @@ impl List {
             self.fetch_page().await?;
         }
         Ok(self.buffered.pop_front())
+    }
+
+    /// Asks the learner to keep the list's revision for some more seconds, even if it is compacted.
+    /// Call it about once a second during a long pause between two keys.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let mut list = client.list(synod_client::KeyRange::all());
+    /// let first = list.next().await?;
+    /// list.keep_alive().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn keep_alive(&self) -> Result<(), CallError> {
+        if self.has_begun && !self.is_complete {
+            let query = RangeQuery { consistency: Consistency::Stale, limit: 0, ..self.query.clone() };
+            self.client.driver().query(query).await?;
+        }
+        Ok(())
     }
 
     /// Counts the keys that [`List::next`] hasn't returned, and skips them. This is cancel-safe.

@@ -96,6 +96,11 @@ impl FrameReader {
         self.frames.read_buffer()
     }
 
+    /// How many bytes of the next frames have arrived. It grows while a long frame is on its way.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered().len()
+    }
+
     /// The next frame's body, undecoded; `None` at the end of the stream.
     pub(crate) async fn next_body(&mut self) -> Option<io::Result<BytesMut>> {
         self.frames.next().await

@@ -11,6 +11,7 @@ mod files;
 mod history_stream;
 mod recovery;
 mod retention;
+mod timeline;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -20,14 +21,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use synod_client::{CallError, Client};
 use synod_protocol::message::{Consistency, HistoryRequest};
 use synod_protocol::{Cluster, ClusterId, Revision, Slot};
-use synod_store::history::{HistoryPosition, ReplayError};
+use synod_store::history::{EntryOffset, HistoryPosition, ReplayError};
 pub use synod_store::history::{RecoveryTarget as Moment, Replay};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::{BackUpError, ReadError};
 pub use crate::compat::archive_aliases::*;
-use crate::history::{HistoryClient, HistoryUnavailable};
+use crate::history::{HistoryFetch, HistoryUnavailable};
 use crate::membership::{self, ReconfigurationError};
+use crate::source::{DISCOVERY_TIMEOUT, Source};
+use crate::waiter::Waiter;
 use files::Files;
 use history_stream::HistoryStream;
 pub use recovery::{RecoveryWindow, recover_to, verify};
@@ -35,9 +38,10 @@ pub use recovery::{RecoveryWindow, recover_to, verify};
 /// Time between two polls for new changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after an error, and between two position reports to the learners. It is also the timeout
-/// of member discovery.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two position reports to the learners.
+const PIN_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two member discoveries while all learners answer.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for fetching the last changes, once the archiver is asked to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -116,6 +120,8 @@ struct Archiver<'a> {
     number: u64,
     /// All history before this position is durable in the archive.
     reached: Cell<HistoryPosition>,
+    /// The position of the last base that this incarnation has taken, and when it was whole.
+    last_base: Cell<Option<(EntryOffset, Instant)>>,
     report: &'a dyn Fn(&str),
 }
 
@@ -130,18 +136,21 @@ pub async fn run(
     let (_lock, number) = files::lock(&settings.directory)?;
     // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
     client.compact(Revision::ZERO).await?;
-    let membership = membership::discover(file, RETRY_INTERVAL)
+    let membership = membership::discover(file, DISCOVERY_TIMEOUT)
         .await
         .map_err(|error| ArchiveError::Members(error.into()))?;
     let (cluster, reached) =
         (membership.cluster.into(), HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into());
-    let archiver = Archiver { settings, client, cluster, id: membership.id, number, reached, report };
-    let mut stream = HistoryStream::resume(&archiver)?;
+    let (id, last_base) = (membership.id, Cell::new(None));
+    let archiver = Archiver { settings, client, cluster, id, number, reached, last_base, report };
+    let (mut learners, mut located_at) = (Source::new(file, Some(id)), None);
+    let mut stream = HistoryStream::resume(&archiver, file)?;
     let work = async {
-        archiver.pin_history(file).await?;
+        archiver.pin_history(&mut learners, &mut located_at).await?;
         tokio::try_join!(
             archiver.repeat(POLL_INTERVAL, async || stream.catch_up(false).await),
-            archiver.repeat(RETRY_INTERVAL, async || archiver.pin_history(file).await),
+            archiver
+                .repeat(PIN_INTERVAL, async || archiver.pin_history(&mut learners, &mut located_at).await),
             archiver.repeat(MAINTENANCE_INTERVAL, async || archiver.enforce_retention().await),
             archiver.repeat(MAINTENANCE_INTERVAL, async || archiver.ship_files().await),
         )
@@ -154,46 +163,55 @@ pub async fn run(
         report("the latest changes may be missing: learners keep them for the next start");
     }
     stream.finish_file()?;
+    archiver.last_base.set(None);
     archiver.ship_files().await?;
     report(&format!("archived up to revision {}", archiver.reached.get().revision));
     Ok(())
 }
 
 impl Archiver<'_> {
-    /// Runs `work` repeatedly, and reports each new error once. Only a foreign cluster is fatal.
+    /// Runs `work` repeatedly, and waits after an error. Only a foreign cluster is fatal.
     async fn repeat(
         &self,
         pause: Duration,
         mut work: impl AsyncFnMut() -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
-        let mut last_error = None;
+        let mut waiter = Waiter::new();
         loop {
-            let failure = match work().await {
+            match work().await {
                 Err(ArchiveError::OtherCluster) => return Err(ArchiveError::OtherCluster),
-                result => result.err().map(|error| format!("tries again: {error}")),
-            };
-            if failure != last_error {
-                (self.report)(failure.as_deref().unwrap_or("it works again"));
+                Err(ArchiveError::Call(error)) => {
+                    waiter.pause(&format!("the cluster doesn't answer: {error}"), self.report).await;
+                }
+                Err(error) => waiter.pause(&error.to_string(), self.report).await,
+                Ok(()) => {
+                    waiter.on_progress(self.report);
+                    sleep(pause).await;
+                }
             }
-            sleep(if failure.is_some() { RETRY_INTERVAL } else { pause }).await;
-            last_error = failure;
         }
     }
 
-    /// Rediscovers the learners, and asks each to retain the history that the archive still lacks.
-    async fn pin_history(&self, file: &Cluster) -> Result<(), ArchiveError> {
-        for known in [&self.cluster(), file] {
-            let Ok(membership) = membership::discover(known, RETRY_INTERVAL).await else { continue };
-            if membership.id != self.id {
+    /// Asks each learner to retain the history that the archive still lacks. `located_at` is when
+    /// the members were discovered, unless a learner has failed since.
+    async fn pin_history(
+        &self,
+        learners: &mut Source,
+        located_at: &mut Option<Instant>,
+    ) -> Result<(), ArchiveError> {
+        if located_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL) {
+            learners.locate(Slot::ZERO).await;
+            if learners.found_id().is_some_and(|id| id != self.id) {
                 return Err(ArchiveError::OtherCluster);
             }
-            self.cluster.replace(membership.cluster);
-            break;
+            self.cluster.replace(learners.cluster().clone());
+            *located_at = Some(Instant::now());
         }
         let request = HistoryRequest::Hold { archive: self.number, slot: self.reached.get().spot.0 };
         // A learner that is down gets the position in a later round.
-        let _answers =
-            HistoryClient::new(Some(self.id)).fetch(&self.cluster(), request, |_| None::<()>).await;
+        if !learners.broadcast(&mut HistoryFetch(request)).await {
+            *located_at = None;
+        }
         Ok(())
     }
 

@@ -11,25 +11,34 @@ mod reader;
 mod snapshot_transfer;
 mod target;
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use synod_protocol::{Cluster, LearnerId, Slot};
-use synod_store::{SnapshotError, SnapshotReader, SnapshotSummary};
-use tokio::time::{Instant, sleep};
+use bytes::Bytes;
+use synod_client::{CallError, Client};
+use synod_link::LinkError;
+use synod_protocol::message::Consistency;
+use synod_protocol::{Cluster, LearnerId, Revision, Slot};
+use synod_store::{SnapshotReader, SnapshotSummary};
+use tokio::time::Instant;
 
-use crate::chunk_fetcher::ChunkFetcher;
+use crate::chunk_fetcher::Rejected;
 pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
+use crate::source::Source;
+use crate::waiter::Waiter;
 pub use reader::{ReadError, Reader, Verified, verify};
-use snapshot_transfer::{ChunkError, ChunkOutcome, NextStep, SnapshotTransfer};
+use snapshot_transfer::{ChunkReply, SnapshotTransfer};
 pub use target::Target;
 pub(crate) use target::sync_directory;
 
-/// Timeout for one chunk. It is shorter than the time after which a learner drops an idle snapshot.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
-/// Pause before all learners are asked again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How many snapshots are tried before a backup gives up.
+const MAX_ATTEMPTS: u32 = 5;
+/// A backup gives up after this time if no learner has ever answered it.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a file waits for the learner that has its snapshot, if another could start it anew.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,13 +73,13 @@ pub enum BackUpError {
         /// The file.
         path: PathBuf,
         /// The operating system's error.
-        error: std::io::Error,
+        error: io::Error,
     },
     /// Writing to the stream failed.
     #[error(
         "the backup can't be written: {0}; the part that was written has no end mark, and `synod restore` refuses it"
     )]
-    Stream(std::io::Error),
+    Stream(io::Error),
     /// The transfer must restart, but a stream can't be rewound.
     #[error(
         "no learner has the rest of this snapshot: the part that was written has no end mark, and `synod restore` refuses it; run this again, or name a \
@@ -93,80 +102,212 @@ pub enum BackUpError {
     Restoring,
 }
 
-/// Writes the state of `cluster` at `min_slot` or later to `target`. `report` gets progress lines.
+/// Returns a slot at or after every write acknowledged so far, for [`back_up`].
+pub async fn linearizable_slot(client: &Client) -> Result<Slot, CallError> {
+    let slot = client.record("", Consistency::Linearizable).await?.slot;
+    if slot > Slot::ZERO {
+        return Ok(slot);
+    }
+    // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
+    client.compact(Revision::ZERO).await?;
+    Ok(Slot::FIRST)
+}
+
+/// Writes the state of `cluster` at `min_slot` or later to `target`. With [`Slot::ZERO`], that is
+/// the newest state of all learners that answer. `report` gets progress lines.
 pub async fn back_up(
     cluster: &Cluster,
-    mut target: Target,
+    target: Target,
     min_slot: Slot,
-    mut report: impl FnMut(&str),
+    report: impl FnMut(&str),
 ) -> Result<BackupInfo, BackUpError> {
-    let learners: Vec<LearnerId> = cluster.learners.keys().chain(cluster.observers.keys()).copied().collect();
-    let mut transfer = SnapshotTransfer::new(learners.len(), min_slot);
-    let mut fetcher = ChunkFetcher::new(learners, usize::from(rand::random::<u16>()), CHUNK_TIMEOUT);
-    let (mut contents, mut keys, mut bytes) = (SnapshotReader::new(), 0_u64, 0_u64);
-    let mut reported_at = Instant::now();
-    loop {
-        let learner = fetcher.learner();
-        let next = match fetcher.fetch(cluster, &mut transfer).await {
-            Ok((chunk, outcome)) => match contents.read_chunk(&chunk.bytes) {
-                Ok(records) => {
-                    target.chunk(&chunk.bytes)?;
-                    keys += records.len() as u64;
-                    bytes += chunk.bytes.len() as u64;
-                    if reported_at.elapsed() >= PROGRESS_INTERVAL {
-                        reported_at = Instant::now();
-                        let slot = chunk.slot;
-                        report(&format!("slot {slot} from {learner}: {keys} keys, {bytes} bytes so far"));
-                    }
-                    if outcome != ChunkOutcome::Last {
+    Download::new(Source::new(cluster, None), min_slot, report).run(target, PROGRESS_INTERVAL).await
+}
+
+/// The download of a snapshot into a backup.
+pub(crate) struct Download<R> {
+    source: Source,
+    waiter: Waiter,
+    min_slot: Slot,
+    /// Whether any learner has answered a request for a chunk.
+    has_contact: bool,
+    /// The last [`Source::catch_up_mark`].
+    catch_up_mark: u64,
+    report: R,
+}
+
+/// How the transfer of one snapshot has ended.
+enum Attempt {
+    Complete(SnapshotSummary),
+    /// The snapshot of this learner is gone or invalid, for this reason.
+    Lost(LearnerId, String),
+}
+
+impl<R: FnMut(&str)> Download<R> {
+    pub(crate) fn new(source: Source, min_slot: Slot, report: R) -> Download<R> {
+        let (source, waiter) = (source.with_observers(), Waiter::new());
+        Download { source, waiter, min_slot, has_contact: false, catch_up_mark: 0, report }
+    }
+
+    /// Makes the backup, and reports its progress at this interval.
+    pub(crate) async fn run(
+        mut self,
+        mut target: Target,
+        interval: Duration,
+    ) -> Result<BackupInfo, BackUpError> {
+        if self.min_slot == Slot::ZERO {
+            self.find_newest().await?;
+        }
+        for _ in 0..MAX_ATTEMPTS {
+            let attempt;
+            (target, attempt) = self.transfer(target, interval).await?;
+            match attempt {
+                Attempt::Complete(summary) if summary.restoring => return Err(BackUpError::Restoring),
+                Attempt::Complete(summary) => {
+                    let (bytes, checksum) = target.finish()?;
+                    return Ok(BackupInfo { summary, bytes, checksum });
+                }
+                Attempt::Lost(learner, reason) => {
+                    (self.report)(&format!("the snapshot of {learner} can't be used: {reason}"));
+                    target.restart()?;
+                    (self.report)("restarts the transfer with a new snapshot");
+                    self.source.avoid(learner);
+                }
+            }
+        }
+        Err(BackUpError::NoLearner("their snapshots can't be used".into()))
+    }
+
+    /// Demands the newest state that any learner has.
+    async fn find_newest(&mut self) -> Result<(), BackUpError> {
+        loop {
+            self.source.locate(Slot::FIRST).await;
+            // A learner without any slot may have lost its disk, so its empty state doesn't count.
+            if let Some(newest) = self.source.newest_slot().filter(|slot| *slot > Slot::ZERO) {
+                self.min_slot = newest;
+                break;
+            }
+            // No learner has this slot, but the replies say what is wrong with each.
+            let mut probe = SnapshotTransfer::new(Slot(u64::MAX));
+            if let Err(replies) = self.source.fetch(&mut probe, Slot::FIRST, |_| None::<()>).await {
+                self.wait(replies).await?;
+            }
+        }
+        for learner in self.source.unusable() {
+            let why = self.source.obstacle(learner).unwrap_or("it doesn't answer");
+            (self.report)(&format!("{learner} may have a newer state, but {why}"));
+        }
+        Ok(())
+    }
+
+    /// Writes one snapshot to `target`.
+    async fn transfer(
+        &mut self,
+        mut target: Target,
+        interval: Duration,
+    ) -> Result<(Target, Attempt), BackUpError> {
+        let (mut transfer, mut contents) = (SnapshotTransfer::new(self.min_slot), SnapshotReader::new());
+        let (mut sender, mut keys, mut bytes, mut reported_at) = (None, 0, 0, Instant::now());
+        loop {
+            let accept = |reply: &ChunkReply| {
+                if let ChunkReply::Chunk(chunk) = reply { Some(chunk.clone()) } else { None }
+            };
+            let chunk = match self.source.fetch(&mut transfer, self.min_slot, accept).await {
+                Ok(chunk) => chunk,
+                Err(replies) => match sender.filter(|sender| self.is_lost(*sender, &replies, &target)) {
+                    Some(sender) => return Ok((target, Attempt::Lost(sender, self.describe(&replies)))),
+                    None => {
+                        self.wait(replies).await?;
                         continue;
                     }
-                    match std::mem::take(&mut contents).finish() {
-                        Ok(summary) if summary.restoring => return Err(BackUpError::Restoring),
-                        Ok(summary) => {
-                            let (bytes, checksum) = target.finish()?;
-                            return Ok(BackupInfo { summary, bytes, checksum });
-                        }
-                        Err(error) => discard_snapshot(&mut transfer, learner, &error, &mut report),
-                    }
-                }
-                Err(error) => discard_snapshot(&mut transfer, learner, &error, &mut report),
-            },
-            Err(failure) => {
-                fetcher.fail_over();
-                let next = transfer.on_failure();
-                report(&format!("{learner}: {failure}"));
-                if next == NextStep::GiveUp {
-                    return Err(match failure {
-                        ChunkError::Rpc(error) if error.is_mismatch() => BackUpError::Mismatch(error),
-                        failure => BackUpError::NoLearner(format!("{learner}: {failure}")),
-                    });
-                }
-                next
+                },
+            };
+            let learner = *sender.insert(self.source.learner());
+            match contents.read_chunk(&chunk.bytes) {
+                Ok(records) => (keys, bytes) = (keys + records.len(), bytes + chunk.bytes.len()),
+                Err(error) => return Ok((target, Attempt::Lost(learner, error.to_string()))),
             }
-        };
-        match next {
-            NextStep::Retry => {}
-            NextStep::RetryLater => sleep(RETRY_INTERVAL).await,
-            NextStep::Restart => {
-                report("restarts the transfer with a new snapshot");
-                target.restart()?;
-                (contents, keys, bytes) = (SnapshotReader::new(), 0, 0);
+            target = self.write(target, chunk.bytes).await?;
+            self.has_contact = true;
+            self.waiter.on_progress(&mut self.report);
+            if chunk.next.is_none() {
+                let lost = |error| Attempt::Lost(learner, format!("{error}"));
+                return Ok((target, contents.finish().map_or_else(lost, Attempt::Complete)));
             }
-            NextStep::GiveUp => {
-                return Err(BackUpError::NoLearner("their snapshots can't be used".into()));
+            if reported_at.elapsed() >= interval {
+                reported_at = Instant::now();
+                (self.report)(&format!(
+                    "slot {} from {learner}: {keys} keys, {bytes} bytes so far",
+                    chunk.slot
+                ));
             }
         }
     }
-}
 
-/// Reports an invalid snapshot, and restarts the transfer.
-fn discard_snapshot(
-    transfer: &mut SnapshotTransfer,
-    learner: LearnerId,
-    error: &SnapshotError,
-    report: &mut impl FnMut(&str),
-) -> NextStep {
-    report(&format!("the snapshot of {learner} can't be used: {error}"));
-    transfer.restart()
+    /// Appends a chunk. A stream may block for any time, so it is written on another thread.
+    async fn write(&mut self, mut target: Target, chunk: Bytes) -> Result<Target, BackUpError> {
+        if !target.is_stream() {
+            return target.chunk(&chunk).map(|()| target);
+        }
+        let mut writing = tokio::task::spawn_blocking(move || target.chunk(&chunk).map(|()| target));
+        let written = tokio::select! {
+            written = &mut writing => written,
+            () = self.source.read_ahead() => writing.await,
+        };
+        written.map_err(|error| BackUpError::Stream(io::Error::other(error)))?
+    }
+
+    /// Whether to stop waiting for the rest of the snapshot that `sender` has begun. A stream can't
+    /// start anew, so it waits for as long as there is hope.
+    fn is_lost(&self, sender: LearnerId, replies: &Rejected<SnapshotTransfer>, target: &Target) -> bool {
+        let could_restart =
+            |reply: &ChunkReply| matches!(reply, ChunkReply::NoSnapshot(slot) if *slot >= self.min_slot);
+        match replies.get(&sender) {
+            None | Some(Ok(_)) => true,
+            Some(Err(RpcError::Link(LinkError::Io(error))))
+                if error.kind() == io::ErrorKind::ConnectionRefused =>
+            {
+                true
+            }
+            Some(Err(_)) => {
+                !target.is_stream()
+                    && self.waiter.elapsed() >= RESTART_TIMEOUT
+                    && replies.values().flatten().any(could_restart)
+            }
+        }
+    }
+
+    /// No learner has sent the next chunk: pauses before the next attempt, or gives up.
+    async fn wait(&mut self, replies: Rejected<SnapshotTransfer>) -> Result<(), BackUpError> {
+        let reason = self.describe(&replies);
+        let is_deferred = replies.keys().any(|learner| self.source.has_deferred(*learner));
+        let mark = self.source.catch_up_mark(self.min_slot);
+        if std::mem::replace(&mut self.catch_up_mark, mark) != mark || is_deferred {
+            self.waiter.extend();
+        }
+        self.has_contact |= is_deferred || replies.values().any(Result::is_ok);
+        let is_hopeless = !self.has_contact && self.waiter.elapsed() >= CONTACT_TIMEOUT;
+        match replies.into_values().filter_map(Result::err).find(RpcError::is_mismatch) {
+            Some(mismatch) if !self.has_contact => return Err(BackUpError::Mismatch(mismatch)),
+            _ if is_hopeless || self.waiter.has_expired() => return Err(BackUpError::NoLearner(reason)),
+            _ => self.waiter.pause(&reason, &mut self.report).await,
+        }
+        Ok(())
+    }
+
+    fn describe(&self, replies: &Rejected<SnapshotTransfer>) -> String {
+        let each = replies.iter().map(|(learner, reply)| match (reply, self.source.obstacle(*learner)) {
+            (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
+            (Ok(ChunkReply::NoSnapshot(Slot::ZERO)), None) => format!("{learner} has applied no slot"),
+            (Ok(ChunkReply::NoSnapshot(applied)), None) if *applied < self.min_slot => {
+                format!("{learner} has applied slot {applied}, and slot {} is needed", self.min_slot)
+            }
+            (Ok(ChunkReply::NoSnapshot(_)), None) => format!("{learner} doesn't have this snapshot"),
+            (Ok(ChunkReply::Chunk(_) | ChunkReply::Damaged), None) => {
+                format!("{learner} sent a damaged chunk")
+            }
+            (Err(error), None) => format!("{learner}: {error}"),
+        });
+        each.collect::<Vec<_>>().join("; ")
+    }
 }

@@ -1,31 +1,31 @@
-//! The chunk fetcher: pulls a snapshot, history or key digests from learners, one chunk at a time.
+//! The chunk fetcher: pulls a snapshot, history or key digests from learners, chunk by chunk.
 //!
-//! The fetcher owns the connections and the choice of learner. It stays with one learner, and fails
-//! over round-robin. A [`ChunkRequest`] owns the cursor and the messages, so each transfer decides
-//! for itself whether another learner can continue it.
+//! The fetcher owns the connections. It stays with one learner, and fails over round-robin. A
+//! [`ChunkRequest`] owns the cursor and the messages, so each transfer decides for itself whether
+//! another learner can continue it.
+
+mod pipeline;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
-use synod_protocol::{Cluster, LearnerId};
+use synod_link::LinkError;
+use synod_protocol::{Cluster, ClusterId, LearnerId};
 
-use crate::rpc::{self, Connection, RpcError};
+use crate::rpc::{self, RpcError};
+pub(crate) use pipeline::Pipeline;
 
 /// The request for the next chunk of a transfer.
 pub(crate) trait ChunkRequest {
     type Chunk;
-    type Error: From<RpcError>;
 
     /// Sends the request, and waits for its reply.
-    fn send(
-        &mut self,
-        learner: &mut Connection,
-    ) -> impl Future<Output = Result<Self::Chunk, Self::Error>> + Send;
+    fn send(&mut self, learner: &mut Pipeline) -> impl Future<Output = Result<Self::Chunk, RpcError>> + Send;
 }
 
 /// What each learner replied to a request that none of them satisfied.
-pub(crate) type Rejected<R> =
-    BTreeMap<LearnerId, Result<<R as ChunkRequest>::Chunk, <R as ChunkRequest>::Error>>;
+pub(crate) type Rejected<R> = BTreeMap<LearnerId, Result<<R as ChunkRequest>::Chunk, RpcError>>;
 
 /// Connections to learners, and the choice of the learner that serves the next chunk.
 #[derive(Debug)]
@@ -33,20 +33,30 @@ pub(crate) struct ChunkFetcher {
     learners: Vec<LearnerId>,
     /// The index of the current learner, modulo the number of learners.
     current: usize,
-    /// Timeout for connecting, and then for each reply.
+    /// If set, learners of any other cluster are skipped.
+    cluster_id: Option<ClusterId>,
+    /// Timeout for connecting, and then for the next bytes of a reply.
     timeout: Duration,
-    connections: BTreeMap<LearnerId, Connection>,
+    pipelines: BTreeMap<LearnerId, Pipeline>,
+    /// Why learners have put the last request off.
+    notices: BTreeMap<LearnerId, String>,
 }
 
 impl ChunkFetcher {
-    /// Fetches from `learners`, beginning at index `first` modulo their number.
-    pub(crate) fn new(learners: Vec<LearnerId>, first: usize, timeout: Duration) -> ChunkFetcher {
-        ChunkFetcher { learners, current: first, timeout, connections: BTreeMap::new() }
+    /// Fetches from `learners`, in this order.
+    pub(crate) fn new(
+        learners: Vec<LearnerId>,
+        cluster_id: Option<ClusterId>,
+        timeout: Duration,
+    ) -> ChunkFetcher {
+        let (pipelines, notices) = Default::default();
+        ChunkFetcher { learners, current: 0, cluster_id, timeout, pipelines, notices }
     }
 
-    /// Replaces the learners, for instance after a reconfiguration.
+    /// Replaces the learners, and turns to the first.
     pub(crate) fn set_learners(&mut self, learners: Vec<LearnerId>) {
-        self.learners = learners;
+        self.pipelines.retain(|learner, _| learners.contains(learner));
+        (self.learners, self.current) = (learners, 0);
     }
 
     /// The learner that gets the next request. There must be at least one.
@@ -54,26 +64,38 @@ impl ChunkFetcher {
         self.learners[self.current % self.learners.len()]
     }
 
-    /// Moves on to the next learner.
-    pub(crate) fn fail_over(&mut self) {
-        self.current += 1;
+    /// Why `learner` has put the last request off, if it has said so.
+    pub(crate) fn notice(&self, learner: LearnerId) -> Option<&str> {
+        self.notices.get(&learner).map(String::as_str)
     }
 
-    /// Fetches one chunk from the current learner. Cancel-safe: the connection is reused only after
-    /// a success, so a late reply is never mistaken for the reply to another request.
+    /// Fetches one chunk from the current learner. Cancel-safe: a connection is reused only while
+    /// it is known which replies are due on it.
     pub(crate) async fn fetch<R: ChunkRequest>(
         &mut self,
         cluster: &Cluster,
         request: &mut R,
-    ) -> Result<R::Chunk, R::Error> {
+    ) -> Result<R::Chunk, RpcError> {
         let learner = self.learner();
-        let mut connection = match self.connections.remove(&learner) {
-            Some(connection) => connection,
-            None => rpc::connect(cluster, learner.into(), self.timeout).await?,
+        self.notices.remove(&learner);
+        let mut pipeline = match self.pipelines.remove(&learner) {
+            Some(pipeline) => pipeline,
+            None => self.connect(cluster, learner).await?,
         };
-        let chunk = request.send(&mut connection).await?;
-        self.connections.insert(learner, connection);
-        Ok(chunk)
+        let chunk = request.send(&mut pipeline).await;
+        self.notices.extend(pipeline.notice().map(|notice| (learner, notice.into())));
+        if chunk.is_ok() || pipeline.awaits_late_reply() {
+            self.pipelines.insert(learner, pipeline);
+        }
+        chunk
+    }
+
+    async fn connect(&self, cluster: &Cluster, learner: LearnerId) -> Result<Pipeline, RpcError> {
+        let connection = rpc::connect(cluster, learner.into(), self.timeout).await?;
+        if self.cluster_id.is_some() && connection.cluster() != self.cluster_id {
+            return Err(LinkError::from(io::Error::other("it isn't known to belong to this cluster")).into());
+        }
+        Ok(Pipeline::new(connection, cluster, self.timeout))
     }
 
     /// Tries each learner at most once, until `accept` returns a result for a chunk. Cancel-safe.
@@ -90,8 +112,16 @@ impl ChunkFetcher {
                 return Ok(accepted);
             }
             rejected.insert(self.learner(), reply);
-            self.fail_over();
+            self.current += 1;
         }
         Err(rejected)
+    }
+
+    /// See [`Pipeline::read_ahead`].
+    pub(crate) async fn read_ahead(&mut self) {
+        let learner = self.learner();
+        if let Some(pipeline) = self.pipelines.get_mut(&learner) {
+            pipeline.read_ahead().await;
+        }
     }
 }

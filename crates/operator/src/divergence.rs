@@ -9,7 +9,7 @@ use bytes::Bytes;
 use synod_protocol::message::{LearnerStatus, Status};
 use synod_protocol::{Cluster, Control, KeyDigest, LearnerId, Slot};
 
-use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest};
+use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Pipeline};
 use crate::membership;
 use crate::poller::StatusPoller;
 use crate::rpc::{self, Connection, RpcError, STATUS_TIMEOUT};
@@ -153,12 +153,11 @@ struct DigestRequest {
 impl ChunkRequest for DigestRequest {
     /// The digests, and the cursor of the next page if there is one.
     type Chunk = (Vec<KeyDigest>, Option<Bytes>);
-    type Error = RpcError;
 
-    async fn send(&mut self, learner: &mut Connection) -> Result<Self::Chunk, RpcError> {
+    async fn send(&mut self, learner: &mut Pipeline) -> Result<Self::Chunk, RpcError> {
         let answers =
             |answer| if let Control::Digests(page, next) = answer { Some((page, next)) } else { None };
-        learner.control(&Control::AskDigests(self.after.clone()), answers).await
+        learner.connection().control(&Control::AskDigests(self.after.clone()), answers).await
     }
 }
 
@@ -172,7 +171,7 @@ struct Digests {
 
 impl Digests {
     fn new(learner: LearnerId) -> Digests {
-        let fetcher = ChunkFetcher::new(vec![learner], 0, STATUS_TIMEOUT);
+        let fetcher = ChunkFetcher::new(vec![learner], None, STATUS_TIMEOUT);
         Digests { fetcher, page: VecDeque::new(), next: Some(DigestRequest { after: None }) }
     }
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
 use synod_protocol::message::{
     HistoryReply, HistoryRequest, Message, QueryResult, RangeQuery, ToClient, ToLearner, WatchEvent,
 };
-use synod_protocol::{Cluster, ClusterId, LearnerId, Revision};
+use synod_protocol::{Cluster, Control, LearnerId, Revision, Slot};
 
-use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest};
+use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Pipeline};
 use crate::membership;
 use crate::rpc::{self, Connection, RpcError};
 
@@ -18,91 +19,79 @@ use crate::rpc::{self, Connection, RpcError};
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before a retry when a learner is busy, for instance because of fair scheduling.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the time of a slot, which is only for display.
+const SLOT_TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// No learner provided the requested history. This holds each learner's reply.
+/// No learner provided the requested history.
 #[derive(Debug, thiserror::Error)]
-#[error("no learner provides its history ({}); learners of an earlier release don't support this request", describe_replies(.0))]
-pub struct HistoryUnavailable(pub(crate) BTreeMap<LearnerId, Result<HistoryReply, RpcError>>);
+#[error("no learner provides its history ({0})")]
+pub struct HistoryUnavailable(String);
 
-fn describe_replies(replies: &BTreeMap<LearnerId, Result<HistoryReply, RpcError>>) -> String {
-    let each = replies.iter().map(|(learner, reply)| match reply {
-        Ok(HistoryReply::Forgotten) => format!("{learner} has discarded it"),
-        Ok(HistoryReply::Refused(refusal)) => format!("{learner}: {refusal}"),
-        Ok(HistoryReply::Page(_) | HistoryReply::Held | HistoryReply::Key { .. } | HistoryReply::Later) => {
-            format!("{learner} can't provide it at the moment")
-        }
-        Err(error) => format!("{learner}: {error}"),
-    });
-    each.collect::<Vec<_>>().join("; ")
-}
+/// Each learner's reply to a request that none of them satisfied.
+pub(crate) type Replies = BTreeMap<LearnerId, Result<HistoryReply, RpcError>>;
 
-/// Fetches history from whichever learner has it.
-#[derive(Debug)]
-pub(crate) struct HistoryClient {
-    /// If set, learners of any other cluster are skipped.
-    cluster_id: Option<ClusterId>,
-    fetcher: ChunkFetcher,
-}
-
-impl HistoryClient {
-    pub(crate) fn new(cluster_id: Option<ClusterId>) -> HistoryClient {
-        HistoryClient { cluster_id, fetcher: ChunkFetcher::new(Vec::new(), 0, RPC_TIMEOUT) }
-    }
-
-    /// Tries the learners of `cluster` in turn, until `accept` returns a result. Cancel-safe.
-    pub(crate) async fn fetch<T>(
-        &mut self,
-        cluster: &Cluster,
-        request: HistoryRequest,
-        accept: impl Fn(&HistoryReply) -> Option<T>,
-    ) -> Result<T, HistoryUnavailable> {
-        self.fetcher.set_learners(cluster.learners.keys().copied().collect());
-        let message = Message::Learner(ToLearner::Recall(request));
-        let mut request = HistoryFetch { cluster_id: self.cluster_id, message };
-        self.fetcher.fetch_from_any(cluster, &mut request, accept).await.map_err(|rejected| {
-            let as_reply = |error| match error {
-                FetchError::Rpc(error) => Err(error),
-                FetchError::NotReady => Ok(HistoryReply::Later),
-            };
-            HistoryUnavailable(
-                rejected.into_iter().map(|(id, reply)| (id, reply.or_else(as_reply))).collect(),
-            )
-        })
+impl HistoryUnavailable {
+    /// `obstacle` may know better than a learner's reply why it can't help.
+    pub(crate) fn new<'a>(replies: &Replies, obstacle: impl Fn(LearnerId) -> Option<&'a str>) -> Self {
+        let each = replies.iter().map(|(learner, reply)| match (reply, obstacle(*learner)) {
+            (Ok(HistoryReply::Forgotten), _) => format!("{learner} has discarded it"),
+            (Ok(HistoryReply::Refused(refusal)), _) => format!("{learner}: {refusal}"),
+            (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
+            (Ok(_), None) => format!("{learner} can't provide it at the moment"),
+            (Err(error @ (RpcError::Silent(_) | RpcError::Closed)), None) => {
+                format!("{learner}: {error}, and may run a release without this request")
+            }
+            (Err(error), None) => format!("{learner}: {error}"),
+        });
+        HistoryUnavailable(each.collect::<Vec<_>>().join("; "))
     }
 }
 
-struct HistoryFetch {
-    cluster_id: Option<ClusterId>,
-    message: Message,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum FetchError {
-    #[error(transparent)]
-    Rpc(#[from] RpcError),
-    #[error("the learner is busy, or doesn't belong to this cluster")]
-    NotReady,
-}
+/// A request for the history of a key, or to retain the history.
+pub(crate) struct HistoryFetch(pub(crate) HistoryRequest);
 
 impl ChunkRequest for HistoryFetch {
     type Chunk = HistoryReply;
-    type Error = FetchError;
 
-    async fn send(&mut self, learner: &mut Connection) -> Result<HistoryReply, FetchError> {
-        if self.cluster_id.is_some() && learner.cluster() != self.cluster_id {
-            return Err(FetchError::NotReady);
+    async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
+        let learner = learner.connection();
+        if matches!(self.0, HistoryRequest::Key { .. }) && !catch_up(learner).await? {
+            return Ok(HistoryReply::Later);
         }
-        let is_key_request =
-            matches!(self.message, Message::Learner(ToLearner::Recall(HistoryRequest::Key { .. })));
-        if is_key_request && !catch_up(learner).await? {
-            return Err(FetchError::NotReady);
-        }
-        let reply = learner.call(&self.message, |reply| match reply {
+        let message = Message::Learner(ToLearner::Recall(self.0.clone()));
+        let reply = learner.call(&message, |reply| match reply {
             ToClient::Recalled(page_reply) => Some(page_reply),
             other => rpc::ignore_unrelated(&other),
         });
-        Ok(reply.await?)
+        reply.await
     }
+}
+
+/// The leader's clock at a slot that a learner has just read or backed up, in microseconds since
+/// 1970. Returns `None` if no learner knows it.
+pub async fn slot_time(file: &Cluster, slot: Slot) -> Option<u64> {
+    match ask_slot_time(file, slot).await {
+        Some(time_us) => Some(time_us),
+        None => ask_slot_time(&membership::current_cluster(file).await, slot).await,
+    }
+}
+
+async fn ask_slot_time(cluster: &Cluster, slot: Slot) -> Option<u64> {
+    let mut replies = FuturesUnordered::new();
+    for &learner in cluster.learners.keys().chain(cluster.observers.keys()) {
+        replies.push(async move {
+            let connection = rpc::connect(cluster, learner.into(), SLOT_TIME_TIMEOUT).await;
+            let mut connection = connection.ok().filter(Connection::has_control)?;
+            let extract = |reply| if let Control::SlotTime(time_us) = reply { Some(time_us) } else { None };
+            connection.control(&Control::AskSlotTime(slot), extract).await.ok()?
+        });
+    }
+    while let Some(reply) = replies.next().await {
+        if reply.is_some() {
+            return reply;
+        }
+    }
+    None
 }
 
 /// Makes a linearizable read, so that a lagging learner shows nothing that was compacted. Returns
@@ -124,7 +113,8 @@ pub async fn key_history(
     newest: Revision,
     mut on_event: impl FnMut(u64, WatchEvent),
 ) -> Result<Revision, HistoryUnavailable> {
-    let (cluster, mut learners) = (membership::current_cluster(cluster).await, HistoryClient::new(None));
+    let cluster = membership::current_cluster(cluster).await;
+    let mut learners = ChunkFetcher::new(cluster.learners.keys().copied().collect(), None, RPC_TIMEOUT);
     let (mut compacted, mut reached) = (Revision::ZERO, Revision::ZERO);
     let parts = |reply: &HistoryReply| {
         let HistoryReply::Key { after, upto, events } = reply else { return None };
@@ -133,21 +123,19 @@ pub async fn key_history(
     let mut waited = Duration::ZERO;
     while reached < newest {
         let contiguous = |reply: &HistoryReply| parts(reply).filter(|(after, ..)| *after == reached);
-        let reply = learners
-            .fetch(&cluster, HistoryRequest::Key { key: key.clone(), after: reached }, contiguous)
-            .await;
-        let is_deferred = |unavailable: &HistoryUnavailable| {
-            unavailable.0.values().any(|it| matches!(it, Ok(HistoryReply::Later)))
-        };
+        let mut request = HistoryFetch(HistoryRequest::Key { key: key.clone(), after: reached });
+        let reply = learners.fetch_from_any(&cluster, &mut request, contiguous).await;
+        let is_deferred =
+            |replies: &Replies| replies.values().any(|it| matches!(it, Ok(HistoryReply::Later)));
         if reply.as_ref().is_err_and(is_deferred) && waited < RPC_TIMEOUT {
             waited += BUSY_RETRY_INTERVAL;
             tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
             continue;
         }
         waited = Duration::ZERO;
-        let (after, upto, events) = reply.or_else(|unavailable| {
-            let longest = unavailable.0.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
-            longest.ok_or(unavailable)
+        let (after, upto, events) = reply.or_else(|replies| {
+            let longest = replies.values().flatten().filter_map(parts).min_by_key(|(after, ..)| *after);
+            longest.ok_or_else(|| HistoryUnavailable::new(&replies, |_| None))
         })?;
         if after > reached {
             compacted = after;

@@ -32,9 +32,11 @@ pub mod monitor;
 mod poller;
 pub mod restore;
 pub mod rpc;
+mod source;
 pub mod status;
 pub mod text;
 mod upgrade;
+mod waiter;
 
 pub use compat::*;
 pub use divergence::{Divergence, DivergenceError, divergence, trust};

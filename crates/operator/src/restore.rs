@@ -2,13 +2,16 @@
 //!
 //! The whole file is verified before anything is sent. Then leases and records are sent in a
 //! pipeline, and users and roles at the end. A call without a reply is retried, because the calls
-//! are idempotent. Once the restore has ended, the state machine refuses late duplicates.
+//! are idempotent. Once the restore has ended, the state machine refuses late duplicates. The
+//! bytes in flight follow the replies' latency, as in TCP Vegas: enough to fill a narrow link, but
+//! too few to queue up before it.
 //!
 //! If a restore is interrupted, run it again with the same file. The calls name the backup by its
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster takes no other writes, and no backup can be made. If the cluster refuses
 //! a call, the restore stops at once.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Seek;
 use std::time::Duration;
@@ -19,23 +22,33 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Failure};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Record, Refusal};
+use synod_protocol::message::Consistency;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::{Rights, RightsChange, Secret};
 use synod_protocol::{LeaseId, Revision};
 use synod_store::history::Replay;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use crate::backup::{ReadError, Reader, Verified};
 pub use crate::compat::restore_aliases::*;
+use crate::waiter::{STALL_TIMEOUT, Waiter};
 
 /// The maximum number of calls in flight.
-const MAX_IN_FLIGHT_CALLS: Cap<usize> = Cap::size(512, 2..=8);
-/// The maximum size of the keys and values in flight, in bytes. A larger record is sent alone.
+const MAX_IN_FLIGHT_CALLS: Cap<usize> = Cap::size(4_096, 2..=8);
+/// The maximum size of the keys and values in flight, in bytes. Two calls may always be in flight.
 const MAX_IN_FLIGHT_BYTES: Cap<u64> = Cap::size(4 << 20, 1..=2_000);
-/// The restore gives up after this long without any reply.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause before an unanswered call is sent again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Bytes that a call takes beside its key and value.
+const CALL_BYTES: u64 = 100;
+/// The maximum number of leases in flight.
+const LEASE_BATCH: usize = 512;
+/// The smallest window, in bytes.
+const MIN_WINDOW_BYTES: u64 = 16 << 10;
+/// The window grows while replies take less than twice the shortest latency, plus this time.
+const QUEUE_DELAY: Duration = Duration::from_millis(50);
+/// A call's deadline is longer by this many microseconds for each byte: its time at 0.5 Mbit/s.
+const DEADLINE_US_PER_BYTE: u64 = 16;
+/// After this long without a reply, the restore looks for the reason.
+const SILENCE: Duration = Duration::from_secs(5);
 /// Time between two progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,11 +117,27 @@ pub struct RestoreOptions {
 }
 
 /// The progress of a restore.
-struct Progress {
-    replied_at: Instant,
+struct Progress<R> {
+    waiter: Waiter,
     reported_at: Instant,
     keys: u64,
     bytes: u64,
+    report: R,
+}
+
+/// How many bytes may be in flight.
+struct Window {
+    bytes: u64,
+    min_latency: Duration,
+}
+
+impl Window {
+    fn on_reply(&mut self, bytes: u64, latency: Duration) {
+        self.min_latency = self.min_latency.min(latency);
+        let is_queueing = latency > self.min_latency * 2 + QUEUE_DELAY;
+        let bytes = if is_queueing { self.bytes.saturating_sub(bytes / 2) } else { self.bytes + bytes };
+        self.bytes = bytes.max(MIN_WINDOW_BYTES).min(MAX_IN_FLIGHT_BYTES.get());
+    }
 }
 
 /// Restores the backup in `file` through `client`. `limits` are those of the client's cluster.
@@ -135,7 +164,7 @@ pub async fn restore_with(
     let unusable = |error| RestoreError::Unusable { error };
     let mut reader = Reader::new(&file).map_err(unusable)?.with_replay(options.replay.clone());
     while reader.records().map_err(unusable)?.is_some() {}
-    let leases = Vec::from_iter(reader.leases());
+    let (leases, total_bytes) = (Vec::from_iter(reader.leases()), reader.total_bytes());
     let verified = reader.finish().map_err(unusable)?;
     for (what, found, limit) in [
         ("key", verified.longest_key, limits.key_bytes),
@@ -152,18 +181,23 @@ pub async fn restore_with(
     let changed = |error: ReadError| RestoreError::Changed(error.to_string());
     file.rewind().map_err(RestoreError::Pipe)?;
     let mut reader = Reader::new(&file).map_err(changed)?.with_replay(options.replay);
-    let now = Instant::now();
-    let mut progress = Progress { replied_at: now, reported_at: now, keys: 0, bytes: 0 };
+    let mut progress =
+        Progress { waiter: Waiter::new(), reported_at: Instant::now(), keys: 0, bytes: 0, report };
+    prepare(client, total_bytes.is_some(), &mut progress).await?;
     if !options.without_leases {
         grant(client, checksum, &leases, &mut progress).await?;
     }
-    while let Some(mut records) = reader.records().map_err(changed)? {
-        records.retain(|(_, record)| record.lease.is_none() || !options.without_leases);
-        // If the file was replaced after verification, that is noticed below, and the restore is
-        // left unfinished.
-        send(client, checksum, records, &mut progress, &mut report).await?;
-    }
-    let (mut rights, total_bytes) = (reader.rights().clone(), reader.total_bytes());
+    // If the file was replaced after verification, that is noticed below, and the restore is left
+    // unfinished.
+    let next_chunk = || {
+        let mut records = reader.records().map_err(changed)?;
+        if let Some(records) = records.as_mut().filter(|_| options.without_leases) {
+            records.retain(|(_, record)| record.lease.is_none());
+        }
+        Ok(records)
+    };
+    send(client, checksum, next_chunk, &mut progress).await?;
+    let mut rights = reader.rights().clone();
     // Tokens are bound to the seal, so a new seal invalidates the tokens of the backed-up cluster.
     if let Some(seal) = &mut rights.seal {
         *seal = Secret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()));
@@ -189,6 +223,12 @@ pub async fn restore_with(
     summary.revision.0 = summary.revision.0.saturating_add(options.skipped_revisions);
     let restored = Verified { summary, checksum, ..verified };
     end(client, &restored, &mut progress).await?;
+    let Progress { bytes, mut report, .. } = progress;
+    if let Some(limit) = total_bytes.filter(|limit| bytes > *limit) {
+        report(&format!(
+            "the keys take {bytes} bytes, and the restored size limit is {limit}: puts are refused until `synod admin limit` raises it"
+        ));
+    }
     if options.without_leases {
         report(&format!("left out {left_out} keys with a lease, and {} leases", leases.len()));
     } else if !leases.is_empty() {
@@ -197,15 +237,36 @@ pub async fn restore_with(
     Ok(restored)
 }
 
+/// Checks that the cluster is empty. If the backup `has_quota`, lifts the cluster's: the backup's
+/// takes its place at the end, and may be too small for the keys if an earlier run has set it.
+async fn prepare(
+    client: &Client,
+    has_quota: bool,
+    progress: &mut Progress<impl FnMut(&str)>,
+) -> Result<(), RestoreError> {
+    loop {
+        match client.record("", Consistency::Linearizable).await.map(|read| read.value.revision) {
+            Ok(Revision::ZERO) => break,
+            Ok(revision) => return Err(RestoreError::Refused(Refusal::NotEmpty { revision })),
+            Err(error) => progress.wait_before_retry(error).await?,
+        }
+    }
+    while has_quota && let Err(error) = client.limit_total_bytes(0).await {
+        progress.wait_before_retry(error).await?;
+    }
+    progress.on_reply();
+    Ok(())
+}
+
 /// Restores leases, each with its time to live.
 async fn grant(
     client: &Client,
     backup: u64,
     leases: &[(LeaseId, u64)],
-    progress: &mut Progress,
+    progress: &mut Progress<impl FnMut(&str)>,
 ) -> Result<(), RestoreError> {
     let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
-    for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get()) {
+    for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
         let mut skipped = 0;
         while let Err(error) = try_join_all(batch.iter().map(grant)).await {
             // Every release answers this call, which changes nothing.
@@ -215,47 +276,64 @@ async fn grant(
             }
             progress.wait_before_retry(error).await?;
         }
-        progress.replied_at = Instant::now();
+        progress.on_reply();
     }
     Ok(())
 }
 
-/// Restores the records of one chunk.
+/// Restores the records of all chunks.
 async fn send(
     client: &Client,
     backup: u64,
-    records: Vec<(Bytes, Record)>,
-    progress: &mut Progress,
-    report: &mut impl FnMut(&str),
+    mut next_chunk: impl FnMut() -> Result<Option<Vec<(Bytes, Record)>>, RestoreError>,
+    progress: &mut Progress<impl FnMut(&str)>,
 ) -> Result<(), RestoreError> {
-    let mut waiting = records.into_iter().peekable();
+    let (mut waiting, mut is_read, mut failure) = (VecDeque::new(), false, None);
+    let mut window =
+        Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };
     let (mut calls, mut in_flight_bytes) = (FuturesUnordered::new(), 0);
     loop {
-        while let Some((key, record)) = waiting.next_if(|(key, record)| {
-            calls.is_empty()
-                || calls.len() < MAX_IN_FLIGHT_CALLS.get()
-                    && in_flight_bytes + size(key, record) <= MAX_IN_FLIGHT_BYTES.get()
-        }) {
-            in_flight_bytes += size(&key, &record);
-            calls.push(call(client, backup, key, record));
+        // After a failure, the calls in flight end first. Then one pause serves all their retries.
+        if let Some(error) = failure.take_if(|_| calls.is_empty()) {
+            progress.wait_before_retry(error).await?;
         }
-        let Some((key, record, result)) = calls.next().await else { return Ok(()) };
-        in_flight_bytes -= size(&key, &record);
+        while failure.is_none()
+            && (calls.len() < 2 || calls.len() < MAX_IN_FLIGHT_CALLS.get() && in_flight_bytes < window.bytes)
+        {
+            match waiting.pop_front() {
+                Some((key, record)) => {
+                    in_flight_bytes += size(&key, &record) + CALL_BYTES;
+                    calls.push(call(client, backup, key, record));
+                }
+                None if is_read => break,
+                None => match next_chunk()? {
+                    Some(records) => waiting.extend(records),
+                    None => is_read = true,
+                },
+            }
+        }
+        let Ok(ended) = timeout(SILENCE, calls.next()).await else {
+            let reason = match client.with_deadline(SILENCE / 5).record("", Consistency::Linearizable).await {
+                Ok(_) => {
+                    format!("the cluster serves reads, but hasn't confirmed the last {} keys", calls.len())
+                }
+                Err(error) => error.to_string(),
+            };
+            progress.waiter.explain(&reason, &mut progress.report);
+            continue;
+        };
+        let Some((key, record, result)) = ended else { return Ok(()) };
+        let bytes = size(&key, &record);
+        in_flight_bytes -= bytes + CALL_BYTES;
         match result {
-            Ok(()) => {
-                progress.replied_at = Instant::now();
-                progress.keys += 1;
-                progress.bytes += size(&key, &record);
+            Ok(latency) => {
+                window.on_reply(bytes + CALL_BYTES, latency);
+                progress.on_restored(bytes);
             }
             Err(error) => {
-                progress.wait_before_retry(error).await?;
-                in_flight_bytes += size(&key, &record);
-                calls.push(call(client, backup, key, record));
+                failure = Some(progress.check_retryable(error)?);
+                waiting.push_front((key, record));
             }
-        }
-        if progress.reported_at.elapsed() >= PROGRESS_INTERVAL {
-            progress.reported_at = Instant::now();
-            report(&format!("{} keys, {} bytes so far", progress.keys, progress.bytes));
         }
     }
 }
@@ -264,23 +342,33 @@ fn size(key: &Bytes, record: &Record) -> u64 {
     (key.len() + record.value.len()) as u64
 }
 
+/// Restores one record. Returns it, and the latency of its reply.
 async fn call(
     client: &Client,
     backup: u64,
     key: Bytes,
     record: Record,
-) -> (Bytes, Record, Result<(), CallError>) {
-    let result = client.restore(key.clone(), record.clone(), backup).await;
+) -> (Bytes, Record, Result<Duration, CallError>) {
+    // The session retries what is lost. A new call would repeat what is only slow.
+    let transfer_time = Duration::from_micros(size(&key, &record) * DEADLINE_US_PER_BYTE);
+    let (client, began) = (client.with_deadline(STALL_TIMEOUT + transfer_time), Instant::now());
+    let result = client.restore(key.clone(), record.clone(), backup).await.map(|_| began.elapsed());
     let result = match (result, record.lease) {
-        (Ok(_), Some(lease)) => client.restore_attached(key.clone(), lease, backup).await,
-        (result, _) => result.map(drop),
+        (Ok(latency), Some(lease)) => {
+            client.restore_attached(key.clone(), lease, backup).await.map(|()| latency)
+        }
+        (result, _) => result,
     };
     (key, record, result)
 }
 
 /// Ends the restore. If a call without a reply has already ended it, the retry is refused in a way
 /// that shows this.
-async fn end(client: &Client, verified: &Verified, progress: &mut Progress) -> Result<(), RestoreError> {
+async fn end(
+    client: &Client,
+    verified: &Verified,
+    progress: &mut Progress<impl FnMut(&str)>,
+) -> Result<(), RestoreError> {
     let revision = verified.summary.revision;
     let mut perhaps_ended = false;
     loop {
@@ -301,13 +389,43 @@ async fn end(client: &Client, verified: &Verified, progress: &mut Progress) -> R
     }
 }
 
-impl Progress {
+impl<R: FnMut(&str)> Progress<R> {
+    fn on_reply(&mut self) {
+        self.waiter.on_progress(&mut self.report);
+    }
+
+    /// A record of this size was restored.
+    fn on_restored(&mut self, bytes: u64) {
+        self.on_reply();
+        (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
+            (self.report)(&format!("{} keys, {} bytes so far", self.keys, self.bytes));
+        }
+    }
+
     /// Pauses before a retry. Returns an error if a retry wouldn't help, or the restore has
     /// stalled.
-    async fn wait_before_retry(&self, error: CallError) -> Result<(), RestoreError> {
+    async fn wait_before_retry(&mut self, error: CallError) -> Result<(), RestoreError> {
+        let error = self.check_retryable(error)?;
+        if self.waiter.has_expired() {
+            return Err(RestoreError::NoAnswer(error));
+        }
+        self.waiter.pause(&error.to_string(), &mut self.report).await;
+        Ok(())
+    }
+
+    /// Returns the error of a call if a retry may help.
+    fn check_retryable(&mut self, error: CallError) -> Result<CallError, RestoreError> {
         match error {
             // Only one copy of the call was refused, or the session has expired. Try again.
             CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
+            CallError::Failed(Failure::Refused(Refusal::FULL)) => {
+                (self.report)(
+                    "the keys exceed this cluster's size limit: raise it with `synod admin limit`, then run this again",
+                );
+                return Err(RestoreError::Refused(Refusal::FULL));
+            }
             CallError::Failed(Failure::Refused(refusal)) => return Err(RestoreError::Refused(refusal)),
             CallError::Failed(Failure::Mismatch { .. }) => return Err(RestoreError::Mismatch(error)),
             CallError::Failed(
@@ -320,10 +438,6 @@ impl Progress {
             )
             | CallError::Unknown => {}
         }
-        if self.replied_at.elapsed() > STALL_TIMEOUT {
-            return Err(RestoreError::NoAnswer(error));
-        }
-        sleep(RETRY_INTERVAL).await;
-        Ok(())
+        Ok(error)
     }
 }

@@ -267,22 +267,46 @@ impl Connection {
         reply.await
     }
 
+    /// Queues a message, which is sent before the next reply is awaited.
+    pub(crate) fn push(&mut self, message: &Message) {
+        self.link.outbox.push(message);
+    }
+
     async fn exchange<A>(
         &mut self,
         push: impl FnOnce(&mut Outbox),
+        extract: impl FnMut(Received<ToClient>) -> Option<A>,
+    ) -> Result<A, RpcError> {
+        push(&mut self.link.outbox);
+        self.receive(self.timeout, extract).await
+    }
+
+    /// Sends what is queued, and waits for a frame that `extract` accepts. The wait goes on beyond
+    /// `timeout` for as long as bytes of a frame keep arriving.
+    pub(crate) async fn receive<A>(
+        &mut self,
+        timeout: Duration,
         mut extract: impl FnMut(Received<ToClient>) -> Option<A>,
     ) -> Result<A, RpcError> {
-        let Connection { link, timeout } = self;
-        let connection = async {
-            push(&mut link.outbox);
-            link.outbox.drain().await.map_err(LinkError::from)?;
-            loop {
-                if let Some(reply) = extract(link.reader.receive().await?) {
-                    return Ok(reply);
+        let link = &mut self.link;
+        loop {
+            let buffered_bytes = link.reader.buffered_bytes();
+            let reply = async {
+                link.outbox.drain().await.map_err(LinkError::from)?;
+                loop {
+                    if let Some(reply) = extract(link.reader.receive().await?) {
+                        return Ok(reply);
+                    }
                 }
+            };
+            match tokio::time::timeout(timeout, reply).await {
+                Ok(reply) => return reply,
+                Err(_) if link.reader.buffered_bytes() == buffered_bytes => {
+                    return Err(RpcError::Silent(timeout));
+                }
+                Err(_) => {}
             }
-        };
-        tokio::time::timeout(*timeout, connection).await.map_err(|_| RpcError::Silent(*timeout))?
+        }
     }
 }
 

@@ -6,14 +6,17 @@ use std::fs::File;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use jiff::SignedDuration;
 use synod_console::{Output, Shutdown, eprintln, println};
 use synod_operator::archive::{ArchiveError, Moment, Replay, recover_to};
 use synod_operator::backup::{self, BackupInfo, Reader, Target, Verified};
+use synod_operator::history::slot_time;
 use synod_operator::restore::{self, RestoreOptions};
-use synod_protocol::message::{Consistency, KeyRange, KeyValue};
+use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::{Revision, Slot};
 
 use crate::exit::{Exit, Usage};
@@ -36,7 +39,8 @@ pub(crate) struct Backup {
     /// Replace the file if there is one; never a device, pipe, directory or link
     #[arg(long)]
     force: bool,
-    /// Back up any learner's state: needs no quorum, and may lack the latest writes
+    /// Back up the newest state of all learners that answer, and say how old it is: needs no
+    /// quorum, and may lack the latest writes
     #[arg(long)]
     stale: bool,
 }
@@ -94,8 +98,27 @@ impl Backup {
             summary.keys,
             summary.revision
         );
+        if stale {
+            eprintln!("{}", describe_age(invocation, summary.applied).await);
+        }
         Ok(Exit::Ok)
     }
+}
+
+/// Says how old the state of a slot is that was read without a quorum.
+pub(crate) async fn describe_age(invocation: &Invocation, slot: Slot) -> String {
+    if slot == Slot::ZERO {
+        return "as of slot 0: this learner has applied nothing".into();
+    }
+    let time_us = slot_time(&invocation.cluster, slot).await.unwrap_or(0);
+    let Some(time) = recovery_target::show(time_us) else {
+        return format!("as of slot {slot}, of unknown age");
+    };
+    let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_micros(time_us));
+    format!(
+        "as of slot {slot}, written {:#} ago, at {time}",
+        SignedDuration::from_secs(age.as_secs().cast_signed())
+    )
 }
 
 async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
@@ -166,9 +189,9 @@ pub(crate) fn read(
 
 /// Returns a slot at or after every write acknowledged so far, by a linearizable read.
 async fn linearizable_slot(invocation: &Invocation) -> anyhow::Result<Slot> {
-    let answer = invocation.client().record("", Consistency::Linearizable).await;
-    let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes what some learner has";
-    Ok(answer.context(hint)?.slot)
+    let answer = backup::linearizable_slot(&invocation.client()).await;
+    let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
+    answer.context(hint)
 }
 
 impl Restore {

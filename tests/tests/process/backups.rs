@@ -1,6 +1,8 @@
 //! `synod backup` of a running cluster, and `synod restore` into a new one: every key with its
 //! revisions, or nothing at all.
 
+mod combined;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Output;

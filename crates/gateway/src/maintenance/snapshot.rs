@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -20,6 +21,8 @@ use synod_client::rights::Rights;
 use synod_client::{CallError, Failure, KeyRange, LeaseInfo, List};
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use crate::api::authpb::{Role, User, UserAddOptions};
@@ -38,6 +41,8 @@ const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1_000..=9_000);
 const BUFFERED_BYTES: Cap<u64> = Cap::size(16 << 20, 1..=200_000);
 /// How often a snapshot is begun, if its revision is compacted before the first response.
 const ATTEMPTS: usize = 4;
+/// How long a download may stall and keep its revision.
+const MAX_STALL: Duration = Duration::from_secs(3_600);
 /// Bytes of the checksum that ends the file.
 const CHECKSUM_BYTES: u64 = 32;
 
@@ -54,8 +59,10 @@ pub(crate) fn snapshot(
                 sender = Sender::begin(&ctx).await;
             }
         }
-        Ok::<_, EtcdError>(stream::try_unfold((ctx, sender?), |(ctx, mut sender)| async {
-            Ok::<_, EtcdError>(sender.next(&ctx).await?.map(|response| (response, (ctx, sender))))
+        let (responses, receiver) = mpsc::channel(1);
+        tokio::spawn(sender?.run(ctx, responses));
+        Ok::<_, EtcdError>(stream::unfold(receiver, |mut receiver| async {
+            Some((receiver.recv().await?, receiver))
         }))
     };
     stream::once(responses).try_flatten().map_err(Status::from).boxed()
@@ -184,6 +191,32 @@ impl Sender {
         }
         buffered.push_front(head.clone().unwrap_or_default());
         Ok(Sender { revision, buffered, pass, head, checksum: Sha256::new(), remaining_bytes })
+    }
+
+    /// Sends all responses. While the download stalls, it keeps the learner's snapshot alive.
+    async fn run(
+        mut self,
+        ctx: Arc<CallContext>,
+        responses: mpsc::Sender<Result<SnapshotResponse, EtcdError>>,
+    ) {
+        let interval = Duration::from_millis(ctx.membership.cluster().tuning.snapshot_keep_ms.div_ceil(4));
+        loop {
+            let stalled_at = Instant::now();
+            let permit = loop {
+                match timeout(interval, responses.reserve()).await {
+                    Ok(Ok(permit)) => break permit,
+                    Ok(Err(_cancelled)) => return,
+                    // If this fails, the next page comes from the history, or fails too.
+                    Err(_) if stalled_at.elapsed() < MAX_STALL => drop(self.pass.list.keep_alive().await),
+                    Err(_) => {}
+                }
+            };
+            match self.next(&ctx).await {
+                Ok(Some(response)) => permit.send(Ok(response)),
+                Ok(None) => return,
+                Err(error) => return permit.send(Err(error)),
+            }
+        }
     }
 
     /// The next response. Returns `None` after the last.

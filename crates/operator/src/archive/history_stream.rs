@@ -1,21 +1,26 @@
 //! Streams pages of history from the learners, and appends them to the archive's open file.
 //!
 //! While no key changes, an occasional empty page serves as a heartbeat: it records up to which
-//! time the archive is complete.
+//! time the archive is complete. The time at a page's end comes from the archiver's clock, so it
+//! also shows up a leader whose clock is wrong.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use synod_protocol::message::{HistoryReply, HistoryRequest};
+use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
 use synod_protocol::metamorphic::Cap;
-use synod_store::history::Page;
+use synod_protocol::{Cluster, Slot};
+use synod_store::history::{EntryOffset, Page, PageHeader};
 
 use super::files::{self, CHANGES, OPEN, failed};
 use super::{ArchiveError, Archiver, now_us};
 use crate::backup::sync_directory;
-use crate::history::{HistoryClient, HistoryUnavailable};
+use crate::chunk_fetcher::{ChunkRequest, Pipeline};
+use crate::history::{HistoryUnavailable, Replies};
+use crate::rpc::RpcError;
+use crate::source::Source;
 
 /// The size in bytes at which a file is finished.
 const FILE_BYTES: Cap<u64> = Cap::size(16 << 20, 100..=2_000);
@@ -27,14 +32,41 @@ const ABSENT_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The file to which pages are appended.
 struct OpenFile {
     path: PathBuf,
+    /// Where its first page begins.
+    from: EntryOffset,
     bytes: u64,
     /// When the file got its first change.
     since: Option<Instant>,
 }
 
+/// The request for the next page.
+struct PageFetch {
+    from: EntryOffset,
+    /// Whether more pages are known to follow, so that they are asked for ahead.
+    is_behind: bool,
+}
+
+impl ChunkRequest for PageFetch {
+    type Chunk = HistoryReply;
+
+    async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
+        let message = |request| Message::Learner(ToLearner::Recall(request));
+        let request = message(HistoryRequest::Page { from: self.from });
+        // An empty page that was asked for earlier says nothing about the present.
+        let is_wanted = |reply: &ToClient| {
+            let ToClient::Recalled(HistoryReply::Page(bytes)) = reply else { return false };
+            bytes.len() > PageHeader::BYTES
+                && PageHeader::read(bytes).is_some_and(|it| it.from.spot == self.from)
+        };
+        let ahead = self.is_behind.then(|| message(HistoryRequest::NEXT_PAGE));
+        let reply = learner.request(&request, ahead, is_wanted).await?;
+        Ok(if let ToClient::Recalled(reply) = reply { reply } else { HistoryReply::Later })
+    }
+}
+
 pub(super) struct HistoryStream<'a> {
     archiver: &'a Archiver<'a>,
-    learners: HistoryClient,
+    learners: Source,
     open: Option<OpenFile>,
     needs_base: bool,
     /// Whether the stream has logged that it has caught up.
@@ -48,10 +80,13 @@ pub(super) struct HistoryStream<'a> {
 
 impl<'a> HistoryStream<'a> {
     /// Resumes after the archive's last page.
-    pub(super) fn resume(archiver: &'a Archiver<'a>) -> Result<HistoryStream<'a>, ArchiveError> {
+    pub(super) fn resume(
+        archiver: &'a Archiver<'a>,
+        file: &Cluster,
+    ) -> Result<HistoryStream<'a>, ArchiveError> {
         let (mut files, mut open, now) = (archiver.files()?, None, Instant::now());
         files.bases.last().into_iter().for_each(|(base, _)| archiver.reached.set(*base));
-        while let Some((_, path)) = files.changes.pop() {
+        while let Some((from, path)) = files.changes.pop() {
             let (pages, damage) = files::pages(&path)?;
             damage.map_or(Ok(()), Err)?;
             let Some(last) = pages.last() else {
@@ -61,10 +96,10 @@ impl<'a> HistoryStream<'a> {
             archiver.reached.set(last.head.to);
             let since = pages.iter().any(|page| !page.body.is_empty()).then_some(now);
             let bytes = pages.iter().map(|page| page.head.bytes).sum();
-            open = files::is_open(&path).then_some(OpenFile { path, bytes, since });
+            open = files::is_open(&path).then_some(OpenFile { path, from, bytes, since });
             break;
         }
-        let (learners, needs_base) = (HistoryClient::new(Some(archiver.id)), files.bases.is_empty());
+        let (learners, needs_base) = (Source::new(file, Some(archiver.id)), files.bases.is_empty());
         Ok(HistoryStream {
             archiver,
             learners,
@@ -86,16 +121,17 @@ impl<'a> HistoryStream<'a> {
             archiver.reached.set(archiver.take_base().await?);
             self.needs_base = false;
         }
-        let cluster = archiver.cluster();
         // Even without a quorum, the history that learners have is worth saving.
         let (requested_us, newest) = (now_us(), archiver.linearizable_slot().await);
         let is_caught_up = |page: &Page| newest.as_ref().is_ok_and(|newest| page.head.to.spot.0 > *newest);
+        let (min_slot, mut is_behind) = (*newest.as_ref().unwrap_or(&Slot::ZERO), false);
         loop {
             let is_old = |since: Instant| since.elapsed() >= archiver.settings.finish_every;
             if self
                 .open
                 .as_ref()
                 .is_some_and(|open| open.bytes >= FILE_BYTES.get() || open.since.is_some_and(is_old))
+                || self.base_to_ship().is_some_and(|base| base <= archiver.reached.get().spot)
             {
                 self.finish_file()?;
             }
@@ -103,23 +139,23 @@ impl<'a> HistoryStream<'a> {
                 let HistoryReply::Page(bytes) = answer else { return None };
                 Page::read(bytes).filter(|page| is_caught_up(page) || !page.body.is_empty())
             };
-            let mut page = match self
-                .learners
-                .fetch(&cluster, HistoryRequest::Page { from: archiver.reached.get().spot }, take)
-                .await
-            {
+            let mut request = PageFetch { from: archiver.reached.get().spot, is_behind };
+            let mut page = match self.learners.fetch(&mut request, min_slot, take).await {
                 Ok(page) => page,
-                Err(unavailable) => {
+                Err(replies) => {
                     newest?;
-                    self.on_history_unavailable(&unavailable);
-                    return Err(unavailable.into());
+                    self.on_history_unavailable(&replies);
+                    return Err(HistoryUnavailable::new(&replies, |it| self.learners.obstacle(it)).into());
                 }
             };
             self.compacted_since = None;
             if is_caught_up(&page) {
                 page.head.to.time_us = page.head.to.time_us.max(requested_us);
             }
+            page.head.to.time_us = page.head.to.time_us.min(now_us());
+            is_behind = true;
             if is_last
+                || self.base_to_ship().is_some()
                 || !page.body.is_empty()
                 || self.written_at.elapsed() >= MAX_HEARTBEAT_INTERVAL.min(self.changed_at.elapsed() / 16)
             {
@@ -138,8 +174,18 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
+    /// The position of a new base that waits to be shipped after the open file.
+    fn base_to_ship(&self) -> Option<EntryOffset> {
+        let (base, _) = self.archiver.last_base.get().filter(|_| self.archiver.settings.carry.is_some())?;
+        let from = self.open.as_ref().map_or(self.archiver.reached.get().spot, |open| open.from);
+        (from < base).then_some(base)
+    }
+
     /// If no learner has the next changes any more, the archive starts again with a new base.
-    fn on_history_unavailable(&mut self, HistoryUnavailable(answers): &HistoryUnavailable) {
+    fn on_history_unavailable(&mut self, answers: &Replies) {
+        if answers.keys().any(|learner| self.learners.has_deferred(*learner)) {
+            self.compacted_since = None;
+        }
         let count = answers.values().filter(|answer| matches!(answer, Ok(HistoryReply::Forgotten))).count();
         if count == answers.len()
             || count > 0
@@ -157,7 +203,7 @@ impl<'a> HistoryStream<'a> {
         let (directory, (slot, entries)) = (&self.archiver.settings.directory, page.head.from.spot);
         let open = self.open.get_or_insert_with(|| {
             let name = format!("{}-{:016}-{entries}.{OPEN}", self.archiver.prefix(), slot.0);
-            OpenFile { path: directory.join(name), bytes: 0, since: None }
+            OpenFile { path: directory.join(name), from: (slot, entries), bytes: 0, since: None }
         });
         open.write_at_end(&page.to_bytes()).map_err(failed(&open.path))?;
         if open.bytes == 0 {
@@ -173,9 +219,9 @@ impl<'a> HistoryStream<'a> {
         Ok(())
     }
 
-    /// Finishes the open file, if it has changes. Otherwise the next one could get the same name.
+    /// Finishes the open file, unless it ends where it begins: the next one would get its name.
     pub(super) fn finish_file(&mut self) -> Result<(), ArchiveError> {
-        if let Some(open) = self.open.as_ref().filter(|open| open.since.is_some()) {
+        if let Some(open) = self.open.as_ref().filter(|open| open.from < self.archiver.reached.get().spot) {
             let finished = open
                 .write_at_end(&[])
                 .and_then(|()| fs::rename(&open.path, open.path.with_extension(CHANGES)));

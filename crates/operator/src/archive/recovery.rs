@@ -2,12 +2,15 @@
 //! cluster, and write nothing.
 
 use std::fs::File;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
+use synod_protocol::Slot;
 use synod_store::history::{HistoryPosition, RecoveryTarget, Replay};
 
 use super::ArchiveError;
 use super::files::{self, Files, failed};
+use super::timeline::{Moment, Timeline};
 use crate::backup::{self, Reader};
 
 /// Returns the last base before the recovery target `until`, and the changes from that base to the
@@ -15,18 +18,68 @@ use crate::backup::{self, Reader};
 pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Replay), ArchiveError> {
     let files = Files::list(directory, None)?;
     let (first, _) = files.bases.first().ok_or(ArchiveError::NoBase)?;
-    let before = files.bases.iter().rfind(|(base, _)| match until {
-        RecoveryTarget::Revision(revision) => base.revision <= revision,
-        RecoveryTarget::Time(time_us) => base.time_us <= time_us,
-        RecoveryTarget::Latest => true,
-    });
-    let (base, path) = before.ok_or(ArchiveError::TooEarly(*first))?;
+    let last_base = |is_before: &dyn Fn(&HistoryPosition) -> bool| {
+        files.bases.iter().rfind(|(base, _)| is_before(base)).ok_or(ArchiveError::TooEarly(*first))
+    };
+    match until {
+        RecoveryTarget::Latest => replay_from(&files, last_base(&|_| true)?, until, None),
+        // A base that has the revision may have been made after users or leases changed again.
+        RecoveryTarget::Revision(revision) => last_base(&|base| base.revision < revision)
+            .and_then(|base| replay_from(&files, base, until, None))
+            .or_else(|error| match last_base(&|base| base.revision == revision) {
+                Ok(base) => replay_from(&files, base, until, None),
+                Err(_) => Err(error),
+            }),
+        RecoveryTarget::Time(time_us) => {
+            let is_earlier = |base: &HistoryPosition| base.time_us <= time_us;
+            // What precedes a base is irrelevant if archiver and leader both date it earlier.
+            let start = last_base(&is_earlier).map_or(*first, |(base, _)| *base);
+            let mut timeline = scan(&files, start, time_us);
+            if !timeline.has_earlier_entry() && start != *first {
+                timeline = scan(&files, *first, time_us);
+            }
+            match timeline.moment() {
+                Ok(Moment::Slot(slot)) => {
+                    replay_from(&files, last_base(&|base| base.spot.0 <= slot.next())?, until, Some(slot))
+                }
+                Ok(Moment::Before(next)) => {
+                    let base =
+                        last_base(&|base| is_earlier(base) && next.is_none_or(|next| base.spot <= next))?;
+                    replay_from(&files, base, until, None)
+                }
+                Err(ambiguous) => {
+                    Err(failed(directory)(io::Error::new(io::ErrorKind::InvalidData, ambiguous)))
+                }
+            }
+        }
+    }
+}
+
+/// Looks for a time in all changes from `base` on.
+fn scan(files: &Files, base: HistoryPosition, time_us: u64) -> Timeline {
+    let mut timeline = Timeline::new(time_us);
+    for (_, path) in &files.changes[files.first_after(base)..] {
+        // The replay reports a damaged file, if it needs that file.
+        let pages = files::pages(path).map(|(pages, _)| pages).unwrap_or_default();
+        pages.iter().for_each(|page| timeline.push_page(page, base.spot));
+    }
+    timeline
+}
+
+/// Replays the changes after a base: up to `last_slot` if there is one, and otherwise `until`.
+fn replay_from(
+    files: &Files,
+    (base, path): &(HistoryPosition, PathBuf),
+    until: RecoveryTarget,
+    last_slot: Option<Slot>,
+) -> Result<(File, Replay), ArchiveError> {
     let unusable = |error| ArchiveError::Base(path.clone(), error);
     let mut reader = Reader::open(path).map_err(unusable)?;
     while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
-    let mut replay =
+    let replay =
         Replay::new(HistoryPosition { time_us: 0, ..*base }, reader.leases(), reader.rights().clone(), until);
-    let followed = follow(&files, &mut replay);
+    let mut replay = last_slot.into_iter().fold(replay, Replay::up_to_slot);
+    let followed = follow(files, &mut replay);
     // Corruption after the recovery target does no harm.
     if until == RecoveryTarget::Latest || !replay.has_reached_target()? {
         followed?;

@@ -9,38 +9,41 @@ use std::time::Duration;
 use synod_store::SnapshotSummary;
 use synod_store::history::HistoryPosition;
 use tokio::process::Command;
+use tokio::time::Instant;
 
 use super::files::{BASE, Files, UNFINISHED, failed, is_open};
-use super::{ArchiveError, Archiver, RETRY_INTERVAL, now_us};
-use crate::backup::{self, Target, sync_directory};
-use crate::membership;
+use super::{ArchiveError, Archiver, now_us};
+use crate::backup::{Download, Target, sync_directory};
+use crate::source::Source;
 
 /// The folder of receipts: an empty file with the name of each file that was shipped.
 const CARRIED: &str = "carried";
 /// Bytes of changes after which a new base is due, unless the last one is larger. A restore may
 /// have to hold them in memory.
 const CHANGES_BYTES: u64 = 1 << 30;
+/// Time between two progress reports of a base.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a new base waits to be shipped after the changes that lead up to it.
+const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
 impl Archiver<'_> {
     /// Takes a base backup. Returns the position at which the changes after it begin.
     pub(super) async fn take_base(&self) -> Result<HistoryPosition, ArchiveError> {
-        let (directory, cluster) = (&self.settings.directory, self.cluster());
+        let directory = &self.settings.directory;
         let path = directory.join(format!("{UNFINISHED}{:x}", rand::random::<u32>()));
-        let min_slot = self.linearizable_slot().await?;
-        let backup_info = backup::back_up(&cluster, Target::file(&path, true)?, min_slot, |_| {}).await?;
-        if membership::discover(&cluster, RETRY_INTERVAL)
-            .await
-            .is_ok_and(|membership| membership.id != self.id)
-        {
-            return Err(ArchiveError::OtherCluster);
-        }
+        let (min_slot, source) =
+            (self.linearizable_slot().await?, Source::new(&self.cluster(), Some(self.id)));
+        let download = Download::new(source, min_slot, self.report);
+        let backup_info = download.run(Target::file(&path, true)?, PROGRESS_INTERVAL).await?;
         let SnapshotSummary { applied, revision, keys, .. } = backup_info.summary;
         let name = format!("{}-{:016}-{}-{}.{BASE}", self.prefix(), applied.0, revision.0, now_us());
         fs::rename(&path, directory.join(name))
             .and_then(|()| sync_directory(directory))
             .map_err(failed(&path))?;
         (self.report)(&format!("took a base: revision {revision}, {keys} keys, {} bytes", backup_info.bytes));
-        Ok(HistoryPosition::after_slot(applied, revision))
+        let position = HistoryPosition::after_slot(applied, revision);
+        self.last_base.set(Some((position.spot, Instant::now())));
+        Ok(position)
     }
 
     /// Removes the files that the retention period doesn't need, and takes a new base if one is
@@ -81,11 +84,21 @@ impl Archiver<'_> {
         self.settings.carry.is_some() && !is_open(path) && !receipt(path).exists()
     }
 
-    /// Runs the shipping command for each finished file that has no receipt yet.
+    /// Runs the shipping command for each finished file that has no receipt yet. They go in the
+    /// order of the history, so that the copies have no gap before their newest base.
     pub(super) async fn ship_files(&self) -> Result<(), ArchiveError> {
         let Some(command) = &self.settings.carry else { return Ok(()) };
         let Files { bases, changes } = self.files()?;
-        let all = bases.iter().map(|(_, path)| path).chain(changes.iter().map(|(_, path)| path));
+        let is_early = |base: &HistoryPosition| {
+            self.last_base.get().is_some_and(|(spot, at)| spot == base.spot && at.elapsed() < SHIPPING_DELAY)
+                && changes.last().is_some_and(|(from, path)| {
+                    *from < base.spot && (is_open(path) || self.reached.get().spot < base.spot)
+                })
+        };
+        let bases = bases.iter().filter(|(base, _)| !is_early(base)).map(|(base, path)| (base.spot, path));
+        let mut all: Vec<_> = bases.chain(changes.iter().map(|(from, path)| (*from, path))).collect();
+        all.sort_by_key(|(spot, _)| *spot);
+        let all = all.into_iter().map(|(_, path)| path);
         // A file may have been shipped and removed while the command ran for the file before it.
         for path in all.filter(|path| self.awaits_shipping(path) && path.exists()) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();

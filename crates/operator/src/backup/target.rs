@@ -60,6 +60,10 @@ impl Target {
         Ok(Target { writer: Some(writer(out).map_err(BackUpError::Stream)?), file: None })
     }
 
+    pub(crate) fn is_stream(&self) -> bool {
+        self.file.is_none()
+    }
+
     /// Appends a chunk.
     pub(crate) fn chunk(&mut self, chunk: &[u8]) -> Result<(), BackUpError> {
         let written = self.writer.as_mut().ok_or_else(closed).and_then(|writer| writer.chunk(chunk));

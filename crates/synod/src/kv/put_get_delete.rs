@@ -53,7 +53,7 @@ pub(crate) struct Put {
 pub(crate) struct Get {
     /// The key
     key: String,
-    /// Stale read from one learner: faster, needs no quorum, and may be out of date
+    /// Stale read from one learner: needs no quorum, may be out of date, and says how old it is
     #[arg(long)]
     stale: bool,
     /// Read at this revision; in an archive also at a time
@@ -138,8 +138,10 @@ impl Get {
                 (answer.value.record, Some(answer.slot))
             }
         };
-        if let Some(slot) = slot.filter(|_| self.stale || self.verbose) {
-            eprintln!("as of slot {slot}");
+        match slot {
+            Some(slot) if self.stale => eprintln!("{}", backup::describe_age(invocation, slot).await),
+            Some(slot) if self.verbose => eprintln!("as of slot {slot}"),
+            Some(_) | None => {}
         }
         self.print(name, record, invocation.source == Source::Script)
     }

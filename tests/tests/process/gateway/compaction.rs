@@ -79,3 +79,28 @@ async fn d9_a_list_under_way_outlasts_a_compaction_but_lets_no_other_begin() {
         assert_eq!(list.next().await.unwrap().unwrap().key, key);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
+    use std::io::{Read, Write};
+
+    let tuning = "[tuning]\nsegment_bytes = 1048576\nsnapshot_keep_ms = 2000";
+    let mut daemons = Daemons::prepare("stalled-snapshot", (1, 1, 1), tuning);
+    daemons.start_all();
+    daemons.form().await;
+    let (client, gateway) = (client(&daemons), Gateway::start(&daemons.file));
+    for key in 0..24 {
+        client.put(format!("k{key}"), vec![0; 1_000_000]).await.unwrap();
+    }
+    let mut download = std::net::TcpStream::connect(gateway.address()).unwrap();
+    let head = "POST /v3/maintenance/snapshot HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
+    write!(download, "{head}Content-Length: 2\r\n\r\n{{}}").unwrap();
+    download.read_exact(&mut [0; 10_000]).unwrap();
+    client.put("k9", "later").await.unwrap();
+    client.compact(client.put("k9", "still later").await.unwrap().value).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    let mut rest = Vec::new();
+    download.read_to_end(&mut rest).unwrap();
+    let end = String::from_utf8_lossy(&rest[rest.len() - 300..]);
+    assert!(rest.len() > 32_000_000 && !end.contains("error"), "{} bytes, and then {end}", rest.len());
+}

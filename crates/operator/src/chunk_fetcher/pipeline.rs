@@ -1,0 +1,134 @@
+//! Pipelined requests for chunks on one connection, so that a link doesn't idle for a round trip
+//! between two chunks.
+//!
+//! A learner replies to each request once, and in order. So the pipeline only counts the replies
+//! that are due. It asks for a chunk by its cursor only when none is due, and a reply that comes
+//! after its timeout is still used.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use synod_link::{Frame, Received};
+use synod_protocol::message::{Message, ToClient};
+use synod_protocol::{Cluster, Control};
+
+use crate::rpc::{Connection, RpcError};
+
+/// The maximum number of requests in flight.
+const MAX_DEPTH: u64 = 3;
+/// After this many timeouts in a row, the reply counts as lost.
+const MAX_TIMEOUTS: u32 = 3;
+/// The timeout once the learner has said that the request has to wait.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection to a learner, and the replies that are due on it.
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    connection: Connection,
+    timeout: Duration,
+    /// The number of requests that may be in flight.
+    depth: u64,
+    /// The number of requests whose replies weren't returned yet.
+    due: u64,
+    /// Those of their replies that [`Pipeline::read_ahead`] has received.
+    early: VecDeque<ToClient>,
+    /// Timeouts since the last reply.
+    timeouts: u32,
+    /// Why the learner has put a request off, until it sends a chunk.
+    notice: Option<String>,
+}
+
+impl Pipeline {
+    pub(super) fn new(connection: Connection, cluster: &Cluster, timeout: Duration) -> Pipeline {
+        // A learner drops replies that overflow its queue.
+        let chunk_bytes = cluster.tuning.chunk_bytes.max(cluster.limits.value_bytes);
+        let fitting = cluster.tuning.peer_queue_bytes / 2 / chunk_bytes;
+        let depth = if connection.has_control() { fitting.clamp(1, MAX_DEPTH) } else { 1 };
+        Pipeline { connection, timeout, depth, due: 0, early: VecDeque::new(), timeouts: 0, notice: None }
+    }
+
+    /// The connection, for a transfer that never calls [`Pipeline::request`].
+    pub(crate) fn connection(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
+
+    pub(super) fn notice(&self) -> Option<&str> {
+        self.notice.as_deref()
+    }
+
+    /// Whether the last request has timed out, but its reply may still come.
+    pub(super) fn awaits_late_reply(&self) -> bool {
+        (1..MAX_TIMEOUTS).contains(&self.timeouts)
+    }
+
+    /// Returns the reply to `request`, or a reply to an earlier request that `is_wanted`. `ahead`
+    /// asks for whichever chunk follows the last one that was sent.
+    pub(crate) async fn request(
+        &mut self,
+        request: &Message,
+        mut ahead: Option<Message>,
+        is_wanted: impl Fn(&ToClient) -> bool,
+    ) -> Result<ToClient, RpcError> {
+        loop {
+            let is_own = self.due == 0;
+            if is_own {
+                self.connection.push(request);
+                self.due = 1;
+            }
+            if let Some(ahead) = ahead.take() {
+                (self.due..self.depth).for_each(|_| self.connection.push(&ahead));
+                self.due = self.depth;
+            }
+            let reply = match self.early.pop_front() {
+                Some(reply) => Ok(reply),
+                None => self.receive().await,
+            };
+            self.timeouts = if matches!(reply, Err(RpcError::Silent(_))) { self.timeouts + 1 } else { 0 };
+            let reply = reply?;
+            self.due -= 1;
+            if is_wanted(&reply) {
+                self.notice = None;
+                return Ok(reply);
+            } else if is_own {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Receives the replies that are due, while the caller can't use them yet. The learner's kernel
+    /// would close a connection that isn't read. Cancel-safe.
+    pub(super) async fn read_ahead(&mut self) {
+        while (self.early.len() as u64) < self.due {
+            match self.receive().await {
+                Ok(reply) => self.early.push_back(reply),
+                Err(RpcError::Silent(_)) => {}
+                // The next request meets the error again.
+                Err(_) => return,
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<ToClient, RpcError> {
+        loop {
+            let timeout = if self.notice.is_some() { NOTICE_TIMEOUT } else { self.timeout };
+            let received = self.connection.receive(timeout, |received| match received {
+                Received::Frame(Frame::Message(
+                    reply @ (ToClient::SnapshotChunk(_) | ToClient::NoSnapshot(_) | ToClient::Recalled(_)),
+                    _,
+                )) => Some(Ok(reply)),
+                Received::Control(control, _) => {
+                    if let Control::Stall(report) = *control {
+                        Some(Err(report.reason))
+                    } else {
+                        None
+                    }
+                }
+                _ => None,
+            });
+            match received.await? {
+                Ok(reply) => return Ok(reply),
+                Err(notice) => self.notice = Some(notice),
+            }
+        }
+    }
+}
