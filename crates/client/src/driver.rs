@@ -20,6 +20,7 @@ use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::Members;
+use synod_protocol::wire::CAP_CLIENT;
 use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -317,7 +318,8 @@ impl Driver {
         let mut broken = Vec::new();
         for (node, connection) in &mut self.connections {
             let Some(outbox) = connection.outbox.as_mut() else { continue };
-            if outbox.queued_bytes() as u64 > self.cluster.tuning.peer_queue_bytes {
+            // The largest request fits, however small the queue is.
+            if outbox.queued_bytes() as u64 > self.cluster.tuning.peer_queue_bytes + CAP_CLIENT as u64 {
                 broken.push((*node, "it reads more slowly than this client sends".into()));
                 continue;
             }

@@ -111,6 +111,10 @@ fn start(
         let keys = cluster.retired.join(", ");
         warn!(%keys, "ignores these keys of [tuning]: these timeouts follow the network by themselves; delete the keys");
     }
+    if !settings.clamped_tuning.is_empty() {
+        let values = settings.clamped_tuning.join(", ");
+        warn!(%values, "uses these values of [tuning], because a cluster doesn't work with the given ones; write them instead");
+    }
     if !unknown.is_empty() {
         let variables = unknown.join(", ");
         warn!(%variables, "ignores variables that this program doesn't know; --help lists those that it does");

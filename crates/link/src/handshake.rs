@@ -242,9 +242,10 @@ impl PendingLink {
 
     /// Completes the handshake after the peer's `hello` to `own`, and raises the frame size limit
     /// to that for messages.
-    pub fn establish(mut self, hello: Hello, own: NodeId) -> Link {
-        let has_client = [hello.from, own].iter().any(|node| matches!(node, NodeId::Client(_)));
-        let cap = if has_client { wire::CAP_CLIENT } else { wire::CAP_PEER };
+    pub fn establish(mut self, hello: Hello, _own: NodeId) -> Link {
+        // A daemon's reply may be larger than any request: an event has two values, and a page has
+        // up to `chunk_bytes`.
+        let cap = if matches!(hello.from, NodeId::Client(_)) { wire::CAP_CLIENT } else { wire::CAP_PEER };
         self.reader.set_max_frame_bytes(cap);
         Link { hello, user: self.user, reader: self.reader, outbox: self.outbox }
     }

@@ -221,7 +221,6 @@ impl Cluster {
         let retired = RETIRED.iter().filter(|key| file.tuning.remove(**key).is_some());
         let retired: Vec<String> = retired.map(|key| key.to_string()).collect();
         let mut tuning: Tuning = file.tuning.try_into()?;
-        tuning.times = Timeouts::new(tuning.election_timeout_ms, RoundTrips::default());
         let mut addresses = BTreeSet::new();
         let acceptors = nodes("acceptors", file.acceptors, AcceptorId, &mut addresses)?;
         let proposers = nodes("proposers", file.proposers, ProposerId, &mut addresses)?;
@@ -244,6 +243,8 @@ impl Cluster {
             None => QuorumSystem::majority(acceptors.keys().copied())?,
         };
         check_numbers(&file.limits, &tuning)?;
+        tuning.clamp_to_effective(&file.limits);
+        tuning.times = Timeouts::new(tuning.election_timeout_ms, RoundTrips::default());
         file.settings.check()?;
         Ok(Cluster {
             name: file.name,

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 pub const CAP_BEFORE_HELLO: usize = 4 << 10;
 /// Maximum bytes of the greeting that lists all members.
 pub const CAP_MEMBERS: usize = 64 << 10;
-/// Maximum bytes of a frame to or from a client.
+/// Maximum bytes of a frame from a client.
 pub const CAP_CLIENT: usize = 8 << 20;
-/// Maximum bytes of a frame between roles.
+/// Maximum bytes of a frame from a role.
 pub const CAP_PEER: usize = 64 << 20;
 
 const CONFIG: Configuration<LittleEndian, Fixint, Limit<CAP_PEER>> =

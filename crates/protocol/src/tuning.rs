@@ -2,9 +2,13 @@
 //!
 //! Other values may make a process slower or larger, but never incorrect. Limits that determine how
 //! a command is applied are fixed at formation instead ([`crate::cluster::Limits`]).
+//!
+//! Each key has a default, a minimum below which a cluster file is refused, and an effective range
+//! in which a cluster works. An accepted value outside that range counts as its nearest bound.
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::Limits;
 use crate::transport::timeouts::Timeouts;
 
 /// Minimum bytes that a slot may cost in an acceptor's journal, which is written in whole blocks.
@@ -16,8 +20,15 @@ pub fn journal_bytes(value_bytes: u64) -> u64 {
     value_bytes.max(1).next_multiple_of(SLOT_BYTES)
 }
 
+/// A size beyond every machine's, of which sums and small multiples don't overflow.
+const HUGE: u64 = 1 << 50;
+/// The same for a time in milliseconds: about a month.
+const MONTH_MS: u64 = 30 * 24 * 3_600_000;
+/// The leader's queue must hold one proposal, which exceeds the largest value by less than this.
+const PROPOSAL_MARGIN_BYTES: u64 = 2 << 20;
+
 macro_rules! tuning {
-    ($($(#[doc = $doc:literal])+ $name:ident = $default:expr, $min:expr;)+) => {
+    ($($(#[doc = $doc:literal])+ $name:ident = $default:expr, $min:expr, $effective:expr;)+) => {
         /// The values of `[tuning]` in a cluster file. Missing ones have their defaults.
         #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
         #[serde(deny_unknown_fields, default)]
@@ -45,6 +56,16 @@ macro_rules! tuning {
                 $(if !($min..).contains(&self.$name) { found.push((stringify!($name), self.$name, $min)); })+
                 found
             }
+
+            /// Moves each value into its effective range. Returns `key = value` for those that
+            /// moved.
+            pub(crate) fn clamp_to_effective(&mut self, limits: &Limits) -> Vec<String> {
+                let given = self.clone();
+                $(self.$name = self.$name.clamp(*$effective.start(), *$effective.end());)+
+                self.queue_bytes = self.queue_bytes.max(limits.value_bytes.saturating_add(PROPOSAL_MARGIN_BYTES));
+                let moved = [$((stringify!($name), given.$name, self.$name),)+].into_iter().filter(|(_, old, new)| old != new);
+                moved.map(|(key, _, value)| format!("{key} = {value}")).collect()
+            }
         }
     };
 }
@@ -53,83 +74,83 @@ tuning! {
     /// Milliseconds without a message from the leader after which an acceptor considers it silent;
     /// longer with long round trips. All other timeouts derive from this one and from the round
     /// trips.
-    election_timeout_ms = 250, 5;
+    election_timeout_ms = 250, 5, 50..=10_000;
     /// New slots go to one Phase-2 quorum at once, and to the other acceptors after this many
     /// milliseconds. The same delay applies to chosen values for learners that no client waits for
     /// and, while there are no writes, to quorum reads. 0: all at once.
-    thrifty_ms = 10, 0;
+    thrifty_ms = 10, 0, 0..=1_000;
     /// Maximum bytes of missed values that a leader sends to one acceptor in one round of healing.
-    heal_bytes = 1 << 20, 1;
+    heal_bytes = 1 << 20, 1, 1..=HUGE;
     /// Slots that a leader keeps in flight on one host; more with long round trips.
-    window_slots = 16, 1;
+    window_slots = 16, 1, 1..=1 << 20;
     /// Bytes of values that a leader keeps in flight on one host; more with long round trips.
-    window_bytes = 2 << 20, 1;
+    window_bytes = 2 << 20, 1, 1..=HUGE;
     /// Maximum commands in one batch.
-    batch_commands = 256, 1;
+    batch_commands = 256, 1, 1..=1 << 30;
     /// Maximum bytes in one batch; a larger command goes alone. Twice as many may wait for
     /// thrifty_ms.
-    batch_bytes = 64 << 10, 1;
+    batch_bytes = 64 << 10, 1, 1..=HUGE;
     /// Maximum bytes of commands queued at the leader. Beyond that, or beyond what it can propose
     /// in about 200 ms, clients are refused as Busy (backpressure).
-    queue_bytes = 64 << 20, 1;
+    queue_bytes = 64 << 20, 1, 1..=HUGE;
     /// Maximum bytes of chosen values that a leader keeps for acceptors and learners that are
     /// behind. Beyond that, clients are refused as Busy.
-    retained_bytes = 256 << 20, 1;
+    retained_bytes = 256 << 20, 1, 1..=HUGE;
     /// Maximum bytes of values in one chunk of a longer reply; a larger value goes alone.
-    chunk_bytes = 1 << 20, 1;
+    chunk_bytes = 1 << 20, 1, 1..=HUGE;
     /// Maximum bytes of chosen values that a learner buffers while an earlier slot is missing.
-    learner_buffer_bytes = 64 << 20, 1;
+    learner_buffer_bytes = 64 << 20, 1, 1..=HUGE;
     /// Bytes of applied values that a learner keeps for its peers.
-    learner_tail_bytes = 8 << 20, 1;
+    learner_tail_bytes = 8 << 20, 1, 1..=HUGE;
     /// Bytes of applied values after which a learner makes a checkpoint. Each value counts rounded
     /// up to 4 KiB.
-    checkpoint_bytes = 256 << 20, 1;
+    checkpoint_bytes = 256 << 20, 1, 1..=HUGE;
     /// Bytes of a peer's snapshot that a new learner fetches in a second, and half as many of the
     /// log after it; more if the log grows quickly.
-    join_bytes_per_s = 32 << 20, 1;
+    join_bytes_per_s = 32 << 20, 1, 64 << 10..=HUGE;
     /// Bytes of a checkpoint that a learner writes in a second; more once the log has grown by
     /// another checkpoint_bytes.
-    checkpoint_bytes_per_s = 32 << 20, 1;
+    checkpoint_bytes_per_s = 32 << 20, 1, 64 << 10..=HUGE;
     /// Milliseconds without a request after which a learner drops a snapshot that others were
     /// fetching.
-    snapshot_keep_ms = 5_000, 1;
+    snapshot_keep_ms = 5_000, 1, 500..=MONTH_MS;
     /// Bytes of new values after which acceptors no longer keep slots for a learner that is away or
     /// behind. While it fetches a snapshot, three times the bytes fetched are added.
-    pin_bytes = 1 << 30, 1;
+    pin_bytes = 1 << 30, 1, 1..=HUGE;
     /// Bytes of MVCC history that a learner keeps on disk. It serves reads at older revisions, and
     /// lets watches resume at another learner. Unless this is set, the last ten minutes are kept
     /// too, within an eighth of the disk.
-    history_bytes = 128 << 20, 1;
+    history_bytes = 128 << 20, 1, 1..=HUGE;
     /// Bytes of the cache of a learner's disk engine. As many again may wait for a checkpoint.
-    engine_cache_bytes = 256 << 20, 1;
+    engine_cache_bytes = 256 << 20, 1, 1..=1 << 40;
     /// Maximum reads that wait in one learner. Beyond that, clients are refused as Busy.
-    waiting_reads = 1 << 16, 1;
+    waiting_reads = 1 << 16, 1, 1..=HUGE;
     /// Maximum bytes of memory for one user's watches, pending calls and unread replies in a
     /// learner or gateway.
-    held_bytes = 256 << 20, 1;
+    held_bytes = 256 << 20, 1, 256 << 10..=HUGE;
     /// Milliseconds without any command after which a session expires.
-    session_ttl_ms = 60_000, 100;
+    session_ttl_ms = 60_000, 100, 1_000..=MONTH_MS;
     /// Milliseconds of the first backoff before a reconnect. Doubles up to reconnect_max_ms, with
     /// jitter.
-    reconnect_min_ms = 20, 1;
+    reconnect_min_ms = 20, 1, 1..=1_000;
     /// Maximum milliseconds between two attempts to connect.
-    reconnect_max_ms = 500, 1;
+    reconnect_max_ms = 500, 1, 1..=10_000;
     /// Milliseconds within which a connection must complete its handshake.
-    hello_timeout_ms = 5_000, 1;
+    hello_timeout_ms = 5_000, 1, 100..=MONTH_MS;
     /// Maximum bytes that wait to be written to one peer. Further messages are dropped, and sent
     /// again later.
-    peer_queue_bytes = 64 << 20, 1;
+    peer_queue_bytes = 64 << 20, 1, 512 << 10..=HUGE;
     /// Maximum bytes from one connection that wait to be handled. Beyond that, nothing is read from
     /// it.
-    inbound_bytes = 64 << 20, 65_536;
+    inbound_bytes = 64 << 20, 65_536, 1..=1 << 30;
     /// Maximum connections that one daemon serves at once. Further ones are refused.
-    connections = 20_000, 1;
+    connections = 20_000, 1, 1..=HUGE;
     /// Bytes of one journal segment.
-    segment_bytes = 16 << 20, 1 << 16;
+    segment_bytes = 16 << 20, 1 << 16, 1..=256 << 20;
     /// Bytes of values that an acceptor keeps in memory. Older ones are read from its journal.
-    acceptor_cache_bytes = 2 << 20, 1;
+    acceptor_cache_bytes = 2 << 20, 1, 1..=HUGE;
     /// Milliseconds without a write after which an acceptor seals its journal.
-    seal_ms = 200, 1;
+    seal_ms = 200, 1, 1..=MONTH_MS;
 }
 
 impl Tuning {

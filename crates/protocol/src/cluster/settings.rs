@@ -6,8 +6,9 @@
 
 use serde::Deserialize;
 
-use super::{ClusterError, File, Override};
+use super::{ClusterError, File, Override, apply_override};
 use crate::membership::placement::Placement;
+use crate::tuning::{RETIRED, Tuning};
 use crate::version::ClusterVersion;
 
 /// The values of `[settings]`. Missing ones have their defaults.
@@ -24,6 +25,10 @@ pub struct Settings {
     /// The keys `site` and `priority` in the tables of the members.
     #[serde(skip)]
     pub placement: Placement,
+    /// The keys of `[tuning]` whose values are outside their effective ranges, each as
+    /// `key = value` with the value that counts. It has no key of its own.
+    #[serde(skip)]
+    pub clamped_tuning: Vec<String>,
 }
 
 impl Default for Settings {
@@ -32,6 +37,7 @@ impl Default for Settings {
             initial_cluster_version: ClusterVersion::NEWEST,
             history_s: 600,
             placement: Placement::default(),
+            clamped_tuning: Vec::new(),
         }
     }
 }
@@ -46,11 +52,14 @@ impl Settings {
     pub fn parse_with(text: &str, overrides: &[Override]) -> Result<Settings, ClusterError> {
         let file: File = toml::from_str(text)?;
         let placement = file.placement()?;
-        let File { mut settings, tuning, .. } = file;
+        let File { mut settings, mut tuning, limits, .. } = file;
         settings.placement = placement;
         if tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == "history_bytes") {
             settings.history_s = 0;
         }
+        overrides.iter().try_for_each(|setting| apply_override(&mut tuning, setting))?;
+        tuning.retain(|key, _| !RETIRED.contains(&key));
+        settings.clamped_tuning = tuning.try_into::<Tuning>()?.clamp_to_effective(&limits);
         settings.check().map(|()| settings)
     }
 
@@ -82,6 +91,16 @@ mod tests {
         assert_eq!(history_s("heal_bytes = 9", "pin_bytes"), 600);
         assert_eq!(history_s("history_bytes = 134217728", "pin_bytes"), 0);
         assert_eq!(history_s("", "history_bytes"), 0);
+    }
+
+    #[test]
+    fn tuning_outside_its_effective_range_is_clamped_and_named() {
+        let tables = crate::cluster::tables((1, 1, 1), |node| format!("{node}:1"));
+        let tuning = "[tuning]\nelection_timeout_ms = 5\nqueue_bytes = 1\nseal_ms = 1\nheal_ms = 1";
+        let file = format!("name = \"x\"\n{tables}{tuning}");
+        assert_eq!(Cluster::parse(&file, &[]).unwrap().tuning.times.election_timeout_ms, 50);
+        let clamped = Settings::parse(&file).unwrap().clamped_tuning;
+        assert_eq!(clamped, ["election_timeout_ms = 50", "queue_bytes = 3145728"]);
     }
 
     #[test]
