@@ -19,11 +19,13 @@ use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::limits::CallerLimiter;
 use crate::membership::Membership;
+use crate::membership::poller::ClusterPoller;
 use crate::shared_watch::PollRegistry;
-use crate::version::RAFT_TERM;
 
 /// How long a request that can do without a quorum waits for one.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two reads from a learner that hasn't reached the high-water mark.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The metadata with which a client asks to fail at once while there is no leader.
 pub(crate) static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -49,19 +51,40 @@ pub(crate) struct CallContext {
 }
 
 impl CallContext {
-    /// The header of a response at `revision`.
+    /// The header of a response at `revision`. Later reads at this gateway see that revision.
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        let poller = self.membership.poller();
+        poller.high_water().raise(revision);
         Some(ResponseHeader {
             cluster_id: self.membership.cluster_id(),
             member_id: self.membership.member_id(),
             revision: etcd_revision(revision),
-            raft_term: RAFT_TERM,
+            raft_term: poller.term(),
         })
     }
 
     /// The current revision, from a linearizable read.
     pub(crate) async fn current_revision(&self) -> Result<Revision, EtcdError> {
         Ok(current_revision(&self.admin_client, Consistency::Linearizable).await?)
+    }
+
+    /// The revision at which the caller's reads with this consistency are served.
+    pub(crate) async fn revision(&self, consistency: Consistency) -> Result<Revision, CallError> {
+        match consistency {
+            Consistency::Linearizable => current_revision(&self.client, consistency).await,
+            Consistency::Stale => local_revision(&self.client, self.membership.poller()).await,
+        }
+    }
+
+    /// The current revision, or if no quorum answers soon, that of a serializable read. Also returns
+    /// whether it is the current one.
+    pub(crate) async fn newest_revision(&self) -> Result<(Revision, bool), CallError> {
+        let short_client = self.client.with_deadline(QUORUM_TIMEOUT);
+        let current = async { Ok(current_revision(&short_client, Consistency::Linearizable).await?) };
+        match self.membership.poller().while_has_leader(current).await {
+            Ok(current) => Ok((current, true)),
+            Err(_) => Ok((self.revision(Consistency::Stale).await?, false)),
+        }
     }
 
     /// Whether the client has asked to fail rather than wait for a leader. Fails if it has, and
@@ -75,10 +98,10 @@ impl CallContext {
         }
     }
 
-    /// Whether permissions may hide some keys from this caller.
+    /// Whether permissions may hide some keys from this caller, as far as its learner knows.
     pub(crate) async fn is_restricted(&self) -> bool {
-        // On the caller's own connection, this shares a quorum read with its other requests.
-        self.actor != Actor::Nobody || !self.client.rights().await.is_ok_and(|rights| !rights.login)
+        self.actor != Actor::Nobody
+            || !self.client.rights_with(Consistency::Stale).await.is_ok_and(|rights| !rights.login)
     }
 
     /// The users and roles that the caller may see, and whether it may see all of them.
@@ -112,6 +135,7 @@ impl CallContext {
     /// Checks the login, and refreshes the poller. Returns the current revision, or without a
     /// quorum that of some learner.
     pub(crate) async fn refresh_status(&self) -> Result<At<Revision>, EtcdError> {
+        let mark = self.membership.poller().high_water().get();
         let (mut consistency, short_client) =
             (Consistency::Linearizable, self.admin_client.with_deadline(QUORUM_TIMEOUT));
         let newest = self
@@ -127,7 +151,8 @@ impl CallContext {
         };
         self.check_login(consistency).await?;
         self.membership.poller().refresh().await;
-        Ok(At { value: known.value.revision, slot: known.slot })
+        let floor = if consistency == Consistency::Stale { mark } else { Revision::ZERO };
+        Ok(At { value: known.value.revision.max(floor), slot: known.slot })
     }
 
     /// Refuses a caller that has no right to any key, before its large request is buffered. The
@@ -149,6 +174,31 @@ impl CallContext {
             Ok(()) | Err(_) => self.limiter.mark_authorized(),
         }
         Ok(())
+    }
+}
+
+/// The revision of the client's learner, once that has reached the high-water mark.
+pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> Result<Revision, CallError> {
+    let mark = poller.high_water().get();
+    let caught_up = async {
+        loop {
+            match current_revision(client, Consistency::Stale).await? {
+                local if local >= mark => return Ok(local),
+                _ => tokio::time::sleep(CATCH_UP_INTERVAL).await,
+            }
+        }
+    };
+    let local = current_revision(client, Consistency::Stale).await?;
+    if local >= mark {
+        return Ok(local);
+    }
+    // A quorum read waits for the learner, or fails over. Without a quorum, the learner may still
+    // catch up from its peers.
+    tokio::select! {
+        current = current_revision(client, Consistency::Linearizable) => {
+            current.inspect(|current| poller.high_water().confirm(mark, *current))
+        }
+        local = caught_up => local,
     }
 }
 

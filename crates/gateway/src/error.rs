@@ -7,13 +7,18 @@ use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
 /// Why a call failed, as the gRPC status that the client gets.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct EtcdError(pub(crate) Status);
 
 impl EtcdError {
     /// An error with etcd's prefix `etcdserver: `.
     pub(crate) fn new(code: Code, text: &str) -> EtcdError {
         EtcdError(Status::new(code, format!("etcdserver: {text}")))
+    }
+
+    /// Whether this is the same error as `other`.
+    pub(crate) fn is(&self, other: &EtcdError) -> bool {
+        self.0.message() == other.0.message()
     }
 
     pub(crate) fn invalid(text: &str) -> EtcdError {

@@ -1,8 +1,8 @@
 //! etcd's KV service.
 //!
 //! [`range`] serves reads, through [`pagination`] or [`sorted_range`]. [`mod@write`] serves single
-//! writes and compaction. [`txn`] translates transactions, which [`txn_validation`] checks first
-//! and [`txn_replay`] runs.
+//! writes and compaction. [`txn`] serves transactions: [`txn_validation`] checks them,
+//! [`txn_plan`] translates them, and [`txn_replay`] evaluates them by reads.
 
 mod compare;
 mod pagination;
@@ -10,6 +10,7 @@ mod range;
 mod range_options;
 mod sorted_range;
 mod txn;
+mod txn_plan;
 mod txn_replay;
 mod txn_validation;
 mod write;

@@ -21,7 +21,7 @@ use synod_console::{Shutdown, eprintln, log, println};
 use synod_gateway::settings::Settings;
 use synod_gateway::{ListenConfig, Server, VERSION, ready_message};
 use synod_link::{CA_FILE, GATEWAY, check_gateway_credentials};
-use synod_operator::{certificates, rpc};
+use synod_operator::{StatusPoller, certificates};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use synod_protocol::message::{PhaseName, Status};
@@ -177,12 +177,11 @@ impl Member {
     }
 
     async fn wait_for_leader(&self) {
-        for id in self.cluster.proposers.keys().cycle() {
-            match rpc::status(&self.cluster, (*id).into(), LEADER_WAIT).await {
-                Ok(Status::Proposer(proposer)) if proposer.phase == PhaseName::Leading => return,
-                Ok(_) | Err(_) => sleep(LEADER_POLL_INTERVAL).await,
-            }
-        }
+        let leads = |_, status| {
+            matches!(status, Status::Proposer(it) if it.phase == PhaseName::Leading).then_some(())
+        };
+        let poller = StatusPoller::new(&self.cluster, self.cluster.proposers.keys().copied(), LEADER_WAIT);
+        poller.first(LEADER_POLL_INTERVAL, leads).await;
     }
 
     /// As in etcd, new certificates take effect without a restart. Failures are retried.

@@ -19,7 +19,7 @@ use crate::api::etcdserverpb::{
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
 use crate::error::EtcdError;
-use crate::version::{CLUSTER_VERSION, RAFT_TERM, VERSION};
+use crate::version::{CLUSTER_VERSION, VERSION};
 
 impl CallContext {
     pub(crate) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
@@ -52,7 +52,7 @@ impl CallContext {
             leader: if has_leader { self.membership.leader() } else { 0 },
             raft_index: slot,
             raft_applied_index: slot,
-            raft_term: RAFT_TERM,
+            raft_term: poller.term(),
             ..StatusResponse::default()
         })
     }

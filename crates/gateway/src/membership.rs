@@ -1,9 +1,10 @@
 //! The membership as etcd's clients see it: the members are the gateways.
 //!
-//! Clients connect to the members' addresses. All gateways are equal; the first is reported as the
-//! leader, since clients expect one. Synod's own processes aren't members here: `synod admin`
-//! reconfigures them. The [`poller`] discovers the other gateways.
+//! Clients connect to the members' addresses. All gateways are equal; the first that serves is
+//! reported as the leader, since backup tools work only beside one. Synod's own processes aren't
+//! members here: `synod admin` reconfigures them. The [`poller`] discovers the other gateways.
 
+mod high_water;
 pub(crate) mod poller;
 pub(crate) mod signing_keys;
 
@@ -166,15 +167,19 @@ impl Membership {
         let listed = self.cluster.gateways.iter().filter(|listed| is_connectable(listed));
         let listed = listed
             .map(|candidate| member(&self.cluster, vec![format!("{}://{candidate}", scheme(&self.cluster))]));
-        let running = self.poller.cards().into_iter().filter_map(|card| Member::decode(card).ok());
+        let running = self.poller.cards().into_iter().filter_map(|(card, _)| Member::decode(card).ok());
         let all = listed.chain(running).chain([self.card.clone()]).map(|member| (member.id, member));
         let mut all = Vec::from_iter(BTreeMap::from_iter(all).into_values());
         all.sort_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
         all
     }
 
-    /// The id of the member that is reported as the leader.
+    /// The id of the member that is reported as the leader: the first gateway that runs and reaches
+    /// a quorum.
     pub(crate) fn leader(&self) -> u64 {
-        self.all().first().map_or(self.member_id, |first| first.id)
+        let serving = self.poller.cards().into_iter().filter(|(_, is_serving)| *is_serving);
+        let serving = serving.filter_map(|(card, _)| Member::decode(card).ok()).chain([self.card.clone()]);
+        let first = serving.min_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
+        first.map_or(self.member_id, |first| first.id)
     }
 }

@@ -143,6 +143,7 @@ impl Server {
     /// Accepts connections until the future is dropped. Refuses those that would leave no file
     /// descriptors for the gateway's own connections to the cluster.
     pub async fn serve(&self) -> Infallible {
+        self.membership.poller().wait_for_term().await;
         let mut quiet_until = Instant::now();
         for worker in self.workers.iter().cycle() {
             let (accepted, port) = self.accept().await;

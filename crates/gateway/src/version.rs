@@ -1,8 +1,6 @@
-//! The etcd version and Raft term that the gateway reports to clients.
+//! The etcd version that the gateway reports to clients.
 
 /// The etcd version that the gateway reports. Clients of this version find all that they need.
 pub const VERSION: &str = "3.6.5";
 /// The cluster and storage version that the gateway reports.
 pub(crate) const CLUSTER_VERSION: &str = "3.6.0";
-/// The Raft term in responses. It must never fall, and no client needs it to rise.
-pub(crate) const RAFT_TERM: u64 = 1;

@@ -7,12 +7,16 @@
 //! A progress notification speaks for all watches of a stream: each has sent every event up to its
 //! revision, and none beyond. To get there, all of them pause at the same revision
 //! ([`WatcherCommand::Pause`]).
+//!
+//! As in etcd, watches need no quorum, and wait through any outage: Go's client recreates its
+//! watches after each reconnect, and never revives one that was cancelled.
 
 mod response_queue;
 mod watcher;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -29,7 +33,7 @@ use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use response_queue::{ResponseSender, response_queue};
 use watcher::{Watcher, WatcherCommand, cancel_reason_of};
 
-use crate::context::{CallContext, current_revision};
+use crate::context::CallContext;
 use crate::convert::key_range;
 use crate::error::EtcdError;
 use crate::grpc::Requests;
@@ -37,6 +41,8 @@ use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 
 /// Maximum number of requests that are handled as one batch.
 const REQUEST_BATCH: Cap<usize> = Cap::size(1_024, 1..=3);
+/// Time between two attempts to read the newest revision.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The watch id in a response about no watch, or about all.
 const NO_WATCH_ID: i64 = -1;
 
@@ -46,7 +52,8 @@ struct WatchSession {
     sender: ResponseSender,
     /// Locked by the one watcher that may buffer events beyond the caller's memory quota.
     overdraft: Arc<tokio::sync::Mutex<()>>,
-    watchers: HashMap<i64, mpsc::Sender<WatcherCommand>>,
+    /// Each watch, and the revision after which it starts.
+    watchers: HashMap<i64, (mpsc::Sender<WatcherCommand>, Revision)>,
     /// The watchers' tasks, which end with the stream. Each returns its watch id.
     tasks: JoinSet<i64>,
     /// The next id for a watch whose request names none.
@@ -81,52 +88,58 @@ impl WatchSession {
             let received = batch
                 .into_iter()
                 .filter_map(|request| request.map(|request| request.request_union).transpose());
-            self.handle_requests(received.collect::<Result<_, _>>()?).await;
+            self.handle_requests(received.collect::<Result<_, _>>()?).await?;
         }
         Ok(())
     }
 
-    async fn handle_requests(&mut self, requests: Vec<RequestUnion>) {
+    async fn handle_requests(&mut self, requests: Vec<RequestUnion>) -> Result<(), EtcdError> {
         // Free the ids of watches that have ended by themselves.
         while let Some(Ok(id)) = self.tasks.try_join_next() {
-            if self.watchers.get(&id).is_some_and(mpsc::Sender::is_closed) {
+            if self.watchers.get(&id).is_some_and(|(watch, _)| watch.is_closed()) {
                 self.watchers.remove(&id);
             }
         }
         let mut refreshed = None;
+        let starts_now =
+            requests.iter().any(|it| matches!(it, RequestUnion::CreateRequest(it) if it.start_revision == 0));
         for request in requests {
             if refreshed.is_none() && !matches!(request, RequestUnion::CancelRequest(_)) {
-                refreshed = Some(self.refresh_revision().await);
+                refreshed = Some(self.refresh_revision(starts_now).await?);
             }
-            match (request, &refreshed) {
-                (RequestUnion::CancelRequest(cancel), _) => {
-                    if let Some(watch) = self.watchers.remove(&cancel.watch_id) {
+            match request {
+                RequestUnion::CancelRequest(cancel) => {
+                    if let Some((watch, _)) = self.watchers.remove(&cancel.watch_id) {
                         let _closed = watch.send(WatcherCommand::Cancel).await;
                         // The watch's last response must be queued before its id is reused.
                         watch.closed().await;
                     }
                 }
-                (RequestUnion::CreateRequest(create), Some(Ok(is_restricted))) => {
-                    self.create_watch(create, *is_restricted).await
+                RequestUnion::CreateRequest(create) => {
+                    self.create_watch(create, refreshed == Some(true)).await
                 }
-                (RequestUnion::CreateRequest(_), Some(Err(EtcdError(status)))) => {
-                    self.refuse(status.message().into()).await
-                }
-                (RequestUnion::ProgressRequest(_), Some(Ok(_))) => self.report_progress().await,
-                // Without a quorum there is no progress.
-                _ => {}
+                RequestUnion::ProgressRequest(_) => self.report_progress().await,
             }
         }
+        Ok(())
     }
 
-    /// Reads the current revision. Returns whether permissions may hide some keys from this client.
-    async fn refresh_revision(&mut self) -> Result<bool, EtcdError> {
-        // Use the watches' own connection, so that the reply also shows that they have missed
-        // nothing.
-        let now = current_revision(&self.ctx.client, Consistency::Linearizable);
-        let (now, is_restricted) = tokio::join!(now, self.ctx.is_restricted());
-        self.revision = now?;
-        Ok(is_restricted)
+    /// Reads the newest revision, however long no learner answers. Returns whether permissions may
+    /// hide some keys from this client.
+    async fn refresh_revision(&mut self, starts_now: bool) -> Result<bool, EtcdError> {
+        // This uses the watches' own connection, so that the reply also shows that they have missed
+        // nothing, and that their learner knows the caller's rights.
+        self.revision = loop {
+            match self.ctx.newest_revision().await {
+                // While the cluster goes on, a lagging learner doesn't decide when "now" is (S10).
+                Ok((_, false)) if starts_now && !self.ctx.membership.poller().is_leaderless() => {}
+                Ok((newest, _)) => break newest,
+                Err(error) if error.is_retryable() => {}
+                Err(error) => return Err(error.into()),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+        Ok(self.ctx.is_restricted().await)
     }
 
     async fn create_watch(&mut self, mut create: WatchCreateRequest, is_restricted: bool) {
@@ -156,11 +169,11 @@ impl WatchSession {
         self.send_response(WatchResponse { watch_id: id, created: true, ..WatchResponse::default() }).await;
         self.next_id += i64::from(create.watch_id == 0);
         let (commands, received) = mpsc::channel(1);
-        self.watchers.insert(id, commands);
         let (ctx, sender, overdraft) =
             (Arc::clone(&self.ctx), self.sender.clone(), Arc::clone(&self.overdraft));
-        let watch = Watcher::new(id, create, keys, self.revision, ctx, sender, overdraft)
-            .run(self.revision, received);
+        let watcher = Watcher::new(id, create, keys, self.revision, ctx, sender, overdraft);
+        self.watchers.insert(id, (commands, watcher.after()));
+        let watch = watcher.run(self.revision, received);
         self.tasks.spawn(futures::FutureExt::map(watch, move |()| {
             drop(reservation);
             id
@@ -184,11 +197,13 @@ impl WatchSession {
             () if self.watchers.contains_key(&id) => {
                 "mvcc: duplicate watch ID provided on the WatchStream".into()
             }
-            () if is_restricted => match self.ctx.client.list(keys.clone()).limit(0).next().await {
-                Err(CallError::Failed(Failure::Refused(refusal))) => cancel_reason_of(refusal.into()),
-                // The watch itself will report any other error.
-                Ok(_) | Err(_) => return None,
-            },
+            () if is_restricted => {
+                match self.ctx.client.list(keys.clone()).with(Consistency::Stale).limit(0).next().await {
+                    Err(CallError::Failed(Failure::Refused(refusal))) => cancel_reason_of(refusal.into()),
+                    // The watch itself will report any other error.
+                    Ok(_) | Err(_) => return None,
+                }
+            }
             () => return None,
         })
     }
@@ -210,8 +225,15 @@ impl WatchSession {
     /// Sends a progress notification for all watches of the stream.
     async fn report_progress(&mut self) {
         let mut up_to = self.revision;
+        // A client resumes all its watches from this revision, which must not be before the start
+        // of any of them.
+        let latest_start =
+            self.watchers.values().filter(|(watch, _)| !watch.is_closed()).map(|(_, after)| *after).max();
+        if latest_start.is_none_or(|after| after > up_to) {
+            return;
+        }
         loop {
-            let paused = join_all(self.watchers.values().map(|watch| async {
+            let paused = join_all(self.watchers.values().map(|(watch, _)| async {
                 let (reply, reached) = oneshot::channel();
                 watch.send(WatcherCommand::Pause(up_to, reply)).await.ok()?;
                 reached.await.ok()
@@ -224,6 +246,6 @@ impl WatchSession {
         }
         self.revision = up_to;
         self.send_response(WatchResponse { watch_id: NO_WATCH_ID, ..WatchResponse::default() }).await;
-        join_all(self.watchers.values().map(|watch| watch.send(WatcherCommand::Resume))).await;
+        join_all(self.watchers.values().map(|(watch, _)| watch.send(WatcherCommand::Resume))).await;
     }
 }

@@ -2,13 +2,15 @@
 //! condition holds, or continuously.
 //!
 //! Each process has its own connection and timeout, so a silent process costs one timeout however
-//! many there are. Replies keep the order in which the processes were given.
+//! many there are. A single poll returns its replies in the order in which the processes were
+//! given. Continuous polls pass each reply on as it comes, and can follow reconfigurations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{AbortHandle, abortable, join_all};
+use futures::stream::{FuturesUnordered, Stream, StreamExt};
 use synod_link::LinkError;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, NodeId};
@@ -19,7 +21,7 @@ use crate::rpc::{self, Connection, RpcError};
 /// Time between two attempts to reach a process that doesn't listen yet.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Polls a fixed set of processes. `N` is [`NodeId`], or the id type of one role.
+/// Polls a set of processes. `N` is [`NodeId`], or the id type of one role.
 #[derive(Debug)]
 pub struct StatusPoller<'a, N = NodeId> {
     cluster: &'a Cluster,
@@ -59,6 +61,44 @@ impl<'a> StatusPoller<'a> {
     /// errors. It runs until the future is dropped.
     pub async fn continuously(&self, handler: &impl PollHandler) {
         join_all(self.nodes.iter().copied().map(|node| self.keep_polling(node, handler))).await;
+    }
+
+    /// Like [`StatusPoller::continuously`], for processes that change. Each of `clusters` replaces
+    /// the one before, and its members for which `is_polled` is true are polled. A process that
+    /// keeps its address keeps its connection. One that leaves ends with [`RpcError::Closed`].
+    pub async fn follow(
+        clusters: impl Stream<Item = Cluster>,
+        is_polled: impl Fn(NodeId) -> bool,
+        timeout: Duration,
+        handler: &impl PollHandler,
+    ) {
+        let mut clusters = std::pin::pin!(clusters);
+        let (mut polled, mut polls) =
+            (BTreeMap::<(NodeId, String), AbortHandle>::new(), FuturesUnordered::new());
+        loop {
+            let cluster = tokio::select! {
+                Some(cluster) = clusters.next() => cluster,
+                Some(_aborted) = polls.next() => continue,
+                else => return,
+            };
+            let members = cluster.nodes().filter(|(node, _)| is_polled(*node));
+            let members = BTreeSet::from_iter(members.map(|(node, address)| (node, address.to_string())));
+            for ((node, _), poll) in polled.iter().filter(|(member, _)| !members.contains(*member)) {
+                poll.abort();
+                handler.on_error(*node, RpcError::Closed);
+            }
+            polled.retain(|member, _| members.contains(member));
+            for (node, address) in members {
+                polled.entry((node, address)).or_insert_with(|| {
+                    let cluster = cluster.clone();
+                    let (poll, handle) = abortable(async move {
+                        StatusPoller::new(&cluster, [node], timeout).keep_polling(node, handler).await;
+                    });
+                    polls.push(poll);
+                    handle
+                });
+            }
+        }
     }
 
     async fn keep_polling(&self, node: NodeId, handler: &impl PollHandler) {
@@ -125,6 +165,22 @@ impl<'a, N: Copy + Into<NodeId>> StatusPoller<'a, N> {
             }
             sleep(interval).await;
         }
+    }
+
+    /// Polls the status of each process every `interval`, until `check` returns a result for one of
+    /// them. It doesn't wait for the others. Returns `None` only if there are no processes.
+    pub async fn first<U>(&self, interval: Duration, check: impl Fn(N, Status) -> Option<U>) -> Option<U> {
+        let check = &check;
+        let polls = self.nodes.iter().map(|&node| async move {
+            loop {
+                let status = rpc::status(self.cluster, node.into(), self.timeout).await;
+                match status.ok().and_then(|status| check(node, status)) {
+                    Some(result) => return result,
+                    None => sleep(interval).await,
+                }
+            }
+        });
+        FuturesUnordered::from_iter(polls).next().await
     }
 
     /// Polls each process every `interval`, until `is_done` has returned true for it once.

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
-use synod_client::Client;
 use synod_client::rights::{Actor, Rights};
+use synod_client::{Client, Consistency};
 use synod_protocol::ClusterId;
 use tokio::time::timeout;
 
@@ -148,7 +148,16 @@ impl Authenticator {
                 Err(_) if poller.cluster().await? == view.cluster => return Ok((view, Some(valid))),
                 Err(_) => self.read_view(REQUEST_TIMEOUT).await?,
             },
-            None => self.read_view(REQUEST_TIMEOUT).await?,
+            None => match poller.while_has_leader(self.read_view(REQUEST_TIMEOUT)).await {
+                Ok(fresh) => fresh,
+                // Each thread has its own view, and this one may never have needed any.
+                Err(error) if !is_certified && lock(&self.view).is_none() => {
+                    let view = Arc::new(self.read(Consistency::Stale).await?);
+                    return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);
+                }
+                Err(_) if !poller.has_leader() => self.read_view(REQUEST_TIMEOUT).await?,
+                Err(error) => return Err(error),
+            },
         };
         let mut valid = check(&view, &view.keys);
         if valid.is_none() && view.rights.login && Token::parse(text, &view.rights).is_some() {
@@ -157,6 +166,13 @@ impl Authenticator {
             valid = check(&view, &poller.key_ring().keys());
         }
         Ok((view, valid))
+    }
+
+    async fn read(&self, consistency: Consistency) -> Result<AuthView, EtcdError> {
+        let poller = self.membership.poller();
+        let (read_at, epoch) = (Instant::now(), poller.epoch());
+        let (rights, cluster) = (self.admin_client.rights_with(consistency).await?, poller.cluster().await?);
+        Ok(AuthView { rights, cluster, keys: poller.key_ring().keys(), epoch, read_at })
     }
 
     /// A view with every change that was acknowledged before this call.
@@ -171,10 +187,8 @@ impl Authenticator {
                 {
                     return Ok(view);
                 }
-                let (read_at, epoch) = (Instant::now(), poller.epoch());
-                let (rights, cluster) = (self.admin_client.rights().await?, poller.cluster().await?);
-                *lock(&self.view) =
-                    Some(AuthView { rights, cluster, keys: poller.key_ring().keys(), epoch, read_at }.into());
+                let view = self.read(Consistency::Linearizable).await?;
+                *lock(&self.view) = Some(view.into());
             }
         };
         timeout(limit, read).await.unwrap_or_else(|_| Err(EtcdError::no_leader()))

@@ -24,14 +24,13 @@ fn predicate(compare: &Compare) -> Test<Bytes> {
         CompareResult::Less => Is::Less,
         CompareResult::NotEqual => Is::Different,
     };
-    let number = match &compare.target_union {
-        Some(
-            TargetUnion::Version(number)
-            | TargetUnion::CreateRevision(number)
-            | TargetUnion::ModRevision(number)
-            | TargetUnion::Lease(number),
-        ) => *number,
-        Some(TargetUnion::Value(_)) | None => 0,
+    // As in etcd, an operand for another target counts as absent.
+    let number = match (compare.target(), &compare.target_union) {
+        (CompareTarget::Version, Some(TargetUnion::Version(number)))
+        | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
+        | (CompareTarget::Mod, Some(TargetUnion::ModRevision(number)))
+        | (CompareTarget::Lease, Some(TargetUnion::Lease(number))) => *number,
+        _ => 0,
     };
     match compare.target() {
         CompareTarget::Version => match u64::try_from(number) {
@@ -40,6 +39,9 @@ fn predicate(compare: &Compare) -> Test<Bytes> {
         },
         CompareTarget::Create => compare_revision(comparison, number, Test::Created),
         CompareTarget::Mod => compare_revision(comparison, number, Test::Modified),
+        CompareTarget::Lease if number < 0 && matches!(comparison, Is::Greater | Is::Less) => {
+            compare_with_negative(comparison)
+        }
         CompareTarget::Lease => Test::Lease(comparison, parse_lease_id(number)),
         CompareTarget::Value => match &compare.target_union {
             Some(TargetUnion::Value(value)) => Test::Value(comparison, value.clone()),

@@ -11,11 +11,12 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::api::etcdserverpb::range_request::SortTarget;
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
-use crate::context::CallContext;
+use crate::context::{CallContext, local_revision};
 use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64};
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::kv::range_options::{is_filtered, limits_before_sorting, matches_filters, read_consistency};
+use crate::membership::Membership;
 
 /// The size at which a page is full.
 pub(crate) const PAGE_BYTES: Cap<usize> = Cap::size(1 << 20, 100..=220);
@@ -37,6 +38,8 @@ pub(crate) struct KeyOrderPager {
 pub(crate) struct RangeCursor {
     client: Client,
     counts: Arc<CountCache>,
+    membership: Arc<Membership>,
+    keys: KeyRange,
     /// The request. Its `revision` is set once the first page has arrived.
     request: RangeRequest,
     /// The last page's header. Its `revision` is 0 until it is known.
@@ -52,9 +55,17 @@ pub(crate) struct RangeCursor {
 impl RangeCursor {
     /// A cursor at the start of the range.
     pub(crate) fn new(ctx: &CallContext, request: RangeRequest, header: ResponseHeader) -> RangeCursor {
+        let keys = key_range(&request.key, &request.range_end);
+        RangeCursor { header, ..RangeCursor::of_keys(ctx, &ctx.client, keys, request) }
+    }
+
+    /// A cursor with which `client` reads `keys` in place of the request's own.
+    pub(crate) fn of_keys(ctx: &CallContext, client: &Client, keys: KeyRange, request: RangeRequest) -> Self {
         let remaining = if request.limit > 0 { request.limit.cast_unsigned() } else { u64::MAX };
-        let (client, counts) = (ctx.client.clone(), Arc::clone(&ctx.counts));
-        RangeCursor { client, counts, request, header, last: None, count: 0, remaining }
+        let (client, counts, membership) =
+            (client.clone(), Arc::clone(&ctx.counts), Arc::clone(&ctx.membership));
+        let header = ResponseHeader::default();
+        RangeCursor { client, counts, membership, keys, request, header, last: None, count: 0, remaining }
     }
 
     pub(crate) fn request(&self) -> &RangeRequest {
@@ -81,7 +92,7 @@ impl RangeCursor {
 
     /// The keys that weren't scanned yet.
     fn unread_keys(&self) -> KeyRange {
-        let KeyRange { first, end } = key_range(&self.request.key, &self.request.range_end);
+        let KeyRange { first, end } = self.keys.clone();
         let first = self.last.as_ref().map_or(first, |last| [&last[..], &[0]].concat().into());
         KeyRange { first, end }
     }
@@ -122,6 +133,32 @@ impl KeyOrderPager {
 
     /// The next page. Don't call it again after the page with a header.
     pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
+        if self.cursor.request.serializable && self.cursor.last.is_none() {
+            return Box::pin(self.first_local_page()).await;
+        }
+        self.read_page().await
+    }
+
+    /// The first page of a serializable read, from a learner that has reached the high-water mark.
+    async fn first_local_page(&mut self) -> Result<RangeResponse, EtcdError> {
+        let start = self.cursor.clone();
+        loop {
+            let mark = start.membership.poller().high_water().get();
+            let page = self.read_page().await;
+            let is_behind = match (parse_revision(start.request.revision), &page) {
+                (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
+                (Some(wanted), Err(error)) => wanted <= mark && error.is(&EtcdError::future()),
+                _ => false,
+            };
+            if !is_behind {
+                return page;
+            }
+            local_revision(&start.client, start.membership.poller()).await?;
+            *self = start.clone().pager();
+        }
+    }
+
+    async fn read_page(&mut self) -> Result<RangeResponse, EtcdError> {
         let KeyOrderPager { cursor, list } = self;
         let (mut page, mut bytes) = (RangeResponse::default(), 0);
         if cursor.request.count_only {
@@ -142,7 +179,9 @@ impl KeyOrderPager {
                 }
             }
         }
-        cursor.request.revision = etcd_revision(list.revision().unwrap_or_default());
+        let revision = list.revision().unwrap_or_default();
+        cursor.membership.poller().high_water().raise(revision);
+        cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
         if bytes < PAGE_BYTES.get() {
             let unread = if page.more { cursor.count_unread().await? } else { 0 };

@@ -9,9 +9,9 @@ use synod_protocol::metamorphic::Cap;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
-use crate::context::{CallContext, current_revision};
-use crate::convert::{etcd_revision, key_range, key_value, parse_revision};
+use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::context::CallContext;
+use crate::convert::{key_range, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc;
 use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, RangeCursor};
@@ -25,6 +25,8 @@ use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 const MAX_BYTES: usize = 512 << 20;
 /// Pages that are buffered before a response counts as long.
 const BUFFERED_PAGES: Cap<usize> = Cap::size(8, 1..=2);
+/// How often a read of the current revision begins again because of compactions.
+const MAX_RESTARTS: usize = 32;
 /// A sorted read with at most this limit starts without an overdraft.
 const SMALL_SORT_KEYS: Cap<i64> = Cap::size(16, 1..=2);
 
@@ -35,6 +37,13 @@ pub(crate) enum RangePager {
 }
 
 impl RangePager {
+    pub(crate) fn new(cursor: RangeCursor) -> RangePager {
+        match is_key_order(cursor.request()) || cursor.request().count_only {
+            true => RangePager::KeyOrderPager(cursor.pager().into()),
+            false => RangePager::SortedPager(SortedPager::new(cursor).into()),
+        }
+    }
+
     /// The next page. Don't call it again after the page with a header.
     pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
         match self {
@@ -69,12 +78,16 @@ impl CallContext {
         validate_range(&request)?;
         if request.range_end.is_empty() && parse_revision(request.revision).is_none() {
             let key = request.key.clone();
+            let mark = request.serializable.then(|| self.membership.poller().high_water().get());
             let ReadResult { record, revision } =
                 self.client.record(key.clone(), read_consistency(&request)).await?.value;
-            let found = record.map(|record| KeyValue { key, record });
-            let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());
-            response.header = self.header(revision);
-            return Ok(response);
+            // A paginated read waits for a learner that lags.
+            if mark.is_none_or(|mark| revision >= mark) {
+                let found = record.map(|record| KeyValue { key, record });
+                let mut response = build_range_response(&request, found.into_iter().map(key_value).collect());
+                response.header = self.header(revision);
+                return Ok(response);
+            }
         }
         Box::pin(self.collect_range(&request)).await
     }
@@ -104,17 +117,11 @@ impl CallContext {
             self.check_login(read_consistency(&request)).await?;
         }
         // The header of a historical read has the current revision.
-        let revision = if request.revision > 0 {
-            etcd_revision(current_revision(&self.client, read_consistency(&request)).await?)
-        } else {
-            0
+        let revision = match request.revision > 0 {
+            true => self.revision(read_consistency(&request)).await?,
+            false => Default::default(),
         };
-        let header = ResponseHeader { revision, ..self.header(Default::default()).unwrap_or_default() };
-        let cursor = RangeCursor::new(self, request, header);
-        Ok(match is_key_order(cursor.request()) {
-            true => RangePager::KeyOrderPager(cursor.pager().into()),
-            false => RangePager::SortedPager(SortedPager::new(cursor).into()),
-        })
+        Ok(RangePager::new(RangeCursor::new(self, request, self.header(revision).unwrap_or_default())))
     }
 
     /// Returns a short response whole, or the start of a long one and a pager for its rest. The
@@ -127,12 +134,23 @@ impl CallContext {
         // Sorting allocates its memory before the first page.
         let mut needs_overdraft =
             !is_key_order(&request) && !(1..=SMALL_SORT_KEYS.get()).contains(&request.limit);
+        let mut restarts = 0..MAX_RESTARTS;
         loop {
-            if std::mem::replace(&mut needs_overdraft, true) {
+            if std::mem::take(&mut needs_overdraft) {
                 reservation.wait_for_overdraft().await?;
             }
-            if let Some((first, rest)) = self.buffer_range(request.clone(), &mut reservation).await? {
-                return Ok((first, rest, reservation));
+            match self.buffer_range(request.clone(), &mut reservation).await {
+                Ok(Some((first, rest))) => return Ok((first, rest, reservation)),
+                Ok(None) => needs_overdraft = true,
+                // A compaction has overtaken the revision at which the first page was read.
+                Err(error)
+                    if request.revision <= 0
+                        && error.is(&EtcdError::compacted())
+                        && restarts.next().is_some() =>
+                {
+                    reservation.release_bytes();
+                }
+                Err(error) => return Err(error),
             }
         }
     }

@@ -73,6 +73,26 @@ pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue
     RangeResponse { header: None, kvs, more, count }
 }
 
+/// The request for the keys from which [`build_range_response`] selects, if `overwritten` of them
+/// may be replaced, and others may be added. It finds one key beyond the limit, and keeps the values
+/// that are sorted by.
+pub(crate) fn candidates_request(request: &RangeRequest, overwritten: usize) -> RangeRequest {
+    RangeRequest {
+        limit: if request.limit > 0 {
+            request.limit.saturating_add(to_i64(overwritten as u64) + 1)
+        } else {
+            0
+        },
+        sort_target: if limits_before_sorting(request) {
+            SortTarget::Key.into()
+        } else {
+            request.sort_target
+        },
+        keys_only: request.keys_only && request.sort_target() != SortTarget::Value,
+        ..request.clone()
+    }
+}
+
 /// The sort order of a request. Ties are broken by key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SortSpec(SortTarget, SortOrder);

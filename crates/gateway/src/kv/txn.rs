@@ -1,16 +1,15 @@
-//! Translates etcd's transactions into Synod's.
+//! Txn: plans a transaction, runs it, and explains its refusal.
 //!
-//! etcd has more kinds of operations, so some become several steps: a put with `prev_kv` reads its
-//! key first. Historical reads and the records for `ignore_value` and `ignore_lease` are
-//! prefetched. The transaction is then guarded by those records' revisions, and retried if one has
-//! changed: optimistic concurrency control.
+//! Historical reads and the records for `ignore_value` and `ignore_lease` are prefetched. The
+//! transaction is then guarded by those records' revisions, and retried if one has changed:
+//! optimistic concurrency control.
 
 use std::vec::IntoIter;
 
 use bytes::Bytes;
-use synod_client::txn::{Action, Is, Step, Test, Txn};
-use synod_client::{CallError, Failure, KeyRange, KeyValue as StoredKeyValue, LeaseId, Results};
-use synod_protocol::Revision;
+use futures::future::try_join_all;
+use synod_client::txn::{Condition, Is, Test};
+use synod_client::{CallError, Failure, KeyRange};
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::txn::StepResult;
@@ -19,14 +18,13 @@ use tonic::Code;
 use crate::api::etcdserverpb::request_op::Request;
 use crate::api::etcdserverpb::response_op::Response;
 use crate::api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::context::CallContext;
-use crate::convert::{etcd_revision, key_range, key_value, parse_lease_id, parse_revision};
+use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::EtcdError;
 use crate::kv::compare::condition;
-use crate::kv::range_options::build_range_response;
+use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
 use crate::kv::txn_validation::validate_txn;
 
@@ -35,32 +33,7 @@ const MAX_ATTEMPTS: usize = 1_000;
 /// Attempts after which an unexplained refusal is no longer blamed on concurrent changes.
 const UNEXPLAINED_REFUSALS: usize = 3;
 
-/// How the results of one operation's steps become its response.
-enum PendingResponse {
-    Range(RangeRequest),
-    /// A read at an older revision. It was prefetched, since history doesn't change.
-    Historical(RangeResponse),
-    Put {
-        /// Whether the response includes the key's previous record.
-        with_previous: bool,
-        lease: Option<LeaseId>,
-    },
-    /// A delete, and whether the response includes the previous records.
-    Delete(bool),
-    Txn(Branches),
-    /// An operation that must fail, and with it any transaction that reaches it.
-    Refused {
-        is_put: bool,
-        error: EtcdError,
-    },
-}
-
-struct Branches {
-    then: Vec<PendingResponse>,
-    otherwise: Vec<PendingResponse>,
-}
-
-/// What must be read before a transaction can be translated.
+/// What must be read before a transaction can be planned.
 enum Prefetched {
     Historical(RangeResponse),
     /// The current record for a put that keeps its value or lease.
@@ -72,94 +45,109 @@ enum Prefetched {
 impl CallContext {
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
+        let as_reads = read_only_consistency(&request);
+        if let Some(consistency) = as_reads {
+            Box::pin(self.check_read_rights(&request, consistency)).await?;
+        }
+        let is_serializable = as_reads == Some(Consistency::Stale);
         for attempt in 0..MAX_ATTEMPTS {
-            let (prefetched, guards) = self.prefetch(&request).await?;
-            let (txn, branches) = translate(&request, &mut prefetched.into_iter())?;
-            let is_guarded = !guards.is_empty();
-            let txn = if is_guarded {
-                guards
-                    .into_iter()
-                    .fold(Txn { then: vec![Step::Txn(txn)], ..Txn::default() }, |txn, (key, revision)| {
-                        txn.when(KeyRange::one(key), Test::Modified(Is::Equal, revision))
-                    })
-            } else {
-                txn
-            };
-            let TxnOutcome { mut succeeded, before, results } = match self.commit(&txn).await {
-                Err(CallError::Failed(Failure::Refused(
-                    refusal @ (Refusal::DuplicateKey | Refusal::NoLease),
-                ))) => {
-                    match self.explain_refusal(&request, branches).await? {
-                        Some(error) => return Err(error),
-                        // The transaction puts a key and deletes it, which etcd allows in nested
-                        // transactions.
-                        None if attempt >= UNEXPLAINED_REFUSALS => return Err(refusal.into()),
-                        // Concurrent changes have led the probe into another branch.
-                        None => continue,
-                    }
-                }
-                outcome => outcome?,
-            };
-            // A prefetched key has changed since it was read.
-            if is_guarded && !succeeded {
-                continue;
-            }
-            let Results { revision, steps } = results;
-            let mut steps = steps.into_iter();
+            let (prefetched, guards) = self.prefetch(&request, is_serializable).await?;
+            let (mut plan, is_guarded) = (plan(&request, &mut prefetched.into_iter())?, !guards.is_empty());
             if is_guarded {
-                succeeded = matches!(steps.next(), Some(StepResult::Txn(true)));
+                plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
             }
-            let mut builder = ResponseBuilder { steps, before, has_changed: false, error: None };
-            let responses = builder
-                .branch(branches, succeeded)
-                .ok_or_else(|| builder.error.unwrap_or_else(EtcdError::timed_out))?;
-            return Ok(TxnResponse { header: self.header(revision), succeeded, responses });
+            // In the log, a transaction needs no history, which a compaction may have removed.
+            let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
+                Some(consistency) => Box::pin(self.evaluate(&plan, consistency)).await?,
+                None => self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS).await?,
+            };
+            let Some(TxnOutcome { succeeded, before, after, steps }) = outcome else { continue };
+            let (header, mut responses) =
+                (self.header(after), ResponseBuilder::new(before, steps).branch(plan, succeeded)?);
+            if !is_guarded {
+                return Ok(TxnResponse { header, succeeded, responses });
+            }
+            // There is no response if a prefetched key has changed since it was read.
+            if let Some(ResponseOp { response: Some(Response::ResponseTxn(inner)) }) = responses.pop() {
+                return Ok(TxnResponse { header, ..inner });
+            }
         }
         // No attempt has had any effect.
         Err(EtcdError::busy())
     }
 
-    /// Finds the error of the first failing operation in the branches that would run. Like etcd, it
-    /// checks all puts first.
-    async fn explain_refusal(
+    /// Runs a plan in the cluster. `None` if it has had no effect, and must run again.
+    async fn commit(&self, plan: &Plan, is_last: bool) -> Result<Option<TxnOutcome>, EtcdError> {
+        match self.client.txn(plan.to_txn()).await {
+            Err(CallError::Failed(Failure::Refused(
+                refusal @ (Refusal::DuplicateKey | Refusal::NoLease),
+            ))) => {
+                match Box::pin(self.explain_refusal(plan)).await? {
+                    Some(error) => Err(error),
+                    // The transaction puts a key and deletes it, which etcd allows in nested
+                    // transactions.
+                    None if is_last => Err(refusal.into()),
+                    // Concurrent changes have led the probe into another branch.
+                    None => Ok(None),
+                }
+            }
+            committed => self.outcome(plan, committed?.value).await,
+        }
+    }
+
+    /// Checks the right to all keys of a read-only transaction, as the cluster would: also to those
+    /// of the branch that doesn't run.
+    async fn check_read_rights(
         &self,
         request: &TxnRequest,
-        branches: Branches,
-    ) -> Result<Option<EtcdError>, EtcdError> {
-        let steps = self.commit(&branch_probe(request)).await?;
-        let mut path = steps.results.steps.into_iter();
-        let mut executed = Vec::new();
-        if !collect_executed(branches, steps.succeeded, &mut path, &mut executed) {
-            return Ok(None);
+        consistency: Consistency,
+    ) -> Result<(), EtcdError> {
+        let compared = request.compare.iter().map(|compare| key_range(&compare.key, &compare.range_end));
+        let read = ranges(request).flatten().map(|range| key_range(&range.key, &range.range_end));
+        let all = Vec::from_iter(compared.chain(read));
+        if all.iter().all(KeyRange::is_empty) {
+            return self.check_login(consistency).await;
         }
-        let mut range_error = None;
-        for item in executed {
-            match item {
-                PendingResponse::Refused { is_put: true, error } => return Ok(Some(error)),
-                PendingResponse::Refused { is_put: false, error } => {
-                    range_error = range_error.or(Some(error))
+        let check = |keys| async move { self.client.list(keys).with(consistency).limit(0).next().await };
+        try_join_all(all.into_iter().map(check)).await?;
+        Ok(())
+    }
+
+    /// Finds the error of the first failing operation in the branches that would run. Like etcd, it
+    /// checks all puts first.
+    async fn explain_refusal(&self, plan: &Plan) -> Result<Option<EtcdError>, EtcdError> {
+        let probe = self.client.txn(plan.branch_probe()).await?.value;
+        let mut path = probe.seen.map(|seen| seen.steps).unwrap_or_default().into_iter();
+        let (mut pending, mut range_error) = (Vec::from_iter(plan.branch(probe.held).iter().rev()), None);
+        while let Some(operation) = pending.pop() {
+            match operation {
+                Operation::Txn(inner) => {
+                    let Some(StepResult::Txn(succeeded)) = path.next() else { return Ok(None) };
+                    pending.extend(inner.branch(succeeded).iter().rev());
                 }
-                PendingResponse::Put { lease: Some(id), .. } if self.client.granted(id).await?.is_none() => {
+                Operation::Refused { is_put: true, error, .. } => return Ok(Some(error.clone())),
+                Operation::Refused { is_put: false, error, .. } => range_error = range_error.or(Some(error)),
+                Operation::Put { lease: Some(id), .. } if self.client.granted(*id).await?.is_none() => {
                     return Ok(Some(EtcdError::no_lease()));
                 }
                 _ => {}
             }
         }
-        Ok(range_error)
+        Ok(range_error.cloned())
     }
 
-    /// Reads what the translation needs. Also returns the keys that must not change before the
-    /// transaction is applied, with their revisions.
+    /// Reads what the plan needs. Also returns the conditions that those keys haven't changed.
     async fn prefetch(
         &self,
         request: &TxnRequest,
-    ) -> Result<(Vec<Prefetched>, Vec<(Bytes, Revision)>), EtcdError> {
+        serializable: bool,
+    ) -> Result<(Vec<Prefetched>, Vec<Condition<Bytes>>), EtcdError> {
         let (mut prefetched, mut guards) = (Vec::new(), Vec::new());
-        let (mut reservation, mut changed) = (self.limiter.empty_reservation(), None);
+        let (mut reservation, mut changed) = (self.limiter.txn_reservation(), None);
         for operation in operations(request) {
             match operation {
                 Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
-                    prefetched.push(match self.range(range.clone()).await {
+                    prefetched.push(match self.range(RangeRequest { serializable, ..range.clone() }).await {
                         Ok(response) => Prefetched::Historical(response),
                         Err(error) if error.0.code() == Code::OutOfRange => Prefetched::Refused(
                             error,
@@ -171,7 +159,8 @@ impl CallContext {
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
-                    guards.push((put.key.clone(), modified.unwrap_or_default()));
+                    let test = Test::Modified(Is::Equal, modified.unwrap_or_default());
+                    guards.push(Condition { keys: KeyRange::one(put.key.clone()), test });
                     let missing =
                         || Prefetched::Refused(EtcdError::invalid("key not found"), Some(put.key.clone()));
                     prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));
@@ -183,14 +172,35 @@ impl CallContext {
                 Some(Prefetched::Current(record)) => record.value.len(),
                 Some(Prefetched::Refused(..)) | None => 0,
             };
-            reservation.grow_for_txn_read(bytes)?;
+            reservation.grow(bytes).await?;
             self.limiter.throttle(bytes).await;
         }
         Ok((prefetched, guards))
     }
 }
 
-/// All operations, including those of nested transactions, in the order of their translation.
+/// For each operation of both branches, its request if it is a range.
+fn ranges(request: &TxnRequest) -> impl Iterator<Item = Option<&RangeRequest>> {
+    request.success.iter().chain(&request.failure).map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => Some(range),
+        _ => None,
+    })
+}
+
+/// The consistency with which a transaction is served by reads, if it has only ranges. As in etcd,
+/// it is serializable if all of them are. Otherwise the log is quicker, unless a range wants only a
+/// part of its keys or values.
+fn read_only_consistency(request: &TxnRequest) -> Option<Consistency> {
+    let (mut is_serializable, mut is_partial) = (None, false);
+    for range in ranges(request) {
+        let range = range?;
+        is_serializable = Some(range.serializable && is_serializable != Some(false));
+        is_partial |= !range.range_end.is_empty() && (range.count_only || range.keys_only || range.limit > 0);
+    }
+    if is_serializable? { Some(Consistency::Stale) } else { is_partial.then_some(Consistency::Linearizable) }
+}
+
+/// All operations, including those of nested transactions, in the order in which they are planned.
 fn operations(request: &TxnRequest) -> Vec<&Request> {
     let mut found = Vec::new();
     for operation in request.success.iter().chain(&request.failure).filter_map(|item| item.request.as_ref()) {
@@ -213,188 +223,46 @@ fn changed_key(request: &TxnRequest) -> Option<Bytes> {
     })
 }
 
-/// A transaction with the same conditions and no effects, which shows the branches that would run.
-fn branch_probe(request: &TxnRequest) -> Txn {
-    let inner = |operations: &[RequestOp]| {
-        let requests = operations.iter().filter_map(|operation| operation.request.as_ref());
-        let txns = requests.filter_map(|request| match request {
-            Request::RequestTxn(inner) => Some(Step::Txn(branch_probe(inner))),
-            _ => None,
-        });
-        txns.collect()
+fn plan(request: &TxnRequest, prefetched: &mut IntoIter<Prefetched>) -> Result<Plan, EtcdError> {
+    let mut list = |operations: &[RequestOp]| -> Result<Vec<Operation>, EtcdError> {
+        operations.iter().map(|operation| plan_operation(operation, prefetched)).collect()
     };
-    let (then, otherwise) = (inner(&request.success), inner(&request.failure));
-    let when = request.compare.iter().map(condition).collect();
-    Txn { when, then, otherwise }
+    let (then, otherwise) = (list(&request.success)?, list(&request.failure)?);
+    Ok(Plan { when: request.compare.iter().map(condition).collect(), then, otherwise })
 }
 
-/// Collects the operations that would run, in order. Returns false if `path` doesn't match the
-/// branches.
-fn collect_executed(
-    branches: Branches,
-    succeeded: bool,
-    path: &mut IntoIter<StepResult>,
-    executed: &mut Vec<PendingResponse>,
-) -> bool {
-    let pending = if succeeded { branches.then } else { branches.otherwise };
-    pending.into_iter().all(|item| match item {
-        PendingResponse::Txn(inner) => match path.next() {
-            Some(StepResult::Txn(succeeded)) => collect_executed(inner, succeeded, path, executed),
-            _ => false,
-        },
-        item => {
-            executed.push(item);
-            true
-        }
-    })
-}
-
-/// Translates a transaction, and returns how its results become responses.
-fn translate(
-    request: &TxnRequest,
-    prefetched: &mut IntoIter<Prefetched>,
-) -> Result<(Txn, Branches), EtcdError> {
-    let mut txn = Txn { when: request.compare.iter().map(condition).collect(), ..Txn::default() };
-    let (mut then, mut otherwise) = (Vec::new(), Vec::new());
-    for operation in &request.success {
-        then.push(translate_op(operation, prefetched, &mut txn.then)?);
-    }
-    for operation in &request.failure {
-        otherwise.push(translate_op(operation, prefetched, &mut txn.otherwise)?);
-    }
-    Ok((txn, Branches { then, otherwise }))
-}
-
-fn translate_op(
+fn plan_operation(
     operation: &RequestOp,
     prefetched: &mut IntoIter<Prefetched>,
-    steps: &mut Vec<Step>,
-) -> Result<PendingResponse, EtcdError> {
+) -> Result<Operation, EtcdError> {
     Ok(match &operation.request {
         Some(Request::RequestRange(range)) if parse_revision(range.revision).is_some() => {
             match prefetched.next() {
-                Some(Prefetched::Historical(response)) => PendingResponse::Historical(response),
-                Some(Prefetched::Refused(error, key)) => force_refusal(false, error, key, steps),
+                Some(Prefetched::Historical(response)) => Operation::Historical(response),
+                Some(Prefetched::Refused(error, key)) => Operation::Refused { is_put: false, error, key },
                 Some(Prefetched::Current(_)) | None => return Err(EtcdError::timed_out()),
             }
         }
-        Some(Request::RequestRange(range)) => {
-            steps.push(Step::Do(Action::Read(key_range(&range.key, &range.range_end))));
-            PendingResponse::Range(range.clone())
-        }
+        Some(Request::RequestRange(range)) => Operation::Range(range.clone()),
         Some(Request::RequestPut(put)) => {
-            let (mut value, mut put_lease) = (put.value.clone(), parse_lease_id(put.lease));
+            let (mut value, mut lease) = (put.value.clone(), parse_lease_id(put.lease));
             if put.ignore_value || put.ignore_lease {
                 let current = match prefetched.next() {
                     Some(Prefetched::Current(current)) => current,
                     Some(Prefetched::Refused(error, key)) => {
-                        return Ok(force_refusal(true, error, key, steps));
+                        return Ok(Operation::Refused { is_put: true, error, key });
                     }
                     Some(Prefetched::Historical(_)) | None => return Err(EtcdError::timed_out()),
                 };
                 value = if put.ignore_value { current.value } else { value };
-                put_lease = if put.ignore_lease { current.lease } else { put_lease };
+                lease = if put.ignore_lease { current.lease } else { lease };
             }
-            if put.prev_kv {
-                steps.push(Step::Do(Action::Read(KeyRange::one(put.key.clone()))));
-            }
-            steps.push(Step::Do(Action::Put { key: put.key.clone(), value, lease: put_lease }));
-            PendingResponse::Put { with_previous: put.prev_kv, lease: put_lease }
+            Operation::Put { key: put.key.clone(), value, lease, with_previous: put.prev_kv }
         }
         Some(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv })) => {
-            let keys = key_range(key, range_end);
-            if *prev_kv {
-                steps.push(Step::Do(Action::Read(keys.clone())));
-            }
-            steps.push(Step::Do(Action::Delete(keys)));
-            PendingResponse::Delete(*prev_kv)
+            Operation::Delete { keys: key_range(key, range_end), with_previous: *prev_kv }
         }
-        Some(Request::RequestTxn(inner)) => {
-            let (txn, branches) = translate(inner, prefetched)?;
-            steps.push(Step::Txn(txn));
-            PendingResponse::Txn(branches)
-        }
+        Some(Request::RequestTxn(inner)) => Operation::Txn(plan(inner, prefetched)?),
         None => return Err(EtcdError::invalid("key not found")),
     })
-}
-
-/// Adds two puts of one key, so that the cluster refuses the whole transaction if it reaches them.
-/// A transaction that changes no key needs no such steps, and its user may have no right to them.
-fn force_refusal(
-    is_put: bool,
-    error: EtcdError,
-    key: Option<Bytes>,
-    steps: &mut Vec<Step>,
-) -> PendingResponse {
-    steps.extend(key.iter().chain(&key).map(|key| Step::Do(Action::put(key.clone(), ""))));
-    PendingResponse::Refused { is_put, error }
-}
-
-/// Builds etcd's responses from the results of a transaction.
-struct ResponseBuilder {
-    steps: IntoIter<StepResult>,
-    /// The revision before the transaction.
-    before: Revision,
-    /// Whether a step so far has changed anything.
-    has_changed: bool,
-    /// The error of a failing operation that the transaction has reached.
-    error: Option<EtcdError>,
-}
-
-impl ResponseBuilder {
-    /// The responses of the branch that ran. `None` if the results don't match it, or it has a
-    /// failing operation.
-    fn branch(&mut self, branches: Branches, succeeded: bool) -> Option<Vec<ResponseOp>> {
-        let pending = if succeeded { branches.then } else { branches.otherwise };
-        let response = |item| Some(ResponseOp { response: Some(self.response(item)?) });
-        pending.into_iter().map(response).collect()
-    }
-
-    fn response(&mut self, pending: PendingResponse) -> Option<Response> {
-        Some(match pending {
-            PendingResponse::Refused { error, .. } => {
-                self.error = Some(error);
-                return None;
-            }
-            PendingResponse::Historical(response) => {
-                Response::ResponseRange(RangeResponse { header: self.header(), ..response })
-            }
-            PendingResponse::Range(request) => {
-                let kvs = self.read()?;
-                let header = self.header();
-                Response::ResponseRange(RangeResponse { header, ..build_range_response(&request, kvs) })
-            }
-            PendingResponse::Put { with_previous, .. } => {
-                let prev_kv = if with_previous { self.read()?.pop() } else { None };
-                let StepResult::Put = self.steps.next()? else { return None };
-                self.has_changed = true;
-                Response::ResponsePut(PutResponse { header: self.header(), prev_kv })
-            }
-            PendingResponse::Delete(with_previous) => {
-                let prev_kvs = if with_previous { self.read()? } else { Vec::new() };
-                let StepResult::Deleted(count) = self.steps.next()? else { return None };
-                self.has_changed |= count > 0;
-                let deleted = i64::try_from(count).unwrap_or(i64::MAX);
-                let header = self.header();
-                Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
-            }
-            PendingResponse::Txn(branches) => {
-                let StepResult::Txn(succeeded) = self.steps.next()? else { return None };
-                let responses = self.branch(branches, succeeded)?;
-                let header = Some(ResponseHeader::default());
-                Response::ResponseTxn(TxnResponse { header, succeeded, responses })
-            }
-        })
-    }
-
-    fn read(&mut self) -> Option<Vec<KeyValue>> {
-        let StepResult::Read(found) = self.steps.next()? else { return None };
-        Some(found.into_iter().map(|found: StoredKeyValue| key_value(found)).collect())
-    }
-
-    /// The header of a nested response, which has only the revision.
-    fn header(&self) -> Option<ResponseHeader> {
-        let revision = etcd_revision(self.before) + i64::from(self.has_changed);
-        Some(ResponseHeader { revision, ..ResponseHeader::default() })
-    }
 }

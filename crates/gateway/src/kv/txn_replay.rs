@@ -1,173 +1,271 @@
-//! Reconstructs a transaction's read results, if they were too large for one reply or the learner
-//! that had them is gone.
+//! Evaluates a transaction by reads at one revision, with each range's own limit and options.
 //!
-//! Every learner knows the outcome: whether the conditions succeeded, and the revision of the
-//! changes. The rest follows by replaying the transaction over the MVCC history at the previous
-//! revision, which any learner can serve. A transaction that changed nothing has no revision, but
-//! it has had no effect either, so it is run again.
+//! That serves a read-only transaction without a slot in the log. It also reconstructs the results
+//! of a committed transaction, if they were too large for one reply or the learner that had them is
+//! gone. Every learner knows whether the conditions succeeded, and the revision of the changes. The
+//! rest follows from the MVCC history at the previous revision, which any learner can serve.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use synod_client::txn::{Action, Condition, Done, Step, Txn};
-use synod_client::{
-    CallError, Client, Committed, Consistency, Failure, KeyMetadata, KeyRange, KeyValue, LeaseId, List,
-    Record, Refusal, Results, Revision,
-};
+use futures::future::try_join_all;
+use synod_client::txn::{Condition, Test};
+use synod_client::{Client, Committed, Consistency, KeyRange, LeaseId, List, Revision};
+use synod_protocol::txn::StepResult;
+use tonic::{Code, Status};
 
-use crate::context::{CallContext, current_revision};
-use crate::limits::memory_quota::Reservation;
+use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
+use crate::context::CallContext;
+use crate::convert::{etcd_lease_id, etcd_revision, key_range, to_i64};
+use crate::error::EtcdError;
+use crate::kv::pagination::{RangeCursor, memory_bytes};
+use crate::kv::range::RangePager;
+use crate::kv::range_options::{build_range_response, candidates_request};
+use crate::kv::txn_plan::{Executed, Operation, Plan};
+use crate::limits::memory_quota::TxnReservation;
 
 /// The complete outcome of a transaction.
-#[derive(Debug)]
 pub(crate) struct TxnOutcome {
     /// Whether its conditions were true.
     pub(crate) succeeded: bool,
-    /// The revision before the transaction.
+    /// The revisions before and after the transaction.
     pub(crate) before: Revision,
-    pub(crate) results: Results,
+    pub(crate) after: Revision,
+    pub(crate) steps: Vec<Executed>,
 }
 
 impl CallContext {
-    /// Runs a transaction, and returns all its results.
-    pub(crate) async fn commit(&self, txn: &Txn) -> Result<TxnOutcome, CallError> {
+    /// The outcome of a plan that the cluster has run. `None` if the results are lost, and the plan
+    /// has had no effect, so that it must run again.
+    pub(crate) async fn outcome(
+        &self,
+        plan: &Plan,
+        Committed { held: succeeded, revision, seen }: Committed,
+    ) -> Result<Option<TxnOutcome>, EtcdError> {
+        if let Some(results) = seen {
+            let after = results.revision;
+            let before = Revision(after.0 - u64::from(revision.is_some()));
+            let steps = results.steps.into_iter().map(Executed::Step).collect();
+            return Ok(Some(TxnOutcome { succeeded, before, after, steps }));
+        }
+        match revision {
+            Some(revision) => Box::pin(self.reconstruct(plan, succeeded, revision)).await.map(Some),
+            // If the plan would still change nothing, reading is enough.
+            None => Box::pin(self.evaluate(plan, Consistency::Linearizable)).await,
+        }
+    }
+
+    /// Replays a plan that has made its changes at `revision`.
+    async fn reconstruct(
+        &self,
+        plan: &Plan,
+        succeeded: bool,
+        revision: Revision,
+    ) -> Result<TxnOutcome, EtcdError> {
         loop {
-            let Committed { held: succeeded, revision, seen } = self.client.txn(txn.clone()).await?.value;
-            if let Some(results) = seen {
-                let before = Revision(results.revision.0 - u64::from(revision.is_some()));
-                return Ok(TxnOutcome { succeeded, before, results });
-            }
-            if let Some(revision) = revision {
-                // Use the gateway's own rights: a user may delete keys that it can't read.
-                loop {
-                    match Replay::at(self, &self.admin_client, Revision(revision.0 - 1))
-                        .run(txn, Some(succeeded))
-                        .await
-                    {
-                        // The history lacks the keys of a large delete until they are counted.
-                        Err(CallError::Failed(Failure::Busy)) => {}
-                        outcome => return outcome.map_err(|_| CallError::Unknown),
-                    }
+            // Use the gateway's own rights: a user may delete keys that it can't read.
+            let replay =
+                Replay::new(self, &self.admin_client, Revision(revision.0 - 1), Consistency::Linearizable);
+            match replay.run(plan, Some(succeeded)).await {
+                // The history lacks the keys of a large delete until they are counted.
+                Err(error) if error.is(&EtcdError::busy()) => {}
+                // Clients would repeat a call that has timed out, and write again each time.
+                Err(error) if error.is(&too_large()) => {
+                    return Err(EtcdError(Status::failed_precondition(format!(
+                        "the transaction has taken effect at revision {}, but its results are too large for \
+                         held_bytes: don't repeat it, and read the keys outside a transaction",
+                        etcd_revision(revision)
+                    ))));
                 }
+                outcome => return outcome.map_err(|_| EtcdError::timed_out()),
             }
-            // If the transaction would still change nothing, reading is enough. That needs the
-            // user's rights.
-            let current = current_revision(&self.client, Consistency::Linearizable).await?;
-            let outcome = Replay::at(self, &self.client, current).run(txn, None).await;
-            let is_too_large = outcome
-                .as_ref()
-                .is_err_and(|error| *error == Failure::from(Refusal::MEMORY_QUOTA_EXCEEDED).into());
-            if is_too_large || outcome.as_ref().is_ok_and(|outcome| outcome.results.revision == current) {
-                return outcome;
+        }
+    }
+
+    /// Evaluates a plan at the current revision, with the caller's rights. `None` if it would
+    /// change keys, or the revision couldn't be read to the end.
+    pub(crate) async fn evaluate(
+        &self,
+        plan: &Plan,
+        consistency: Consistency,
+    ) -> Result<Option<TxnOutcome>, EtcdError> {
+        let current = self.revision(consistency).await?;
+        match Replay::new(self, &self.client, current, consistency).run(plan, None).await {
+            Ok(outcome) => Ok(Some(outcome).filter(|outcome| outcome.after == current)),
+            Err(error) if error.is(&too_large()) => Err(error),
+            Err(error) if consistency == Consistency::Stale && error.0.code() != Code::OutOfRange => {
+                Err(error)
             }
+            // The next attempt reports an error that lasts.
+            Err(_) => Ok(None),
         }
     }
 }
 
-/// The keys at a revision, overlaid with the writes of the steps so far.
+fn too_large() -> EtcdError {
+    synod_client::Refusal::MEMORY_QUOTA_EXCEEDED.into()
+}
+
+/// The keys at a revision, overlaid with the writes of the operations so far.
 struct Replay<'a> {
+    ctx: &'a CallContext,
     client: &'a Client,
     before: Revision,
+    consistency: Consistency,
     put: BTreeMap<&'a Bytes, (&'a Bytes, Option<LeaseId>)>,
+    /// Sorted by their first keys.
     deleted: Vec<&'a KeyRange>,
     /// Charges the read results to the caller's memory quota.
-    reservation: Reservation,
+    reservation: TxnReservation,
 }
 
 impl<'a> Replay<'a> {
-    fn at(ctx: &CallContext, client: &'a Client, before: Revision) -> Replay<'a> {
-        Replay {
-            client,
-            before,
-            put: BTreeMap::new(),
-            deleted: Vec::new(),
-            reservation: ctx.limiter.empty_reservation(),
-        }
+    fn new(ctx: &'a CallContext, client: &'a Client, before: Revision, consistency: Consistency) -> Self {
+        let (put, deleted, reservation) = (BTreeMap::new(), Vec::new(), ctx.limiter.txn_reservation());
+        Replay { ctx, client, before, consistency, put, deleted, reservation }
     }
 
-    async fn run(mut self, txn: &'a Txn, succeeded: Option<bool>) -> Result<TxnOutcome, CallError> {
+    async fn run(mut self, plan: &'a Plan, succeeded: Option<bool>) -> Result<TxnOutcome, EtcdError> {
         let succeeded = match succeeded {
             Some(succeeded) => succeeded,
-            None => self.evaluate(txn).await?,
+            None => self.holds(&plan.when).await?,
         };
-        let branch =
-            |txn: &'a Txn, succeeded| if succeeded { &txn.then } else { &txn.otherwise }.iter().rev();
-        let (mut pending, mut steps) = (Vec::from_iter(branch(txn, succeeded)), Vec::new());
-        while let Some(step) = pending.pop() {
-            steps.push(match step {
-                Step::Do(Action::Put { key, value, lease }) => {
+        let (mut pending, mut steps) = (Vec::from_iter(plan.branch(succeeded).iter().rev()), Vec::new());
+        let whole = RangeRequest::default();
+        while let Some(operation) = pending.pop() {
+            match operation {
+                Operation::Range(range) => {
+                    let keys = key_range(&range.key, &range.range_end);
+                    steps.push(Executed::Range(self.read(&keys, range).await?));
+                }
+                Operation::Historical(_) => {}
+                // Nothing that follows has any effect.
+                Operation::Refused { key: None, .. } => break,
+                // The cluster would refuse its puts, and the next attempt finds out why.
+                Operation::Refused { key: Some(_), .. } => return Err(EtcdError::timed_out()),
+                Operation::Put { key, value, lease, with_previous } => {
+                    if *with_previous {
+                        steps.push(Executed::Range(self.read(&KeyRange::one(key.clone()), &whole).await?));
+                    }
                     self.put.insert(key, (value, *lease));
-                    Done::Put
+                    steps.push(Executed::Step(StepResult::Put));
                 }
-                Step::Do(Action::Delete(keys)) => Done::Deleted(self.delete(keys).await?),
-                Step::Do(Action::Read(keys)) => Done::Read(self.read(keys).await?),
-                Step::Do(Action::Txn) => unreachable!("only flat transactions have this step"),
-                Step::Txn(inner) => {
-                    let succeeded = self.evaluate(inner).await?;
-                    pending.extend(branch(inner, succeeded));
-                    Done::Txn(succeeded)
+                Operation::Delete { keys, with_previous } => {
+                    let request = RangeRequest { count_only: !with_previous, ..RangeRequest::default() };
+                    let previous = self.read(keys, &request).await?;
+                    let deleted = StepResult::Deleted(previous.count.cast_unsigned());
+                    steps.extend(with_previous.then_some(Executed::Range(previous)));
+                    steps.push(Executed::Step(deleted));
+                    self.deleted.insert(self.deleted.partition_point(|other| other.first < keys.first), keys);
                 }
-            });
-        }
-        let has_changed = steps.iter().any(|step| matches!(step, Done::Put | Done::Deleted(1..)));
-        let revision = if has_changed { self.before.next() } else { self.before };
-        Ok(TxnOutcome { succeeded, before: self.before, results: Results { revision, steps } })
-    }
-
-    fn list(&self, keys: &KeyRange) -> List {
-        self.client.list(keys.clone()).at(self.before)
-    }
-
-    fn is_deleted(&self, key: &[u8]) -> bool {
-        self.deleted.iter().any(|keys| keys.contains(key))
-    }
-
-    /// Evaluates a transaction's conditions. They see the effects of none of its steps.
-    async fn evaluate(&self, txn: &Txn) -> Result<bool, CallError> {
-        for Condition { keys, test } in &txn.when {
-            let (mut list, mut succeeded) = (self.list(keys), None);
-            while let Some(KeyValue { record, .. }) = list.next().await? {
-                succeeded = Some(
-                    succeeded != Some(false)
-                        && test.holds(Some((record.stamp, &record.value)), || record.lease),
-                );
+                Operation::Txn(inner) => {
+                    let succeeded = self.holds(&inner.when).await?;
+                    pending.extend(inner.branch(succeeded).iter().rev());
+                    steps.push(Executed::Step(StepResult::Txn(succeeded)));
+                }
             }
-            if !succeeded.unwrap_or_else(|| test.holds(None, || None)) {
+        }
+        let is_change =
+            |step: &Executed| matches!(step, Executed::Step(StepResult::Put | StepResult::Deleted(1..)));
+        let after = if steps.iter().any(is_change) { self.before.next() } else { self.before };
+        Ok(TxnOutcome { succeeded, before: self.before, after, steps })
+    }
+
+    fn list(&self, keys: KeyRange) -> List {
+        self.client.list(keys).at(self.before).with(self.consistency)
+    }
+
+    /// Evaluates conditions. They see the effects of no operation.
+    async fn holds(&self, conditions: &[Condition<Bytes>]) -> Result<bool, EtcdError> {
+        for Condition { keys, test } in conditions {
+            let (list, mut is_empty) = (self.list(keys.clone()), true);
+            let mut list = if matches!(test, Test::Value(..)) { list } else { list.keys_only() };
+            while let Some(synod_client::KeyValue { record, .. }) = list.next().await? {
+                if !test.holds(Some((record.stamp, &record.value)), || record.lease) {
+                    return Ok(false);
+                }
+                is_empty = false;
+            }
+            if is_empty && !test.holds(None, || None) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    async fn delete(&mut self, keys: &'a KeyRange) -> Result<u64, CallError> {
-        let (mut list, mut count) = (self.list(keys).keys_only(), 0);
-        while let Some(found) = list.next().await? {
-            count += u64::from(!self.is_deleted(&found.key));
+    /// Reads `keys` with the options of `request`. Each part that isn't deleted contributes its
+    /// best candidates, and so do the puts.
+    async fn read(&mut self, keys: &KeyRange, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
+        let puts =
+            try_join_all(self.put.keys().filter(|key| keys.contains(key)).map(|key| self.put_record(key)));
+        let mut kvs = puts.await?;
+        let mut count = to_i64(kvs.iter().filter(|kv| kv.version == 1).count() as u64);
+        let candidates = RangeRequest {
+            revision: etcd_revision(self.before),
+            serializable: self.consistency == Consistency::Stale,
+            ..candidates_request(request, kvs.len())
+        };
+        if !request.count_only && !request.keys_only {
+            self.reservation.grow(kvs.iter().map(memory_bytes).sum()).await?;
         }
-        self.deleted.push(keys);
-        Ok(count)
+        for part in without(keys, &self.deleted) {
+            let cursor = RangeCursor::of_keys(self.ctx, self.client, part, candidates.clone());
+            let mut pager = RangePager::new(cursor);
+            loop {
+                let page = pager.next().await?;
+                self.reservation.grow(page.kvs.iter().map(memory_bytes).sum()).await?;
+                kvs.extend(page.kvs.into_iter().filter(|kv| !self.put.contains_key(&kv.key)));
+                if page.header.is_some() {
+                    count += page.count;
+                    break;
+                }
+            }
+        }
+        kvs.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(RangeResponse { count, ..build_range_response(request, kvs) })
     }
 
-    async fn read(&mut self, keys: &KeyRange) -> Result<Vec<KeyValue>, CallError> {
-        let (mut list, mut all) = (self.list(keys), BTreeMap::new());
-        while let Some(KeyValue { key, record }) = list.next().await? {
-            self.reservation
-                .grow_for_txn_read(size_of::<KeyValue>() + key.len() + record.value.len())
-                .map_err(Failure::from)?;
-            all.extend((!self.is_deleted(&key)).then_some((key, record)));
+    /// The record that an earlier put has given `key`.
+    async fn put_record(&self, key: &Bytes) -> Result<KeyValue, EtcdError> {
+        let old = self.list(KeyRange::one(key.clone())).keys_only().next().await?.map(|old| old.record.stamp);
+        let ((value, lease), modified) = (self.put[key], self.before.next());
+        Ok(KeyValue {
+            key: key.clone(),
+            create_revision: etcd_revision(old.map_or(modified, |old| old.created)),
+            mod_revision: etcd_revision(modified),
+            version: to_i64(old.map_or(1, |old| old.version + 1)),
+            value: value.clone(),
+            lease: etcd_lease_id(lease),
+        })
+    }
+}
+
+/// The parts of `keys` outside the `deleted` ranges, which are sorted by their first keys.
+fn without(keys: &KeyRange, deleted: &[&KeyRange]) -> Vec<KeyRange> {
+    let (mut parts, mut first) = (Vec::new(), Some(keys.first.clone()));
+    for gap in deleted.iter().filter(|gap| !gap.is_empty()) {
+        let Some(from) = first else { break };
+        let end = keys.end.as_ref().map_or(&gap.first, |end| end.min(&gap.first));
+        parts.push(KeyRange::range(from.clone(), end.clone()));
+        first = gap.end.clone().map(|end| end.max(from));
+    }
+    parts.extend(first.map(|first| KeyRange { first, end: keys.end.clone() }));
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+#[test]
+fn the_parts_of_a_range_have_each_key_that_is_not_deleted_once() {
+    let key = |number: u32| Bytes::from(vec![number as u8]);
+    let range = |code: u32| KeyRange { first: key(code % 4), end: (code / 4 > 0).then(|| key(code / 4)) };
+    for choice in 0..20 * 20 * 20 {
+        let [keys, one, other] = [choice % 20, choice / 20 % 20, choice / 400].map(range);
+        let deleted = if one.first <= other.first { [&one, &other] } else { [&other, &one] };
+        let parts = without(&keys, &deleted);
+        for key in (0..5).map(key) {
+            let is_left = keys.contains(&key) && !one.contains(&key) && !other.contains(&key);
+            let found = parts.iter().filter(|part| part.contains(&key)).count();
+            assert_eq!(found, usize::from(is_left), "{keys:?} without {deleted:?}");
         }
-        let modified = self.before.next();
-        for (&key, &(value, lease)) in self.put.iter().filter(|(key, _)| keys.contains(key)) {
-            self.reservation
-                .grow_for_txn_read(size_of::<KeyValue>() + key.len() + value.len())
-                .map_err(Failure::from)?;
-            let (created, version) =
-                all.get(key).map_or((modified, 1), |old| (old.stamp.created, old.stamp.version + 1));
-            all.insert(
-                key.clone(),
-                Record { stamp: KeyMetadata { created, modified, version }, value: value.clone(), lease },
-            );
-        }
-        Ok(all.into_iter().map(|(key, record)| KeyValue { key, record }).collect())
     }
 }

@@ -60,6 +60,9 @@ impl CallContext {
     /// compacted again.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
         self.check_login(Consistency::Linearizable).await?;
+        if request.revision < 0 {
+            return Err(EtcdError::compacted());
+        }
         let revision = parse_revision(request.revision).unwrap_or_default();
         let before = Revision(revision.0.saturating_sub(1));
         match self.client.list(KeyRange::none()).at(before).next().await {

@@ -34,6 +34,35 @@ pub(crate) struct Reservation {
     overdraft: Option<OwnedSemaphorePermit>,
 }
 
+/// The memory of one transaction's read results. They count twice, since the response is a second
+/// copy, and may take half of the quota that way. The results of a committed transaction can't be
+/// refused without harm, so one transaction of a caller at a time may go on beside the quota, until
+/// its response alone would take three quarters.
+pub(crate) struct TxnReservation {
+    reservation: Reservation,
+    /// The bytes of the results so far.
+    bytes: usize,
+}
+
+impl TxnReservation {
+    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let TxnReservation { reservation, bytes: total } = self;
+        *total += bytes;
+        let quota_bytes = reservation.limiter.shared.quota_bytes;
+        if *total > quota_bytes / 4 * 3 {
+            return Err(Refusal::MEMORY_QUOTA_EXCEEDED);
+        }
+        if reservation.overdraft.is_none()
+            && (*total > quota_bytes / 4 || reservation.grow(2 * bytes).is_err())
+        {
+            let permit = Arc::clone(&reservation.limiter.txn_overdraft).acquire_owned();
+            let permit = tokio::time::timeout(OVERDRAFT_TIMEOUT, permit).await;
+            reservation.overdraft = permit.map_err(|_| Refusal::MEMORY_QUOTA_EXCEEDED)?.ok();
+        }
+        Ok(())
+    }
+}
+
 /// Bytes whose reservation lasts for as long as any slice of them is in use.
 struct ReservedBytes<H> {
     bytes: Bytes,
@@ -49,6 +78,10 @@ impl<H> AsRef<[u8]> for ReservedBytes<H> {
 impl CallerLimiter {
     pub(crate) fn empty_reservation(self: &Arc<Self>) -> Reservation {
         Reservation { limiter: Arc::clone(self), bytes: 0, overdraft: None }
+    }
+
+    pub(crate) fn txn_reservation(self: &Arc<Self>) -> TxnReservation {
+        TxnReservation { reservation: self.empty_reservation(), bytes: 0 }
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
@@ -76,14 +109,6 @@ impl Reservation {
         self.grow_within(bytes, self.limiter.shared.quota_bytes / 8 * 7)
     }
 
-    /// Reserves memory for one transaction's read results, which may take a quarter of the quota.
-    /// They count twice, since the response is a second copy.
-    pub(crate) fn grow_for_txn_read(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let fits =
-            self.bytes + 2 * bytes <= self.limiter.shared.quota_bytes / 2 && self.grow(2 * bytes).is_ok();
-        if fits { Ok(()) } else { Err(Refusal::MEMORY_QUOTA_EXCEEDED) }
-    }
-
     /// Reserves memory for data that can be read again. A large response leaves space for small
     /// ones.
     pub(crate) fn grow_refetchable(&mut self, bytes: usize) -> bool {
@@ -101,6 +126,11 @@ impl Reservation {
                 .or_else(|| Arc::clone(&self.limiter.overdrafts).try_acquire_owned().ok());
             self.overdraft.is_some()
         }
+    }
+
+    /// Releases the memory, but not the overdraft permit.
+    pub(crate) fn release_bytes(&mut self) {
+        self.limiter.reserved_bytes.fetch_sub(std::mem::take(&mut self.bytes), Relaxed);
     }
 
     /// Releases this reservation, and waits for an overdraft permit.
@@ -140,6 +170,6 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.limiter.reserved_bytes.fetch_sub(self.bytes, Relaxed);
+        self.release_bytes();
     }
 }

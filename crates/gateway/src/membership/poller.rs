@@ -1,31 +1,35 @@
-//! Polls the cluster in the background: whether there is a leader, which other gateways run, and
-//! how much is stored.
+//! What a gateway knows of the cluster: whether there is a leader, its term, which other gateways
+//! run, and how much is stored.
 //!
-//! The poller asks each learner and proposer for its status once a second. To learners it sends
-//! this gateway's card: its entry for the member list, and the keys that sign tokens. Learners
-//! gossip each card to the other gateways. So no gateway needs to reach another, and nothing is
-//! written.
+//! The operator's status poller asks each learner and proposer for its status once a second. To
+//! learners it sends this gateway's card: its entry for the member list, a heartbeat, and the keys
+//! that sign tokens. Learners gossip each card to the other gateways. So no gateway needs to reach
+//! another, and nothing is written.
+//!
+//! The term is the round of the leader's ballot plus one, since etcd's first leader has term 2.
+//! Clients such as Patroni take a response with a lower term for stale. So the term rises only after
+//! a quorum read has raised the high-water mark: a response in the new term has all earlier writes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{FuturesUnordered, StreamExt};
+use prost::Message;
 use synod_client::txn::Txn;
-use synod_client::{CallError, Client, Failure, Options};
-use synod_operator::rpc;
-use synod_operator::rpc::RpcError;
+use synod_client::{CallError, Client, Consistency, Failure, Options};
+use synod_operator::rpc::{Connection, RpcError};
+use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::EtcdError;
+use crate::membership::high_water::HighWaterMark;
 use crate::membership::signing_keys::{KeyRing, is_keyless};
-use crate::util::unix_seconds;
+use crate::util::{lock, unix_seconds};
 
 /// Time between two polls of a process.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,16 +40,33 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const FAILURE_THRESHOLD: u32 = 2;
 /// Minimum time between two discoveries of the roster, while one of its members is unreachable.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a gateway counts as serving after its heartbeat last changed.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The term of a gateway that has heard of no leader yet.
+const NO_TERM: u64 = 1;
+/// The size of a store is a whole number of etcd's pages, and never 0: etcdctl divides by it.
+const PAGE_BYTES: u64 = 4 << 10;
+
+/// A field of a card. The connection of a gateway that hangs, or has lost its quorum, may last, and
+/// so does its card. But this number stops rising.
+#[derive(Message)]
+struct Heartbeat {
+    /// The gateway's successful probes. Earlier releases don't send it.
+    #[prost(uint64, optional, tag = "999")]
+    probes: Option<u64>,
+}
 
 /// What the learners have reported.
 #[derive(Default)]
 struct LearnerReports {
-    /// When each card was last seen.
-    cards: BTreeMap<Bytes, Instant>,
+    /// When each card was first and last seen.
+    cards: BTreeMap<Bytes, (Instant, Instant)>,
     /// Bytes of keys and values.
     bytes: u64,
     /// The cluster of each connected learner.
     clusters: BTreeMap<NodeId, ClusterId>,
+    /// The cluster that has replied last.
+    last_cluster: Option<ClusterId>,
     /// The latest time at which no gateway without keys was seen running, in seconds since 1970.
     all_signed_at: u64,
 }
@@ -60,10 +81,10 @@ impl LearnerReports {
         let (had_keyless, now) = (self.has_keyless_gateway(), Instant::now());
         if self.clusters.is_empty() {
             // No learner was connected, so the other gateways need time to come back too.
-            self.cards.values_mut().for_each(|seen_at| *seen_at = now);
+            self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
-        self.cards.extend(cards.into_iter().map(|card| (card, now)));
-        self.cards.retain(|_, seen_at| seen_at.elapsed() < POLL_TIMEOUT);
+        cards.into_iter().for_each(|card| self.cards.entry(card).or_insert((now, now)).1 = now);
+        self.cards.retain(|_, (_, seen_at)| seen_at.elapsed() < POLL_TIMEOUT);
         if self.has_keyless_gateway() {
             return false;
         }
@@ -92,13 +113,46 @@ pub(crate) struct ClusterPoller {
     /// How often a connection to a learner has broken, or the last gateway without keys has gone.
     epoch: AtomicU64,
     keys: KeyRing,
+    /// The highest round of a leader's ballot that this cluster has reported.
+    round: watch::Sender<u64>,
+    term: AtomicU64,
+    successful_probes: AtomicU64,
+    high_water: HighWaterMark,
 }
 
 impl ClusterPoller {
     pub(crate) fn new() -> ClusterPoller {
         let (leader_seen_at, has_leader) = (watch::Sender::new(Instant::now()), watch::Sender::new(true));
-        let (reports, poll_requested, epoch) = Default::default();
-        ClusterPoller { reports, poll_requested, leader_seen_at, has_leader, epoch, keys: KeyRing::new() }
+        let (reports, poll_requested, epoch, round, successful_probes, high_water) = Default::default();
+        let (keys, term) = (KeyRing::new(), NO_TERM.into());
+        ClusterPoller {
+            reports,
+            poll_requested,
+            leader_seen_at,
+            has_leader,
+            epoch,
+            keys,
+            round,
+            term,
+            successful_probes,
+            high_water,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn high_water(&self) -> &HighWaterMark {
+        &self.high_water
+    }
+
+    /// The Raft term in responses.
+    #[inline]
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
+    }
+
+    /// Waits a moment for the first term, so that a restarted gateway doesn't look stale.
+    pub(crate) async fn wait_for_term(&self) {
+        drop(timeout(POLL_INTERVAL, self.round.subscribe().wait_for(|round| *round > 0)).await);
     }
 
     pub(crate) fn key_ring(&self) -> &KeyRing {
@@ -135,6 +189,15 @@ impl ClusterPoller {
         *self.has_leader.borrow()
     }
 
+    fn has_recent_leader(&self) -> bool {
+        self.leader_seen_at.borrow().elapsed() < POLL_TIMEOUT
+    }
+
+    /// Whether this gateway's probes fail, and no proposer that it reaches leads either.
+    pub(crate) fn is_leaderless(&self) -> bool {
+        !self.has_leader() && !self.has_recent_leader()
+    }
+
     /// Runs `work`, but fails as soon as there is no leader.
     pub(crate) async fn while_has_leader<T>(
         &self,
@@ -148,12 +211,20 @@ impl ClusterPoller {
         }
     }
 
+    /// The size of the store.
     pub(crate) fn bytes(&self) -> u64 {
-        self.reports.borrow().bytes
+        self.reports.borrow().bytes.max(1).next_multiple_of(PAGE_BYTES)
     }
 
-    pub(crate) fn cards(&self) -> Vec<Bytes> {
-        self.reports.borrow().cards.keys().cloned().collect()
+    /// The recent cards of all gateways, each with whether it shows that its gateway serves.
+    pub(crate) fn cards(&self) -> Vec<(Bytes, bool)> {
+        let is_serving = |card: &Bytes, since: &Instant| match Heartbeat::decode(card.clone()) {
+            Ok(Heartbeat { probes: Some(probes) }) => probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT,
+            Ok(Heartbeat { probes: None }) => true,
+            Err(_) => false,
+        };
+        let reports = self.reports.borrow();
+        reports.cards.iter().map(|(card, (since, _))| (card.clone(), is_serving(card, since))).collect()
     }
 
     /// Polls the learners at once, and waits a moment for the first reply.
@@ -163,119 +234,155 @@ impl ClusterPoller {
         let _or_timed_out = timeout(POLL_INTERVAL, reports.changed()).await;
     }
 
-    /// Polls until the future is dropped. `member` is this gateway's card, without the keys.
-    pub(crate) async fn run(&self, cluster: &Cluster, member: &Bytes) {
-        tokio::join!(self.probe(cluster), self.poll_all(cluster, member));
+    /// Polls until the future is dropped. `member` is this gateway's card, without the heartbeat
+    /// and the keys.
+    pub(crate) async fn run(&self, file: &Cluster, member: &[u8]) {
+        let (connected, node_failed) = Default::default();
+        let polls = Polls { poller: self, member, connected, node_failed };
+        let (rosters, clusters) = futures::channel::mpsc::unbounded();
+        let discover = async {
+            let (mut known, _polled) = (file.clone(), rosters.unbounded_send(file.clone()));
+            loop {
+                let id = ClientId(rand::random());
+                if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
+                    known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
+                    let _polled = rosters.unbounded_send(known.clone());
+                }
+                sleep(DISCOVERY_INTERVAL).await;
+                polls.node_failed.notified().await;
+            }
+        };
+        let is_polled = |node| !matches!(node, NodeId::Acceptor(_));
+        tokio::join!(
+            self.probe(file),
+            discover,
+            StatusPoller::follow(clusters, is_polled, POLL_TIMEOUT, &polls)
+        );
     }
 
-    /// Keeps `has_leader` up to date.
+    /// Keeps `has_leader`, the term and the high-water mark up to date.
     async fn probe(&self, cluster: &Cluster) {
-        let (client, mut failures) =
-            (Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT }), 0);
+        let client = Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT });
+        let (mut rounds, mut failures) = (self.round.subscribe(), 0);
         loop {
+            let (round, mark) = (*rounds.borrow_and_update(), self.high_water.get());
             // A read needs a quorum, but no leader. If no proposer reports that it leads, perhaps
             // only learners can reach the leader: an empty transaction finds out.
-            let has_recent_leader = self.leader_seen_at.borrow().elapsed() < POLL_TIMEOUT;
-            let error = if has_recent_leader {
-                client.get("").await.err()
+            let current = if self.has_recent_leader() {
+                client.record("", Consistency::Linearizable).await.map(|read| Some(read.value.revision))
             } else {
-                client.txn(Txn::new()).await.err()
+                client.txn(Txn::new()).await.map(|done| done.value.seen.map(|seen| seen.revision))
             };
+            if let Ok(Some(current)) = current {
+                self.high_water.confirm(mark, current);
+                if round == *rounds.borrow() {
+                    self.term.store(round + 1, Ordering::Relaxed);
+                }
+            }
             let is_unanswered = matches!(
-                error,
-                Some(
-                    CallError::Unknown
-                        | CallError::Failed(Failure::NoQuorum { .. } | Failure::Mismatch { .. })
-                )
+                current,
+                Err(CallError::Unknown
+                    | CallError::Failed(Failure::NoQuorum { .. } | Failure::Mismatch { .. }))
             );
+            self.successful_probes.fetch_add((!is_unanswered).into(), Ordering::Relaxed);
             failures = if is_unanswered { FAILURE_THRESHOLD.min(failures + 1) } else { 0 };
             self.has_leader
                 .send_if_modified(|has| std::mem::replace(has, failures < FAILURE_THRESHOLD) != *has);
-            sleep(if is_unanswered { POLL_INTERVAL / 10 } else { POLL_INTERVAL }).await;
+            let pause = if is_unanswered { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
+            let _or_timed_out = timeout(pause, rounds.changed()).await;
         }
     }
 
-    /// Keeps a connection to each learner and proposer, also across reconfigurations.
-    async fn poll_all(&self, file: &Cluster, member: &[u8]) {
-        let current_cluster = watch::Sender::new(Arc::new(file.clone()));
-        let node_failed = tokio::sync::Notify::new();
-        let discover = async {
-            loop {
-                let (known, client_id) = (Arc::clone(&current_cluster.borrow()), ClientId(rand::random()));
-                if let Some(members) =
-                    synod_link::discover_members(&known, client_id.into(), POLL_TIMEOUT).await
-                {
-                    current_cluster.send_replace(Arc::new(
-                        synod_link::locate_members(file, &members.rosters, client_id, POLL_TIMEOUT).await,
-                    ));
-                }
-                sleep(DISCOVERY_INTERVAL).await;
-                node_failed.notified().await;
-            }
-        };
-        let poll = async {
-            let (mut polled, mut polls) = (BTreeSet::new(), FuturesUnordered::new());
-            loop {
-                let cluster = Arc::clone(&current_cluster.borrow());
-                for (node, _) in cluster.nodes() {
-                    let cluster = Arc::clone(&cluster);
-                    if !matches!(node, NodeId::Acceptor(_)) && polled.insert(node) {
-                        polls.push(async move {
-                            let Err(error) = self.poll_node(&cluster, node, member).await;
-                            tracing::debug!(%node, %error, "doesn't answer");
-                            self.reports.send_if_modified(|reports| {
-                                let was_connected = reports.clusters.remove(&node).is_some();
-                                self.epoch.fetch_add(was_connected.into(), Ordering::Relaxed);
-                                false
-                            });
-                            let mut poll_requested = self.poll_requested.subscribe();
-                            sleep(POLL_INTERVAL / 10).await;
-                            let _or_timed_out = timeout(POLL_INTERVAL, poll_requested.changed()).await;
-                            node
-                        });
+    /// A process has reported a leader's ballot with this round.
+    fn on_round(&self, round: u64) {
+        // As a restarted member of etcd does, a gateway begins with a term that may be old.
+        let _is_known = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
+        self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
+    }
+}
+
+/// Consumes the replies to the status poller.
+struct Polls<'a> {
+    poller: &'a ClusterPoller,
+    member: &'a [u8],
+    /// The processes whose last poll has succeeded, each with whether it leads.
+    connected: Mutex<BTreeMap<NodeId, bool>>,
+    node_failed: Notify,
+}
+
+impl Polls<'_> {
+    async fn poll_once(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
+        let poller = self.poller;
+        let heartbeat = Heartbeat { probes: Some(poller.successful_probes.load(Ordering::Relaxed)) };
+        let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
+        let (status, cards) = connection.status_and_cards(&card).await?;
+        let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
+        lock(&self.connected).insert(node, leads);
+        match status {
+            Status::Learner(learner) => poller.reports.send_modify(|reports| {
+                reports.bytes = learner.bytes;
+                cards.iter().for_each(|card| poller.keys.merge(card));
+                poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
+                if let Some(id) = connection.cluster() {
+                    reports.clusters.insert(node, id);
+                    // Another cluster counts its rounds anew.
+                    if reports.last_cluster.replace(id).is_some_and(|last| last != id) {
+                        poller.round.send_replace(0);
                     }
                 }
-                polled.remove(&polls.next().await.expect("a cluster has a learner"));
-                node_failed.notify_one();
+                poller.on_round(learner.leader.round);
+            }),
+            Status::Proposer(proposer) if leads => {
+                poller.leader_seen_at.send_replace(Instant::now());
+                poller.on_round(proposer.ballot.round);
             }
-        };
-        tokio::join!(discover, poll);
+            Status::Proposer(_) | Status::Acceptor(_) => {}
+        }
+        Ok(())
     }
+}
 
-    async fn poll_node(
-        &self,
-        cluster: &Cluster,
-        node: NodeId,
-        member: &[u8],
-    ) -> Result<Infallible, RpcError> {
-        let (mut poll_requested, mut connection) =
-            (self.poll_requested.subscribe(), rpc::connect(cluster, node, POLL_TIMEOUT).await?);
+impl PollHandler for Polls<'_> {
+    async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         loop {
-            let card = self.keys.card(member);
-            match connection.status_and_cards(&card).await? {
-                (Status::Learner(learner), cards) => self.reports.send_modify(|reports| {
-                    reports.bytes = learner.bytes;
-                    cards.iter().for_each(|card| self.keys.merge(card));
-                    self.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
-                    reports.clusters.extend(connection.cluster().map(|id| (node, id)));
-                }),
-                (Status::Proposer(proposer), _) if proposer.phase == PhaseName::Leading => {
-                    self.leader_seen_at.send_replace(Instant::now());
-                }
-                (Status::Proposer(_) | Status::Acceptor(_), _) => {}
+            let (keys, requested) = (self.poller.keys.keys(), self.poller.poll_requested.subscribe());
+            self.poll_once(node, connection).await?;
+            // A learner names its cluster only in its hello, and may not have known it then.
+            if matches!(node, NodeId::Learner(_)) && connection.cluster().is_none() {
+                return Err(RpcError::Closed);
             }
             // New keys are sent at once, because a learner keeps the last card of a gateway that
             // dies.
-            if card == self.keys.card(member) {
-                tokio::select! {
-                    _or_timed_out = timeout(POLL_INTERVAL, poll_requested.changed()) => {}
-                    error = connection.closed() => return Err(error),
-                }
-            }
-            // A learner names its cluster only in its hello, and may not have known it then.
-            if matches!(node, NodeId::Learner(_)) && connection.cluster().is_none() {
-                connection = rpc::connect(cluster, node, POLL_TIMEOUT).await?;
+            if keys == self.poller.keys.keys() && !requested.has_changed().unwrap_or(false) {
+                return Ok(());
             }
         }
+    }
+
+    fn on_error(&self, node: NodeId, error: RpcError) {
+        tracing::debug!(%node, %error, "doesn't answer");
+        if lock(&self.connected).remove(&node) == Some(true) {
+            self.poller.poll_requested.send_replace(());
+        }
+        self.poller.reports.send_if_modified(|reports| {
+            let was_connected = reports.clusters.remove(&node).is_some();
+            self.poller.epoch.fetch_add(was_connected.into(), Ordering::Relaxed);
+            false
+        });
+        self.node_failed.notify_one();
+    }
+
+    async fn next_poll(&self, node: NodeId) {
+        let mut requested = self.poller.poll_requested.subscribe();
+        if !lock(&self.connected).contains_key(&node) {
+            sleep(POLL_INTERVAL / 10).await;
+        }
+        // During an election, the new term is due at any moment.
+        let is_candidate = matches!(node, NodeId::Proposer(_)) && {
+            let connected = lock(&self.connected);
+            connected.contains_key(&node) && !connected.values().any(|leads| *leads)
+        };
+        let interval = if is_candidate { POLL_INTERVAL / 10 } else { POLL_INTERVAL };
+        let _or_timed_out = timeout(interval, requested.changed()).await;
     }
 }

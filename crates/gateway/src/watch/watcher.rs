@@ -16,7 +16,7 @@ use super::response_queue::{Closed, ResponseSender};
 use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
-use crate::context::{CallContext, current_revision};
+use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::limits::memory_quota::Reservation;
@@ -99,6 +99,11 @@ impl Watcher {
         }
     }
 
+    /// The revision after which the watch starts.
+    pub(super) fn after(&self) -> Revision {
+        self.after
+    }
+
     pub(super) async fn run(mut self, now: Revision, mut commands: mpsc::Receiver<WatcherCommand>) {
         if self.catch_up(now).await.is_err() {
             return;
@@ -144,8 +149,9 @@ impl Watcher {
     async fn catch_up(&mut self, now: Revision) -> Result<(), Closed> {
         if self.request.start_revision == 1 {
             // Revision 1 has no events, so only a range read shows whether it was compacted.
-            let first = self.ctx.client.list(KeyRange::none()).at(Revision::ZERO).next().await;
-            self.buffer(first.map(|_| Events::default())).await?;
+            if let Some(compacted) = self.compaction_of(Revision::ZERO).await {
+                self.buffer(Err(compacted)).await?;
+            }
         }
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
@@ -155,13 +161,20 @@ impl Watcher {
         }
         // Previous records from before a compaction are gone. Kubernetes then lists again.
         let first = self.events.partition_point(|event| event.revision <= self.after.next());
-        if first > 0 && self.request.prev_kv && self.after < now {
-            let before = self.ctx.client.list(KeyRange::none()).at(self.after).next().await;
-            if matches!(before, Err(CallError::Failed(Failure::Compacted { .. }))) {
-                self.events[..first].iter_mut().for_each(|event| event.before = None);
-            }
+        if first > 0
+            && self.request.prev_kv
+            && self.after < now
+            && self.compaction_of(self.after).await.is_some()
+        {
+            self.events[..first].iter_mut().for_each(|event| event.before = None);
         }
         self.send_all().await
+    }
+
+    /// The error of a read at this revision, if it is compacted.
+    async fn compaction_of(&self, revision: Revision) -> Option<CallError> {
+        let read = self.ctx.client.list(KeyRange::none()).at(revision).with(Consistency::Stale).next().await;
+        read.err().filter(|error| matches!(error, CallError::Failed(Failure::Compacted { .. })))
     }
 
     /// Sends newly fetched events.
@@ -231,8 +244,8 @@ impl Watcher {
 
     /// Sends a progress notification, unless there are events to send.
     async fn notify_progress(&mut self) -> Result<(), Closed> {
-        let now = current_revision(&self.ctx.client, Consistency::Linearizable).await;
-        let Some(now) = now.ok().filter(|now| *now >= self.after) else { return Ok(()) };
+        let now = self.ctx.newest_revision().await;
+        let Some(now) = now.ok().map(|(now, _)| now).filter(|now| *now >= self.after) else { return Ok(()) };
         let is_quiet = self.advance_to(now).await?;
         self.send_up_to(self.fetched).await?;
         self.send_all().await?;

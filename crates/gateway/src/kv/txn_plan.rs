@@ -1,0 +1,192 @@
+//! The plan of a transaction: etcd's request with everything resolved that had to be read first.
+//!
+//! A plan becomes a Synod transaction. etcd has more kinds of operations, so some become several
+//! steps: a put with `prev_kv` reads its key first. The results of those steps become etcd's
+//! responses again.
+
+use std::vec::IntoIter;
+
+use bytes::Bytes;
+use synod_client::txn::{Action, Condition, Step, Txn};
+use synod_client::{KeyRange, LeaseId};
+use synod_protocol::Revision;
+use synod_protocol::txn::StepResult;
+
+use crate::api::etcdserverpb::response_op::Response;
+use crate::api::etcdserverpb::{
+    DeleteRangeResponse, KeyValue, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp,
+    TxnResponse,
+};
+use crate::convert::{etcd_revision, key_range, key_value, to_i64};
+use crate::error::EtcdError;
+use crate::kv::range_options::build_range_response;
+
+/// Conditions, and the operations for each outcome.
+pub(crate) struct Plan {
+    pub(crate) when: Vec<Condition<Bytes>>,
+    pub(crate) then: Vec<Operation>,
+    pub(crate) otherwise: Vec<Operation>,
+}
+
+pub(crate) enum Operation {
+    Range(RangeRequest),
+    /// A read at an older revision. It was prefetched, since history doesn't change.
+    Historical(RangeResponse),
+    Put {
+        key: Bytes,
+        value: Bytes,
+        lease: Option<LeaseId>,
+        /// Whether the response includes the key's previous record.
+        with_previous: bool,
+    },
+    Delete {
+        keys: KeyRange,
+        with_previous: bool,
+    },
+    Txn(Plan),
+    /// An operation that must fail, and with it any transaction that reaches it.
+    Refused {
+        is_put: bool,
+        error: EtcdError,
+        /// A key that the transaction may change, if there is any.
+        key: Option<Bytes>,
+    },
+}
+
+/// What an executed step has found.
+pub(crate) enum Executed {
+    Step(StepResult),
+    /// The result of a range's step, to which the request's options are applied already.
+    Range(RangeResponse),
+}
+
+impl Plan {
+    pub(crate) fn branch(&self, succeeded: bool) -> &[Operation] {
+        if succeeded { &self.then } else { &self.otherwise }
+    }
+
+    pub(crate) fn to_txn(&self) -> Txn {
+        let steps = |operations: &[Operation]| {
+            let mut steps = Vec::with_capacity(operations.len());
+            operations.iter().for_each(|operation| operation.push_steps(&mut steps));
+            steps
+        };
+        Txn { when: self.when.clone(), then: steps(&self.then), otherwise: steps(&self.otherwise) }
+    }
+
+    /// A transaction with the same conditions and no effects, which shows the branches that would
+    /// run.
+    pub(crate) fn branch_probe(&self) -> Txn {
+        let inner = |operations: &[Operation]| {
+            let txns = operations.iter().filter_map(|operation| match operation {
+                Operation::Txn(inner) => Some(Step::Txn(inner.branch_probe())),
+                _ => None,
+            });
+            txns.collect()
+        };
+        Txn { when: self.when.clone(), then: inner(&self.then), otherwise: inner(&self.otherwise) }
+    }
+}
+
+impl Operation {
+    fn push_steps(&self, steps: &mut Vec<Step>) {
+        let read = |keys| Step::Do(Action::Read(keys));
+        match self {
+            Operation::Range(range) => steps.push(read(key_range(&range.key, &range.range_end))),
+            Operation::Historical(_) => {}
+            Operation::Put { key, value, lease, with_previous } => {
+                steps.extend(with_previous.then(|| read(KeyRange::one(key.clone()))));
+                steps.push(Step::Do(Action::Put { key: key.clone(), value: value.clone(), lease: *lease }));
+            }
+            Operation::Delete { keys, with_previous } => {
+                steps.extend(with_previous.then(|| read(keys.clone())));
+                steps.push(Step::Do(Action::Delete(keys.clone())));
+            }
+            Operation::Txn(inner) => steps.push(Step::Txn(inner.to_txn())),
+            // Two puts of one key make the cluster refuse the whole transaction. One that changes
+            // no key needs no such steps, and its user may have no right to them.
+            Operation::Refused { key, .. } => {
+                steps.extend(key.iter().chain(key).map(|key| Step::Do(Action::put(key.clone(), ""))));
+            }
+        }
+    }
+}
+
+/// Builds etcd's responses from the results of a transaction.
+pub(crate) struct ResponseBuilder {
+    steps: IntoIter<Executed>,
+    /// The revision before the transaction.
+    before: Revision,
+    /// Whether a step so far has changed anything.
+    has_changed: bool,
+}
+
+impl ResponseBuilder {
+    pub(crate) fn new(before: Revision, steps: Vec<Executed>) -> ResponseBuilder {
+        ResponseBuilder { steps: steps.into_iter(), before, has_changed: false }
+    }
+
+    /// The responses of the branch that ran, or the error of its first failing operation.
+    pub(crate) fn branch(&mut self, plan: Plan, succeeded: bool) -> Result<Vec<ResponseOp>, EtcdError> {
+        let operations = if succeeded { plan.then } else { plan.otherwise };
+        operations.into_iter().map(|it| Ok(ResponseOp { response: Some(self.response(it)?) })).collect()
+    }
+
+    fn response(&mut self, operation: Operation) -> Result<Response, EtcdError> {
+        Ok(match operation {
+            Operation::Refused { error, .. } => return Err(error),
+            Operation::Historical(response) => {
+                Response::ResponseRange(RangeResponse { header: self.header(), ..response })
+            }
+            Operation::Range(request) => {
+                let response = match self.steps.next() {
+                    Some(Executed::Range(response)) => response,
+                    step => build_range_response(&request, records(step)?),
+                };
+                Response::ResponseRange(RangeResponse { header: self.header(), ..response })
+            }
+            Operation::Put { with_previous, .. } => {
+                let prev_kv = if with_previous { records(self.steps.next())?.pop() } else { None };
+                let Some(Executed::Step(StepResult::Put)) = self.steps.next() else { return Err(mismatch()) };
+                self.has_changed = true;
+                Response::ResponsePut(PutResponse { header: self.header(), prev_kv })
+            }
+            Operation::Delete { with_previous, .. } => {
+                let prev_kvs = if with_previous { records(self.steps.next())? } else { Vec::new() };
+                let Some(Executed::Step(StepResult::Deleted(count))) = self.steps.next() else {
+                    return Err(mismatch());
+                };
+                self.has_changed |= count > 0;
+                let (header, deleted) = (self.header(), to_i64(count));
+                Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
+            }
+            Operation::Txn(inner) => {
+                let Some(Executed::Step(StepResult::Txn(succeeded))) = self.steps.next() else {
+                    return Err(mismatch());
+                };
+                let (header, responses) = (Some(ResponseHeader::default()), self.branch(inner, succeeded)?);
+                Response::ResponseTxn(TxnResponse { header, succeeded, responses })
+            }
+        })
+    }
+
+    /// The header of a nested response, which has only the revision.
+    fn header(&self) -> Option<ResponseHeader> {
+        let revision = etcd_revision(self.before) + i64::from(self.has_changed);
+        Some(ResponseHeader { revision, ..ResponseHeader::default() })
+    }
+}
+
+/// The records that a step has read.
+fn records(step: Option<Executed>) -> Result<Vec<KeyValue>, EtcdError> {
+    match step {
+        Some(Executed::Step(StepResult::Read(found))) => Ok(found.into_iter().map(key_value).collect()),
+        Some(Executed::Range(response)) => Ok(response.kvs),
+        Some(Executed::Step(_)) | None => Err(mismatch()),
+    }
+}
+
+/// The results don't match the plan, so the outcome is unknown.
+fn mismatch() -> EtcdError {
+    EtcdError::timed_out()
+}
