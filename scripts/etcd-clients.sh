@@ -4,6 +4,7 @@
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
 #                                           storage patroni kubernetes)
 #   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists cases and flags
+#   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
 # Needs Debian, its packages etcd-client, python3-venv and postgresql, and for Kubernetes its server's programs, which conda-forge
@@ -23,7 +24,7 @@ fail() {
 
 command -v etcdctl >/dev/null || fail "etcdctl not found; install Debian's package etcd-client, then run this again"
 
-bin=$(realpath "${BIN:-$("$root/scripts/build.sh" release synod-{acceptor,proposer,learner,supervisor,gateway})}")
+bin=$(realpath "${BIN:-$("$root/scripts/build.sh" release synod synod-{acceptor,proposer,learner,supervisor,gateway})}")
 mkdir -p "$work"
 
 # Starts a new cluster with this command, since some suites count all keys. Its clients connect at port 2379.
@@ -128,7 +129,8 @@ go() {
     sed -i '/t.Skip("Debian-disabled.*")$/d' $(find "${etcd%/*}" -name '*.go')
     mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
     cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
-    rm -rf "$sources/outside/bench" && cp -r "$ours/bench" "$sources/outside"
+    rm -rf "$sources/outside"/{bench,sites} && cp -r "$ours"/{bench,sites} "$sources/outside"
+    mkdir "$sources/outside/sites/main" && mv "$sources/outside/sites/main.go" "$sources/outside/sites/main"
     cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
     # With this file, Go finds packages whose names have a version.
     echo 'module outside' >"$sources/outside/go.mod"
@@ -307,6 +309,11 @@ if [ "${1:-}" = speed ]; then
     go build -o "$work/speed" outside/speed
     "$debian/usr/bin/etcd" --version | sed -n 1p
     TMPDIR=$work/tmp exec "$work/speed" "${@:2}" "Synod=$work/bin/etcd" "etcd=$debian/usr/bin/etcd"
+fi
+if [ "${1:-}" = sites ]; then
+    go build -tags etcd_client -o "$work/sites" outside/sites/main
+    "$debian/usr/bin/etcd" --version | sed -n 1p
+    TMPDIR=$work/tmp exec "$work/sites" "${@:2}" "$bin" "$debian/usr/bin/etcd"
 fi
 [ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage patroni kubernetes
 for name in "$@"; do

@@ -1,0 +1,3 @@
+module outside/sites
+
+go 1.19
