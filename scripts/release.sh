@@ -19,6 +19,10 @@ if [ -z "$bin" ]; then
     command -v cargo-sbom >/dev/null || cargo install --locked cargo-sbom
     RUSTFLAGS="-C target-feature=+crt-static -C opt-level=3" cargo build --profile dist --locked --target "$host" "${programs[@]/#/--package=}"
     bin=$target/$host/dist
+    # Without this function of crates/console/src/static_nss.c, a program crashes on hosts with other name services.
+    for program in "${programs[@]}"; do
+        nm "$bin/$program" | grep use_built_in_name_services >/dev/null || { echo "release.sh: $program would load NSS modules" >&2 && exit 1; }
+    done
     scripts/page.sh
 fi
 version=$("$bin/synod" --version | cut -d' ' -f2)
@@ -79,13 +83,14 @@ digest_of() { sed 's/.*sha256:\([0-9a-f]*\).*/\1/' <<<"$1"; }
 architecture=${host%%-*}
 architecture=${architecture/x86_64/amd64} architecture=${architecture/aarch64/arm64}
 pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin
-# A home, in which `synod-supervisor up` keeps its cluster.
+# The home and working directory, in which `synod-supervisor up` and `synod-gateway --like-etcd` keep their clusters.
 mkdir -p "$tree/home/synod"
 pack -C "$tree" --owner=65532 --group=65532 -rf "$image/new" home/synod
 layer=$(blob layer.v1.tar "$image/new")
 cat >"$image/new" <<END
 {"architecture": "$architecture", "os": "linux",
- "config": {"User": "65532:65532", "Env": ["PATH=/usr/local/bin", "HOME=/home/synod"], "Cmd": ["synod", "--help"]},
+ "config": {"User": "65532:65532", "Env": ["PATH=/usr/local/bin", "HOME=/home/synod"], "WorkingDir": "/home/synod",
+            "Cmd": ["synod", "--help"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(digest_of "$layer")"]}}
 END
 config=$(blob config.v1+json "$image/new")

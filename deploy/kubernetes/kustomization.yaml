@@ -1,5 +1,5 @@
 # The cluster file and the certificates, under a name that stays: running processes take new certificates by themselves.
-# All pods share this secret, so each pod can read the certificates of all processes. ca.key isn't in it.
+# The pods of the StatefulSet share this secret, so each can read the certificates of all processes. ca.key isn't in it.
 namespace: synod
 resources: [synod.yaml]
 generatorOptions: {disableNameSuffixHash: true}

@@ -1,4 +1,6 @@
-# Three pods. Each is a host with one acceptor, one proposer, one learner and one gateway: the cluster goes on while any pod is down.
+# Three pods, each a host with one acceptor, one proposer and one learner: the cluster goes on while any pod is down.
+# The gateways have pods of their own, because a pod leaves its Service when any of its containers isn't ready.
+# The requests suit about 1 GB of keys and values: see "Memory and disk" in docs/install.md.
 
 apiVersion: v1
 kind: Service
@@ -14,7 +16,7 @@ apiVersion: v1
 kind: Service
 metadata: {name: etcd}
 spec:
-  selector: {app: synod}
+  selector: {app: synod-gateway}
   ports: [{name: etcd, port: 2379}]
 ---
 apiVersion: policy/v1
@@ -23,6 +25,13 @@ metadata: {name: synod}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {app: synod}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: synod-gateway}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: synod-gateway}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -55,6 +64,7 @@ spec:
           startupProbe: {httpGet: {path: /livez, port: 7101}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7101}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7101}}
+          resources: {requests: {cpu: 250m, memory: 256Mi}}
           image: synod:0.1.1
           env: &env
             - {name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}
@@ -72,6 +82,7 @@ spec:
           startupProbe: {httpGet: {path: /livez, port: 7201}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7201}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7201}}
+          resources: {requests: {cpu: 250m, memory: 512Mi}}
           image: synod:0.1.1
           env: *env
           volumeMounts: *mounts
@@ -81,13 +92,7 @@ spec:
           startupProbe: {httpGet: {path: /livez, port: 7301}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: 7301}, timeoutSeconds: 60}
           readinessProbe: {httpGet: {path: /readyz, port: 7301}}
-          image: synod:0.1.1
-          env: *env
-          volumeMounts: *mounts
-          securityContext: *locked
-        - name: gateway
-          command: [synod-gateway, --listen, "0.0.0.0:2379", --advertise-client-urls, "https://etcd.synod.svc:2379"]
-          readinessProbe: {tcpSocket: {port: 2379}}
+          resources: {requests: {cpu: 500m, memory: 2Gi}}
           image: synod:0.1.1
           env: *env
           volumeMounts: *mounts
@@ -102,3 +107,46 @@ spec:
       spec:
         accessModes: [ReadWriteOncePod]
         resources: {requests: {storage: 20Gi}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: synod-gateway}
+spec:
+  replicas: 3
+  selector: {matchLabels: {app: synod-gateway}}
+  template:
+    metadata: {labels: {app: synod-gateway}}
+    spec:
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: synod-gateway}}
+      containers:
+        - name: gateway
+          command: [synod-gateway, --listen, "0.0.0.0:2379", --advertise-client-urls, "https://etcd.synod.svc:2379"]
+          readinessProbe: {tcpSocket: {port: 2379}}
+          resources: {requests: {cpu: 250m, memory: 256Mi}}
+          image: synod:0.1.1
+          env: [{name: SYNOD_CLUSTER, value: /etc/synod/cluster.toml}]
+          volumeMounts: [{name: cluster, mountPath: /etc/synod}]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            readOnlyRootFilesystem: true
+      volumes:
+        - name: cluster
+          secret:
+            secretName: synod
+            defaultMode: 288 # 0440
+            items:
+              - {key: cluster.toml, path: cluster.toml}
+              - {key: ca.pem, path: ca.pem}
+              - {key: client.pem, path: client.pem}
+              - {key: gateway.pem, path: gateway.pem}

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::OnceLock;
 
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde::Serialize;
@@ -84,6 +84,10 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     assert!(root.join("share/synod/docs/install.md").is_file());
     let sections = succeeds(Command::new("readelf").arg("-SW").arg(root.join("bin/synod")));
     assert!(sections.contains(".gnu_debuglink") && !sections.contains(".symtab"), "{sections}");
+    let config = r#"tar xOf synod-*-image.tar "./$(tar xOf synod-*-image.tar ./manifest.json | grep -om1 'blobs[^"]*')""#;
+    let image: Value =
+        serde_json::from_str(&succeeds(Command::new("bash").args(["-c", config]).current_dir(root))).unwrap();
+    assert_eq!(image["config"]["WorkingDir"], "/home/synod", "only there may its user write");
     let daemons = Daemons::prepare("services", (3, 1, 1), "");
     std::fs::create_dir_all(root.join("etc/synod")).unwrap();
     std::fs::copy(&daemons.file, root.join("etc/synod/cluster.toml")).unwrap();
@@ -140,16 +144,27 @@ fn object<T: DeserializeOwned + Serialize>(document: &Value) -> T {
 fn kubernetes_knows_every_field_and_synod_every_flag() {
     let text = std::fs::read_to_string(project("deploy/kubernetes/synod.yaml")).unwrap();
     let documents: Vec<Value> = serde_saphyr::from_multiple(&text).unwrap();
-    let mut commands = BTreeSet::new();
+    let (mut pods, mut gateways) = (Vec::new(), None);
     for document in &documents {
         match document["kind"].as_str().unwrap() {
+            "Service" if document["metadata"]["name"] == "etcd" => {
+                gateways = object::<Service>(document).spec.unwrap().selector;
+            }
             "Service" => drop(object::<Service>(document)),
             "PodDisruptionBudget" => drop(object::<PodDisruptionBudget>(document)),
-            "StatefulSet" => {
-                let pods = object::<StatefulSet>(document).spec.unwrap().template.spec.unwrap();
-                commands.extend(pods.containers.into_iter().map(|container| container.command.unwrap()));
-            }
+            "StatefulSet" => pods.push(object::<StatefulSet>(document).spec.unwrap().template),
+            "Deployment" => pods.push(object::<Deployment>(document).spec.unwrap().template),
             other => panic!("{other} isn't looked at"),
+        }
+    }
+    let mut commands = BTreeSet::new();
+    for pod in pods {
+        let is_in_service = pod.metadata.unwrap().labels == gateways;
+        for container in pod.spec.unwrap().containers {
+            assert_eq!(is_in_service, container.name == "gateway", "only gateways decide on their Service");
+            let requests = container.resources.unwrap().requests.unwrap();
+            assert!(requests.keys().eq(["cpu", "memory"]), "{}", container.name);
+            commands.insert(container.command.unwrap());
         }
     }
     assert_eq!(commands.len(), 4);
