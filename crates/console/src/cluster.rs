@@ -53,7 +53,7 @@ pub enum ClusterFileError {
         error: io::Error,
     },
     /// The file is wrong, or a setting that overrides it.
-    #[error("in cluster file {}, with its overrides: {error}; nothing was started", path.display())]
+    #[error("in cluster file {}, with its overrides: {}; nothing was started", path.display(), shortened(error))]
     Wrong {
         /// The file.
         path: PathBuf,
@@ -81,6 +81,20 @@ pub enum ClusterFileError {
     /// The text isn't a valid listen address.
     #[error("the address to listen at, {0:?}, {1}; nothing was started")]
     NoAddress(String, &'static str),
+}
+
+/// An error's text without the middle of its very long lines, which quote the file.
+fn shortened(error: &ClusterError) -> String {
+    const KEPT: usize = 300;
+    let shorten = |line: &str| {
+        let letters = Vec::from_iter(line.chars());
+        if letters.len() <= 2 * KEPT {
+            return line.to_string();
+        }
+        let [start, end] = [&letters[..KEPT], &letters[letters.len() - KEPT..]].map(String::from_iter);
+        format!("{start}...{end}")
+    };
+    Vec::from_iter(error.to_string().split('\n').map(shorten)).join("\n")
 }
 
 impl ClusterFlags {

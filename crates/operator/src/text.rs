@@ -10,6 +10,15 @@ use std::fmt::Write;
 #[error("{0}")]
 pub struct EscapeError(String);
 
+/// The beginning of a text, for an error that quotes its input.
+pub fn excerpt(text: &str) -> String {
+    const MAX_CHARACTERS: usize = 80;
+    match text.char_indices().nth(MAX_CHARACTERS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.into(),
+    }
+}
+
 /// Escapes bytes as one line of text, which [`unescape`] reverses.
 pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
@@ -72,7 +81,7 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, EscapeError> {
         bytes.extend(plain.bytes());
         rest = unescape_one(escape, &mut bytes).ok_or_else(|| {
             let advice = "write \\\\ for a backslash, and \\xNN for any byte";
-            EscapeError(format!("`{text}` has a backslash that begins nothing known: {advice}"))
+            EscapeError(format!("`{}` has a backslash that begins nothing known: {advice}", excerpt(text)))
         })?;
     }
     bytes.extend(rest.bytes());

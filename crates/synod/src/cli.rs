@@ -6,7 +6,7 @@ mod tools;
 
 use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::parser::ValueSource;
@@ -162,6 +162,7 @@ pub(crate) fn run() -> ExitCode {
         arguments.cluster.tls = admin.makes_certificates().or(arguments.cluster.tls);
     }
     let needs_file = matches!(&command, Some(Command::Admin(admin)) if admin.needs_file());
+    let began = Instant::now();
     let prepared = arguments.choose_cluster(&matches, needs_file).and_then(|()| prepare(&arguments));
     let (mut invocation, runtime) = match prepared {
         Ok(prepared) => prepared,
@@ -171,6 +172,11 @@ pub(crate) fn run() -> ExitCode {
             return if is_unreachable { Exit::NoQuorum } else { Exit::Usage }.into();
         }
     };
+    if arguments.endpoints.is_some() && command.as_ref().is_some_and(Command::is_brief) {
+        // Finding the cluster is a part of the call.
+        invocation.deadline =
+            invocation.deadline.saturating_sub(began.elapsed()).max(Duration::from_millis(1));
+    }
     let ended = runtime.block_on(async {
         let ended = match command {
             Some(command) => command.run(&invocation).await,
@@ -233,6 +239,23 @@ impl Command {
             Command::Get(get) => get.run_offline(is_script),
             Command::List(list) => list.run_offline(),
             _ => Ok(None),
+        }
+    }
+
+    /// Whether the command makes one call or a few, so that its deadline bounds its whole time.
+    /// The others keep the whole deadline for each of their calls.
+    fn is_brief(&self) -> bool {
+        match self {
+            Command::Lease(lease) => !lease.keeps(),
+            Command::Put(_) | Command::Get(_) | Command::Delete(_) | Command::List(_) | Command::Log(_) => {
+                true
+            }
+            Command::Incr(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::User(_)
+            | Command::Role(_) => true,
+            _ => false,
         }
     }
 

@@ -4,9 +4,14 @@ use std::process::ExitCode;
 
 use rustix::process::Signal;
 use synod_client::{CallError, Failure, RecipeError};
-use synod_console::fail;
+use synod_console::{eprintln, fail};
 use synod_operator::rpc::RpcError;
 use synod_operator::text::EscapeError;
+
+/// What to do after a write whose outcome is unknown.
+const UNKNOWN: &str = "no answer before the deadline: the call may have happened, or may still happen, even after a read \
+                       that doesn't show it; nothing else is affected; repeat the write only if that does no harm, or \
+                       with a condition such as --if-revision";
 
 /// A usage error.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +56,15 @@ impl Exit {
 /// Prints the error, if there is one, and returns the exit code.
 pub(crate) fn report_exit(ended: anyhow::Result<Exit>) -> Exit {
     ended.unwrap_or_else(|error| {
-        fail("synod", error.as_ref());
+        // The library's advice names one of its functions.
+        let library = CallError::Unknown.to_string();
+        match error.chain().position(|cause| cause.to_string().contains(&library)) {
+            Some(last) => {
+                let causes = Vec::from_iter(error.chain().take(last + 1).map(ToString::to_string));
+                eprintln!("synod: {}", causes.join(": ").replace(&library, UNKNOWN));
+            }
+            None => fail("synod", error.as_ref()),
+        }
         exit_of(&error)
     })
 }

@@ -18,6 +18,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 use synod_console::{Shutdown, eprintln};
+use synod_operator::text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
@@ -25,6 +26,7 @@ use super::Command;
 use super::DeadlineFlag;
 use crate::cli::examples;
 use crate::exit::{Exit, report_exit};
+use crate::input::utf8;
 use crate::invocation::{Invocation, Source};
 use complete::Completer;
 use words::Words;
@@ -116,6 +118,9 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
         eprintln!("the line has a {quote} that isn't closed; a {quote} in a word stands in other quotes");
         return Err(Exit::Usage);
     }
+    if let Err(error) = words.iter().try_for_each(|(at, _)| utf8::check_quotes(&line[*at..])) {
+        return Err(report_exit(Err(error.into())));
+    }
     let words: Vec<String> = words.into_iter().map(|(_, word)| word).collect();
     let words = words::without_program(&words);
     if words.is_empty() {
@@ -126,10 +131,17 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
         let Line { deadline_flag, command } = Line::from_arg_matches(&matches)?;
         Ok((command, has_deadline.then(|| Duration::from_millis(deadline_flag.deadline_ms))))
     });
-    // If the terminal is gone, the next line can't be read either.
-    parsed
-        .inspect_err(|error| drop(error.print()))
-        .map_err(|error| if error.use_stderr() { Exit::Usage } else { Exit::Ok })
+    parsed.map_err(|error| {
+        let long = Vec::from_iter(words.iter().filter(|word| text::excerpt(word) != **word));
+        if long.is_empty() || !error.use_stderr() {
+            // If the terminal is gone, the next line can't be read either.
+            let _printed = error.print();
+        } else {
+            let shorten = |message: String, word: &&String| message.replace(*word, &text::excerpt(word));
+            eprintln!("{}", long.iter().fold(error.to_string(), shorten).trim_end());
+        }
+        if error.use_stderr() { Exit::Usage } else { Exit::Ok }
+    })
 }
 
 /// Warns, after the terminal's `^C`, that an interrupted write has an unknown outcome.

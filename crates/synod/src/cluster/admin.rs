@@ -177,7 +177,14 @@ impl Admin {
         }
         match self.step {
             Step::Form => {
-                let report = |acceptor, line: &str| eprintln!("{acceptor}: {line}");
+                // Every step reports every acceptor's state, and most states pass in a moment.
+                let mut printed = std::collections::BTreeSet::new();
+                let report = |acceptor, line: &str| {
+                    let is_passing = ["empty: ", "prepared, "].iter().any(|state| line.starts_with(state));
+                    if !is_passing && printed.insert((acceptor, line.to_string())) {
+                        eprintln!("{acceptor}: {line}");
+                    }
+                };
                 let formed = bootstrap::form_with(
                     &invocation.cluster,
                     &invocation.settings,

@@ -58,6 +58,11 @@ pub(crate) fn parse_lease(text: &str) -> Result<LeaseId, String> {
 }
 
 impl Lease {
+    /// Whether the command renews a lease until it is stopped.
+    pub(crate) fn keeps(&self) -> bool {
+        matches!(self.step, Step::Keep { .. })
+    }
+
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
         match self.step {

@@ -1,26 +1,29 @@
-//! `synod import`: puts the keys that `list --output json` wrote.
+//! `synod import`: puts the keys of an export by Synod, Consul or etcdctl.
 //!
 //! All input is read and checked before the first put. So a mistake in it changes nothing, and a
 //! `list` that feeds it never waits for puts.
 
+mod formats;
+
 use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use clap::Args;
-use serde_json::{Deserializer, Value};
 use synod_client::{CallError, Client, Limits};
 use synod_console::eprintln;
 use synod_operator::text;
 use synod_protocol::metamorphic::Cap;
 
 use crate::exit::{Exit, Usage};
+use crate::input::utf8;
 use crate::invocation::Invocation;
 use crate::output::Format;
+use formats::{Entry, Source, name};
 
 /// The maximum number of calls in flight, and the maximum size of their values in bytes.
 const WINDOW: Cap<u64> = Cap::size(512, 1..=4);
@@ -28,7 +31,9 @@ const WINDOW_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=200);
 /// Time between two lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Put the keys that `list --output json` wrote: to copy, move or compare prefixes and clusters
+/// Put the keys of an export: to copy, move or compare prefixes and clusters
+///
+/// It reads what `synod list --output json`, `consul kv export` and `etcdctl get -w json` write.
 ///
 /// All input is read into memory and checked first. Then each key is a put of its own, with a new
 /// revision and without a lease. Other keys stay. If it is interrupted, run it again.
@@ -37,6 +42,9 @@ pub(crate) struct Import {
     /// The file, or - for standard input: JSON objects with `key`, and `value` or `value_base64`
     #[arg(default_value = "-")]
     file: PathBuf,
+    /// Which program wrote the file [default: as the fields of its objects show]
+    #[arg(long, value_name = "PROGRAM", value_enum)]
+    from: Option<Source>,
     /// Remove this prefix from each key; all keys must have it
     #[arg(long, value_name = "PREFIX")]
     strip_prefix: Option<String>,
@@ -84,62 +92,43 @@ impl Import {
     }
 
     fn read(&self, invocation: &Invocation) -> anyhow::Result<Vec<u8>> {
-        if self.file != Path::new("-") {
-            return std::fs::read(&self.file).with_context(|| format!("cannot read {}", self.file.display()));
-        }
-        let stdin = invocation.input().ok().filter(|stdin| !stdin.is_terminal());
-        let mut stdin = stdin.context("which keys? Name a file that `synod list --output json` wrote")?;
         let mut input = Vec::new();
-        stdin.read_to_end(&mut input).context("cannot read standard input")?;
+        if self.file == Path::new("-") {
+            let stdin = invocation.input().ok().filter(|stdin| !stdin.is_terminal());
+            let stdin = stdin.context("which keys? Name a file that `synod list --output json` wrote")?;
+            utf8::reader(stdin).read_to_end(&mut input).context("cannot read standard input")?;
+        } else {
+            let read = File::open(&self.file).and_then(|file| utf8::reader(file).read_to_end(&mut input));
+            read.with_context(|| format!("cannot read {}", self.file.display()))?;
+        }
         Ok(input)
     }
 
-    /// Reads objects, or lists of them, however they are divided into lines. Of two with the same
-    /// key, the later one counts.
+    /// The keys and values to put. Of two with the same key, the later one counts.
     fn entries(&self, input: &[u8], limits: &Limits) -> anyhow::Result<Entries> {
-        let input = crate::input::utf8::decode(input, 1)?;
         let prefix = |typed: &Option<String>| text::unescape(typed.as_deref().unwrap_or_default());
         let (strip, add) = (prefix(&self.strip_prefix)?, prefix(&self.add_prefix)?);
-        let (mut entries, mut stream) = (Entries::new(), Deserializer::from_str(input).into_iter());
-        loop {
-            let start = input.len() - input[stream.byte_offset()..].trim_start().len();
-            let line = || format!("line {}", input[..start].matches('\n').count() + 1);
-            let objects = match stream.next() {
-                None => return Ok(entries),
-                Some(Ok(Value::Array(objects))) => objects,
-                Some(Ok(object)) => vec![object],
-                Some(Err(error)) => bail!("{} isn't what `synod list --output json` writes: {error}", line()),
+        let mut entries = Entries::new();
+        let notes = formats::read(utf8::decode(input, 1)?, self.from, |Entry { key, value }| {
+            let Some(rest) = key.strip_prefix(&strip[..]) else {
+                bail!("{} doesn't begin with {}, as --strip-prefix says", name(&key), name(&strip))
             };
-            for object in objects {
-                let (key, value) = entry(&object, &strip, &add, limits).with_context(line)?;
-                entries.insert(key, value);
+            let new = [&add[..], rest].concat();
+            for (what, bytes, max) in
+                [("name", new.len(), limits.key_bytes), ("value", value.len(), limits.value_bytes)]
+            {
+                ensure!(
+                    bytes as u64 <= max,
+                    "the {what} of {} has {bytes} bytes, and this cluster takes {max}",
+                    name(&key)
+                );
             }
-        }
+            entries.insert(new.into(), value.into());
+            Ok(())
+        })?;
+        notes.iter().for_each(|note| eprintln!("{note}"));
+        Ok(entries)
     }
-}
-
-fn entry(object: &Value, strip: &[u8], add: &[u8], limits: &Limits) -> anyhow::Result<(Bytes, Bytes)> {
-    let key = text::unescape(object["key"].as_str().context("an object needs a `key` in quotes")?)?;
-    let name = || text::escape(&key);
-    let value = match (object["value_base64"].as_str(), object["value"].as_str()) {
-        (Some(coded), _) => BASE64_STANDARD.decode(coded).context("`value_base64` isn't base64")?,
-        (None, Some(value)) => value.into(),
-        (None, None) => bail!("{} needs a `value` in quotes; `list --keys` writes none", name()),
-    };
-    let Some(rest) = key.strip_prefix(strip) else {
-        bail!("{} doesn't begin with {}, as --strip-prefix says", name(), text::escape(strip))
-    };
-    let new = [add, rest].concat();
-    for (what, bytes, max) in
-        [("name", new.len(), limits.key_bytes), ("value", value.len(), limits.value_bytes)]
-    {
-        ensure!(
-            bytes as u64 <= max,
-            "the {what} of {} has {bytes} bytes, and this cluster takes {max}",
-            name()
-        );
-    }
-    Ok((new.into(), value.into()))
 }
 
 /// Makes a pipelined call for each entry, and delivers the replies in key order.
@@ -180,8 +169,6 @@ async fn for_each<T: Send + 'static, F: Future<Output = Result<T, CallError>> + 
         }
     }
     let Some((key, error)) = failed else { return Ok(()) };
-    Err(error).context(format!(
-        "{done} of {all} keys are {verb}, and it may be run again; for {}",
-        text::escape(&key)
-    ))
+    Err(error)
+        .context(format!("{done} of {all} keys are {verb}, and it may be run again; for {}", name(&key)))
 }

@@ -98,18 +98,23 @@ fn read_lines(invocation: &Invocation) -> anyhow::Result<Vec<u8>> {
         eprintln!("reading lines such as `if absent KEY`, `then put KEY VALUE`; end them with Ctrl-D");
     }
     let mut lines = Vec::new();
-    stdin.lock().read_to_end(&mut lines).context("cannot read standard input; nothing was done")?;
+    utf8::reader(stdin.lock())
+        .read_to_end(&mut lines)
+        .context("cannot read standard input; nothing was done")?;
     Ok(lines)
 }
 
 /// The transaction that the lines describe.
 fn parse(lines: &str) -> anyhow::Result<Txn> {
     let mut txn = Txn::new();
-    for (number, line) in lines.lines().enumerate() {
+    let is_in_quotes =
+        |line: &str| text::raw_words(line).is_err() && add_commented(&mut Txn::new(), line).is_err();
+    for (number, line) in utf8::lines(lines, is_in_quotes).into_iter().enumerate() {
         add_commented(&mut txn, line).with_context(|| {
             format!(
-                "line {} ({line}) can't be understood; nothing was done (`synod txn --help` shows how)",
-                number + 1
+                "line {} ({}) can't be understood; nothing was done (`synod txn --help` shows how)",
+                number + 1,
+                text::excerpt(line)
             )
         })?;
     }
@@ -131,6 +136,7 @@ fn add_commented(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
 
 fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
     let words = text::raw_words(line)?;
+    check_quotes(line)?;
     let Some((first, rest)) = words.split_first() else { return Ok(()) };
     match first.as_str() {
         "if" => {
@@ -144,13 +150,30 @@ fn add(txn: &mut Txn, line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Refuses the quotes that a shell or a script would read otherwise.
+fn check_quotes(line: &str) -> anyhow::Result<()> {
+    let (mut is_quoted, mut is_escaped, mut is_first) = (false, false, true);
+    for (at, character) in line.char_indices() {
+        if is_first {
+            utf8::check_quotes(&line[at..])?;
+            if character == '\'' && line[at + 1..].contains('\'') {
+                bail!("only \"double quotes\" enclose a word; if the ' belongs to it, put those around it");
+            }
+        }
+        is_quoted ^= character == '"' && !is_escaped;
+        is_first = character.is_ascii_whitespace() && !is_quoted && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    Ok(())
+}
+
 fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Test<Bytes>)> {
     let (key, test) = match words {
         [word, key] if word == b"absent" => (key, Test::ABSENT),
         [word, key] if word == b"present" => (key, Test::Version(Is::Greater, 0)),
         [key, is, value] => (key, Test::Value(comparison(is)?, value.clone().into())),
         [what, key, is, number] => {
-            let (is, number) = (comparison(is)?, text::escape(number));
+            let (is, number) = (comparison(is)?, text::excerpt(&text::escape(number)));
             let number: u64 = number.parse().with_context(|| format!("{number:?} is no number"))?;
             let test = match &what[..] {
                 b"version" => Test::Version(is, number),
@@ -171,7 +194,7 @@ fn comparison(word: &[u8]) -> anyhow::Result<Is> {
         b"!=" => Is::Different,
         b"<" => Is::Less,
         b">" => Is::Greater,
-        _ => bail!("`{}` must be one of = != < >", text::escape(word)),
+        _ => bail!("`{}` must be one of = != < >", text::excerpt(&text::escape(word))),
     })
 }
 
@@ -216,6 +239,16 @@ mod tests {
     }
 
     #[test]
+    fn lines_end_in_any_way_and_quoted_words_stay_as_they_are() {
+        let puts =
+            Txn::new().then(Action::put("it's", "x\r 'y' \u{201c}")).then(Action::put("b", "{\"c\":1}"));
+        let lines = ["# 5\"", "then put it's \"x\r 'y' \u{201c}\" # 'z'", r#"then put b "{\"c\":1}""#];
+        for end in ["\n", "\r\n", "\r"] {
+            assert_eq!(parse(&lines.join(end)).unwrap(), puts, "{end:?}");
+        }
+    }
+
+    #[test]
     fn a_syntax_error_is_reported_with_its_line() {
         for (lines, why) in [
             ("", "nothing to do"),
@@ -225,6 +258,11 @@ mod tests {
             ("if version a = x", "is no number"),
             ("if size a = 3", "only `version`"),
             ("then get a\nwhen a", "line 2 (when a)"),
+            ("then get a\rwhen a", "line 2 (when a)"),
+            ("if a = 'x'", "only \"double quotes\""),
+            ("then put a \u{201c}x\u{201d}", "typographic"),
+            ("then put a {\"b\":1}", "JSON"),
+            (&format!("when {}", "x".repeat(9_999))[..], "x...) can't"),
             ("else frob a", "a step is"),
             ("then put \\q b", "write \\\\ for a backslash"),
         ] {

@@ -39,6 +39,9 @@ printf 'then put k \344' | ends 2 synod txn
 printf 'name = "x"\n# M\374nchen\n' >latin.toml
 ends 2 synod --cluster latin.toml status
 grep 'line 2 (`# M' said
+printf 'name = x%09999d\n' 0 >long.toml
+ends 2 synod --cluster long.toml status
+(($(wc -c <said) < 2000))
 
 # A cluster that is down isn't a lock that is taken, nor a key that is missing.
 export SYNOD_CLUSTER=~/.local/share/synod/dev/cluster.toml

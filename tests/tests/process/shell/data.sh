@@ -18,6 +18,15 @@ printf '\357\273\277{"key":"c","value":"1"}\r\n\r\n{"key":"d"}' | ends 2 synod i
 grep 'line 3' said
 ends 1 synod get c
 ends 2 synod import a.json --strip-prefix a/e
+# Other stores' exports, and Windows' encoding.
+echo '[{"key":"consul","flags":0,"value":"ODA="}]' | iconv -t UTF-16 | synod import
+echo '{"header":{},"kvs":[{"key":"ZXRjZA==","value":"ODE="}]}' | synod import
+printf '# two\rget consul\r\nget etcd\r' | iconv -t UTF-16 | prints $'80\n81' synod
+echo 'then delete etcd' | iconv -t UTF-16 | synod txn
+echo 'get consul' | iconv -t UTF-16LE | ends 2 synod
+grep UTF-8 said
+printf 'put k v %09999d' 0 | ends 2 synod
+(($(wc -c <said) < 999))
 seq -f '{"key":"many/%g","value":"v"}' 1500 | synod import
 
 kill $supervisor

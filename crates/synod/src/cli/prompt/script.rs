@@ -1,7 +1,7 @@
 //! Batch mode, `synod < file`: runs the prompt's lines from a file or a pipe, each as soon as it
 //! arrives.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, BufReader};
 
 use anyhow::Context;
 use rustix::process::Signal;
@@ -79,7 +79,15 @@ pub(in crate::cli) async fn run(invocation: &mut Invocation, keep_going: bool) -
 fn input() -> Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = channel(16);
     std::thread::spawn(move || {
-        io::stdin().lock().split(b'\n').try_for_each(|line| sender.blocking_send(line))
+        let is_in_quotes = |line: &str| words::split(words::without_comment(line)).open.is_some();
+        BufReader::new(utf8::reader(io::stdin().lock())).split(b'\n').try_for_each(|line| {
+            match line.as_deref().map(str::from_utf8) {
+                Ok(Ok(text)) => utf8::lines(text.trim_start_matches('\u{feff}'), is_in_quotes)
+                    .into_iter()
+                    .try_for_each(|line| sender.blocking_send(Ok(line.into()))),
+                Ok(Err(_)) | Err(_) => sender.blocking_send(line),
+            }
+        })
     });
     receiver
 }

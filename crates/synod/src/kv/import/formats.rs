@@ -1,0 +1,268 @@
+//! Reads the JSON exports of Synod, Consul and etcd.
+//!
+//! All three have objects with `key` and `value`, but they encode them differently. So the other
+//! fields of an object must show who wrote it, or else `--from` must say so.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use clap::ValueEnum;
+use serde_json::{Deserializer, Value};
+use synod_operator::text;
+
+/// The program that wrote an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Source {
+    /// Keys have escapes such as \xNN, and values are text, unless there is a `value_base64`
+    Synod,
+    /// Keys are text, and values are base64
+    Consul,
+    /// Keys and values are base64
+    Etcd,
+}
+
+/// A decoded key and its value.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+}
+
+/// A key, for an error.
+pub(super) fn name(key: &[u8]) -> String {
+    text::excerpt(&text::escape(key))
+}
+
+/// Reads objects, or lists of them, however they are divided into lines, and passes each entry to
+/// `take`. Returns notes on what the export has that isn't copied.
+pub(super) fn read(
+    input: &str,
+    from: Option<Source>,
+    take: impl FnMut(Entry) -> anyhow::Result<()>,
+) -> anyhow::Result<BTreeSet<&'static str>> {
+    let mut reader = Reader { from, take, notes: BTreeSet::new(), doubts: Doubts::default() };
+    let mut stream = Deserializer::from_str(input).into_iter::<Value>();
+    loop {
+        let start = input.len() - input[stream.byte_offset()..].trim_start().len();
+        let line = || format!("line {}", input[..start].matches('\n').count() + 1);
+        match stream.next() {
+            None => break,
+            Some(Ok(document)) => reader.document(&document).with_context(line)?,
+            Some(Err(error)) => bail!(
+                "{} isn't the JSON that `synod list --output json`, `consul kv export` or `etcdctl get -w json` \
+                 writes: {error}",
+                line()
+            ),
+        }
+    }
+    if from.is_none() {
+        reader.doubts.check()?;
+    }
+    Ok(reader.notes)
+}
+
+struct Reader<F> {
+    from: Option<Source>,
+    take: F,
+    notes: BTreeSet<&'static str>,
+    doubts: Doubts,
+}
+
+/// Signs of a misreading that only the whole input shows.
+#[derive(Default)]
+struct Doubts {
+    /// etcd's objects, and those of them that have a value. etcd leaves out an empty one.
+    etcd_keys: usize,
+    etcd_values: usize,
+    /// Objects that don't show who wrote them, and those of them that may be etcd's.
+    unmarked: usize,
+    encoded: usize,
+    /// Whether one of the latter has base64's padding, which plain words lack.
+    has_padding: bool,
+}
+
+impl Doubts {
+    fn note_unmarked(&mut self, object: &Value) {
+        let [key, value] = ["key", "value"].map(|field| object[field].as_str().unwrap_or("?"));
+        let is_text =
+            |bytes: Vec<u8>| str::from_utf8(&bytes).is_ok_and(|key| !key.contains(char::is_control));
+        self.unmarked += 1;
+        if BASE64_STANDARD.decode(key).is_ok_and(is_text) && BASE64_STANDARD.decode(value).is_ok() {
+            self.encoded += 1;
+            self.has_padding |= key.ends_with('=') || value.ends_with('=');
+        }
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.etcd_keys == 0 || self.etcd_values > 0,
+            "no key has a value, as after `etcdctl get --keys-only`; if all values are empty, add --from etcd"
+        );
+        ensure!(
+            !self.has_padding || self.encoded < self.unmarked,
+            "all keys and values look like base64, as in etcd's exports: add --from etcd to decode them, or \
+             --from synod to store them as they are"
+        );
+        Ok(())
+    }
+}
+
+impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
+    /// Reads an object, a list of them, or etcd's response to a range query.
+    fn document(&mut self, document: &Value) -> anyhow::Result<()> {
+        let is_response = document.get("key").is_none() && has_any(document, &["header", "kvs"]);
+        let (objects, source) = match document {
+            Value::Array(objects) => (objects, self.from),
+            _ if !is_response => return self.object(document, self.from),
+            _ => {
+                if document["more"] == true {
+                    self.notes.insert("the export was cut short by --limit: etcd has more keys");
+                }
+                let Some(objects) = document["kvs"].as_array() else {
+                    ensure!(
+                        document.as_object().is_some_and(|fields| fields.keys().eq(["header"])),
+                        "this response of etcd has no `kvs`: export with `etcdctl get --prefix '' -w json`"
+                    );
+                    return Ok(());
+                };
+                (objects, self.from.or(Some(Source::Etcd)))
+            }
+        };
+        let mut numbered = (1..).zip(objects);
+        numbered.try_for_each(|(number, object)| {
+            self.object(object, source).with_context(|| format!("object {number}"))
+        })
+    }
+
+    fn object(&mut self, object: &Value, source: Option<Source>) -> anyhow::Result<()> {
+        let source = source.or_else(|| writer(object)).unwrap_or_else(|| {
+            self.doubts.note_unmarked(object);
+            Source::Synod
+        });
+        // Consul's HTTP API writes the names with capitals.
+        let field = |lower: &str, upper: &str| match object.get(upper) {
+            Some(field) if source == Source::Consul => field,
+            _ => &object[lower],
+        };
+        let key = field("key", "Key").as_str().context("an object needs a `key` in quotes")?;
+        let key = match source {
+            Source::Synod => text::unescape(key)?,
+            Source::Consul => key.into(),
+            Source::Etcd => decode(key, "key", key.as_bytes(), source)?,
+        };
+        let value = match (source, field("value", "Value")) {
+            (Source::Synod, _) if let Some(coded) = object["value_base64"].as_str() => {
+                BASE64_STANDARD.decode(coded).context("`value_base64` isn't base64")?
+            }
+            (Source::Synod, Value::String(value)) => value.clone().into(),
+            (Source::Synod, Value::Null) => {
+                bail!("{} needs a `value` in quotes; `list --keys` writes none", name(&key))
+            }
+            (_, Value::String(coded)) => decode(coded, "value", &key, source)?,
+            (Source::Etcd, Value::Null) => Vec::new(),
+            (Source::Consul, Value::Null) if has_any(object, &["value", "Value"]) => Vec::new(),
+            _ => bail!("{} needs a `value` in quotes", name(&key)),
+        };
+        let is_set = |field: &Value| !(field.is_null() || *field == 0 || *field == "0");
+        if source == Source::Consul && is_set(field("flags", "Flags")) {
+            self.notes.insert("some keys have Consul's flags, which aren't copied");
+        }
+        if source == Source::Etcd {
+            if is_set(&object["lease"]) {
+                self.notes.insert("some keys have leases, which aren't copied: here those keys never expire");
+            }
+            self.doubts.etcd_keys += 1;
+            self.doubts.etcd_values += usize::from(has_any(object, &["value"]));
+        }
+        (self.take)(Entry { key, value })
+    }
+}
+
+fn has_any(object: &Value, fields: &[&str]) -> bool {
+    fields.iter().any(|field| object.get(field).is_some())
+}
+
+/// The program whose own fields the object has.
+fn writer(object: &Value) -> Option<Source> {
+    let marks: [(Source, &[&str]); 3] = [
+        (Source::Etcd, &["create_revision", "mod_revision", "createRevision", "modRevision"]),
+        (Source::Consul, &["flags", "Flags"]),
+        (Source::Synod, &["created", "modified", "value_base64"]),
+    ];
+    marks.into_iter().find(|(_, fields)| has_any(object, fields)).map(|(source, _)| source)
+}
+
+fn decode(coded: &str, field: &str, key: &[u8], source: Source) -> anyhow::Result<Vec<u8>> {
+    let program = if source == Source::Etcd { "etcd" } else { "Consul" };
+    BASE64_STANDARD.decode(coded).ok().with_context(|| {
+        format!(
+            "{} is read as {program}'s, but its `{field}` isn't base64; if it is plain text, add --from synod",
+            name(key)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The entries as `KEY=VALUE`, then the notes; or the error.
+    fn outcome(input: &str, from: Option<Source>) -> String {
+        let mut words = Vec::new();
+        let notes = read(input, from, |Entry { key, value }| {
+            words.push(format!("{}={}", text::escape(&key), text::escape(&value)));
+            Ok(())
+        });
+        match notes {
+            Ok(notes) => words.iter().map(String::as_str).chain(notes).collect::<Vec<_>>().join(" "),
+            Err(error) => format!("{error:#}"),
+        }
+    }
+
+    #[test]
+    fn each_export_is_decoded_in_its_own_way() {
+        for (input, expected) in [
+            (
+                r#"{"key":"a\\x00","value":"ODA="} [{"key":"b","value":"?","value_base64":"/w=="}]"#,
+                r"a\x00=ODA= b=\xff",
+            ),
+            (r#"{"key":"YQ==","value":"ODA=","created":1}"#, "YQ===ODA="),
+            (
+                r#"[{"key":"c:\\q","flags":0,"value":"ODA="},{"key":"d/","flags":0,"value":""}]"#,
+                r"c:\\q=80 d/=",
+            ),
+            (r#"[{"Key":"a","Flags":0,"Value":null},{"Key":"b","Flags":0,"Value":"/w=="}]"#, r"a= b=\xff"),
+            (
+                r#"{"header":{},"kvs":[{"key":"YQ=="},{"key":"/w==","value":"ODA="}],"count":2}"#,
+                r"a= \xff=80",
+            ),
+            (r#"{"key":"YQ==","mod_revision":"2","value":"ODA="}"#, "a=80"),
+            (r#"{"header":{"revision":1}}"#, ""),
+        ] {
+            assert_eq!(outcome(input, None), expected);
+        }
+        let bare = r#"{"key":"YQ==","value":"ODA="}"#;
+        let forced = [Source::Synod, Source::Consul, Source::Etcd].map(|from| outcome(bare, Some(from)));
+        assert_eq!(forced, ["YQ===ODA=", "YQ===80", "a=80"]);
+    }
+
+    #[test]
+    fn what_might_be_misread_or_lost_is_named() {
+        for (input, words) in [
+            (r#"{"key":"YQ==","value":"ODA="}"#, "look like base64"),
+            (r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
+            (r#"{"header":{},"count":3}"#, "no `kvs`"),
+            (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
+            (r#"{"key":"a","flags":0}"#, "needs a `value`"),
+            (r#"{"key":"a","value":1}"#, "needs a `value`"),
+            (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't copied"),
+            (r#"{"kvs":[{"key":"YQ==","value":"ODA=","lease":7}]}"#, "never expire"),
+            (r#"{"kvs":[],"more":true}"#, "cut short"),
+            (&format!(r#"{{"key":"{}"}}"#, "k".repeat(9_999))[..], "k... needs"),
+        ] {
+            let outcome = outcome(input, None);
+            assert!(outcome.contains(words), "{words}: {outcome}");
+        }
+    }
+}
