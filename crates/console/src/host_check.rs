@@ -15,6 +15,12 @@ pub fn host(url: &str) -> &str {
     .unwrap_or_default()
 }
 
+/// This host's name, or an empty text if the system doesn't report one.
+#[cfg(unix)]
+pub fn own_name() -> String {
+    hostname::get().unwrap_or_default().to_string_lossy().into()
+}
+
 /// Whether `requested` can't be a foreign site: it is an IP address, `localhost`, or the host of
 /// one of the `allowed` addresses. `*` stands for all.
 pub fn is_allowed<'a>(requested: &str, allowed: impl Iterator<Item = &'a str>) -> bool {

@@ -42,13 +42,7 @@ impl MetricsPage {
     /// # Panics
     /// Unless the last metric is a gauge or a counter.
     pub fn labelled<V: ToString>(&mut self, labels: impl IntoIterator<Item = (&'static str, V)>, value: f64) {
-        let labels = labels.into_iter().map(|(name, value)| {
-            let mut label = LabelPair::default();
-            label.set_name(name.into());
-            label.set_value(value.to_string());
-            label
-        });
-        let mut sample = Metric::from_label(labels.collect());
+        let mut sample = sample(labels);
         match self.families.last().map(MetricFamily::get_field_type) {
             Some(MetricType::GAUGE) => {
                 let mut gauge = Gauge::default();
@@ -75,21 +69,69 @@ impl MetricsPage {
         sum: f64,
         count: u64,
     ) {
+        self.histograms(name, help).distribution::<&str>([], buckets, sum, count);
+    }
+
+    /// Starts a metric whose samples are added with [`distribution`](Self::distribution).
+    pub fn histograms(&mut self, name: &str, help: &str) -> &mut Self {
+        self.start(name, help, MetricType::HISTOGRAM)
+    }
+
+    /// Adds a histogram with these labels. The other arguments are those of
+    /// [`histogram`](Self::histogram).
+    ///
+    /// # Panics
+    /// If no metric was started.
+    pub fn distribution<V: ToString>(
+        &mut self,
+        labels: impl IntoIterator<Item = (&'static str, V)>,
+        buckets: impl IntoIterator<Item = (f64, u64)>,
+        sum: f64,
+        count: u64,
+    ) {
         let buckets = buckets.into_iter().map(|(upper_bound, cumulative_count)| {
             let mut bucket = Bucket::default();
             bucket.set_upper_bound(upper_bound);
             bucket.set_cumulative_count(cumulative_count);
             bucket
         });
-        let (mut histogram, mut sample) = (Histogram::default(), Metric::default());
+        let (mut histogram, mut sample) = (Histogram::default(), sample(labels));
         histogram.set_bucket(buckets.collect());
         histogram.set_sample_sum(sum);
         histogram.set_sample_count(count);
         sample.set_histogram(histogram);
-        self.start(name, help, MetricType::HISTOGRAM).push(sample);
+        self.push(sample);
     }
 
-    /// The text of the page. A metric without samples has only its `HELP` and `TYPE` lines.
+    /// Adds the standard `process_*` metrics of this process, which has run for `uptime`.
+    #[cfg(unix)]
+    pub fn process(&mut self, uptime: std::time::Duration) {
+        use std::sync::OnceLock;
+        use std::time::{SystemTime, UNIX_EPOCH};
+
+        use rustix::process::{Resource, getrlimit};
+        use rustix::time::{ClockId, clock_gettime};
+
+        // Computed once, because alerts take any change for a restart.
+        static STARTED: OnceLock<SystemTime> = OnceLock::new();
+        let started = STARTED.get_or_init(|| SystemTime::now() - uptime);
+        let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
+        let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+        let resident = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
+        let resident = resident * rustix::param::page_size() as u64;
+        let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+        let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        self.gauge("process_start_time_seconds", "When it started, in seconds since 1970").value(started);
+        self.counter("process_cpu_seconds_total", "Processor time that it used").value(cpu);
+        self.gauge("process_resident_memory_bytes", "Memory that it uses").value(resident as f64);
+        self.gauge("process_open_fds", "Files and connections that it has open").value(files as f64);
+        self.gauge("process_max_fds", "Files and connections that it may open").value(max_files as f64);
+    }
+
+    /// The text of the page. A gauge or counter without samples has only its `HELP` and `TYPE`
+    /// lines, and a histogram without samples is left out.
     ///
     /// # Panics
     /// If a metric has an empty name.
@@ -98,6 +140,9 @@ impl MetricsPage {
         for mut family in self.families {
             // The encoder refuses a metric without samples, so it gets one whose line is cut off.
             let is_empty = family.get_metric().is_empty();
+            if is_empty && family.get_field_type() == MetricType::HISTOGRAM {
+                continue;
+            }
             if is_empty {
                 family.mut_metric().push(Metric::default());
             }
@@ -121,6 +166,17 @@ impl MetricsPage {
     fn push(&mut self, sample: Metric) {
         self.families.last_mut().expect("a metric was started").mut_metric().push(sample);
     }
+}
+
+/// A sample with these label names and values, and no value yet.
+fn sample<V: ToString>(labels: impl IntoIterator<Item = (&'static str, V)>) -> Metric {
+    let labels = labels.into_iter().map(|(name, value)| {
+        let mut label = LabelPair::default();
+        label.set_name(name.into());
+        label.set_value(value.to_string());
+        label
+    });
+    Metric::from_label(labels.collect())
 }
 
 #[cfg(test)]

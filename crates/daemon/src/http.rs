@@ -1,8 +1,8 @@
 //! HTTP on the daemon's own port: `/metrics` for Prometheus, `/livez` for liveness probes and
 //! `/readyz` for readiness probes.
 //!
-//! The pages never contain keys or values. Anybody may probe. Metrics are served only over
-//! loopback, over TLS, or with `--insecure`. There is no separate port or thread, so a process that
+//! The pages never contain keys or values. Anybody may probe. Metrics are served only to this
+//! host, over TLS, or with `--insecure`. There is no separate port or thread, so a process that
 //! doesn't answer within a minute is stuck.
 
 use std::convert::Infallible;
@@ -31,10 +31,12 @@ pub(crate) async fn serve(
     address: SocketAddr,
     inputs: &InboxHandle,
 ) {
-    let is_trusted = stream.reader().is_encrypted()
-        || address.ip().to_canonical().is_loopback()
-        || cluster.protection == Protection::Insecure;
-    let is_local = address.ip().to_canonical().is_loopback() && !stream.reader().is_encrypted();
+    let (is_encrypted, is_open) =
+        (stream.reader().is_encrypted(), cluster.protection == Protection::Insecure);
+    // A caller on this host that dials the host's real address also calls from that address.
+    let is_own = stream.writer().local_address().is_ok_and(|own| own.ip() == address.ip());
+    let is_local = !is_encrypted && (address.ip().to_canonical().is_loopback() || is_own && !is_open);
+    let is_trusted = is_encrypted || is_local || is_open;
     let service = service_fn(|request| async move {
         let (code, text) = match request.uri().path() {
             "/metrics" if is_local && is_foreign(&request, cluster, hosts) => {
@@ -54,7 +56,8 @@ pub(crate) async fn serve(
 /// Whether the request names a foreign host, as a browser page does after DNS rebinding.
 fn is_foreign<B>(request: &Request<B>, cluster: &Cluster, allowed: &[String]) -> bool {
     let addresses = || cluster.nodes().chain(cluster.observers()).map(|(_, address)| address);
-    let own = || addresses().chain(allowed.iter().map(String::as_str));
+    let name = host_check::own_name();
+    let own = || addresses().chain(allowed.iter().chain([&name]).map(String::as_str));
     let hosts = request.headers().get_all(HOST).iter().map(|host| host.to_str().unwrap_or("?"));
     hosts.chain(request.uri().host()).any(|called| !host_check::is_allowed(called, own()))
 }
@@ -78,7 +81,7 @@ async fn route(path: &str, is_trusted: bool, inputs: &InboxHandle) -> (StatusCod
         },
         "/metrics" if is_trusted => (StatusCode::OK, metrics::render(&snapshot)),
         "/metrics" => {
-            let text = "only for this host over loopback, or over TLS with a certificate of the cluster\n";
+            let text = "only for this host, or over TLS with a certificate of the cluster\n";
             (StatusCode::FORBIDDEN, text.into())
         }
         _ => (StatusCode::NOT_FOUND, "here are /metrics, /livez and /readyz\n".into()),

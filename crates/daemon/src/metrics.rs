@@ -3,13 +3,9 @@
 //! Nothing is counted for them alone: the numbers come from the flight recorder, the role's status,
 //! and the operating system.
 
-use std::fs;
 use std::path::PathBuf;
-use std::sync::OnceLock;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use rustix::param::page_size;
-use rustix::time::{ClockId, clock_gettime};
 use synod_console::MetricsPage;
 use synod_process::ErrorCounters;
 use synod_protocol::membership::redundancy::SpareDisks;
@@ -104,7 +100,7 @@ fn is_open(formation: &Formation) -> bool {
 /// The text of `/metrics`.
 pub(crate) fn render(snapshot: &MetricsSnapshot) -> String {
     let mut page = Page::default();
-    page.process(snapshot);
+    page.0.process(snapshot.started.elapsed());
     page.common(snapshot);
     match &snapshot.status {
         Status::Acceptor(status) => {
@@ -246,24 +242,6 @@ impl Page {
             seconds(durations.sum_us()),
             durations.count(),
         );
-    }
-
-    /// The standard `process_*` metrics.
-    fn process(&mut self, snapshot: &MetricsSnapshot) {
-        // Computed once, because alerts take any change for a restart.
-        static STARTED: OnceLock<SystemTime> = OnceLock::new();
-        let started = STARTED.get_or_init(|| SystemTime::now() - snapshot.started.elapsed());
-        let cpu = clock_gettime(ClockId::ProcessCPUTime);
-        let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let resident = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-        let files = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-        let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        let cpu = cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9;
-        let (page, resident) = (&mut self.0, resident * page_size() as u64);
-        page.gauge("process_start_time_seconds", "When it started, in seconds since 1970").value(started);
-        page.counter("process_cpu_seconds_total", "Processor time that it used").value(cpu);
-        page.gauge("process_resident_memory_bytes", "Memory that it uses").value(resident as f64);
-        page.gauge("process_open_fds", "Files and connections that it has open").value(files as f64);
     }
 
     /// The metrics that all roles have.

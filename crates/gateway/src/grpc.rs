@@ -8,6 +8,8 @@ pub(crate) mod gzip;
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -34,6 +36,10 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 /// Messages of a stream are joined up to this size, the usual maximum of a frame in HTTP/2.
 const COALESCED_BYTES: usize = 16 << 10;
 pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// Bytes of all request messages, and of all response messages.
+pub(crate) static RECEIVED_BYTES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// The messages of a client's stream. They end with the first error.
 pub(crate) type Requests<Q> = BoxStream<'static, Result<Q, Status>>;
@@ -143,6 +149,7 @@ impl RequestReader {
         if length > SMALL_MESSAGE_BYTES || data.len() > LARGE_MESSAGE_BYTES {
             self.reservation.get_or_insert_with(|| self.limiter.empty_reservation()).grow(data.len())?;
         }
+        RECEIVED_BYTES.fetch_add(data.len() as u64, Relaxed);
         self.bytes.extend_from_slice(data);
         Ok(())
     }
@@ -253,7 +260,13 @@ fn ok_trailers() -> Frame<Bytes> {
 }
 
 fn respond(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Response<Body> {
-    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Status>))));
+    let counted = frames.map(|frame| {
+        if let Some(data) = frame.data_ref() {
+            SENT_BYTES.fetch_add(data.len() as u64, Relaxed);
+        }
+        Ok::<_, Status>(frame)
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(counted)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }

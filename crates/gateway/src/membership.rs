@@ -107,7 +107,7 @@ impl Membership {
         if urls.is_empty() {
             urls.push(format!("{scheme}://{}", advertised_address(cluster, bound).await));
         }
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let host = synod_console::host_check::own_name();
         let names = [&urls[..], &cluster.gateways, &settings.host_whitelist, &[host]].concat();
         let mut card = member(cluster, urls);
         card.name = settings.name.clone().unwrap_or(card.name);

@@ -1,142 +1,83 @@
 //! The gateway's Prometheus metrics, under the names that etcd's dashboards and alerts use.
+//!
+//! An etcd member has a log and a disk of its own. A gateway has neither, so it reports those of
+//! the processes behind it: see [`processes`].
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+mod calls;
+mod processes;
+
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use http_body_util::BodyExt;
-use hyper::{HeaderMap, Response};
 use synod_console::MetricsPage;
-use tonic::Code;
-use tonic::body::Body;
+use tokio::sync::Mutex;
 
-use crate::api::DESCRIPTORS;
-use crate::grpc::STATUS;
-use crate::membership::poller::ClusterPoller;
-use crate::version::VERSION;
+use crate::grpc;
+use crate::membership::Membership;
+use crate::version::{CLUSTER_VERSION, VERSION};
+pub(crate) use calls::{RpcRecorder, short_calls};
+use processes::Processes;
 
 /// The number of open watches.
 pub(crate) static OPEN_WATCHES: AtomicU64 = AtomicU64::new(0);
 
-/// The counters of one gRPC method.
-#[derive(Default)]
-struct MethodCounters {
-    /// The values of `grpc_method`, `grpc_service` and `grpc_type`.
-    labels: [String; 3],
-    is_stream: bool,
-    started: AtomicU64,
-    /// Finished calls, indexed by their gRPC code.
-    handled: [AtomicU64; Code::Unauthenticated as usize + 1],
+/// Answers scrapes. All threads share it.
+pub(crate) struct Exporter {
+    membership: Arc<Membership>,
+    started: Instant,
+    /// Locked during a poll, so that any number of scrapes cause one poll at a time.
+    processes: Mutex<Processes>,
 }
 
-/// The counters by request path. Unknown paths aren't counted, since callers could invent any
-/// number of them.
-static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
-    let mut methods = BTreeMap::new();
-    for service in DESCRIPTORS.services() {
-        for method in service.methods() {
-            let (service, name, is_stream) =
-                (service.full_name(), method.name(), method.is_server_streaming());
-            let kind = match (method.is_client_streaming(), is_stream) {
-                (true, _) => "bidi_stream",
-                (false, true) => "server_stream",
-                (false, false) => "unary",
-            };
-            let labels = [name, service, kind].map(String::from);
-            methods.insert(
-                format!("/{service}/{name}"),
-                MethodCounters { labels, is_stream, ..MethodCounters::default() },
-            );
+impl Exporter {
+    pub(crate) fn new(membership: Arc<Membership>) -> Exporter {
+        let processes = Mutex::new(Processes::new(membership.cluster().clone()));
+        Exporter { membership, started: Instant::now(), processes }
+    }
+
+    /// The text of `/metrics`.
+    pub(crate) async fn render(&self) -> String {
+        let asked_at = Instant::now();
+        let mut processes = self.processes.lock().await;
+        processes.poll_unless_since(asked_at, self.membership.cluster()).await;
+        let mut page = MetricsPage::default();
+        page.process(self.started.elapsed());
+        self.render_own(&mut page);
+        processes.render(&mut page);
+        calls::render(&mut page);
+        page.encode()
+    }
+
+    fn render_own(&self, page: &mut MetricsPage) {
+        let (poller, id) = (self.membership.poller(), self.membership.member_id());
+        page.gauge("synod_release_info", "The release of this program, and its commit.")
+            .labelled([("release", synod_console::RELEASE)], 1.0);
+        page.gauge("etcd_server_has_leader", "Whether the cluster answers. 1 is yes, 0 is no.")
+            .value(poller.has_leader().into());
+        page.gauge("etcd_server_is_leader", "Whether clients see this gateway as the leader.")
+            .value((poller.has_leader() && self.membership.leader() == id).into());
+        page.gauge("etcd_server_id", "This gateway's id in the member list.")
+            .labelled([("server_id", format!("{id:x}"))], 1.0);
+        page.gauge("etcd_server_version", "The version of etcd that is spoken here.")
+            .labelled([("server_version", VERSION)], 1.0);
+        page.gauge("etcd_cluster_version", "The cluster version of etcd that is spoken here.").labelled(
+            [("cluster_version", CLUSTER_VERSION.strip_suffix(".0").unwrap_or(CLUSTER_VERSION))],
+            1.0,
+        );
+        for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
+            page.gauge(name, "Bytes of keys and values.").value(poller.bytes() as f64);
+        }
+        page.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.")
+            .value(OPEN_WATCHES.load(Relaxed) as f64);
+        for (name, help, bytes) in [
+            ("client_grpc_received", "Bytes of clients' requests.", grpc::RECEIVED_BYTES.load(Relaxed)),
+            ("client_grpc_sent", "Bytes of responses to clients.", grpc::SENT_BYTES.load(Relaxed)),
+            ("peer_received", "Bytes from Synod's processes to this gateway.", synod_link::received_bytes()),
+            ("peer_sent", "Bytes from this gateway to Synod's processes.", synod_link::sent_bytes()),
+        ] {
+            page.counter(&format!("etcd_network_{name}_bytes_total"), help).value(bytes as f64);
         }
     }
-    methods
-});
-
-/// Counts one call. The call is counted as finished when this is dropped, and as cancelled if no
-/// code was set.
-pub(crate) struct RpcRecorder(Option<&'static MethodCounters>, Code);
-
-impl RpcRecorder {
-    pub(crate) fn start(path: &str) -> RpcRecorder {
-        RpcRecorder(
-            METHODS.get(path).inspect(|method| _ = method.started.fetch_add(1, Relaxed)),
-            Code::Cancelled,
-        )
-    }
-
-    pub(crate) fn finish(mut self, code: Code) {
-        self.1 = code;
-    }
-
-    /// Takes the call's code from a gRPC response, or from the trailers of its stream.
-    pub(crate) fn observe(mut self, response: Response<Body>) -> Response<Body> {
-        if response.headers().contains_key(STATUS) || !self.0.is_some_and(|method| method.is_stream) {
-            self.set_code(response.headers());
-            return response;
-        }
-        response.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                if let Some(trailers) = frame.trailers_ref() {
-                    self.set_code(trailers);
-                }
-                frame
-            }))
-        })
-    }
-
-    fn set_code(&mut self, trailers: &HeaderMap) {
-        self.1 = trailers.get(STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-    }
-}
-
-impl Drop for RpcRecorder {
-    fn drop(&mut self) {
-        if let RpcRecorder(Some(method), code) = *self {
-            method.handled[code as usize].fetch_add(1, Relaxed);
-        }
-    }
-}
-
-impl MethodCounters {
-    fn labels(&self) -> [(&'static str, String); 3] {
-        let [method, service, kind] = self.labels.clone();
-        [("grpc_method", method), ("grpc_service", service), ("grpc_type", kind)]
-    }
-}
-
-/// A gRPC code as Go spells it.
-fn code_name(code: i32) -> String {
-    match Code::from_i32(code) {
-        Code::Ok => "OK".into(),
-        Code::Cancelled => "Canceled".into(),
-        code => format!("{code:?}"),
-    }
-}
-
-/// The text of `/metrics`.
-pub(crate) fn render(poller: &ClusterPoller) -> String {
-    let mut page = MetricsPage::default();
-    page.gauge("synod_release_info", "The release of this program, and its commit.")
-        .labelled([("release", synod_console::RELEASE)], 1.0);
-    page.gauge("etcd_server_has_leader", "Whether the cluster answers. 1 is yes, 0 is no.")
-        .value(poller.has_leader().into());
-    page.gauge("etcd_server_version", "The version of etcd that is spoken here.")
-        .labelled([("server_version", VERSION)], 1.0);
-    for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-        page.gauge(name, "Bytes of keys and values.").value(poller.bytes() as f64);
-    }
-    page.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.").value(OPEN_WATCHES.load(Relaxed) as f64);
-    page.counter("grpc_server_started_total", "Calls that have begun.");
-    for method in METHODS.values() {
-        page.labelled(method.labels(), method.started.load(Relaxed) as f64);
-    }
-    page.counter("grpc_server_handled_total", "Calls that have ended.");
-    for method in METHODS.values() {
-        for (code, count) in (0..).zip(&method.handled) {
-            let labels = [("grpc_code", code_name(code))].into_iter().chain(method.labels());
-            page.labelled(labels, count.load(Relaxed) as f64);
-        }
-    }
-    page.encode()
 }

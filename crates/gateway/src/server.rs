@@ -11,10 +11,12 @@ mod health;
 mod http;
 mod json;
 mod origin;
+mod port;
 mod router;
 
 use std::convert::Infallible;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,20 +25,25 @@ use futures::future::select_all;
 use synod_client::Options;
 use synod_console::{eprintln, file_limit};
 use synod_protocol::Cluster;
-use tokio::net::TcpStream;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::debug;
 
 use crate::authentication::Logins;
 use crate::membership::{Membership, scheme};
+use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
+use crate::server::port::{Port, Socket};
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
 /// The pause after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two log lines about refused connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long no call must have been open before a stopping gateway closes its connections. Until a
+/// client has read the GOAWAY, it may send more calls.
+const DRAIN_QUIET: Duration = Duration::from_millis(200);
 
 /// The log line that says where clients connect. Programs that start an etcd wait for its first
 /// words.
@@ -47,7 +54,8 @@ pub fn ready_message(addresses: &[String]) -> String {
 /// One address on which a gateway listens, and what it serves there.
 #[derive(Debug)]
 pub struct ListenConfig {
-    /// `HOST:PORT`.
+    /// `HOST:PORT`; `:PORT` for every interface, with IPv4 and IPv6; or a `unix://` or `unixs://`
+    /// URL.
     pub address: String,
     /// The cluster whose `protection` and `gateway_tls` say how clients connect to this port.
     pub cluster: Cluster,
@@ -63,7 +71,7 @@ impl ListenConfig {
 }
 
 /// A connection on its way to a worker.
-type Accepted = (std::net::TcpStream, Arc<ListenConfig>);
+type Accepted = (Socket, Arc<ListenConfig>);
 
 /// The ports where etcd's clients connect, and the threads that serve them.
 #[derive(Debug)]
@@ -72,7 +80,7 @@ pub struct Server {
     pub address: String,
     /// The addresses of all ports for clients.
     pub addresses: Vec<String>,
-    listeners: Mutex<Vec<(synod_link::Listener, Arc<ListenConfig>)>>,
+    listeners: Mutex<Vec<(Port, Arc<ListenConfig>)>>,
     membership: Arc<Membership>,
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
@@ -101,14 +109,22 @@ impl Server {
         let mut listeners = Vec::new();
         for port in ports {
             settings.host_whitelist.push(port.address.clone());
-            listeners.push((synod_link::Listener::bind(&port.address).await?, Arc::new(port)));
+            listeners.push((Port::bind(&port.address).await?, Arc::new(port)));
         }
         let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
-        let (bound, logins) = (first.address(), Arc::default());
+        let announced = |listener: &Port, port: &ListenConfig| {
+            listener.bound().map_or_else(|| port.address.clone(), |bound| bound.to_string())
+        };
+        let address = announced(first, port);
+        if first.bound().is_none() && settings.advertise_client_urls.is_empty() {
+            settings.advertise_client_urls.push(address.clone());
+        }
+        let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
         let membership = Arc::new(Membership::new(cluster, scheme(&port.cluster), bound, settings).await);
-        let (address, (poller, workers, threads)) = (bound.to_string(), Default::default());
+        let (logins, exporter) = (Arc::default(), Arc::new(Exporter::new(Arc::clone(&membership))));
+        let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.only_health);
-        let addresses = open.map(|(listener, _)| listener.address().to_string()).collect();
+        let addresses = open.map(|(listener, port)| announced(listener, port)).collect();
         let mut server = Server {
             address,
             addresses,
@@ -119,7 +135,7 @@ impl Server {
             threads,
         };
         for number in 0..thread::available_parallelism()?.get() {
-            server.spawn_worker(number, cluster.clone(), Arc::clone(&membership), Arc::clone(&logins))?;
+            server.spawn_worker(number, Arc::clone(&logins), Arc::clone(&exporter))?;
         }
         server.poller.spawn(async move { membership.run_poller().await });
         Ok(server)
@@ -128,13 +144,13 @@ impl Server {
     fn spawn_worker(
         &mut self,
         number: usize,
-        cluster: Cluster,
-        membership: Arc<Membership>,
         logins: Arc<Logins>,
+        exporter: Arc<Exporter>,
     ) -> io::Result<()> {
+        let membership = Arc::clone(&self.membership);
         let (worker, connections) = mpsc::unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let run = move || runtime.block_on(run_worker(cluster, membership, logins, connections));
+        let run = move || runtime.block_on(run_worker(membership, logins, exporter, connections));
         self.threads.push(thread::Builder::new().name(format!("calls {number}")).spawn(run)?);
         self.workers.push(worker);
         Ok(())
@@ -147,7 +163,7 @@ impl Server {
         let mut quiet_until = Instant::now();
         for worker in self.workers.iter().cycle() {
             let (accepted, port) = self.accept().await;
-            let reason = match accepted.and_then(TcpStream::into_std) {
+            let reason = match accepted {
                 Ok(stream) if file_limit::admits(&stream) => {
                     // The send can't fail: the workers outlive this loop.
                     let _served = worker.send((stream, port));
@@ -172,14 +188,15 @@ impl Server {
         self.membership.poller().has_leader()
     }
 
-    async fn accept(&self) -> (io::Result<TcpStream>, Arc<ListenConfig>) {
+    async fn accept(&self) -> (io::Result<Socket>, Arc<ListenConfig>) {
         let mut listeners = self.listeners.lock().await;
         let (accepted, index, _) =
             select_all(listeners.iter_mut().map(|(listener, _)| Box::pin(listener.accept()))).await;
-        (accepted.map(|(stream, _)| stream), Arc::clone(&listeners[index].1))
+        (accepted, Arc::clone(&listeners[index].1))
     }
 
-    /// Closes all sessions in the cluster, and joins the worker threads.
+    /// Sends clients elsewhere, and answers the calls that it has taken. Then closes all sessions
+    /// in the cluster, and joins the worker threads.
     pub fn close(self) {
         // Free the port first: without a cluster, ending the sessions takes until their deadline.
         drop((self.listeners, self.poller, self.workers));
@@ -188,19 +205,37 @@ impl Server {
 }
 
 async fn run_worker(
-    cluster: Cluster,
     membership: Arc<Membership>,
     logins: Arc<Logins>,
+    exporter: Arc<Exporter>,
     mut connections: mpsc::UnboundedReceiver<Accepted>,
 ) {
+    let (cluster, stopping) = (membership.cluster().clone(), watch::Sender::new(()));
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
-    while let Some((stream, port)) = connections.recv().await {
-        let pool = Arc::clone(&pool);
+    while let Some((socket, port)) = connections.recv().await {
+        let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
         tokio::spawn(async move {
-            if let Err(error) = connection::serve(pool, &port, stream).await {
+            if let Err(error) = connection::serve(pool, exporter, &port, socket, stopping).await {
                 debug!(%error, "a connection has ended");
             }
         });
     }
+    stopping.send_replace(());
+    tokio::select! {
+        () = stopping.closed() => {}
+        // Connections with watches never end by themselves.
+        _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
+    }
     pool.close().await;
+}
+
+/// Completes when no call but streams and waiting locks has been open for [`DRAIN_QUIET`].
+async fn until_quiet() {
+    loop {
+        let before = metrics::short_calls();
+        tokio::time::sleep(DRAIN_QUIET).await;
+        if before.open == 0 && before == metrics::short_calls() {
+            return;
+        }
+    }
 }

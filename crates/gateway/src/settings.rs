@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use hyper::Uri;
+use synod_operator::text::excerpt;
 
 pub(crate) use synod_console::host_check::host;
 
@@ -67,18 +68,27 @@ pub fn interval(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_nanos(if ns == 0.0 { 600e9 } else { ns.max(1e8) } as u64))
 }
 
-/// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`.
+/// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`
+/// stay as they are.
 ///
 /// # Errors
 /// If it lacks one of the three, or has more.
 pub fn url(text: &str) -> Result<String, String> {
+    if socket_path(text.trim()).is_some() {
+        return Ok(text.trim().into());
+    }
     let uri = text.trim().parse::<Uri>().unwrap_or_default();
     match (uri.scheme_str(), uri.host(), uri.port_u16(), uri.path()) {
         (Some(scheme @ ("http" | "https")), Some(host), Some(port), "/") => {
             Ok(format!("{scheme}://{}:{port}", if host.is_empty() { "0.0.0.0" } else { host }))
         }
-        _ => Err(format!("{text:?} isn't like http://127.0.0.1:2379")),
+        _ => Err(format!("{text:?} isn't like http://127.0.0.1:2379", text = excerpt(text))),
     }
+}
+
+/// The file that a `unix://` or `unixs://` URL names.
+pub fn socket_path(url: &str) -> Option<&str> {
+    url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
 }
 
 /// A URL without its scheme.

@@ -116,6 +116,7 @@ impl FrameReader {
         loop {
             let body = self.frames.next().await.ok_or(LinkError::Closed)??;
             let bytes = body.len();
+            crate::traffic::count(&crate::traffic::RECEIVED, bytes);
             if is_role_message(&body) {
                 if let Some(message) = wire::decode_message(body.freeze(), self.release)? {
                     return Ok(Frame::Message(message, bytes));
@@ -133,6 +134,7 @@ impl FrameReader {
         loop {
             let body = self.frames.next().await.ok_or(LinkError::Closed)??;
             let bytes = body.len();
+            crate::traffic::count(&crate::traffic::RECEIVED, bytes);
             if is_role_message(&body) {
                 if let Some(message) = wire::decode_message(body.freeze(), self.release)? {
                     return Ok(Received::Frame(Frame::Message(message, bytes)));

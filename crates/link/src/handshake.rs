@@ -263,9 +263,26 @@ pub async fn accept_gateway_client(
     stream: TcpStream,
 ) -> Result<(Stream, Option<Actor>), LinkError> {
     let tls = gateway_credentials(cluster)?.as_ref().map(Credentials::server_session).transpose()?;
-    let (incoming, outgoing) = open(cluster, stream, tls).await?;
+    Ok(with_actor(cluster, open(cluster, stream, tls).await?))
+}
+
+/// Like [`accept_gateway_client`], for a non-blocking Unix socket.
+pub async fn accept_gateway_client_unix(
+    cluster: &Cluster,
+    stream: std::os::unix::net::UnixStream,
+) -> Result<(Stream, Option<Actor>), LinkError> {
+    // The halves only read, write and shut down, which is the same for every stream socket.
+    let stream = TcpStream::from_std(std::os::fd::OwnedFd::from(stream).into())?;
+    let halves = match gateway_credentials(cluster)? {
+        None => stream::plain(stream),
+        Some(credentials) => stream::encrypted(stream, credentials.server_session()?).await?,
+    };
+    Ok(with_actor(cluster, halves))
+}
+
+fn with_actor(cluster: &Cluster, (incoming, outgoing): (Incoming, Outgoing)) -> (Stream, Option<Actor>) {
     let actor = incoming.certificate().and_then(|certificate| tls::actor(&certificate, cluster));
-    Ok((tokio::io::join(incoming, outgoing), actor))
+    (tokio::io::join(incoming, outgoing), actor)
 }
 
 /// Runs a handshake. Fails after `timeout`.

@@ -15,6 +15,7 @@ mod outbox;
 mod seed;
 mod stream;
 mod tls;
+mod traffic;
 
 pub use compat::*;
 pub use connection::{Frame, FrameReader, Link, Received};
@@ -22,8 +23,8 @@ pub use discovery::{dial_member, discover_members, locate_members};
 pub use dns::connect;
 pub use error::LinkError;
 pub use handshake::{
-    Inbound, PendingLink, Stream, accept_gateway_client, accept_inbound, call_back, dial, fetch_members,
-    send_greeting, send_stop, with_timeout,
+    Inbound, PendingLink, Stream, accept_gateway_client, accept_gateway_client_unix, accept_inbound,
+    call_back, dial, fetch_members, send_greeting, send_stop, with_timeout,
 };
 pub use listener::Listener;
 pub use outbox::Outbox;
@@ -33,3 +34,4 @@ pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,
 };
+pub use traffic::{received_bytes, sent_bytes};

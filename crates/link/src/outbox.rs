@@ -213,6 +213,7 @@ impl Outbox {
     }
 
     fn advance(&mut self, written: usize) {
+        crate::traffic::count(&crate::traffic::SENT, written);
         self.queued_bytes -= written;
         self.written_offset += written;
         while let Some(segment) = self.segments.front_mut() {

@@ -139,6 +139,14 @@ impl AsyncRead for Incoming {
 }
 
 impl Outgoing {
+    /// The address of this end of the connection.
+    ///
+    /// # Errors
+    /// If the system can't report it.
+    pub fn local_address(&self) -> io::Result<std::net::SocketAddr> {
+        self.half.local_addr()
+    }
+
     /// Accepts as many bytes as it can without waiting, at least one.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(tls) = &self.tls else { return self.half.try_write_vectored(slices) };

@@ -246,7 +246,7 @@ impl Connection {
     }
 
     /// Requests the process's counters, health and clock, without any trace events.
-    pub(crate) async fn counters(&mut self) -> Result<TraceReply, RpcError> {
+    pub async fn counters(&mut self) -> Result<TraceReply, RpcError> {
         // No event has a higher sequence number than this.
         self.events(TraceRequest { after: u64::MAX, ..TraceRequest::default() }).await
     }

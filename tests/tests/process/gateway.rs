@@ -15,6 +15,7 @@ mod packed;
 mod parts;
 mod random;
 pub(crate) mod servers;
+mod standing_in;
 mod streams;
 mod together;
 mod users;

@@ -35,9 +35,42 @@ const MOVES: &str = r#"
     synod put k 3
 "#;
 
+/// Runs on a host of its own, whose name is hidden in `/proc`, as systemd's `ProcSubset` does.
+const OWN_HOST: &str = r#"
+    trap 'kill $(jobs -p)' EXIT
+    export NO_PROXY='*' no_proxy='*'
+    ip link set lo up
+    ip address add 10.7.0.1/24 dev lo
+    hostname own-host
+    mount -t tmpfs tmpfs /proc/sys
+    code() { curl -so /dev/null -w '%{http_code}' --retry 60 --retry-delay 1 --retry-connrefused "$@"; }
+
+    synod admin certificates keys --cluster cluster.toml
+    synod-proposer --id 1 --cluster cluster.toml --tls keys --listen 10.7.0.1:1 &
+    [ "$(code 10.7.0.1:1/metrics)" = 200 ]
+    [ "$(code 10.7.0.1:1/metrics -H 'Host: own-host')" = 200 ]
+    [ "$(code 10.7.0.1:1/metrics -H 'Host: other.example')" = 421 ]
+    [ "$(code 10.7.0.1:1/metrics --interface 10.7.0.2)" = 403 ]
+
+    SYNOD_INSECURE=true synod-gateway --like-etcd --listen-client-urls http://0.0.0.0:2 &
+    [ "$(code 10.7.0.1:2/version)" = 200 ]
+    [ "$(code 127.0.0.1:2/version -H 'Host: own-host')" = 200 ]
+    if ip address show lo | grep ::1; then [ "$(code '[::1]:2/version')" = 200 ]; fi
+"#;
+
 #[test]
 fn processes_follow_their_names() {
-    let alone = ["120", "unshare", "--user", "--map-root-user", "--net", "--mount"];
+    run_alone("names", MOVES);
+}
+
+#[test]
+fn a_host_reaches_its_own_processes_by_each_of_its_names_and_addresses() {
+    run_alone("own-host", OWN_HOST);
+}
+
+/// Runs a script in namespaces of its own, beside a cluster file.
+fn run_alone(name: &str, script: &str) {
+    let alone = ["120", "unshare", "--user", "--map-root-user", "--net", "--mount", "--uts"];
     if !Command::new("timeout")
         .args(alone)
         .args(["ip", "link"])
@@ -46,10 +79,10 @@ fn processes_follow_their_names() {
     {
         return synod_tests::skip("this needs `ip`, and a network of its own");
     }
-    let daemons = Daemons::prepare("names", (1, 1, 1), "");
+    let daemons = Daemons::prepare(name, (1, 1, 1), "");
     let path = format!("{}:{}", bin_dir().display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("timeout");
-    shell.args(alone).args(["bash", "-eux", "-c", MOVES]).env("PATH", path).current_dir(&daemons.folder);
+    shell.args(alone).args(["bash", "-eux", "-c", script]).env("PATH", path).current_dir(&daemons.folder);
     let ended = shell.output().unwrap();
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
 }

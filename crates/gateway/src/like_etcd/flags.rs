@@ -1,23 +1,33 @@
 //! Reads etcd's configuration from its flags, its environment variables or its file.
 //!
-//! Unsupported settings are ignored, except those that concern security: ignoring one would let in
-//! clients that it should keep out.
+//! Unsupported settings are ignored, except those that concern security or membership. Ignoring
+//! the first would let in clients that they should keep out. Ignoring the second would make each
+//! member a cluster of its own.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde_json::Value;
 use synod_gateway::settings::url;
+use synod_operator::text::excerpt;
 
 /// The supported flags. `insecure` is Synod's own.
 pub(super) const SUPPORTED: &str = "name data-dir config-file listen-client-urls listen-client-http-urls \
     listen-metrics-urls advertise-client-urls listen-peer-urls initial-advertise-peer-urls initial-cluster \
-    initial-cluster-state cert-file key-file trusted-ca-file client-cert-auth auto-tls peer-cert-file peer-key-file \
+    initial-cluster-state force-new-cluster cert-file key-file trusted-ca-file client-cert-auth auto-tls peer-cert-file peer-key-file \
     peer-trusted-ca-file peer-client-cert-auth peer-auto-tls host-whitelist max-txn-ops max-request-bytes \
     auth-token-ttl watch-progress-notify-interval experimental-watch-progress-notify-interval insecure";
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
+
+/// The flags that only tune TLS, and so mean nothing without it.
+const TLS_TUNING: [&str; 3] = ["cipher-suites", "tls-min-version", "tls-max-version"];
+/// The flags by which etcd finds its cluster without `--initial-cluster`, or serves another one.
+const MEMBERSHIP: [&str; 5] =
+    ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints", "proxy"];
 
 /// Settings by the names of their flags, without the dashes.
 #[derive(Debug, Default, PartialEq)]
@@ -35,7 +45,7 @@ impl Flags {
             Flags(variables.filter_map(|(name, value)| Some((flag_name(&name)?, value))).collect());
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {
-            ensure!(argument.starts_with('-'), "{argument:?} is no flag; --help lists them");
+            ensure!(argument.starts_with('-'), "{:?} is no flag; --help lists them", excerpt(argument));
             let flag = argument.trim_start_matches('-');
             let is_value = |next: &&String| !next.starts_with('-') || next.parse::<i64>().is_ok();
             let without_equals = || (flag, arguments.next_if(is_value).map_or("true", String::as_str));
@@ -45,8 +55,7 @@ impl Flags {
         flags.0.retain(|_, value| !value.is_empty());
         let mut unused = Vec::new();
         if let Some(path) = flags.0.remove("config-file") {
-            let file =
-                std::fs::read_to_string(&path).map_err(Into::into).and_then(|text| Flags::parse_file(&text));
+            let file = read_text(&path).and_then(|text| Flags::parse_file(&text));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
             file.0.extend(flags.0.remove_entry("insecure"));
             for (name, value) in std::mem::replace(&mut flags, file).0 {
@@ -59,7 +68,12 @@ impl Flags {
             flags.0.iter().filter(|(name, _)| !SUPPORTED.split(' ').any(|known| known == *name))
         {
             ensure!(
-                !is_security_flag(name, value),
+                !MEMBERSHIP.contains(&name.as_str()) || value == "off" || is_off(value),
+                "--{name} can't be obeyed here, and without it this member would be a cluster of its own: \
+                 leave it out, and name all members with --initial-cluster"
+            );
+            ensure!(
+                !is_security_flag(name, value) || TLS_TUNING.contains(&name.as_str()) && !flags.uses_tls(),
                 "--{name} can't be obeyed here, and whom it keeps out would be let in: leave it out"
             );
             unused.push(name.clone());
@@ -93,6 +107,12 @@ impl Flags {
         Ok(flags)
     }
 
+    fn uses_tls(&self) -> bool {
+        let is_address = |name: &str| name.starts_with("listen-") || name == "initial-cluster";
+        let mut addresses = self.0.iter().filter(|(name, _)| is_address(name));
+        addresses.any(|(_, urls)| urls.contains("https://") || urls.contains("unixs://"))
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
@@ -103,16 +123,32 @@ impl Flags {
 
     pub(super) fn number(&self, name: &str) -> Result<Option<usize>> {
         self.get(name)
-            .map(|text| text.parse().with_context(|| format!("--{name}: {text:?} is no number")))
+            .map(|text| text.parse().with_context(|| format!("--{name}: {:?} is no number", excerpt(text))))
             .transpose()
     }
 
     pub(super) fn urls(&self, name: &str, default: &str) -> Result<Vec<String>> {
-        match self.get(name).unwrap_or(default).split_terminator(',').map(url).collect() {
+        match items(self.get(name).unwrap_or(default)).map(url).collect::<Result<Vec<_>, _>>() {
+            Ok(urls) if urls.is_empty() && !default.is_empty() => bail!("--{name} names no URL"),
             Ok(urls) => Ok(urls),
             Err(error) => bail!("--{name}: {error}"),
         }
     }
+}
+
+/// The items of a list with commas. Empty ones are skipped, as after a last comma.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Reads UTF-8, or like etcd also UTF-16 with a byte order mark.
+fn read_text(path: &str) -> Result<String> {
+    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).build(file).read_to_end(&mut bytes)?;
+    String::from_utf8(bytes).map_err(|error| {
+        let line = error.as_bytes()[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
+        anyhow!("line {line} isn't UTF-8: save the file as UTF-8")
+    })
 }
 
 fn as_flag(value: &Value) -> String {
@@ -162,12 +198,29 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn membership_flags_are_never_ignored() {
+        for line in [
+            "--discovery-srv example.org",
+            "ETCD_DISCOVERY=http://example.org/1",
+            "--discovery-token t",
+            "--discovery-endpoints localhost:1",
+            "--proxy readonly",
+        ] {
+            assert!(read(line).unwrap_err().to_string().contains("--initial-cluster"), "{line}");
+        }
+        read(
+            "--proxy off --discovery-fallback proxy --discovery= --cipher-suites x --tls-min-version TLS1.3",
+        )
+        .unwrap();
+    }
+
+    #[test]
     fn security_flags_are_never_ignored() {
         for line in [
             "--client-crl-file x",
             "--peer-cert-allowed-cn x",
-            "--cipher-suites x",
-            "--tls-min-version TLS1.3",
+            "--cipher-suites x --listen-client-urls http://localhost:1,https://localhost:2",
+            "--tls-min-version TLS1.3 --listen-metrics-urls unixs://x",
             "--auth-token jwt",
             "ETCD_ROOT_PASSWORD=x",
         ] {

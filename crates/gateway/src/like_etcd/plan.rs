@@ -2,19 +2,22 @@
 //!
 //! Each member of `--initial-cluster` runs an acceptor, a proposer and a learner. They listen on
 //! the port of the member's peer URL, at 127.0.0.1, 127.0.0.2 and 127.0.0.3. So every member knows
-//! the whole cluster without any discovery.
+//! the whole cluster without any discovery. Members that differ only in their loopback address get
+//! three addresses that are derived from it.
 
 use std::fmt::Write as _;
-use std::net::TcpListener;
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use synod_console::host_check::host;
 use synod_gateway::ListenConfig;
-use synod_gateway::settings::{Settings, address, interval, url};
+use synod_gateway::settings::{Settings, address, interval, socket_path, url};
+use synod_operator::text::excerpt;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
 
-use super::flags::Flags;
+use super::flags::{Flags, items};
 
 /// The directory for the certificates of the member's own processes, beside the cluster file.
 const PEER_TLS_DIR: &str = "peer-tls";
@@ -22,7 +25,7 @@ const PEER_TLS_DIR: &str = "peer-tls";
 const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
 
 pub(super) fn is_https(url: &str) -> bool {
-    url.starts_with("https://")
+    url.starts_with("https://") || url.starts_with("unixs://")
 }
 
 fn port(address: &str) -> &str {
@@ -38,15 +41,16 @@ fn peer_urls(flags: &Flags) -> Result<Vec<String>> {
     flags.urls("initial-advertise-peer-urls", &listen_urls.join(","))
 }
 
-/// Each member's name and first URL.
+/// Each member's name and first URL, in the order of `--initial-cluster`.
 fn members(flags: &Flags) -> Result<Vec<(&str, String)>> {
     let Some(all) = flags.get("initial-cluster") else {
         return Ok(vec![(name(flags), peer_urls(flags)?.remove(0))]);
     };
     let mut members: Vec<(&str, String)> = Vec::new();
-    for member in all.split(',') {
-        let malformed = || anyhow!("--initial-cluster: {member:?} isn't like name=http://127.0.0.1:2380");
-        let (name, raw_url) = member.trim().split_once('=').ok_or_else(malformed)?;
+    for member in items(all) {
+        let malformed =
+            || anyhow!("--initial-cluster: {:?} isn't like name=http://127.0.0.1:2380", excerpt(member));
+        let (name, raw_url) = member.split_once('=').ok_or_else(malformed)?;
         if members.iter().all(|(known, _)| *known != name) {
             members.push((name, url(raw_url).map_err(|_| malformed())?));
         }
@@ -54,22 +58,85 @@ fn members(flags: &Flags) -> Result<Vec<(&str, String)>> {
     Ok(members)
 }
 
+/// Where a member's acceptor, proposer and learner listen.
+type Addresses = [String; 3];
+
+/// The addresses of a member that has this port at 127.0.0.1.
+fn at_port(port: &str) -> Addresses {
+    [1, 2, 3].map(|host| format!("127.0.0.{host}:{port}"))
+}
+
+/// The addresses of a member with this peer URL. No two loopback URLs share one.
+fn addresses(raw_url: &str) -> Addresses {
+    match host(raw_url).parse::<Ipv4Addr>() {
+        Ok(ip) if ip.is_loopback() && ip != Ipv4Addr::LOCALHOST => {
+            let [_, second, third, fourth] = ip.octets();
+            [64, 128, 192].map(|role| format!("127.{}.{third}.{fourth}:{}", second ^ role, port(raw_url)))
+        }
+        Ok(_) | Err(_) => at_port(port(raw_url)),
+    }
+}
+
+/// The members of the last start, in the order of their ids.
+fn previous_members(previous: &Cluster) -> Vec<Addresses> {
+    let roles = previous.acceptors.values().zip(previous.proposers.values()).zip(previous.learners.values());
+    roles.map(|((acceptor, proposer), learner)| [acceptor, proposer, learner].map(String::clone)).collect()
+}
+
+/// The position of the member with this peer URL. An earlier release looked only at the port.
+fn position(all: &[Addresses], raw_url: &str) -> Option<usize> {
+    let find = |wanted: Addresses| all.iter().position(|member| *member == wanted);
+    find(addresses(raw_url)).or_else(|| find(at_port(port(raw_url))))
+}
+
+/// Refuses the flags that would change who belongs to the cluster. `formed` is the number of its
+/// members, or 0 before the first start.
+fn check_membership(flags: &Flags, listed: usize, formed: usize) -> Result<()> {
+    let advice = "members can't be added or removed here: start all of them with new data directories";
+    match flags.get("initial-cluster-state").unwrap_or("new") {
+        "existing" if formed == 0 => bail!(
+            "--initial-cluster-state existing asks to join a running cluster, but {advice}, and with the state `new`"
+        ),
+        "new" | "existing" => {}
+        other => bail!("--initial-cluster-state is `new` or `existing`, not {:?}", excerpt(other)),
+    }
+    ensure!(
+        formed <= 1 || !flags.is_on("force-new-cluster"),
+        "--force-new-cluster asks to remove the other members, but {advice}"
+    );
+    ensure!(
+        formed == 0 || formed == listed || flags.get("initial-cluster").is_none(),
+        "the cluster in --data-dir has {formed} members, and --initial-cluster names {listed}; {advice}"
+    );
+    Ok(())
+}
+
 /// This member's id, and the text of the cluster file. `previous` is the cluster of the last start.
 pub(super) fn cluster_file(flags: &Flags, previous: Option<&Cluster>) -> Result<(usize, String)> {
-    let members = members(flags)?;
+    let (mut members, formed) = (members(flags)?, previous.map(previous_members).unwrap_or_default());
+    check_membership(flags, members.len(), formed.len())?;
+    if formed.is_empty() {
+        // Each member may list the others in another order.
+        members.sort();
+    }
     let index = members.iter().position(|(listed, _)| *listed == name(flags));
-    let index = index.with_context(|| format!("--initial-cluster has no member called {:?}", name(flags)))?;
+    let mut index = index
+        .with_context(|| format!("--initial-cluster has no member called {:?}", excerpt(name(flags))))?;
     let listen_urls = flags.urls("listen-peer-urls", &members[index].1)?;
     let cert_flags = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
     let has_certificates = cert_flags.iter().any(|flag| flags.is_on(flag));
     let is_encrypted = has_certificates
         || flags.is_on("peer-auto-tls")
         || members.iter().map(|(_, raw_url)| raw_url).chain(&listen_urls).any(|raw_url| is_https(raw_url));
-    let mut ports: Vec<String> = members.iter().map(|(_, raw_url)| port(raw_url).into()).collect();
-    if members.len() > 1 {
+    let mut all: Vec<Addresses> = members.iter().map(|(_, raw_url)| addresses(raw_url)).collect();
+    if members.len().max(formed.len()) > 1 {
         let advice = "start Synod's daemons for that (deploy/docs/install.md)";
         ensure!(!has_certificates, "several members can't use etcd's peer certificates: {advice}");
         for (_, raw_url) in &members {
+            ensure!(
+                socket_path(raw_url).is_none(),
+                "--initial-cluster: several members need peer URLs like http://127.0.0.1:2380, not {raw_url}"
+            );
             ensure!(
                 is_loopback(address(raw_url)),
                 "--initial-cluster: {raw_url} is on another host: {advice}"
@@ -79,10 +146,21 @@ pub(super) fn cluster_file(flags: &Flags, previous: Option<&Cluster>) -> Result<
                 "--initial-cluster: the other members can't find {raw_url}: name a port"
             );
         }
-    } else if port(&listen_urls[0]) == "0" {
-        ports[0] = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
+        // As in etcd, the data directory says who belongs to a cluster that was formed.
+        if members.iter().all(|(_, raw_url)| position(&formed, raw_url).is_some()) {
+            index = position(&formed, &members[index].1).unwrap_or(index);
+            all = formed;
+        } else {
+            ensure!(
+                members.len() >= formed.len(),
+                "the cluster in --data-dir has no member at {}: name its members with --initial-cluster",
+                members[index].1
+            );
+        }
+    } else if port(&listen_urls[0]) == "0" || socket_path(&listen_urls[0]).is_some() {
+        all[0] = at_port(&TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string());
     } else {
-        ports[0] = port(&listen_urls[0]).into();
+        all[0] = addresses(&listen_urls[0]);
     }
     let mut text = "name = \"like-etcd\"\n".to_string();
     if is_encrypted {
@@ -95,12 +173,22 @@ pub(super) fn cluster_file(flags: &Flags, previous: Option<&Cluster>) -> Result<
         "[limits]\nvalue_bytes = {}",
         previous.map_or(wanted, |previous| previous.limits.value_bytes)
     )?;
-    for (id, port) in (1..).zip(ports) {
-        for (host, table) in (1..).zip(["acceptors", "proposers", "learners"]) {
-            writeln!(text, "[[{table}]]\nid = {id}\naddress = \"127.0.0.{host}:{port}\"")?;
+    for (id, addresses) in (1..).zip(all) {
+        for (address, table) in addresses.iter().zip(["acceptors", "proposers", "learners"]) {
+            writeln!(text, "[[{table}]]\nid = {id}\naddress = {address:?}")?;
         }
     }
     Ok((index + 1, text))
+}
+
+/// The address for [`ListenConfig`] that means the same interfaces as this URL does in etcd.
+fn listen_address(raw_url: &str) -> String {
+    match host(raw_url) {
+        _ if socket_path(raw_url).is_some() => raw_url.into(),
+        "localhost" => format!("127.0.0.1:{}", port(raw_url)),
+        any if any.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) => format!(":{}", port(raw_url)),
+        _ => address(raw_url).into(),
+    }
 }
 
 /// The gateway's ports. As in etcd, each URL's scheme says whether it uses the certificates in
@@ -115,11 +203,11 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
         ("listen-metrics-urls", ""),
     ] {
         for raw_url in flags.urls(flag, default)? {
-            let (address, only_health) =
-                (address(&raw_url).replace("localhost:", "127.0.0.1:"), flag == "listen-metrics-urls");
+            let (address, only_health) = (listen_address(&raw_url), flag == "listen-metrics-urls");
+            let is_local = is_loopback(&address) || socket_path(&address).is_some();
             ensure!(
-                is_https(&raw_url) || is_loopback(&address) || only_health || is_allowed,
-                "--{flag}: others could reach {address}, and nothing is encrypted: listen at 127.0.0.1, or with https; \
+                is_https(&raw_url) || is_local || only_health || is_allowed,
+                "--{flag}: others could reach {raw_url}, and nothing is encrypted: listen at 127.0.0.1, or with https; \
                  if you trust everybody on that network, add --insecure (SYNOD_INSECURE=true)"
             );
             let (protection, gateway_tls) = (Protection::Insecure, is_https(&raw_url).then(|| keys.into()));
@@ -153,7 +241,7 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
         host_whitelist: flags
             .get("host-whitelist")
             .iter()
-            .flat_map(|all| all.split(','))
+            .flat_map(|all| items(all))
             .map(Into::into)
             .collect(),
         max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(defaults.max_txn_ops),
@@ -189,6 +277,29 @@ mod tests {
     }
 
     #[test]
+    fn members_agree_on_their_cluster_and_keep_it() {
+        let start = |line: &str, previous: Option<&Cluster>| {
+            let (id, text) = cluster_file(&read(line)?.0, previous)?;
+            anyhow::Ok((id, Cluster::parse(&text, &[])?))
+        };
+        let (a, b, c) = ("a=http://127.0.0.1:1", "b=http://127.0.0.2:1", "c=http://127.0.0.3:1");
+        let (id, formed) = start(&format!("--name b --initial-cluster {a},{b},{c},"), None).unwrap();
+        assert_eq!((id, formed.acceptors.len()), (2, 3));
+        let reordered = format!("--name b --initial-cluster {b},,{c},{a}");
+        assert_eq!(start(&reordered, None).unwrap(), (2, formed.clone()));
+        for line in [&reordered, "--listen-peer-urls http://127.0.0.2:1 --initial-cluster-state existing"] {
+            assert_eq!(start(line, Some(&formed)).unwrap(), (2, formed.clone()), "{line}");
+        }
+        for (line, words) in [
+            (format!("{reordered} --force-new-cluster"), "remove the other members"),
+            (format!("--name b --initial-cluster {b}"), "has 3 members"),
+            ("--name b".into(), "has no member at"),
+        ] {
+            assert!(start(&line, Some(&formed)).unwrap_err().to_string().contains(words), "{line}");
+        }
+    }
+
+    #[test]
     fn times_are_read_as_by_etcd() {
         let of = |line: &str| settings(&read(line).unwrap().0).ok();
         assert_eq!(of("ETCD_AUTH_TOKEN_TTL=2").unwrap().auth_token_ttl, 2);
@@ -211,7 +322,10 @@ mod tests {
             ),
             ("--name a --initial-cluster b=http://127.0.0.1:2380", "no member called"),
             ("--listen-client-urls https://localhost:1,http://0.0.0.0:2379", "others could reach"),
-            ("--listen-client-urls unix://127.0.0.1:2379", "isn't like http://"),
+            ("--listen-client-urls tcp://127.0.0.1:2379", "isn't like http://"),
+            ("--listen-peer-urls ,", "names no URL"),
+            ("--name a --initial-cluster a=unix://a:1,b=unix://b:2", "several members need"),
+            ("--initial-cluster-state existing", "can't be added"),
             ("--client-cert-auth", "protects nothing"),
         ] {
             assert!(plan(line).unwrap_err().to_string().contains(words), "{line}");

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,11 +19,12 @@ use synod_link::with_timeout;
 use synod_protocol::metamorphic::Cap;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tonic::body::Body;
 
 use crate::context::CallContext;
 use crate::error::EtcdError;
-use crate::metrics::RpcRecorder;
+use crate::metrics::{Exporter, RpcRecorder};
 use crate::server::ListenConfig;
 use crate::server::authority::AuthorityFilter;
 use crate::server::client_pool::ClientPool;
@@ -30,6 +32,7 @@ use crate::server::health;
 use crate::server::http::{not_found, text_response};
 use crate::server::json;
 use crate::server::origin;
+use crate::server::port::Socket;
 use crate::server::router;
 
 /// How long the TLS handshake may take.
@@ -50,6 +53,7 @@ const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(64 << 10, 100..=2_000);
 /// What the calls on a connection share.
 struct Connection {
     pool: Arc<ClientPool>,
+    exporter: Arc<Exporter>,
     /// The identity in the client's certificate.
     cert_actor: Option<Actor>,
     /// The context for calls that name no user.
@@ -60,23 +64,40 @@ struct Connection {
     only_health: bool,
 }
 
-/// Serves a connection until it ends.
+/// Serves a connection until it ends. When `stopping` changes, the client is told to make its next
+/// calls elsewhere.
 pub(crate) async fn serve(
     pool: Arc<ClientPool>,
+    exporter: Arc<Exporter>,
     port: &ListenConfig,
-    stream: std::net::TcpStream,
+    socket: Socket,
+    mut stopping: watch::Receiver<()>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let anonymous = pool.anonymous(stream.peer_addr()?.ip());
-    let is_loopback = stream.local_addr()?.ip().to_canonical().is_loopback();
-    let (stream, cert_actor) = with_timeout(
-        TLS_HANDSHAKE_TIMEOUT,
-        synod_link::accept_gateway_client(&port.cluster, TcpStream::from_std(stream)?),
-    )
-    .await?;
+    let (caller, is_loopback) = match &socket {
+        Socket::Tcp(tcp) => (tcp.peer_addr()?.ip(), tcp.local_addr()?.ip().to_canonical().is_loopback()),
+        // No browser connects to a file.
+        Socket::Unix(_) => (Ipv4Addr::LOCALHOST.into(), false),
+    };
+    let anonymous = pool.anonymous(caller);
+    let handshake = async {
+        match socket {
+            Socket::Tcp(tcp) => {
+                synod_link::accept_gateway_client(&port.cluster, TcpStream::from_std(tcp)?).await
+            }
+            Socket::Unix(unix) => synod_link::accept_gateway_client_unix(&port.cluster, unix).await,
+        }
+    };
+    let (stream, cert_actor) = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await?;
     let (reader, writer) = stream.into_inner();
     let is_local = is_loopback && !reader.is_encrypted();
-    let connection =
-        Arc::new(Connection { pool, cert_actor, anonymous, is_local, only_health: port.only_health });
+    let connection = Arc::new(Connection {
+        pool,
+        exporter,
+        cert_actor,
+        anonymous,
+        is_local,
+        only_health: port.only_health,
+    });
     let is_active = Arc::new(AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
         is_active.store(true, Ordering::Relaxed);
@@ -94,7 +115,15 @@ pub(crate) async fn serve(
     let stream = TokioIo::new(tokio::io::join(AuthorityFilter::new(reader, Arc::clone(&is_active)), pipe));
     let mut served = std::pin::pin!(async {
         // Pending responses are written after an error too: they may explain it.
-        let served = async { Ok(http.serve_connection(stream, service).await) };
+        let served = async {
+            let mut served = std::pin::pin!(http.serve_connection(stream, service));
+            tokio::select! {
+                biased;
+                result = &mut served => return Ok(result),
+                _changed = stopping.changed() => served.as_mut().graceful_shutdown(),
+            }
+            Ok(served.await)
+        };
         futures::try_join!(served, write_batched(responses, writer))?.0
     });
     match tokio::time::timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {
@@ -129,7 +158,9 @@ impl Connection {
         if let Some((code, text)) = origin::refusal(&*request, base_context.membership.names(), is_local) {
             return Ok(text_response(code, "text/plain", text));
         }
-        if !is_grpc && let Some(response) = Box::pin(health::probe(base_context, request.uri())).await {
+        if !is_grpc
+            && let Some(response) = Box::pin(health::probe(base_context, &self.exporter, request.uri())).await
+        {
             return Ok(response);
         }
         if self.only_health {

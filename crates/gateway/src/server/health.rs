@@ -11,7 +11,7 @@ use crate::api::grpc::health::v1::health_check_response::ServingStatus;
 use crate::api::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use crate::context::CallContext;
 use crate::error::EtcdError;
-use crate::metrics;
+use crate::metrics::Exporter;
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
@@ -20,7 +20,7 @@ use crate::version::{CLUSTER_VERSION, VERSION};
 const CHECKS: [&str; 4] = ["linearizable_read", "serializable_read", "data_corruption", "non_learner"];
 
 /// Responds to a probe or a scrape. Returns `None` for any other path.
-pub(crate) async fn probe(ctx: &CallContext, uri: &Uri) -> Option<Response<Body>> {
+pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> Option<Response<Body>> {
     let params = || uri.query().unwrap_or_default().split('&');
     let has_param = |param: &str| params().any(|part| part == param);
     let mut checks = match uri.path() {
@@ -30,11 +30,7 @@ pub(crate) async fn probe(ctx: &CallContext, uri: &Uri) -> Option<Response<Body>
             return Some(text_response(StatusCode::OK, "application/json", versions.to_string()));
         }
         "/metrics" => {
-            return Some(text_response(
-                StatusCode::OK,
-                MetricsPage::CONTENT_TYPE,
-                metrics::render(ctx.membership.poller()),
-            ));
+            return Some(text_response(StatusCode::OK, MetricsPage::CONTENT_TYPE, exporter.render().await));
         }
         "/health" if has_param("serializable=true") => Vec::new(),
         "/health" | "/readyz" => CHECKS.to_vec(),

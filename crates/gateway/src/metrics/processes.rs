@@ -1,0 +1,145 @@
+//! The metrics of etcd's log, disks and peers, from the processes behind the gateway.
+//!
+//! A scrape asks each process for its status and its counters, so a gateway that nobody scrapes
+//! asks nothing. An acceptor's journal stands for etcd's write-ahead log, a learner's files for its
+//! backend, and a slot for a proposal.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use synod_console::MetricsPage;
+use synod_operator::StatusPoller;
+use synod_operator::rpc::{Connection, RpcError};
+use synod_protocol::message::Status;
+use synod_protocol::trace::histogram::DurationHistogram;
+use synod_protocol::{ClientId, Cluster, NodeId};
+
+/// How long a process may take to accept a connection, and then for each reply.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What is known of one process.
+#[derive(Default)]
+struct Peer {
+    /// Polls that it didn't answer.
+    failures: u64,
+    round_trips: DurationHistogram,
+    /// Its disk's syncs, as it last reported them.
+    syncs: DurationHistogram,
+}
+
+/// One process's answer to a poll.
+struct Reply {
+    status: Status,
+    round_trip: Duration,
+    syncs: DurationHistogram,
+    free_bytes: Option<u64>,
+}
+
+/// The results of all polls so far.
+pub(super) struct Processes {
+    /// The cluster with the members that were last discovered.
+    cluster: Cluster,
+    /// When the last poll began.
+    polled_at: Option<Instant>,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The highest round of a leader's ballot that a learner has reported.
+    round: u64,
+    /// The slots, keys and quota that the most advanced learner last reported.
+    chosen: u64,
+    applied: u64,
+    keys: u64,
+    quota_bytes: Option<u64>,
+}
+
+impl Processes {
+    pub(super) fn new(cluster: Cluster) -> Processes {
+        let (polled_at, peers, round, chosen, applied, keys, quota_bytes) = Default::default();
+        Processes { cluster, polled_at, peers, round, chosen, applied, keys, quota_bytes }
+    }
+
+    /// Polls all members, unless a poll has begun since `asked_at`. `file` is the cluster file.
+    pub(super) async fn poll_unless_since(&mut self, asked_at: Instant, file: &Cluster) {
+        if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
+            return;
+        }
+        let (began, own_id) = (Instant::now(), ClientId(rand::random()));
+        if let Some(members) = synod_link::discover_members(&self.cluster, own_id.into(), TIMEOUT).await {
+            self.cluster = synod_link::locate_members(file, &members.rosters, own_id, TIMEOUT).await;
+        }
+        let replies = StatusPoller::members(&self.cluster, TIMEOUT).once(ask).await;
+        self.polled_at = Some(began);
+        self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
+        let mut learners = Vec::new();
+        for (node, reply) in replies {
+            // A firewall may keep gateways from acceptors, so one counts only once it has answered.
+            if reply.is_err() && matches!(node, NodeId::Acceptor(_)) && !self.peers.contains_key(&node) {
+                continue;
+            }
+            let peer = self.peers.entry(node).or_default();
+            let Ok(reply) = reply else {
+                peer.failures += 1;
+                continue;
+            };
+            peer.round_trips.record(reply.round_trip.as_micros() as u64);
+            peer.syncs = reply.syncs;
+            if let Status::Learner(learner) = reply.status {
+                self.round = self.round.max(learner.leader.round);
+                learners.push((learner, reply.free_bytes));
+            }
+        }
+        let free_bytes = learners.iter().filter_map(|(_, free_bytes)| *free_bytes).min();
+        if let Some((learner, _)) = learners.iter().max_by_key(|(learner, _)| learner.applied) {
+            (self.chosen, self.applied) = (learner.known.max(learner.applied).0, learner.applied.0);
+            self.keys = learner.keys;
+            let disk_bytes = free_bytes.map(|free_bytes| free_bytes.saturating_add(learner.bytes));
+            self.quota_bytes = learner.total.map(|quota| quota.most_bytes).or(disk_bytes);
+        }
+    }
+
+    pub(super) fn render(&self, page: &mut MetricsPage) {
+        page.counter("etcd_server_leader_changes_seen_total", "The round of the leader's ballot.")
+            .value(self.round as f64);
+        page.gauge("etcd_server_proposals_committed_total", "The highest chosen slot.")
+            .value(self.chosen as f64);
+        page.gauge("etcd_server_proposals_applied_total", "The highest applied slot.")
+            .value(self.applied as f64);
+        page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.").value(self.keys as f64);
+        if let Some(bytes) = self.quota_bytes {
+            let help = "The size quota. Without one, the size plus the least free space of a learner.";
+            page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
+        }
+        page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
+        for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_))) {
+            add_durations(page, ("node", node), &peer.syncs);
+        }
+        page.histograms(
+            "etcd_disk_backend_commit_duration_seconds",
+            "How long a learner's disk takes to sync.",
+        );
+        for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))) {
+            add_durations(page, ("node", node), &peer.syncs);
+        }
+        page.histograms("etcd_network_peer_round_trip_time_seconds", "How soon a process answered a scrape.");
+        for (node, peer) in &self.peers {
+            add_durations(page, ("To", node), &peer.round_trips);
+        }
+        page.counter("etcd_network_peer_sent_failures_total", "Scrapes that a process didn't answer.");
+        for (node, peer) in &self.peers {
+            page.labelled([("To", node)], peer.failures as f64);
+        }
+    }
+}
+
+async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
+    let began = Instant::now();
+    let status = connection.status().await?;
+    let round_trip = began.elapsed();
+    let trace = connection.counters().await?;
+    Ok(Reply { status, round_trip, syncs: trace.counts.synced, free_bytes: trace.health.free_bytes })
+}
+
+fn add_durations(page: &mut MetricsPage, label: (&'static str, &NodeId), durations: &DurationHistogram) {
+    let seconds = |us: u64| us as f64 / 1e6;
+    let buckets = durations.cumulative_buckets().map(|(us, count)| (seconds(us), count));
+    page.distribution([label], buckets, seconds(durations.sum_us()), durations.count());
+}
