@@ -416,6 +416,13 @@ impl Role for Acceptor {
         }
     }
 
+    /// The leader's heartbeats wait behind its Accepts, and a candidate waits for this promise.
+    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
+        if is_under_way && peer == NodeId::Proposer(self.durable.head().promised.proposer) {
+            self.on_leader_message(effects);
+        }
+    }
+
     fn end_of_batch(&mut self, effects: &mut Out) {
         self.flush_reply(effects);
     }

@@ -21,7 +21,7 @@ use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::wire::CAP_CLIENT;
-use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterId, Control, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -205,6 +205,12 @@ impl Driver {
             return ignore_closed_connection(node);
         };
         match event {
+            // The attached learner still serves the known cluster, so that hasn't been replaced.
+            Event::Cluster(cluster) if self.session.is_rival(node) => {
+                if self.cluster_id != Some(cluster) {
+                    self.on_down(node, "it belongs to another cluster".into(), now);
+                }
+            }
             Event::Cluster(cluster) => {
                 if self.cluster_id.replace(cluster).is_some_and(|known| known != cluster) {
                     self.shared.cluster_generation.fetch_add(1, Ordering::Relaxed);
@@ -217,6 +223,12 @@ impl Driver {
             }
             Event::Message(message) => self.session.on_message(node, message, now),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),
+            Event::Progress => {
+                connection.outbox.iter_mut().for_each(|outbox| outbox.push_control(&Control::Receiving));
+                self.session.on_transfer(node, now);
+            }
+            Event::PeerProgress => self.session.on_transfer(node, now),
+            Event::Delayed => self.session.on_delayed(node, now),
             Event::Writable => connection.outbox.iter_mut().for_each(Outbox::unblock),
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
             Event::Down(why) => self.on_down(node, why, now),

@@ -219,6 +219,9 @@ impl<T> Session<T> {
         if self.lifecycle.is_absent() && self.writes.has_ready() {
             self.lifecycle.begin_opening(now);
         }
+        if self.router.is_survey_due(now) {
+            self.survey(now);
+        }
         self.select_learner(now);
         self.send_proposals(now);
         self.send_to_learner(now);
@@ -239,6 +242,7 @@ impl<T> Session<T> {
             needs_links.then(|| self.router.next_link_change(now)).flatten(),
             needs_links.then(|| self.router.next_keepalive()).flatten(),
             self.learner_deadline(),
+            self.router.next_survey_step(),
         ];
         let conditional = conditional.into_iter().flatten().filter(|time| *time > now).min();
         let wakes =
@@ -348,6 +352,15 @@ impl<T> Session<T> {
             self.switch_learner(now);
         }
         self.router.dial_learner(now, &mut self.effects);
+    }
+
+    /// Looks for a quicker learner, and moves there.
+    #[cold]
+    fn survey(&mut self, now: Duration) {
+        let is_active = self.writes.has_user_calls() || self.is_reading();
+        if let Some(failover) = self.router.survey(is_active, now, &mut self.random, &mut self.effects) {
+            self.fail_over(failover, now);
+        }
     }
 
     fn switch_learner(&mut self, now: Duration) {

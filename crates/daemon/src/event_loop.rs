@@ -37,6 +37,7 @@ use crate::failure::Failure;
 use crate::flight_recorder::FlightRecorder;
 use crate::inbox::{Chore, InboxSender, Input};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
+use crate::readiness::ReadinessRead;
 use crate::transport::Transport;
 use crate::transport::listener::Listener;
 
@@ -57,6 +58,7 @@ pub(crate) struct EventLoop<R: Role, D> {
     /// Bytes of received messages.
     received_bytes: u64,
     chores: Vec<Chore>,
+    readiness: ReadinessRead,
     /// Why the process should end, once it was asked to.
     stop: Option<&'static str>,
     /// Yields the core to another process.
@@ -88,6 +90,7 @@ where
             recorder: FlightRecorder::new(),
             received_bytes: 0,
             chores: Vec::new(),
+            readiness: ReadinessRead::new(),
             stop: None,
             yield_core: std::thread::yield_now,
             data: None,
@@ -257,7 +260,14 @@ where
                     }
                     continue;
                 }
+                Input::Progress(connection) => {
+                    self.process.handle_progress(now, connection, &mut batch);
+                    continue;
+                }
                 Input::Ping(peer) => {
+                    if matches!(peer.0, NodeId::Client(_)) && self.process.network.delays_clients() {
+                        self.transport.send_control(peer.0, &Control::Delayed);
+                    }
                     self.transport.write(peer, Outbox::push_pong);
                     continue;
                 }
@@ -290,6 +300,8 @@ where
         for (to, message) in &done.messages {
             if self.transport.send(done.at, *to, message) {
                 self.recorder.sent(*to, message);
+            } else {
+                self.readiness.on_unsent(*to, message);
             }
         }
         done.halt.map_or(Ok(()), |why| Err(Failure::data(why)))
@@ -340,6 +352,11 @@ where
             }
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
+            Chore::TryRead(probe) => {
+                if let Some((client, request)) = self.readiness.on_probe(now, probe) {
+                    self.read_as(client, &request)?;
+                }
+            }
             Chore::Refused(why) => complaints.record_refusal(now, &why),
             Chore::Forbidden(user) => {
                 if let Some(total) = complaints.refused.record(now) {
@@ -360,6 +377,18 @@ where
         Ok(())
     }
 
+    /// Runs a batch with one request of a client that has no connection, in place of its earlier
+    /// requests.
+    fn read_as(&mut self, client: NodeId, request: &Message) -> Result<(), Failure> {
+        let (role, start, mut batch) = (&mut self.process.role, self.recorder.start(), Effects::default());
+        role.on_link(client, false, &mut batch);
+        role.on_message(client, as_received(request), &mut batch).expect("every client may ask this");
+        role.end_of_batch(&mut batch);
+        let done = self.process.release(batch, &mut self.disk, || start.elapsed());
+        let done = done.map_err(|error| self.storage_failure("make its records durable", &error))?;
+        self.send(done)
+    }
+
     fn health(&self) -> Health {
         Health {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -378,9 +407,8 @@ where
 
     /// Collects the metrics. The role is asked for its status with a message, as by any client.
     fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Failure> {
-        let (own, mut frame, mut effects) = (self.process.network.node, Vec::new(), Effects::default());
-        wire::encode_frame(&Message::ask_status(own, 0), &mut frame, &mut |_| {});
-        let request = wire::decode_frame(Bytes::from(frame).slice(4..)).expect("these bytes are a message");
+        let (own, mut effects) = (self.process.network.node, Effects::default());
+        let request = as_received(&Message::ask_status(own, 0));
         self.process
             .role
             .on_message(ClientId(0).into(), request, &mut effects)
@@ -426,6 +454,13 @@ where
             self.process.network.node
         ))
     }
+}
+
+/// A message without values, in the type in which its role receives it.
+fn as_received<M: Payload>(message: &Message) -> M {
+    let mut frame = Vec::new();
+    wire::encode_frame(message, &mut frame, &mut |_| {});
+    wire::decode_frame(Bytes::from(frame).slice(4..)).expect("these bytes are a message")
 }
 
 #[cfg(test)]

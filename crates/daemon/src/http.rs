@@ -15,13 +15,14 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use synod_console::{MetricsPage, host_check};
 use synod_link::Stream;
-use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
+use synod_protocol::{Cluster, NodeId};
 use tokio::sync::oneshot;
 
 use crate::data_dir::open::disk_wait;
 use crate::inbox::{Chore, InboxHandle};
-use crate::metrics;
+use crate::metrics::{self, MetricsSnapshot};
+use crate::readiness::READ_TIMEOUT;
 
 /// Answers one request. `hosts` are names of this host beside those in the cluster file.
 pub(crate) async fn serve(
@@ -75,7 +76,7 @@ async fn route(path: &str, is_trusted: bool, inputs: &InboxHandle) -> (StatusCod
         return (StatusCode::SERVICE_UNAVAILABLE, "it isn't ready: it loads its data, or ends\n".into());
     };
     match path {
-        "/readyz" => match snapshot.not_ready() {
+        "/readyz" => match not_ready(&snapshot, inputs).await {
             None => (StatusCode::OK, "ok\n".into()),
             Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} isn't ready: {why}\n", snapshot.node)),
         },
@@ -86,4 +87,16 @@ async fn route(path: &str, is_trusted: bool, inputs: &InboxHandle) -> (StatusCod
         }
         _ => (StatusCode::NOT_FOUND, "here are /metrics, /livez and /readyz\n".into()),
     }
+}
+
+/// Why the process isn't ready, if it isn't.
+async fn not_ready(snapshot: &MetricsSnapshot, inputs: &InboxHandle) -> Option<&'static str> {
+    let why = snapshot.not_ready();
+    if why.is_some() || !matches!(snapshot.node, NodeId::Learner(_)) {
+        return why;
+    }
+    let (sender, receiver) = oneshot::channel();
+    inputs.chore(Chore::TryRead(sender));
+    let has_read = matches!(tokio::time::timeout(READ_TIMEOUT, receiver).await, Ok(Ok(true)));
+    (!has_read).then_some("it can't serve a linearizable read within a second")
 }

@@ -36,6 +36,8 @@ pub(crate) enum Input<M> {
     Ping(Peer),
     /// A peer's reply to a keepalive ping.
     Pong(ConnectionId),
+    /// A frame is arriving slowly.
+    Progress(ConnectionId),
     /// A full socket has become writable.
     Writable(Peer),
     Chore(Box<Chore>),
@@ -53,6 +55,8 @@ pub(crate) enum Chore {
     ReportSettings(Peer, OwnedSemaphorePermit),
     /// An HTTP probe or scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
+    /// A readiness probe asks whether a linearizable read succeeds.
+    TryRead(oneshot::Sender<bool>),
     /// An inbound connection was closed during its handshake, for this reason.
     Refused(String),
     /// A user has asked for what only the cluster's own certificate for clients allows.

@@ -39,6 +39,7 @@ mod inbox;
 mod loading;
 mod logging;
 mod metrics;
+mod readiness;
 mod setup;
 mod shutdown;
 mod transport;

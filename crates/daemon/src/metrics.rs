@@ -65,7 +65,7 @@ pub(crate) struct PeerStatus {
 }
 
 impl MetricsSnapshot {
-    /// Why this process isn't ready, if it isn't.
+    /// Why this process isn't ready, as far as its status shows. A learner must also serve a read.
     pub(crate) fn not_ready(&self) -> Option<&'static str> {
         if self.health.is_read_only {
             return Some("its disk is read-only");
@@ -84,7 +84,6 @@ impl MetricsSnapshot {
                 "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
             ),
             Status::Learner(status) if status.transfer.is_some() => Some("it is fetching the state"),
-            Status::Learner(status) if status.leader.is_none() => Some("it has heard of no leader"),
             Status::Learner(status) if status.known.0 > status.applied.0 + MAX_LAG_SLOTS => {
                 Some("it is catching up")
             }

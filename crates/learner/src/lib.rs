@@ -44,7 +44,7 @@ use synod_protocol::message::{
     Chosen, Consistency, Fetched, LearnerStatus, QueryKind, StateHashes, Status, StreamMode, Subscribe,
     ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Delay, Never, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
@@ -66,7 +66,7 @@ use lease_expiry::LeaseExpiry;
 use outbox::Outbox;
 use range_delete::TombstoneCollector;
 use read::{GetHandler, PendingRead, QueryContext, QuorumReads, QuorumReply, RangeQueries, ReadKind};
-use replication::{Demand, Replication};
+use replication::{Demand, RELAY_TIMER, Relay, Replication};
 use session::{Forwarder, SessionExpiry, Sessions};
 use snapshot::{SnapshotReceiver, SnapshotSender};
 use state::State;
@@ -82,6 +82,7 @@ pub struct Learner<S: Storage = MemoryStorage> {
 
     // Keeping the replicated state up to date, durable and right.
     replication: Replication,
+    relay: Relay,
     demand: Demand,
     checkpoints: Checkpoints,
     snapshot_sender: SnapshotSender<S>,
@@ -116,6 +117,7 @@ impl<S: Storage> Learner<S> {
         let (tuning, applied) = (&config.tuning, machine.applied());
         Learner {
             replication: Replication::new(applied, tuning),
+            relay: Relay::default(),
             demand: Demand::new(tuning),
             checkpoints: Checkpoints::new(applied),
             snapshot_sender: SnapshotSender::default(),
@@ -284,6 +286,7 @@ impl<S: Storage> Learner<S> {
             self.state.leader = ballot;
         }
         if ballot == self.state.leader {
+            self.relay.on_chosen(&chosen, || self.replication.log().tail_first(), effects);
             self.checkpoints.on_acceptor_free_bytes(&chosen);
             let is_blocked = self.checkpoints.blocks_writes(self.state.machine.storage());
             self.lease_expiry.on_leader_heard(!self.checkpoints.acceptors_are_full() && !is_blocked);
@@ -303,7 +306,9 @@ impl<S: Storage> Learner<S> {
         fetched: Fetched,
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
-        let outcome = self.replication.begin_fetched(from, &fetched);
+        let stream = self.relay.route(&self.state).filter(|stream| *stream != from);
+        let is_delayed = stream.is_some_and(|stream| self.state.has_transfer(stream));
+        let outcome = self.replication.begin_fetched(from, &fetched, is_delayed);
         self.apply_loop().learn(from, fetched.first, fetched.values, effects)?;
         self.replication.end_fetched(outcome, &mut self.snapshot_receiver, &self.state, effects);
         Ok(())
@@ -356,6 +361,30 @@ impl<S: Storage> Learner<S> {
         self.lease_expiry.on_subscribe_tick(&self.state);
         self.subscribe_to_all(effects);
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
+    }
+
+    fn on_relay_timer(&mut self, effects: &mut Out) {
+        let has_space = !self.replication.log().is_far_behind() && !self.snapshot_receiver.needs_snapshot();
+        let awaited = self.quorum_reads.awaited_slot();
+        let request = |is_relay| Control::Follow { wants_stream: is_relay && has_space, awaited };
+        if self.relay.on_tick(request, &self.state, effects) {
+            self.replication.poll(&self.state, effects);
+        }
+    }
+
+    fn on_peer_control(&mut self, from: LearnerId, control: Control, effects: &mut Out) {
+        match control {
+            Control::Follow { wants_stream, awaited } => {
+                let unsettled = Some(awaited).filter(|slot| *slot > self.replication.log().known());
+                self.relay.on_follow(from, wants_stream, unsettled, &self.state, effects);
+                // The follower's clients wait for this learner's stream.
+                if wants_stream {
+                    self.demand.on_read();
+                }
+            }
+            Control::HearsLeader => self.relay.on_hears_leader(from, &self.state),
+            control => self.lease_expiry.on_peer_control(from, control, &self.state, effects),
+        }
     }
 
     /// Collects a part of a range tombstone, and serves whatever has waited for that.
@@ -473,6 +502,7 @@ impl<S: Storage> Role for Learner<S> {
         info!(%id, %next, engine = self.state.config.engine, "learns from this slot on");
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
         SessionExpiry::set_timer(&self.state.config, effects);
+        self.relay.set_timer(&self.state, effects);
         effects.set_timer(Timer::Compare, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 
@@ -540,7 +570,7 @@ impl<S: Storage> Role for Learner<S> {
                 self.quorum_reads.on_reply(reply, &state.rosters);
             }
             (ToLearner::Rosters(rosters), NodeId::Proposer(_)) => self.on_rosters(&rosters, effects),
-            (ToLearner::Refused { tag, reason }, NodeId::Proposer(from)) => {
+            (ToLearner::Refused { tag, reason }, NodeId::Proposer(_) | NodeId::Learner(_)) => {
                 self.forwarder.on_refused(from, tag, reason, effects);
             }
             (ToLearner::Fetch(fetch), NodeId::Learner(from)) => {
@@ -584,8 +614,11 @@ impl<S: Storage> Role for Learner<S> {
             (ToLearner::ActsFor(actor), NodeId::Client(from)) => {
                 self.admission.on_acts_for(from, actor, state)?
             }
-            (ToLearner::Forward(propose), NodeId::Client(from)) => {
-                self.forwarder.on_forward(from, propose, state, effects);
+            (ToLearner::Forward(propose), NodeId::Client(_)) => {
+                self.forwarder.on_forward(from, propose, self.relay.route(state), effects);
+            }
+            (ToLearner::Forward(propose), NodeId::Learner(_)) => {
+                self.forwarder.on_forward(from, propose, state.leader().map(NodeId::from), effects);
             }
             (ToLearner::Status { request }, NodeId::Client(from)) => {
                 let status = Status::Learner(self.status());
@@ -624,7 +657,7 @@ impl<S: Storage> Role for Learner<S> {
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
         if let NodeId::Learner(from) = from {
-            self.lease_expiry.on_peer_control(from, control, &self.state, effects);
+            self.on_peer_control(from, control, effects);
             return Ok(());
         }
         let NodeId::Client(from) = from else { return Ok(()) };
@@ -698,6 +731,22 @@ impl<S: Storage> Role for Learner<S> {
             Timer::Share => {}
             Timer::Room => self.checkpoints.on_retry_timer(),
             Timer::Look => self.range_queries.on_tick(keep_ms, effects),
+        }
+    }
+
+    fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Out) {
+        if timer == RELAY_TIMER {
+            self.on_relay_timer(effects);
+        }
+    }
+
+    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, _effects: &mut Out) {
+        match is_under_way {
+            true => self.state.transfers.insert(peer),
+            false => self.state.transfers.remove(&peer),
+        };
+        if let (NodeId::Learner(peer), true) = (peer, is_under_way) {
+            self.snapshot_sender.on_transfer(peer);
         }
     }
 

@@ -3,11 +3,13 @@
 //! The learner subscribes to every proposer, and the leader streams chosen values to it. Slots that
 //! the stream missed are fetched from acceptors and peers ([catch-up](catch_up)). If log truncation
 //! has removed them everywhere (S11), a [snapshot](crate::snapshot) is fetched instead. All values
-//! pass through the [log], from which the apply loop takes them in slot order (S7).
+//! pass through the [log], from which the apply loop takes them in slot order (S7). A learner
+//! that hears no leader follows through a [relay], or by polling.
 
 mod catch_up;
 mod demand;
 mod log;
+mod relay;
 
 use synod_protocol::message::{Fetch, Fetched, ToLearner};
 use synod_protocol::role::ProtocolViolation;
@@ -19,9 +21,10 @@ use tracing::{debug, error};
 use crate::snapshot::SnapshotReceiver;
 use crate::state::State;
 use crate::timer::Out;
-use catch_up::CatchUp;
+use catch_up::{CatchUp, POLL};
 pub(crate) use demand::Demand;
 use log::{ConflictingValue, Log};
+pub(crate) use relay::{RELAY_TIMER, Relay};
 
 /// The learner's log, and the fetching of the slots that it lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +41,8 @@ pub(crate) struct FetchOutcome {
     first: Slot,
     /// The first slot that the source still keeps.
     floor: Slot,
+    /// The last slot that it has.
+    held: Slot,
     /// The number of values, and their bytes.
     slots: u64,
     bytes: u64,
@@ -110,13 +115,27 @@ impl Replication {
         }
     }
 
-    /// A source has answered a Fetch. Call this before its values are learned.
-    pub(crate) fn begin_fetched(&mut self, source: NodeId, fetched: &Fetched) -> FetchOutcome {
-        self.log.advance_known(fetched.held);
+    /// Asks acceptors and peers how far they have come.
+    pub(crate) fn poll<S: Storage>(&self, state: &State<S>, effects: &mut Out) {
+        self.catch_up.poll(&state.connected, effects);
+    }
+
+    /// A source has answered a Fetch. Call this before its values are learned. If the stream
+    /// `is_delayed` by a transfer, the source's newest slots aren't missing: they are under way.
+    pub(crate) fn begin_fetched(
+        &mut self,
+        source: NodeId,
+        fetched: &Fetched,
+        is_delayed: bool,
+    ) -> FetchOutcome {
+        if !is_delayed {
+            self.log.advance_known(fetched.held);
+        }
         FetchOutcome {
             source,
             first: fetched.first,
             floor: fetched.floor,
+            held: fetched.held,
             slots: fetched.values.len() as u64,
             bytes: fetched.values.iter().map(|value| value.len() as u64).sum(),
             is_awaited: self.catch_up.on_reply(source, fetched.first),
@@ -128,7 +147,7 @@ impl Replication {
     /// snapshot.
     pub(crate) fn end_fetched<S: Storage>(
         &mut self,
-        FetchOutcome { source, first, floor, slots, bytes, is_awaited, next_before }: FetchOutcome,
+        FetchOutcome { source, first, floor, held, slots, bytes, is_awaited, next_before }: FetchOutcome,
         receiver: &mut SnapshotReceiver<S>,
         state: &State<S>,
         effects: &mut Out,
@@ -138,7 +157,12 @@ impl Replication {
         if has_advanced {
             self.log.on_fetched(bytes, slots);
         }
+        let is_awaited = is_awaited || has_advanced && self.catch_up.accept_late_reply(source, next);
+        if is_awaited {
+            self.catch_up.update_pipeline(source, (slots, bytes), state.has_transfer(source));
+        }
         match (is_awaited, has_advanced) {
+            (true, _) if self.catch_up.is_pipelining() => self.fetch_ahead(receiver, state, effects),
             (true, true) => {
                 if !receiver.pause_after(bytes, &state.config.tuning, effects) {
                     self.fetch_next(receiver, state, effects);
@@ -155,6 +179,12 @@ impl Replication {
                 }
             }
             (false, true) => {}
+            (false, false) if first == POLL => {
+                if (floor..=held).contains(&next) && self.catch_up.is_idle() && !receiver.is_paused() {
+                    self.catch_up.prefer(source);
+                    self.fetch_gap(receiver, state, effects);
+                }
+            }
             // The reply came late or twice: its slots are learned already.
             (false, false) => debug!(from = %source, %first, %next, "ignores a Fetched without new slots"),
         }
@@ -166,6 +196,9 @@ impl Replication {
         state: &State<S>,
         effects: &mut Out,
     ) {
+        if self.catch_up.waits_for_transfer(&state.transfers) {
+            return;
+        }
         if self.catch_up.on_timer(self.log.next()) && !receiver.is_paused() {
             self.fetch_gap(receiver, state, effects);
         }
@@ -180,8 +213,26 @@ impl Replication {
     ) {
         if receiver.needs_snapshot() {
             receiver.request_chunk(state, effects);
+        } else if self.catch_up.is_pipelining() {
+            self.fetch_ahead(receiver, state, effects);
         } else {
             self.fetch_gap(receiver, state, effects);
+        }
+    }
+
+    /// Fills the pipeline. The rate limit pauses after each request, while the replies arrive.
+    fn fetch_ahead<S: Storage>(
+        &mut self,
+        receiver: &mut SnapshotReceiver<S>,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
+        while !receiver.is_paused()
+            && !receiver.is_fetching()
+            && let Some(gap) = self.log.gap()
+            && let Some(bytes) = self.catch_up.fetch_ahead(gap, &state.config, effects)
+        {
+            receiver.pause_after(bytes, &state.config.tuning, effects);
         }
     }
 

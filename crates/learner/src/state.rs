@@ -34,6 +34,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) version: Option<ClusterVersion>,
     /// The acceptors, proposers and learners to which there is a connection.
     pub(crate) connected: BTreeSet<NodeId>,
+    /// The nodes to or from which a transfer is under way. Their messages are late, but not lost.
+    pub(crate) transfers: BTreeSet<NodeId>,
 }
 
 impl<S: Storage> State<S> {
@@ -48,6 +50,7 @@ impl<S: Storage> State<S> {
             cluster,
             leader: Ballot::NONE,
             connected: BTreeSet::new(),
+            transfers: BTreeSet::new(),
         }
     }
 
@@ -64,6 +67,10 @@ impl<S: Storage> State<S> {
 
     pub(crate) fn is_connected(&self, node: impl Into<NodeId>) -> bool {
         self.connected.contains(&node.into())
+    }
+
+    pub(crate) fn has_transfer(&self, node: impl Into<NodeId>) -> bool {
+        self.transfers.contains(&node.into())
     }
 
     pub(crate) fn connected_proposers(&self) -> impl Iterator<Item = ProposerId> {
@@ -105,8 +112,13 @@ impl<S: Storage> State<S> {
     /// learner, which is dropped without an error. Acceptors and proposers were dialed, so their
     /// identity is known.
     pub(crate) fn accepts(&self, from: NodeId, message: &ToLearner) -> Result<bool, ProtocolViolation> {
-        let supplies_data =
-            matches!(message, ToLearner::Fetched(_) | ToLearner::SnapshotChunk(_) | ToLearner::NoSnapshot(_));
+        let supplies_data = matches!(
+            message,
+            ToLearner::Fetched(_)
+                | ToLearner::SnapshotChunk(_)
+                | ToLearner::NoSnapshot(_)
+                | ToLearner::Refused { .. }
+        );
         match from {
             NodeId::Learner(learner) if learner == self.config.id => {
                 Err(ProtocolViolation::new(from, "it has this learner's own name"))

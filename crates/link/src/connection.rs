@@ -1,17 +1,20 @@
 //! An established connection, and the decoding of the frames that arrive on it.
 //!
 //! tokio-util's `LengthDelimitedCodec` reads frames. It checks their length before it allocates: at
-//! most 4 KiB before the hello, then more, depending on the peer.
+//! most 4 KiB before the hello, then more, depending on the peer. While frames arrive slowly, the
+//! reader reports the progress of a [transfer](synod_protocol::transport::transfer).
 
 use std::io;
+use std::time::Instant;
 
 use futures::StreamExt;
 use synod_protocol::Control;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::Hello;
+use synod_protocol::transport::transfer::PROGRESS_INTERVAL;
 use synod_protocol::wire::{self, Payload, Release, WireError};
 use tokio_util::bytes::BytesMut;
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
 use crate::error::LinkError;
 use crate::outbox::Outbox;
@@ -54,12 +57,50 @@ pub enum Received<M> {
     Frame(Frame<M>),
     /// A control message, and the size of its frame in bytes.
     Control(Box<Control>, usize),
+    /// Bytes keep arriving, but slowly. Reply with [`Control::Receiving`].
+    Progress,
+}
+
+/// Splits bytes into frames. An item is a frame's body, or `None` for progress.
+#[derive(Debug)]
+struct Framing {
+    codec: LengthDelimitedCodec,
+    /// When to report progress, unless a read ends with a frame before then.
+    report_at: Option<Instant>,
+}
+
+impl Framing {
+    /// A read has ended within a frame. Returns whether to report progress.
+    #[cold]
+    fn is_report_due(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = self.report_at.take_if(|at| *at <= now).is_some();
+        self.report_at.get_or_insert(now + PROGRESS_INTERVAL);
+        is_due
+    }
+}
+
+impl Decoder for Framing {
+    type Item = Option<BytesMut>;
+    type Error = io::Error;
+
+    #[inline]
+    fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Self::Item>> {
+        if buffer.is_empty() {
+            self.report_at = None;
+            return Ok(None);
+        }
+        Ok(match self.codec.decode(buffer)? {
+            Some(body) => Some(Some(body)),
+            None => self.is_report_due().then_some(None),
+        })
+    }
 }
 
 /// Frames of one connection, in order.
 #[derive(Debug)]
 pub struct FrameReader {
-    frames: FramedRead<Incoming, LengthDelimitedCodec>,
+    frames: FramedRead<Incoming, Framing>,
     /// The peer's release, which determines how strictly its frames are decoded.
     release: Release,
     /// The newest protocol version that the peer supports.
@@ -74,12 +115,13 @@ impl FrameReader {
             .length_field_length(4)
             .max_frame_length(wire::CAP_BEFORE_HELLO)
             .new_codec();
-        let frames = FramedRead::with_capacity(incoming, codec, READ_BUFFER_BYTES);
+        let frames =
+            FramedRead::with_capacity(incoming, Framing { codec, report_at: None }, READ_BUFFER_BYTES);
         FrameReader { frames, release: Release::Same, protocol: wire::SUPPORTED_VERSIONS.newest }
     }
 
     pub(crate) fn set_max_frame_bytes(&mut self, bytes: usize) {
-        self.frames.decoder_mut().set_max_frame_length(bytes);
+        self.frames.decoder_mut().codec.set_max_frame_length(bytes);
     }
 
     /// Records what the peer's greeting has shown of its release.
@@ -96,14 +138,13 @@ impl FrameReader {
         self.frames.read_buffer()
     }
 
-    /// How many bytes of the next frames have arrived. It grows while a long frame is on its way.
-    pub fn buffered_bytes(&self) -> usize {
-        self.buffered().len()
-    }
-
     /// The next frame's body, undecoded; `None` at the end of the stream.
     pub(crate) async fn next_body(&mut self) -> Option<io::Result<BytesMut>> {
-        self.frames.next().await
+        loop {
+            if let Some(body) = self.frames.next().await?.transpose() {
+                return Some(body);
+            }
+        }
     }
 
     /// The newest protocol version that the peer supports.
@@ -111,28 +152,21 @@ impl FrameReader {
         self.protocol
     }
 
-    /// The next frame that this release knows. Skips control messages. Cancel-safe.
+    /// The next frame that this release knows. Skips control messages and progress. Cancel-safe.
     pub async fn frame<M: Payload>(&mut self) -> Result<Frame<M>, LinkError> {
         loop {
-            let body = self.frames.next().await.ok_or(LinkError::Closed)??;
-            let bytes = body.len();
-            crate::traffic::count(&crate::traffic::RECEIVED, bytes);
-            if is_role_message(&body) {
-                if let Some(message) = wire::decode_message(body.freeze(), self.release)? {
-                    return Ok(Frame::Message(message, bytes));
-                }
-            } else if let Some(Received::Frame(frame)) = self.decode_other(&body)? {
+            if let Received::Frame(frame) = self.receive().await? {
                 return Ok(frame);
             }
         }
     }
 
-    /// The next frame or control message that this release knows. Cancel-safe.
+    /// The next frame or control message that this release knows, or progress. Cancel-safe.
     pub async fn receive<M: Payload>(&mut self) -> Result<Received<M>, LinkError> {
-        // The loop of `frame` is repeated here, since a shared decoder would copy each message
-        // through one more layer of `Result` and `Option`.
         loop {
-            let body = self.frames.next().await.ok_or(LinkError::Closed)??;
+            let Some(body) = self.frames.next().await.ok_or(LinkError::Closed)?? else {
+                return Ok(Received::Progress);
+            };
             let bytes = body.len();
             crate::traffic::count(&crate::traffic::RECEIVED, bytes);
             if is_role_message(&body) {
@@ -180,4 +214,28 @@ impl FrameReader {
 #[inline]
 fn is_role_message(body: &[u8]) -> bool {
     !matches!(body, [wire::PING] | [wire::PONG] | [0, 0, 0, 0, ..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_reported_only_while_reads_end_within_frames() {
+        let codec = LengthDelimitedCodec::builder().little_endian().new_codec();
+        let (mut framing, mut buffer) = (Framing { codec, report_at: None }, BytesMut::new());
+        let mut read = |bytes: &[u8]| {
+            std::thread::sleep(PROGRESS_INTERVAL);
+            buffer.extend_from_slice(bytes);
+            let items = std::iter::from_fn(|| framing.decode(&mut buffer).unwrap());
+            let mut lengths: Vec<_> = items.map(|body| body.map(|body| body.len())).collect();
+            lengths.dedup();
+            lengths
+        };
+        read(&[3, 0, 0, 0, 7]);
+        assert_eq!(read(&[7]), [None]);
+        assert_eq!(read(&[7, 2, 0, 0, 0, 7]), [Some(3), None], "a backlog of frames is a transfer too");
+        assert_eq!(read(&[7]), [Some(2)]);
+        assert_eq!(read(&[1, 0, 0, 0, 7]), [Some(1)]);
+    }
 }

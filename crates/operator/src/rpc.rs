@@ -106,7 +106,7 @@ pub struct Connection {
     timeout: Duration,
 }
 
-/// Connects to `node`. Connecting may take `timeout`, and so may each reply.
+/// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
 pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
     let hello = Hello::new(ClientId(rand::random()), node, cluster);
     Ok(Connection { link: synod_link::dial(cluster, &hello, timeout).await?, timeout })
@@ -290,21 +290,23 @@ impl Connection {
     ) -> Result<A, RpcError> {
         let link = &mut self.link;
         loop {
-            let buffered_bytes = link.reader.buffered_bytes();
-            let reply = async {
+            let reply_or_progress = async {
                 link.outbox.drain().await.map_err(LinkError::from)?;
                 loop {
-                    if let Some(reply) = extract(link.reader.receive().await?) {
-                        return Ok(reply);
+                    match link.reader.receive().await? {
+                        Received::Progress => return Ok::<_, RpcError>(None),
+                        received => {
+                            if let Some(reply) = extract(received) {
+                                return Ok(Some(reply));
+                            }
+                        }
                     }
                 }
             };
-            match tokio::time::timeout(timeout, reply).await {
-                Ok(reply) => return reply,
-                Err(_) if link.reader.buffered_bytes() == buffered_bytes => {
-                    return Err(RpcError::Silent(timeout));
-                }
-                Err(_) => {}
+            let reply = tokio::time::timeout(timeout, reply_or_progress).await;
+            match reply.map_err(|_| RpcError::Silent(timeout))?? {
+                Some(reply) => return Ok(reply),
+                None => link.outbox.push_control(&Control::Receiving),
             }
         }
     }

@@ -181,9 +181,19 @@ impl<R: Role> Process<R> {
         let Some(from) = self.network.peer_of(connection) else { return ignore_closed(connection) };
         if let Control::ClusterVersion(version) = control {
             self.network.on_cluster_version(from, version);
+        } else if let Control::Receiving = control {
+            self.network.on_transfer(now, from);
         } else if let Err(violation) = self.role.on_control(from, control, batch) {
             self.network.on_violation(now, connection, &violation);
         }
+        self.notify_role(batch);
+    }
+
+    /// Like [`Process::handle_event`], for the progress that the reader of a connection reports.
+    pub fn handle_progress(&mut self, now: Duration, connection: ConnectionId, batch: &mut Batch<R>) {
+        let Some(from) = self.network.peer_of(connection) else { return };
+        self.network.on_transfer(now, from);
+        self.network.send_controls(vec![(from, Control::Receiving)]);
         self.notify_role(batch);
     }
 
@@ -240,6 +250,9 @@ impl<R: Role> Process<R> {
                 Notification::ClusterVersion(version) => self.role.on_cluster_version(version),
                 Notification::Rosters(rosters) => self.role.on_rosters(&rosters, batch),
                 Notification::Link(peer, up) => self.role.on_link(peer, up, batch),
+                Notification::Transfer(peer, is_under_way) => {
+                    self.role.on_transfer(peer, is_under_way, batch)
+                }
                 Notification::Caller(client, caller) => self.role.on_caller(client, caller),
                 Notification::Timeouts(timeouts) => self.role.on_times(timeouts),
                 Notification::Halt(why) => batch.halt(why),

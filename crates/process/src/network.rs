@@ -58,6 +58,8 @@ pub(crate) enum Notification {
     Rosters(Rosters),
     /// The connection with a peer is up (`true`), or has ended.
     Link(NodeId, bool),
+    /// A transfer to or from a peer has made progress (`true`), or has ended.
+    Transfer(NodeId, bool),
     /// A client counts as this caller for fair scheduling.
     Caller(ClientId, CallerId),
     /// Round trips have changed.
@@ -320,6 +322,8 @@ impl Network {
         }
         debug!(%peer, %why, "connection closed");
         self.commands.push_back(HostCommand::HangUp(peer));
+        self.notifications
+            .extend(self.peers.end_transfer(peer).then_some(Notification::Transfer(peer, false)));
         self.notifications.push_back(Notification::Link(peer, false));
         self.on_link_lost(now, peer, why);
         self.update_timeouts();
@@ -357,9 +361,34 @@ impl Network {
         }
     }
 
+    /// A transfer to or from `peer` has made progress.
+    pub(crate) fn on_transfer(&mut self, now: Duration, peer: NodeId) {
+        self.peers.on_transfer(now, peer);
+        self.notifications.push_back(Notification::Transfer(peer, true));
+    }
+
+    /// Whether a transfer to or from `peer` is under way.
+    pub fn has_transfer(&self, peer: NodeId) -> bool {
+        self.peers.transfers().any(|other| other == peer)
+    }
+
+    /// Whether a transfer holds up new slots here. The host then sends [`Control::Delayed`] with
+    /// each pong to a client, which can't see that transfer and would repeat its requests.
+    pub fn delays_clients(&self) -> bool {
+        self.peers.transfers().any(|peer| {
+            matches!(
+                (self.node, peer),
+                (NodeId::Proposer(_), NodeId::Acceptor(_) | NodeId::Learner(_))
+                    | (NodeId::Learner(_), NodeId::Proposer(_))
+            )
+        })
+    }
+
     /// Sends the pings that are due, and closes connections that have been silent for too long.
     fn poll_keepalives(&mut self, now: Duration) {
-        for peer in self.peers.poll(now, |peer| self.commands.push_back(HostCommand::Ask(peer))) {
+        let ping = |peer| self.commands.push_back(HostCommand::Ask(peer));
+        let transfer_ended = |peer| self.notifications.push_back(Notification::Transfer(peer, false));
+        for peer in self.peers.poll(now, ping, transfer_ended) {
             warn!(%peer, "silent for too long: closes its connection");
             self.complaints.silent += 1;
             self.disconnect(now, peer, "closed here");

@@ -40,6 +40,10 @@ use phase2::Pipeline;
 use quorum_check::{QuorumCheck, StepDownReason};
 use thrifty::{Deferred, Thrifty};
 
+/// The reply to a subscription repeats only fewer bytes of values than this. The learner may be
+/// receiving them already, from the stream or by catch-up.
+const MAX_REPEATED_BYTES: u64 = 16 << 10;
+
 /// The leader of a ballot that has completed Phase 1.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
@@ -161,6 +165,7 @@ impl Leader {
             }
         }
         self.healing.record_held(from, accepted.held);
+        self.healing.record_votes(from, accepted.held, &accepted.slots);
         self.pipeline.count_votes(voter, accepted, rosters);
         if let Some(range) = accepted.slots.last()
             && rosters.now.is_member(voter)
@@ -188,6 +193,10 @@ impl Leader {
     /// Retransmits unanswered Accepts in the same ballot, and rosters that weren't recorded.
     pub fn resend(&mut self, effects: &mut Out) {
         for (acceptor, entries) in self.pipeline.resend(self.reconfig.rosters()) {
+            // The first copy may still be under way.
+            if self.healing.has_transfer(acceptor) {
+                continue;
+            }
             debug!(ballot = %self.ballot, %acceptor, slots = entries.len(), "retransmits");
             self.send_accept(acceptor, entries, effects);
         }
@@ -202,6 +211,14 @@ impl Leader {
             self.healing.on_disconnect(acceptor);
             self.progress.on_disconnect(acceptor);
             self.send_deferred(effects);
+        }
+    }
+
+    /// A transfer to or from an acceptor has made progress, or has ended.
+    pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId, is_under_way: bool) {
+        self.healing.on_transfer(acceptor, is_under_way);
+        if is_under_way {
+            self.progress.on_transfer(acceptor);
         }
     }
 
@@ -296,7 +313,11 @@ impl Leader {
         subscribers: &Subscribers,
         tuning: &Tuning,
     ) -> Chosen {
-        let mut chosen = self.chosen_from(next, tuning.chunk_bytes);
+        let mut chosen = self.chosen_from(next, tuning.chunk_bytes.min(MAX_REPEATED_BYTES));
+        let bytes: u64 = chosen.values.iter().map(|value| value.len() as u64 + 8).sum();
+        if bytes >= MAX_REPEATED_BYTES || subscribers.has_transfer(learner) {
+            chosen.values.clear();
+        }
         chosen.withheld_bytes = subscribers.withheld_bytes(learner);
         let (rosters, progress) = (self.rosters(), &self.progress);
         let input = TruncationInput { rosters, progress, subscribers, tuning, chosen: chosen.prefix };

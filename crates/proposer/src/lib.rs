@@ -629,6 +629,19 @@ impl Role for Proposer {
         }
     }
 
+    fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
+        match (peer, &mut self.phase) {
+            (NodeId::Learner(learner), _) => self.subscribers.on_transfer(learner, is_under_way),
+            (NodeId::Acceptor(acceptor), Phase::Preparing(phase1)) => {
+                phase1.on_transfer(acceptor, is_under_way, self.config.tuning.times, effects);
+            }
+            (NodeId::Acceptor(acceptor), Phase::Leading(leader)) => {
+                leader.on_transfer(acceptor, is_under_way)
+            }
+            (NodeId::Acceptor(_), Phase::PreVote(_)) | (NodeId::Proposer(_) | NodeId::Client(_), _) => {}
+        }
+    }
+
     fn on_cluster_version(&mut self, version: ClusterVersion) {
         self.version.raise(version);
     }

@@ -199,6 +199,13 @@ impl ProgressTracker {
 
     // Liveness.
 
+    /// The acceptor is reading a transfer, behind which the heartbeats wait. That counts as a reply.
+    pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId) {
+        if let Some(progress) = self.acceptors.get_mut(&acceptor) {
+            progress.replied_this_period = true;
+        }
+    }
+
     /// Whether the acceptor has replied in this period of the quorum check, or in the one before.
     pub(crate) fn is_active(&self, acceptor: AcceptorId) -> bool {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)

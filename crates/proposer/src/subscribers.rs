@@ -27,6 +27,8 @@ pub struct Subscribers {
     learners: BTreeMap<LearnerId, Mode>,
     /// The subscribed learners that can take no more commands.
     full: BTreeSet<LearnerId>,
+    /// The learners to or from which a transfer is under way.
+    transfers: BTreeSet<LearnerId>,
 }
 
 impl Subscribers {
@@ -51,6 +53,17 @@ impl Subscribers {
             true => self.full.insert(learner),
             false => self.full.remove(&learner),
         };
+    }
+
+    pub(crate) fn on_transfer(&mut self, learner: LearnerId, is_under_way: bool) {
+        match is_under_way {
+            true => self.transfers.insert(learner),
+            false => self.transfers.remove(&learner),
+        };
+    }
+
+    pub(crate) fn has_transfer(&self, learner: LearnerId) -> bool {
+        self.transfers.contains(&learner)
     }
 
     /// Whether some learner is full, and no subscribed member can take more commands.

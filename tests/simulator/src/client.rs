@@ -16,9 +16,9 @@ use bytes::Bytes;
 use synod_checker::{Call, CallId};
 use synod_client::session::{Effect, QueryRequest, Randomness, Session};
 use synod_client::{At, CallError, CallResult, Failure, Response};
-use synod_protocol::Slot;
 use synod_protocol::command::{Operation, Refusal};
 use synod_protocol::message::{Consistency, KeyValue};
+use synod_protocol::{Control, Slot};
 
 use crate::coverage::Happening;
 use crate::node::{Input, Timer};
@@ -31,6 +31,9 @@ use ranges::{Listing, Watcher};
 
 /// Microseconds after which callers change keys, so that a key has few calls of unknown outcome.
 const KEY_LIFETIME_US: Us = 1_500_000;
+
+/// If a plan allows longer values than this, its puts have the longest that it allows.
+const MAX_SHORT_VALUE_BYTES: u64 = 1 << 10;
 
 /// Calls that the probe makes. All must succeed.
 pub(crate) const PROBES: u64 = 6;
@@ -157,15 +160,20 @@ impl<T: Tracer> World<T> {
                 Input::Up { peer } => client.session.on_link_up(peer, now),
                 Input::Ended { peer, .. } => client.session.on_link_down(peer, "simulated".into(), now),
                 Input::Answered { peer, .. } => client.session.on_keepalive_reply(peer, now),
+                Input::Progress { peer, .. } => {
+                    client.session.on_transfer(peer, now);
+                    self.send_control(self.nodes[index].id, peer, Control::Receiving);
+                }
+                Input::Control { from, control, .. } => match *control {
+                    Control::Receiving => client.session.on_transfer(from, now),
+                    Control::Delayed => client.session.on_delayed(from, now),
+                    _ => {}
+                },
                 Input::Members(rosters) => {
                     client.session.on_members(&self.plan.cluster.with_rosters(&rosters, None), now);
                 }
                 Input::Timer(Timer::Think(caller)) => self.call(index, client, caller, now),
-                Input::Timer(_)
-                | Input::Control { .. }
-                | Input::Start
-                | Input::Called { .. }
-                | Input::Replied { .. } => {}
+                Input::Timer(_) | Input::Start | Input::Called { .. } | Input::Replied { .. } => {}
             }
         }
         // A list or a watch sends its next request as soon as it has a reply.
@@ -241,7 +249,11 @@ impl<T: Tracer> World<T> {
             client.session.call(ticket, heaps::change(client.lease.map(|held| held.lease), random), deadline);
             What::Heap
         } else if is(workload.puts) {
-            let value = Bytes::from(format!("v{}.{ticket}", self.nodes[index].id));
+            let mut value = format!("v{}.{ticket}", self.nodes[index].id).into_bytes();
+            if self.plan.cluster.limits.value_bytes > MAX_SHORT_VALUE_BYTES {
+                value.resize(self.plan.cluster.limits.value_bytes as usize, b' ');
+            }
+            let value = Bytes::from(value);
             let has_condition = client.probe.is_none() && random.happens(200);
             let put = if has_condition {
                 txns::put_if(&key, &value, random)

@@ -35,15 +35,17 @@ impl<T: Tracer> World<T> {
         if self.network.socket(peer, connection).is_none() {
             return self.refuse_stale(index, peer, connection);
         }
-        let there = self.now.max(self.nodes[index].busy_until) + self.way_us(index, peer);
+        let sent_at = self.now.max(self.nodes[index].busy_until);
+        let there = self.queues.free_at(connection, index, sent_at) + self.way_us(index, peer);
         let there = if self.weather.ordered { self.network.in_order(index, peer, there) } else { there };
         let heard = there.max(self.nodes[peer].busy_until).max(self.nodes[peer].paused_until);
-        let us = heard + self.way_us(peer, index) - self.now;
+        let us = self.queues.free_at(connection, peer, heard) + self.way_us(peer, index) - self.now;
         self.after(us, Event::Answer { index, connection });
     }
 
     pub(crate) fn on_answer(&mut self, index: usize, connection: u64) {
         if let Some(Socket { id, peer, .. }) = self.network.socket(index, connection) {
+            self.report_delay(peer, index);
             self.put_in(index, Input::Answered { peer: self.nodes[peer].id, connection: id });
         }
     }

@@ -99,9 +99,14 @@ counters! {
     PartitionPair: "partitions: one connection";
     Deposed: "leaders hit";
     Reset: "connections reset";
+    Relayed: "proposals that a learner sent through a peer";
     SilentLeader: "clients whose connection to the leader fell silent";
     GivenUp: "silent connections given up";
     FarApart: "runs with round trips of 50 ms and more";
+    NarrowBytes: "bytes of values on narrow links";
+    NarrowBytesRepeated: "bytes of values on narrow links that their receiver was sent before";
+    QueueFull: "messages dropped by the full queue of a narrow link";
+    Progress: "reports of a transfer's progress";
     LargeBatch: "batches of 100 events and more";
     MessageLost: "messages lost";
     MessageCut: "messages lost in a partition";

@@ -6,7 +6,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{Control, NodeId, Value, wire};
+use synod_protocol::{Control, NodeId, Slot, Value, wire};
 
 use crate::coverage::Happening;
 use crate::network::End;
@@ -54,6 +54,13 @@ impl<T: Tracer> World<T> {
             self.see(Happening::MessageLost);
             return Ok(());
         }
+        let Some(at) = self.transmit((index, target), connection, &message, at) else {
+            // TCP loses nothing while the connection lasts.
+            if ordered {
+                self.reset(index, target);
+            }
+            return Ok(());
+        };
         if self.random.network.happens(ENCODED) {
             round_trip(&message)?;
         }
@@ -91,10 +98,15 @@ impl<T: Tracer> World<T> {
     }
 
     /// A control message is never lost on an open connection, and is read before later messages. It
-    /// waits for its receiver's next step.
+    /// waits for its receiver's next step. Only those that are repeated are lost in a partition.
     pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
         self.coverage.add(Happening::CallersReported, u64::from(matches!(control, Control::TxnCosts(..))));
         let (index, target) = (self.index_of(from), self.index_of(to));
+        let is_repeated =
+            matches!(control, Control::Follow { .. } | Control::HearsLeader | Control::Receiving);
+        if is_repeated && self.network.is_cut(index, target) {
+            return;
+        }
         let end = self.network.end(index, target).filter(|end| end.peer == to);
         if let Some(socket) = end.and_then(|end| self.network.socket(target, end.connection)) {
             self.nodes[target].inbox.push(Input::Control { from, on: socket.id, control: control.into() });
@@ -152,7 +164,7 @@ impl<T: Tracer> World<T> {
                 return self.count_fetched(Happening::FetchedByLeader, fetched);
             }
             Message::Learner(ToLearner::Fetched(fetched))
-                if fetched.values.is_empty() && fetched.first < fetched.floor =>
+                if fetched.values.is_empty() && (Slot::FIRST..fetched.floor).contains(&fetched.first) =>
             {
                 Happening::FetchBelowFloor
             }
@@ -171,6 +183,9 @@ impl<T: Tracer> World<T> {
                     self.after(0, Event::Crash { node, down_us });
                 }
                 return;
+            }
+            Message::Learner(ToLearner::Forward(_)) if matches!(from, NodeId::Learner(_)) => {
+                Happening::Relayed
             }
             Message::Learner(ToLearner::Forward(_)) => Happening::Forwarded,
             Message::Learner(ToLearner::Refused { reason: ProposeRefusal::Busy { .. }, .. })

@@ -108,6 +108,10 @@ impl<T: Tracer> World<T> {
                 process.handle_control(self.clock(index), on, *control, batch);
                 return Ok(());
             }
+            Input::Progress { connection, .. } => {
+                process.handle_progress(self.clock(index), connection, batch);
+                return Ok(());
+            }
             Input::Start => Arrived::Start,
             Input::Called { connection, greeting } => {
                 Arrived::Called { connection, from: ([127, 0, 0, 1], 1).into(), greeting }
@@ -255,6 +259,10 @@ impl<T: Tracer> World<T> {
         if let Some(why) = halt {
             return self.on_halt(index, &why).map(|()| false);
         }
+        messages
+            .iter()
+            .filter(|(to, _)| process.network.has_transfer(*to))
+            .for_each(|(to, message)| self.steps.on_transfer(*to, message));
         messages.into_iter().try_for_each(|(to, message)| self.send(id, to, message, at)).map(|()| true)
     }
 }

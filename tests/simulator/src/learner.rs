@@ -95,6 +95,7 @@ impl Role for Learner {
         on_named_timer(timer: NamedTimer);
         on_control(from: NodeId, control: Control) -> Result<(), ProtocolViolation>;
         on_link(peer: NodeId, up: bool);
+        on_transfer(peer: NodeId, is_under_way: bool);
         end_of_batch();
     }
     fn on_times(&mut self, times: Timeouts) {

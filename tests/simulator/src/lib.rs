@@ -2,15 +2,16 @@
 //! decides every choice.
 //!
 //! Processes, roles, journal, store, engines and client session are the code that ships. Here is a
-//! network that loses, repeats, delays and cuts; disks that lose power during a write; processes
-//! that crash, pause and start again; and clocks that drift. After every event, the ledger checks
-//! the invariants. After the faults the cluster must go on, and what clients saw must be
-//! linearizable. The same seed gives the same run, to the last message.
+//! network that loses, repeats, delays, queues and cuts; disks that lose power during a write;
+//! processes that crash, pause and start again; and clocks that drift. After every event, the
+//! ledger checks the invariants. After the faults the cluster must go on, and what clients saw must
+//! be linearizable. The same seed gives the same run, to the last message.
 //!
 //! Begin with [`Plan`] (what a seed means), then read [`run`]. The simulator upholds no safety rule
 //! itself: it checks them. Absent on purpose: threads, real time and sockets (other tests run the
 //! daemons as processes).
 
+mod bandwidth;
 pub mod batch;
 mod client;
 mod connections;

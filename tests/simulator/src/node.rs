@@ -34,7 +34,7 @@ pub(crate) enum Timer {
 pub(crate) enum Input {
     /// Without a connection, it is the operator's, or one that may outlive its connection.
     Message { from: NodeId, message: Message, on: Option<ConnectionId> },
-    /// A control message from one server to another.
+    /// A control message from another process.
     Control { from: NodeId, on: ConnectionId, control: Box<Control> },
     /// A server has started.
     Start,
@@ -44,6 +44,8 @@ pub(crate) enum Input {
     Replied { peer: NodeId, connection: ConnectionId, greeting: Box<Greeting> },
     /// A peer has answered a ping.
     Answered { peer: NodeId, connection: ConnectionId },
+    /// Bytes keep arriving from a peer.
+    Progress { peer: NodeId, connection: ConnectionId },
     /// A connection has ended, or wasn't made.
     Ended { peer: NodeId, connection: ConnectionId },
     /// A client is connected.

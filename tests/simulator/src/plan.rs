@@ -21,7 +21,7 @@ use synod_protocol::{ClientId, DiskId, LearnerId, NodeId, Roster};
 use crate::fault::{self, Fault};
 use crate::node_indexes::NodeIndexes;
 use crate::random::Random;
-pub use hosts::{Hosts, Way};
+pub use hosts::{Bandwidth, Hosts, Way};
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
 

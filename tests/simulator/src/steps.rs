@@ -149,6 +149,13 @@ impl Steps {
         Ok(())
     }
 
+    /// A message is about to join a transfer. A leader needn't repeat what may still be under way.
+    pub(crate) fn on_transfer(&mut self, to: NodeId, message: &Message) {
+        if let (NodeId::Acceptor(to), Message::Acceptor(ToAcceptor::Accept(accept))) = (to, message) {
+            self.leads.entry(accept.ballot).or_default().unasked.remove(&to);
+        }
+    }
+
     /// A message leaves its sender.
     pub(crate) fn on_sent(&mut self, from: &Node, to: NodeId, message: &Message, tuning: &Tuning) -> Check {
         match (to, message) {

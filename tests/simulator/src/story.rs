@@ -72,6 +72,7 @@ impl<F: FnMut(String)> Tracer for Story<F> {
             Input::Up { peer } => format!("        {to:<4} connection with {peer} is up"),
             Input::Ended { peer, .. } => format!("        {to:<4} connection with {peer} is gone"),
             Input::Answered { peer, .. } => format!("        {to:<4} hears that {peer} is there"),
+            Input::Progress { peer, .. } => format!("        {to:<4} is receiving from {peer}"),
             Input::Members(reported) => format!("        {to:<4} gets roster number {}", reported.now.number),
         });
     }

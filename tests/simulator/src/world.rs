@@ -17,6 +17,7 @@ use synod_protocol::message::Message;
 use synod_protocol::transport::handshake::Greeting;
 use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, NodeId, Slot};
 
+use crate::bandwidth::Queues;
 use crate::coverage::{Coverage, Happening};
 use crate::fault::Ambush;
 use crate::history::Histories;
@@ -60,6 +61,8 @@ pub(crate) enum Event {
     Question { index: usize, peer: usize, connection: u64 },
     /// A peer has answered a ping.
     Answer { index: usize, connection: u64 },
+    /// Bytes keep arriving on a narrow link.
+    Progress { index: usize, connection: u64 },
     /// A process starts, unless it was started meanwhile.
     Start { index: usize, incarnation: u64 },
     /// A planned fault.
@@ -110,6 +113,7 @@ pub(crate) struct World<T> {
     pub(crate) events: u64,
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
+    pub(crate) queues: Queues,
     /// The cluster file, with the addresses of this moment.
     pub(crate) file: Cluster,
     /// Former addresses at which calls get no answer at all.
@@ -171,6 +175,7 @@ impl<T: Tracer> World<T> {
             events: 0,
             nodes: nodes.iter().map(|node| Node::new(*node, plan.disks.small.get(node).copied())).collect(),
             network: Network::new(node_indexes.count()),
+            queues: Queues::default(),
             file: plan.cluster.clone(),
             silent_addresses: BTreeSet::new(),
             namesakes: BTreeSet::new(),
@@ -296,6 +301,7 @@ impl<T: Tracer> World<T> {
                 }
             }
             Event::Answer { index, connection } => self.on_answer(index, connection),
+            Event::Progress { index, connection } => self.on_progress(index, connection),
             Event::Heal(pairs) => {
                 if !self.is_calm {
                     self.story.note(self.now, || "a partition ends".to_string());

@@ -33,6 +33,7 @@ mod impostors;
 mod io_errors;
 mod learners;
 mod leases;
+mod links;
 mod locks;
 mod lossy;
 mod lost_disks;

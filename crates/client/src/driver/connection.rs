@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use synod_link::{Frame, FrameReader, Outbox};
+use synod_link::{Frame, FrameReader, Outbox, Received};
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, NodeId};
+use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, NodeId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -18,6 +18,12 @@ pub(super) enum Event {
     Up(Outbox),
     Message(ToClient),
     KeepaliveReply,
+    /// A frame is arriving slowly.
+    Progress,
+    /// The peer is in the middle of reading what this client has sent.
+    PeerProgress,
+    /// The peer waits for a transfer between servers.
+    Delayed,
     /// The socket takes bytes again after it was full.
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
@@ -93,11 +99,17 @@ async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, tim
 
 async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events: &EventSender) -> String {
     loop {
-        let event = match reader.frame().await {
-            Ok(Frame::Message(message, _)) => Event::Message(message),
-            Ok(Frame::Answer) => Event::KeepaliveReply,
+        let event = match reader.receive().await {
+            Ok(Received::Frame(Frame::Message(message, _))) => Event::Message(message),
+            Ok(Received::Frame(Frame::Answer)) => Event::KeepaliveReply,
+            Ok(Received::Progress) => Event::Progress,
+            Ok(Received::Control(control, _)) => match *control {
+                Control::Receiving => Event::PeerProgress,
+                Control::Delayed => Event::Delayed,
+                _ => continue,
+            },
             // Servers send no keepalives to clients, and this client requests no trace events.
-            Ok(Frame::Question | Frame::Aside(_)) => continue,
+            Ok(_) => continue,
             Err(error) => return error.to_string(),
         };
         if events.send((node, connection_id, event)).await.is_err() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
+use synod_protocol::transport::transfer::LINGER;
 use synod_protocol::{Cluster, NodeId};
 use tracing::{debug, trace, warn};
 
@@ -24,6 +25,51 @@ impl<T> Session<T> {
     /// Reports the peer's reply to the keepalive of an [`Effect::Ask`](super::Effect::Ask).
     pub fn on_keepalive_reply(&mut self, node: NodeId, now: Duration) {
         self.router.on_keepalive_reply(node, now);
+    }
+
+    /// Reports that a [transfer](synod_protocol::transport::transfer) to or from `node` has made
+    /// progress. Whatever shares its connection is late but not lost, and isn't sent again.
+    pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
+        self.router.on_transfer(node, now);
+        let (until, is_attached) = (now + LINGER, self.router.is_attached_learner(node));
+        if self.router.is_rival(node) {
+            return;
+        }
+        self.writes.postpone_retries(Some(node), until);
+        if is_attached {
+            self.postpone_reads(until);
+        }
+        // The learner can't reply to a write that is still on its way to the leader.
+        if is_attached || !self.is_reading() {
+            self.router.postpone_learner_timeout(until);
+        }
+    }
+
+    /// Reports that `node` waits for a transfer between servers. Nothing large is sent again
+    /// meanwhile. Another learner may be better off, so the attached one can still time out.
+    pub fn on_delayed(&mut self, node: NodeId, now: Duration) {
+        let until = now + LINGER;
+        if self.router.is_rival(node) {
+            return;
+        }
+        let has_large_write = self.writes.postpone_retries(None, until);
+        let is_attached = self.router.is_attached_learner(node);
+        if is_attached {
+            self.postpone_reads(until);
+        }
+        if (is_attached && self.router.learner_count() == 1) || (has_large_write && !self.is_reading()) {
+            self.router.postpone_learner_timeout(until);
+        }
+    }
+
+    fn postpone_reads(&mut self, until: Duration) {
+        self.reads.postpone_retries(until);
+        self.queries.postpone_retries(until);
+    }
+
+    /// Whether the connection to `node` only serves to compare it with the attached learner.
+    pub(crate) fn is_rival(&self, node: NodeId) -> bool {
+        self.router.is_rival(node)
     }
 
     /// Reports that a node refuses this client because their cluster files differ.
@@ -191,6 +237,9 @@ impl<T> Session<T> {
     }
 
     fn on_query_reply(&mut self, from: NodeId, reply: QueryReply, now: Duration) {
+        if self.router.on_survey_reply(from, &reply, now) {
+            return;
+        }
         self.router.on_read_reply(from, now);
         let (is_attached, learners) = (self.router.is_attached_learner(from), self.router.learner_count());
         self.queries.on_reply(reply, is_attached, learners, now, &mut self.random, &mut self.effects);

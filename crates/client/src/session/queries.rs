@@ -82,6 +82,8 @@ struct Pending<T> {
     due: Duration,
     /// Whether a learner has refused it with Busy.
     was_busy: bool,
+    /// Whether it is a range query whose latest copy has had no reply.
+    is_unanswered: bool,
     misses: HistoryMisses,
 }
 
@@ -180,7 +182,18 @@ impl<T> Queries<T> {
             }
         };
         let misses = HistoryMisses::default();
-        self.insert(id, Pending { reply_to, request, deadline, due: IMMEDIATELY, was_busy: false, misses });
+        self.insert(
+            id,
+            Pending {
+                reply_to,
+                request,
+                deadline,
+                due: IMMEDIATELY,
+                was_busy: false,
+                is_unanswered: false,
+                misses,
+            },
+        );
         id
     }
 
@@ -300,7 +313,7 @@ impl<T> Queries<T> {
         let mut pending = self.take(id)?;
         let (id, message) = match &mut pending.request {
             QueryRequest::Look(query) => {
-                pending.due = now + MIN_TIMEOUT.max(reply_timeout);
+                (pending.due, pending.is_unanswered) = (now + MIN_TIMEOUT.max(reply_timeout), true);
                 (id, ToLearner::Look(query.clone()))
             }
             // A watch gets a new id each time that it is sent, above those of all range queries
@@ -328,6 +341,14 @@ impl<T> Queries<T> {
         }
         self.begin_probe(now);
         Some(self.last_probe_id)
+    }
+
+    /// Retries no range query that waits for its reply before `until`.
+    pub(super) fn postpone_retries(&mut self, until: Duration) {
+        let is_retry =
+            |(at, id): &&(Duration, u64)| self.pending[id].is_unanswered && self.pending[id].due == *at;
+        let early: Vec<u64> = self.timers.range(..(until, 0)).filter(is_retry).map(|(_, id)| *id).collect();
+        early.into_iter().for_each(|id| self.reschedule(id, until));
     }
 
     /// Begins a progress probe if there are watches, and the interval has passed.
@@ -401,7 +422,7 @@ impl<T> Queries<T> {
     /// The learner is busy, so the request is retried after `retry_after`, or up to twice as long.
     fn on_busy(&mut self, id: u64, retry_after: Duration, now: Duration, random: &mut Random) {
         if let Some(pending) = self.pending.get_mut(&id) {
-            pending.was_busy = true;
+            (pending.was_busy, pending.is_unanswered) = (true, false);
             self.reschedule(id, now + random.between(retry_after, retry_after * 2));
         }
     }
@@ -437,7 +458,7 @@ impl<T> Queries<T> {
         self.wants_failover = false;
         for (id, pending) in &mut self.pending {
             pending.advance_cursor(*id, self.progress);
-            pending.due = IMMEDIATELY;
+            (pending.due, pending.is_unanswered) = (IMMEDIATELY, false);
         }
         // There may be very many requests, so the indexes are rebuilt in bulk.
         let is_watch = |(_, pending): &(&u64, &Pending<T>)| pending.is_watch();

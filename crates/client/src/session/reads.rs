@@ -45,8 +45,8 @@ struct Read<T> {
     retry_at: Option<Duration>,
     /// How often it was sent.
     attempts: u32,
-    /// Whether a learner has refused it with Busy.
-    was_busy: bool,
+    /// The last attempt that a learner has refused with Busy; 0 if none.
+    busy_attempt: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl<T> Reads<T> {
     pub(super) fn begin(&mut self, reply_to: T, key: Bytes, consistency: Consistency, deadline: Duration) {
         let id = self.first_id + self.queue.len() as u64;
         let read =
-            Read { reply_to, key, consistency, deadline, retry_at: None, attempts: 0, was_busy: false };
+            Read { reply_to, key, consistency, deadline, retry_at: None, attempts: 0, busy_attempt: 0 };
         self.queue.push_back(Some(read));
         self.count += 1;
         self.unsent.push_back(id);
@@ -250,10 +250,17 @@ impl<T> Reads<T> {
     /// The learner is busy, so the read is retried after `retry_after`, or up to twice as long.
     fn on_busy(&mut self, id: u64, retry_after: Duration, now: Duration, random: &mut Random) {
         let Some(read) = self.get_mut(id) else { return };
-        read.was_busy = true;
+        read.busy_attempt = read.attempts.max(1);
         let retry_at = now + random.between(retry_after, retry_after * 2);
         read.retry_at = Some(retry_at);
         lower_to(&mut self.earliest_retry, retry_at);
+    }
+
+    /// Retries no read that waits for its reply before `until`.
+    pub(super) fn postpone_retries(&mut self, until: Duration) {
+        for (_, read) in self.iter_mut().filter(|(_, read)| read.busy_attempt < read.attempts) {
+            read.retry_at = read.retry_at.map(|at| at.max(until));
+        }
     }
 
     /// Queues the reads whose retry time has come.
@@ -292,7 +299,7 @@ impl<T> Reads<T> {
     /// busy.
     pub(super) fn expire(&mut self, until: Duration, cause: impl Fn() -> Failure, effects: &mut Effects<T>) {
         for read in self.take_expired(until) {
-            effects.fail(read.reply_to, if read.was_busy { Failure::Busy } else { cause() });
+            effects.fail(read.reply_to, if read.busy_attempt > 0 { Failure::Busy } else { cause() });
         }
     }
 

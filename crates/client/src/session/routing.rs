@@ -2,7 +2,8 @@
 //!
 //! Proposals go to the presumed leader (`leader`), or through a learner if the leader can't be
 //! reached. Reads and queries go to the attached learner (`attached_learner`), which also sends the
-//! replies to writes. `links` tracks the connections to both.
+//! replies to writes. `links` tracks the connections to both, and `survey` looks for a quicker
+//! learner.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
 //! learners give the same reply to a write. The router knows nothing about calls. When it changes
@@ -11,11 +12,12 @@
 mod attached_learner;
 mod leader;
 mod links;
+mod survey;
 
 use std::time::Duration;
 
 use synod_protocol::command::SessionId;
-use synod_protocol::message::{Attach, ToLearner};
+use synod_protocol::message::{Attach, QueryReply, QueryResult, RangeQuery, ToLearner};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
@@ -26,7 +28,8 @@ use super::effect::{Effect, Effects};
 use crate::outcome::Failure;
 use attached_learner::{AttachedLearner, Attachment};
 use leader::{LeaderTracker, Route};
-use links::Links;
+use links::{Availability, Links};
+use survey::{Action, Survey};
 
 /// The most sequence numbers in one `Attach`, so that it fits a frame. The other writes get their
 /// replies when they are retried.
@@ -49,6 +52,7 @@ pub(super) struct Router {
     links: Links,
     leader: LeaderTracker,
     learner: AttachedLearner,
+    survey: Survey,
 }
 
 /// The learners that serve clients, observers included.
@@ -68,6 +72,7 @@ impl Router {
             links: Links::new(&cluster.tuning),
             leader: LeaderTracker::new(proposers_of(cluster), start),
             learner: AttachedLearner::new(learners_of(cluster), start),
+            survey: Survey::new(),
         }
     }
 
@@ -81,8 +86,8 @@ impl Router {
         effects.push(Effect::HangUp(node));
     }
 
-    /// Takes a new connection into use, unless it leads to a second learner. A learner first learns
-    /// whose permissions apply.
+    /// Takes a new connection into use, unless it leads to a second learner that no survey needs.
+    /// A learner first learns whose permissions apply.
     pub(super) fn on_link_up<T>(
         &mut self,
         node: NodeId,
@@ -91,15 +96,19 @@ impl Router {
         effects: &mut Effects<T>,
     ) {
         let NodeId::Learner(learner) = node else { return self.links.on_up(node) };
-        if self.connected_learner().is_some_and(|attached| attached != learner) {
+        let is_second = self.connected_learner().is_some_and(|attached| attached != learner);
+        if is_second && !self.survey.is_rival(learner) {
             return self.hang_up(node, effects);
         }
         self.links.on_up(node);
         if let Some(actor) = actor {
             effects.send_to_learner(learner, ToLearner::ActsFor(actor.clone()));
         }
-        // The time that it took to connect doesn't count against the learner.
-        self.learner.restart_timeout(now);
+        if !is_second {
+            // The time that it took to connect doesn't count against the learner.
+            self.learner.restart_timeout(now);
+            self.survey.on_attached(now);
+        }
     }
 
     pub(super) fn on_link_down(
@@ -156,6 +165,14 @@ impl Router {
 
     pub(super) fn on_keepalive_reply(&mut self, node: NodeId, now: Duration) {
         self.links.on_keepalive_reply(node, now);
+    }
+
+    /// A transfer to or from `node` has made progress.
+    pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) {
+        let round_trip = self.links.on_transfer(node, now);
+        if self.learner.is(node) {
+            self.survey.on_transfer(round_trip);
+        }
     }
 
     /// When [`Router::check_keepalives`] has work next.
@@ -318,6 +335,11 @@ impl Router {
         self.learner.deadline(reply_timeout)
     }
 
+    /// Replies are delayed, so the timeout of the attached learner begins only at `until`.
+    pub(super) fn postpone_learner_timeout(&mut self, until: Duration) {
+        self.learner.postpone_timeout(until);
+    }
+
     pub(super) fn on_joining(&mut self, from: NodeId) {
         self.learner.on_joining(from);
     }
@@ -382,5 +404,92 @@ impl Router {
     pub(super) fn unwatch<T>(&self, ids: Vec<u64>, effects: &mut Effects<T>) {
         let Some(learner) = self.connected_learner() else { return };
         ids.into_iter().for_each(|id| effects.send_to_learner(learner, ToLearner::Unwatch { id }));
+    }
+}
+
+/// The search for a quicker learner.
+impl Router {
+    #[inline]
+    pub(super) fn is_survey_due(&self, now: Duration) -> bool {
+        self.survey.is_due(now)
+    }
+
+    /// When the survey that is running has work next.
+    #[inline]
+    pub(super) fn next_survey_step(&self) -> Option<Duration> {
+        self.survey.next_wake()
+    }
+
+    /// Whether the connection to `node` serves only a survey.
+    pub(super) fn is_rival(&self, node: NodeId) -> bool {
+        matches!(node, NodeId::Learner(id) if self.survey.rivals().any(|rival| rival == id))
+            && self.connected_learner().is_some_and(|attached| NodeId::from(attached) != node)
+    }
+
+    /// Takes the next step of a survey, or begins one if the client `is_active`. Returns what must
+    /// be sent again if the client has moved.
+    pub(super) fn survey<T>(
+        &mut self,
+        is_active: bool,
+        now: Duration,
+        random: &mut Random,
+        effects: &mut Effects<T>,
+    ) -> Option<Failover> {
+        let attached = self.connected_learner();
+        match self.survey.poll((attached, self.learner.all()), is_active, now, random)? {
+            Action::Probe(id) => {
+                for learner in
+                    self.survey.probe_rivals(|rival| self.links.is_up(rival)).into_iter().chain(attached)
+                {
+                    effects.send_to_learner(learner, ToLearner::Look(RangeQuery::read_barrier(id)));
+                }
+                None
+            }
+            Action::Dial => {
+                for rival in Vec::from_iter(self.survey.rivals()) {
+                    if self.links.availability(rival, now) == Availability::Dialable {
+                        self.dial(rival.into(), now, effects);
+                    }
+                }
+                None
+            }
+            Action::End(winner) => self.end_survey(winner, now, effects),
+        }
+    }
+
+    fn end_survey<T>(
+        &mut self,
+        winner: Option<LearnerId>,
+        now: Duration,
+        effects: &mut Effects<T>,
+    ) -> Option<Failover> {
+        let mut failover = None;
+        if let Some((previous, winner)) =
+            self.learner.current().zip(winner.filter(|it| self.links.is_up(*it)))
+        {
+            tracing::debug!(from = %previous, to = %winner, "moves to a quicker learner");
+            self.hang_up(previous.into(), effects);
+            self.learner.move_to(winner, now);
+            failover = Some(Failover {
+                disconnected: Some(previous.into()),
+                resend_reads: true,
+                resend_queries: true,
+            });
+        }
+        for rival in Vec::from_iter(self.survey.rivals().map(NodeId::from)) {
+            if self.links.is_up(rival) && !self.learner.is(rival) {
+                self.hang_up(rival, effects);
+            }
+        }
+        failover
+    }
+
+    /// Takes the reply if it is to a survey's barrier, and returns whether it was.
+    pub(super) fn on_survey_reply(&mut self, from: NodeId, reply: &QueryReply, now: Duration) -> bool {
+        let is_barrier = Survey::is_barrier(reply.id);
+        if let (true, NodeId::Learner(from), QueryResult::Part(_)) = (is_barrier, from, &reply.sight) {
+            self.survey.on_reply(from, reply.id, now);
+        }
+        is_barrier
     }
 }

@@ -4,10 +4,12 @@
 mod congestion;
 #[path = "../../tests/support/machine.rs"]
 mod machine;
+mod narrow_links;
 mod outcomes;
 mod queries;
 mod random;
 mod routing;
+mod survey;
 mod timeouts;
 
 use std::collections::BTreeSet;

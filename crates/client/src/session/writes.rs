@@ -32,6 +32,8 @@ use in_flight::{InFlight, Proposal};
 pub(super) const MIN_UNSENT_LIMIT: u64 = 1_024;
 /// A proposal is sent once its commands have this many bytes. The last command may exceed it.
 const PROPOSAL_BYTES: Cap<usize> = Cap::size(wire::CAP_CLIENT / 4, 1..=200);
+/// A proposal of this many bytes isn't retried while any transfer may delay it or its replies.
+const LARGE_PROPOSAL_BYTES: usize = 16 << 10;
 /// The shortest timeout of a proposal. The timeout is longer while replies are slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout doubles up to this, plus four round trips.
@@ -249,8 +251,10 @@ impl<T> Writes<T> {
     ) {
         let mut propose = |writes: &mut Self, batch: &mut BatchBuilder, calls: Vec<CallId>, timeouts: u32| {
             let timeout = writes.backoff(timeouts, to, random);
+            let is_large = batch.len() >= LARGE_PROPOSAL_BYTES;
             let tag = writes.send(to.node, batch.finish().0, effects);
-            let proposal = Proposal { to: to.node, sent_at: now, timeout, due: now + timeout, calls };
+            let proposal =
+                Proposal { to: to.node, sent_at: now, timeout, due: now + timeout, is_large, calls };
             writes.in_flight.insert(tag, proposal);
         };
         let mut batch = BatchBuilder::default();
@@ -318,6 +322,18 @@ impl<T> Writes<T> {
             return Some((to, timeouts.unwrap_or(0)));
         }
         None
+    }
+
+    /// Retries no large proposal before `until`, nor any that went to `node`. Returns whether a
+    /// large one is unanswered.
+    pub(super) fn postpone_retries(&mut self, node: Option<NodeId>, until: Duration) -> bool {
+        let mut has_large = false;
+        self.in_flight.postpone(until, |proposal| {
+            let is_unanswered = proposal.calls.iter().any(|id| self.calls.contains(*id));
+            has_large |= is_unanswered && proposal.is_large;
+            is_unanswered && (proposal.is_large || Some(proposal.to) == node)
+        });
+        has_large
     }
 
     /// Queues every write for a retry whose latest copy went to `node`.

@@ -96,6 +96,10 @@ pub(crate) async fn read<M: Payload>(
                 inputs.send(Input::Control(from, control, acquire(bytes.max(REPLY_CREDIT_BYTES)).await));
                 continue;
             }
+            Ok(Received::Progress) => {
+                inputs.send(Input::Progress(connection));
+                continue;
+            }
             Ok(_) => continue,
             Err(error) => Err(error),
         };

@@ -322,6 +322,11 @@ impl QuorumReads {
         ready
     }
 
+    /// The highest slot that reads have waited for since the settle timer was set; zero if none.
+    pub(crate) fn awaited_slot(&self) -> Slot {
+        self.timer_slot.and_then(|slot| self.highest_unsettled(slot)).unwrap_or_default()
+    }
+
     /// The highest slot up to `upto` that reads wait for.
     fn highest_unsettled(&self, upto: Slot) -> Option<Slot> {
         self.unsettled.range(..=upto).next_back().map(|(slot, _)| *slot)

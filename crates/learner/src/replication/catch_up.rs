@@ -1,10 +1,15 @@
-//! Catch-up: fetches missing slots from acceptors and peers, round robin, one Fetch at a time.
+//! Catch-up: fetches missing slots from acceptors and peers, round robin.
 //!
 //! Each learner starts with a different source. If a source has nothing or doesn't reply in time,
-//! the next one is asked. This module also detects that log truncation has removed the next slot
-//! everywhere (S11). The log checks the fetched values.
+//! the next one is asked, with exponential backoff. One Fetch is in flight at a time, unless its
+//! reply arrives as a [transfer](synod_protocol::transport::transfer). Then there is no timeout,
+//! and Fetches are pipelined, so that the narrow link doesn't idle for a round trip after each.
+//!
+//! This module also detects that log truncation has removed the next slot everywhere (S11). The log
+//! checks the fetched values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{Hash, Hasher};
 
 use synod_protocol::message::{Fetch, ToAcceptor, ToLearner};
 use synod_protocol::role::Delay;
@@ -12,9 +17,48 @@ use synod_protocol::{LearnerId, NodeId, Rosters, Slot, SlotRange};
 use synod_store::Storage;
 use tracing::debug;
 
+use super::log::SLOT_OVERHEAD_BYTES;
 use crate::config::Config;
 use crate::state::State;
 use crate::timer::{Out, Timer};
+
+/// The first and last slot of a poll: a Fetch that asks only how far its receiver has come.
+pub(super) const POLL: Slot = Slot::ZERO;
+/// Fetches in flight on a narrow link.
+const WINDOW: usize = 3;
+/// The timeout of a Fetch doubles at most this often.
+const MAX_DOUBLINGS: u32 = 3;
+
+/// The pipelined Fetches to one source.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Pipeline {
+    source: NodeId,
+    /// The ranges in flight, in the order of their replies.
+    ranges: VecDeque<SlotRange>,
+    /// The average size of a slot in the last reply.
+    slot_bytes: u64,
+}
+
+/// The latest timeouts. They affect only how soon slots arrive, so `Eq` and `Hash` skip them.
+#[derive(Clone, Debug, Default)]
+struct Timeouts {
+    /// Rises with each timeout, and falls with each timely reply.
+    doublings: u32,
+    /// The source that timed out last. Its reply may have begun to arrive since.
+    overdue: Option<NodeId>,
+}
+
+impl PartialEq for Timeouts {
+    fn eq(&self, _other: &Timeouts) -> bool {
+        true
+    }
+}
+
+impl Eq for Timeouts {}
+
+impl Hash for Timeouts {
+    fn hash<H: Hasher>(&self, _state: &mut H) {}
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct CatchUp {
@@ -22,9 +66,12 @@ pub(super) struct CatchUp {
     sources: Vec<NodeId>,
     /// The index of the source to ask next.
     position: usize,
-    /// The source asked last, and the first slot asked for. Absent once it replies or the timer
-    /// fires.
+    /// The source whose reply is due next, and the first slot asked for. Absent once it replies or
+    /// times out.
     in_flight: Option<(NodeId, Slot)>,
+    /// Present while the source's replies arrive as a transfer.
+    pipeline: Option<Pipeline>,
+    timeouts: Timeouts,
     /// The first missing slot when the timer was set. Absent while the timer isn't set.
     timer_slot: Option<Slot>,
     /// The sources that lack the next slot, each with the first slot that it keeps; zero if it
@@ -51,20 +98,93 @@ impl CatchUp {
 
     fn set_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
         self.timer_slot = Some(next);
-        effects.set_timer(Timer::CatchUp, Delay::exactly(config.tuning.times.catch_up_ms));
+        let doublings = if self.in_flight.is_some() { self.timeouts.doublings } else { 0 };
+        effects.set_timer(Timer::CatchUp, Delay::exactly(config.tuning.times.catch_up_ms << doublings));
     }
 
     /// Asks a connected source for the slots of `gap`.
     pub(super) fn fetch<S: Storage>(&mut self, gap: SlotRange, state: &State<S>, effects: &mut Out) {
+        self.pipeline = None;
         let Some(source) = self.pick_source(gap.first, &state.connected) else { return };
         debug!(%source, slots = %gap, "fetches what it missed");
-        let fetch = Fetch { first: gap.first, last: gap.last };
-        match source {
-            NodeId::Acceptor(acceptor) => effects.send(acceptor, ToAcceptor::Fetch(fetch)),
-            NodeId::Learner(peer) => effects.send(peer, ToLearner::Fetch(fetch)),
-            NodeId::Proposer(_) | NodeId::Client(_) => unreachable!("sources are acceptors and learners"),
-        }
+        send_fetch(source, Fetch { first: gap.first, last: gap.last }, effects);
         self.set_timer(gap.first, &state.config, effects);
+    }
+
+    /// Asks all connected sources how far they have come.
+    pub(super) fn poll(&self, connected: &BTreeSet<NodeId>, effects: &mut Out) {
+        for source in self.sources.iter().filter(|source| connected.contains(*source)) {
+            send_fetch(*source, Fetch { first: POLL, last: POLL }, effects);
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
+    pub(super) fn is_pipelining(&self) -> bool {
+        self.pipeline.is_some()
+    }
+
+    /// The awaited reply of `source` had `slots` values of `bytes` in all. Begins to pipeline if it
+    /// came as a transfer, and stops once none is under way and nothing is in flight.
+    pub(super) fn update_pipeline(&mut self, source: NodeId, (slots, bytes): (u64, u64), has_transfer: bool) {
+        let ranges = self.pipeline.take().map(|pipeline| pipeline.ranges).unwrap_or_default();
+        if slots == 0 {
+            self.in_flight = None;
+        } else if has_transfer || !ranges.is_empty() {
+            self.pipeline =
+                Some(Pipeline { source, ranges, slot_bytes: bytes / slots + SLOT_OVERHEAD_BYTES });
+        }
+    }
+
+    /// Asks for the first slots of `gap` that aren't in flight, if the window has space. Returns
+    /// about how many bytes they have.
+    pub(super) fn fetch_ahead(&mut self, gap: SlotRange, config: &Config, effects: &mut Out) -> Option<u64> {
+        let Pipeline { source, ranges, slot_bytes } =
+            self.pipeline.as_mut().filter(|it| it.ranges.len() < WINDOW)?;
+        let mut first = gap.first;
+        while let Some(range) = ranges.iter().find(|range| (range.first..=range.last).contains(&first)) {
+            first = range.last.next();
+        }
+        // A source cuts a reply off at a whole chunk, which would leave a hole.
+        let slots = (config.tuning.chunk_bytes / 4 * 3 / *slot_bytes).max(1);
+        let later = ranges.iter().filter(|range| range.first > first).map(|range| range.first.previous());
+        let range = SlotRange::new(first, later.fold(first.plus(slots - 1).min(gap.last), Slot::min))?;
+        send_fetch(*source, Fetch { first, last: range.last }, effects);
+        ranges.push_back(range);
+        let bytes = (range.last.0 - first.0 + 1) * *slot_bytes;
+        self.in_flight.get_or_insert((*source, first));
+        self.set_timer(gap.first, config, effects);
+        Some(bytes)
+    }
+
+    /// The timer has fired. Returns whether to wait on, because the reply is arriving.
+    pub(super) fn waits_for_transfer(&mut self, transfers: &BTreeSet<NodeId>) -> bool {
+        let mut asked =
+            self.in_flight.into_iter().flat_map(|(source, _)| [Some(source), self.timeouts.overdue]);
+        let waits = asked.any(|source| source.is_some_and(|source| transfers.contains(&source)));
+        if waits {
+            self.timer_slot = None;
+        }
+        waits
+    }
+
+    /// A late reply has brought the slots below `next`. Returns whether it takes the place of the
+    /// awaited one. The catch-up then goes on with its `source`, whose link is free.
+    pub(super) fn accept_late_reply(&mut self, source: NodeId, next: Slot) -> bool {
+        let is_superseded = self.in_flight.is_some_and(|(asked, first)| asked != source && first < next);
+        if !is_superseded || self.timeouts.overdue != Some(source) {
+            return false;
+        }
+        (self.in_flight, self.pipeline, self.timeouts.overdue) = (None, None, None);
+        self.prefer(source);
+        true
+    }
+
+    /// Asks `source` next.
+    pub(super) fn prefer(&mut self, source: NodeId) {
+        self.position = self.sources.iter().position(|known| *known == source).unwrap_or(self.position);
     }
 
     /// `source` doesn't have `next`, and keeps the slots from `floor` on. If no connected source
@@ -104,6 +224,10 @@ impl CatchUp {
             if !self.floors.is_empty() {
                 self.floors.insert(silent, Slot::ZERO);
             }
+            self.timeouts = Timeouts {
+                doublings: (self.timeouts.doublings + 1).min(MAX_DOUBLINGS),
+                overdue: Some(silent),
+            };
             self.rotate();
             return true;
         }
@@ -124,7 +248,11 @@ impl CatchUp {
     pub(super) fn on_reply(&mut self, from: NodeId, first: Slot) -> bool {
         let awaited = self.in_flight == Some((from, first));
         if awaited {
-            self.in_flight = None;
+            self.timeouts = Timeouts { doublings: self.timeouts.doublings.saturating_sub(1), overdue: None };
+            self.in_flight = self.pipeline.as_mut().and_then(|Pipeline { ranges, .. }| {
+                ranges.pop_front();
+                Some((from, ranges.front()?.first))
+            });
         }
         awaited
     }
@@ -132,6 +260,15 @@ impl CatchUp {
     /// Moves on to the next source.
     pub(super) fn rotate(&mut self) {
         self.position = (self.position + 1) % self.sources.len().max(1);
+        self.pipeline = None;
+    }
+}
+
+fn send_fetch(source: NodeId, fetch: Fetch, effects: &mut Out) {
+    match source {
+        NodeId::Acceptor(acceptor) => effects.send(acceptor, ToAcceptor::Fetch(fetch)),
+        NodeId::Learner(peer) => effects.send(peer, ToLearner::Fetch(fetch)),
+        NodeId::Proposer(_) | NodeId::Client(_) => unreachable!("sources are acceptors and learners"),
     }
 }
 

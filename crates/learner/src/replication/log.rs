@@ -11,7 +11,7 @@ use synod_protocol::message::{Fetch, Fetched};
 use synod_protocol::{Slot, SlotRange, Value};
 
 /// Bytes that a slot costs beside its value, so that noops count too.
-const SLOT_OVERHEAD_BYTES: u64 = 64;
+pub(super) const SLOT_OVERHEAD_BYTES: u64 = 64;
 
 /// A second, different value has arrived for a slot that is learned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

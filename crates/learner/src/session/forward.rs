@@ -1,5 +1,6 @@
 //! Proposals that go from this learner to the leader: the commands of clients that can't reach the
-//! leader, and the learner's own expiry commands.
+//! leader, and the learner's own expiry commands. If this learner can't reach the leader either,
+//! clients' commands go through a peer, its relay.
 //!
 //! Each proposal gets a new tag, by which a proposer's refusal finds its way back to the client.
 //! Proposers reply only to refuse, so a tag can't be removed when its commands are chosen. Instead,
@@ -7,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use synod_protocol::NodeId;
 use synod_protocol::command::{self, BatchBuilder, Command};
-use synod_protocol::message::{Propose, ProposeRefusal, ToClient, ToProposer};
+use synod_protocol::message::{Propose, ProposeRefusal, ToClient, ToLearner, ToProposer};
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::{ClientId, ProposerId};
 use synod_store::Storage;
 use tracing::debug;
 
@@ -23,8 +24,8 @@ const MAX_TAGS: Cap<usize> = Cap::size(1 << 16, 2..=32);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Forwarder {
     last_tag: u64,
-    /// For each of our tags: the client, and the tag under which it sent the commands.
-    origins: BTreeMap<u64, (ClientId, u64)>,
+    /// For each of our tags: the client or peer, and the tag under which it sent the commands.
+    origins: BTreeMap<u64, (NodeId, u64)>,
 }
 
 impl Forwarder {
@@ -35,23 +36,26 @@ impl Forwarder {
         Forwarder { last_tag: incarnation / 2, origins: BTreeMap::new() }
     }
 
-    /// Forwards a client's commands to the leader.
-    pub(crate) fn on_forward<S: Storage>(
+    /// Forwards the commands of a client or a peer along `route`: to the leader, or to a relay.
+    pub(crate) fn on_forward(
         &mut self,
-        from: ClientId,
+        from: NodeId,
         Propose { tag, commands }: Propose,
-        state: &State<S>,
+        route: Option<NodeId>,
         effects: &mut Out,
     ) {
-        let refuse = |reason, effects: &mut Out| effects.send(from, ToClient::Refused { tag, reason });
+        let refuse = |reason, effects: &mut Out| send_refusal(from, tag, reason, effects);
         if command::count(&commands).is_none_or(|count| count == 0) {
             return refuse(ProposeRefusal::Malformed, effects);
         }
-        let Some(leader) = state.leader() else {
-            return refuse(ProposeRefusal::NotLeader { leader: None }, effects);
-        };
-        let tag = self.tag_for(from, tag);
-        effects.send(leader, ToProposer::Propose(Propose { tag, commands }));
+        let propose = || Propose { tag: self.tag_for(from, tag), commands };
+        match route {
+            Some(NodeId::Proposer(leader)) => effects.send(leader, ToProposer::Propose(propose())),
+            Some(NodeId::Learner(relay)) => effects.send(relay, ToLearner::Forward(propose())),
+            Some(NodeId::Acceptor(_) | NodeId::Client(_)) | None => {
+                refuse(ProposeRefusal::NotLeader { leader: None }, effects);
+            }
+        }
     }
 
     /// Proposes this learner's own commands, if a leader is connected.
@@ -71,17 +75,11 @@ impl Forwarder {
         }
     }
 
-    /// Passes a proposer's refusal on to the client that sent the commands. This learner's own
+    /// Passes a refusal on to the client or peer that sent the commands. This learner's own
     /// commands are proposed again at the next expiry tick.
-    pub(crate) fn on_refused(
-        &mut self,
-        from: ProposerId,
-        tag: u64,
-        reason: ProposeRefusal,
-        effects: &mut Out,
-    ) {
+    pub(crate) fn on_refused(&mut self, from: NodeId, tag: u64, reason: ProposeRefusal, effects: &mut Out) {
         match self.take_origin(tag) {
-            Some((client, tag)) => effects.send(client, ToClient::Refused { tag, reason }),
+            Some((origin, tag)) => send_refusal(origin, tag, reason, effects),
             // It refuses this learner's own command, is for an earlier incarnation, or came twice.
             None => debug!(%from, tag, "ignores a refusal that no client waits for"),
         }
@@ -92,33 +90,43 @@ impl Forwarder {
         self.last_tag
     }
 
-    /// A new tag for the commands that `client` sent under `client_tag`.
-    fn tag_for(&mut self, client: ClientId, client_tag: u64) -> u64 {
+    /// A new tag for the commands that `origin` sent under `origin_tag`.
+    fn tag_for(&mut self, origin: NodeId, origin_tag: u64) -> u64 {
         let tag = self.next_tag();
-        self.origins.insert(tag, (client, client_tag));
+        self.origins.insert(tag, (origin, origin_tag));
         if self.origins.len() > MAX_TAGS.get() {
             self.origins.pop_first();
         }
         tag
     }
 
-    fn take_origin(&mut self, tag: u64) -> Option<(ClientId, u64)> {
+    fn take_origin(&mut self, tag: u64) -> Option<(NodeId, u64)> {
         self.origins.remove(&tag)
+    }
+}
+
+fn send_refusal(to: NodeId, tag: u64, reason: ProposeRefusal, effects: &mut Out) {
+    match to {
+        NodeId::Client(client) => effects.send(client, ToClient::Refused { tag, reason }),
+        NodeId::Learner(peer) => effects.send(peer, ToLearner::Refused { tag, reason }),
+        NodeId::Acceptor(_) | NodeId::Proposer(_) => unreachable!("clients and learners forward commands"),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use synod_protocol::ClientId;
+
     use super::*;
 
     #[test]
     fn the_oldest_tags_are_evicted() {
         let mut forwarder = Forwarder::new(u64::MAX);
         let tags: Vec<_> =
-            (0..MAX_TAGS.get() as u64 + 2).map(|tag| forwarder.tag_for(ClientId(7), tag)).collect();
+            (0..MAX_TAGS.get() as u64 + 2).map(|tag| forwarder.tag_for(ClientId(7).into(), tag)).collect();
         assert_eq!(forwarder.origins.len(), MAX_TAGS.get());
         assert_eq!((forwarder.take_origin(tags[0]), forwarder.take_origin(tags[1])), (None, None));
-        assert_eq!(forwarder.take_origin(tags[2]), Some((ClientId(7), 2)));
+        assert_eq!(forwarder.take_origin(tags[2]), Some((ClientId(7).into(), 2)));
         assert_eq!(forwarder.take_origin(tags[2]), None);
         assert!(!tags.contains(&forwarder.next_tag()));
     }

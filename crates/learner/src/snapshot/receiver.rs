@@ -8,7 +8,8 @@
 //! whole, with the reply cache and the hash chain (S7, S9). It never replaces a newer one. Nothing
 //! is durable before the next checkpoint, so a crash changes nothing. If a peer doesn't reply, the
 //! next peer with a snapshot of the same slot is asked; if there is none, the transfer starts over.
-//! If no learner can help, that is logged once, with what to do.
+//! If no learner can help, that is logged once, with what to do. While chunks arrive as a
+//! [transfer](synod_protocol::transport::transfer), none times out, and two are in flight.
 //!
 //! The disk engine writes the new state as it arrives. If the disk is full, the receiver stops
 //! asking until there is space (I14). A peer that isn't asked for a while drops its snapshot, and
@@ -22,7 +23,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{LearnerId, NodeId, ProposerId, Slot};
+use synod_protocol::{ClusterVersion, LearnerId, NodeId, ProposerId, Slot};
 use synod_store::{SnapshotLoader, StateMachine, Storage};
 use tracing::{debug, error, info, warn};
 
@@ -31,6 +32,9 @@ use super::sender::START_CURSOR;
 use crate::disk_full::DiskFullBackoff;
 use crate::state::State;
 use crate::timer::{Out, Timer};
+
+/// The timeout of a request doubles at most this often.
+const MAX_DOUBLINGS: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SnapshotReceiver<S> {
@@ -58,12 +62,16 @@ struct Download<S> {
     bytes: u64,
     /// Whether a chunk was asked for.
     was_requested: bool,
+    /// Whether requests run ahead of `cursor`: each is for the chunk after the last one sent.
+    is_pipelined: bool,
     /// Whether a chunk has come since the timer was set.
     has_progressed: bool,
     /// Whether it was logged that no peer can help.
     is_stuck_logged: bool,
     /// Milliseconds for which no chunk has come.
     idle_ms: u64,
+    /// Requests in a row that timed out.
+    timeouts: u32,
     /// The retries while the disk is full.
     backoff: DiskFullBackoff,
 }
@@ -79,9 +87,11 @@ impl<S> Download<S> {
             cursor: START_CURSOR,
             bytes: 0,
             was_requested: false,
+            is_pipelined: false,
             has_progressed: false,
             is_stuck_logged: false,
             idle_ms: 0,
+            timeouts: 0,
             backoff: DiskFullBackoff::default(),
         }
     }
@@ -193,7 +203,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         // A learner that had a state should be back soon. A new one can wait.
         self.rate_limit.begin(applied == Slot::ZERO, known);
         self.request_chunk(state, effects);
-        set_transfer_timer(state, effects);
+        self.set_timer(state, effects);
     }
 
     /// Slots up to `applied` were learned from the log. Cancels the transfer, unless its snapshot
@@ -211,15 +221,23 @@ impl<S: Storage> SnapshotReceiver<S> {
     /// If no chunk has come since the last time, asks again: the same peer or the next.
     pub(crate) fn on_transfer_timer(&mut self, state: &State<S>, effects: &mut Out) {
         if self.rate_limit.is_paused() {
-            return set_transfer_timer(state, effects);
+            return self.set_timer(state, effects);
         }
         if self.is_disk_full() && !self.try_spill() {
             return self.back_off(effects);
         }
         let Some(download) = &mut self.download else { return };
         let was_requested = download.was_requested;
-        if !std::mem::take(&mut download.has_progressed) {
-            download.idle_ms += state.config.tuning.times.resend_ms;
+        let is_awaited =
+            was_requested && download.source.is_some_and(|peer| !download.refused.contains(&peer));
+        // The chunk may come from a peer that was asked earlier.
+        let is_arriving = is_awaited
+            && state
+                .connected_learners()
+                .any(|peer| state.is_trusted_source(peer) && state.has_transfer(peer));
+        if !std::mem::take(&mut download.has_progressed) && !is_arriving {
+            download.idle_ms += timeout_ms(download.timeouts, &state.config.tuning);
+            download.timeouts = if is_awaited { (download.timeouts + 1).min(MAX_DOUBLINGS) } else { 0 };
             if was_requested {
                 self.rotate_source(state);
             }
@@ -228,7 +246,12 @@ impl<S: Storage> SnapshotReceiver<S> {
                 self.request_chunk(state, effects);
             }
         }
-        set_transfer_timer(state, effects);
+        self.set_timer(state, effects);
+    }
+
+    fn set_timer(&self, state: &State<S>, effects: &mut Out) {
+        let timeouts = self.download.as_ref().map_or(0, |download| download.timeouts);
+        effects.set_timer(Timer::Transfer, Delay::exactly(timeout_ms(timeouts, &state.config.tuning)));
     }
 
     /// Moves on to the next peer that hasn't refused.
@@ -236,6 +259,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         let peers: Vec<LearnerId> =
             state.connected_learners().filter(|peer| state.is_trusted_source(*peer)).collect();
         let Some(download) = &mut self.download else { return };
+        download.is_pipelined = false;
         if peers.iter().all(|peer| download.refused.contains(peer)) {
             let Some((slot, _)) = download.building else {
                 log_stuck(state, download);
@@ -271,8 +295,16 @@ impl<S: Storage> SnapshotReceiver<S> {
         download.was_requested = true;
         let slot = download.building.as_ref().map(|(slot, _)| *slot);
         let min_slot = download.min_slot.max(state.machine.applied().next());
-        let fetch = SnapshotFetch { slot, least: min_slot, cursor: download.cursor.clone() };
-        effects.send(from, ToLearner::SnapshotFetch(fetch));
+        if !download.is_pipelined {
+            let fetch = SnapshotFetch { slot, least: min_slot, cursor: download.cursor.clone() };
+            effects.send(from, ToLearner::SnapshotFetch(fetch));
+            // Before cluster version 3, the peer may run a release that needs a cursor.
+            download.is_pipelined =
+                slot.is_some() && state.has_transfer(from) && state.version >= Some(ClusterVersion::V3);
+        }
+        if let Some(slot) = slot.filter(|_| download.is_pipelined) {
+            effects.send(from, ToLearner::SnapshotFetch(SnapshotFetch::next_chunk(slot)));
+        }
     }
 
     pub(crate) fn on_no_snapshot(
@@ -293,7 +325,11 @@ impl<S: Storage> SnapshotReceiver<S> {
         let Some(download) = &mut self.download else { return };
         if download.source == Some(from) && download.refused.len() < all {
             self.rotate_source(state);
-            self.request_chunk(state, effects);
+            // If the late reply of the next peer is arriving, it isn't asked again.
+            let source = self.download.as_ref().and_then(|download| download.source);
+            if !source.is_some_and(|peer| state.has_transfer(peer)) {
+                self.request_chunk(state, effects);
+            }
         }
     }
 
@@ -339,6 +375,8 @@ impl<S: Storage> SnapshotReceiver<S> {
             return None;
         }
         download.bytes += chunk.bytes.len() as u64;
+        download.timeouts = download.timeouts.saturating_sub(1);
+        download.is_pipelined &= download.source == Some(from);
         (download.has_progressed, download.idle_ms, download.source) = (true, 0, Some(from));
         if let Some(next) = chunk.next {
             download.cursor = next;
@@ -407,8 +445,10 @@ impl<S: Storage> SnapshotReceiver<S> {
     }
 }
 
-fn set_transfer_timer<S: Storage>(state: &State<S>, effects: &mut Out) {
-    effects.set_timer(Timer::Transfer, Delay::exactly(state.config.tuning.times.resend_ms));
+/// The timeout of a request after this many in a row: exponential backoff, as far as the sender
+/// keeps its snapshot meanwhile.
+fn timeout_ms(timeouts: u32, tuning: &Tuning) -> u64 {
+    (tuning.times.resend_ms << timeouts).min(tuning.snapshot_keep_ms / 4).max(tuning.times.resend_ms)
 }
 
 /// Logs that no connected learner can help, once in each transfer. Not before peers have had the

@@ -58,6 +58,8 @@ struct ServedSnapshot<S: Storage> {
 struct Usage {
     /// The connected clients that lack a part of it, each with the cursor of its next chunk.
     clients: BTreeMap<ClientId, Bytes>,
+    /// The same for peers.
+    peers: BTreeMap<LearnerId, Bytes>,
     /// Milliseconds of the ticks since the last request.
     idle_ms: u64,
     /// Ticks for which the log stays pinned unless a peer asks again.
@@ -132,6 +134,19 @@ impl<S: Storage> SnapshotSender<S> {
 
     pub(crate) fn on_disconnect(&mut self, peer: LearnerId) {
         self.pins.release(peer);
+        self.forget_cursor(peer);
+    }
+
+    fn forget_cursor(&mut self, peer: LearnerId) {
+        self.served.iter_mut().for_each(|served| drop(served.usage.peers.remove(&peer)));
+    }
+
+    /// A transfer to `peer` has made progress. A chunk may take longer than a snapshot is kept, so
+    /// that counts as a request.
+    pub(crate) fn on_transfer(&mut self, peer: LearnerId) {
+        for served in self.served.iter_mut().filter(|served| served.usage.peers.contains_key(&peer)) {
+            (served.usage.idle_ms, served.usage.pinned_ticks) = (0, 2);
+        }
     }
 
     /// The client's snapshot stays for another tick, in which the client may connect again.
@@ -179,10 +194,16 @@ impl<S: Storage> SnapshotSender<S> {
         let none = NoSnapshot { slot: fetch.slot, applied: state.machine.applied() };
         if fetch.is_next_chunk() {
             let Some(cursor) = self.next_cursor(from, fetch.slot) else {
-                send_no_snapshot(from, none, effects);
+                // A peer would start over, whereas its timeout repeats the request with a cursor.
+                if matches!(from, NodeId::Client(_)) {
+                    send_no_snapshot(from, none, effects);
+                }
                 return Ok(());
             };
             fetch.cursor = cursor;
+        }
+        if let NodeId::Learner(peer) = from {
+            self.forget_cursor(peer);
         }
         let position =
             if fetch.cursor.is_empty() { Ok(Cursor::start()) } else { wire::decode_opaque(&fetch.cursor) };
@@ -206,6 +227,7 @@ impl<S: Storage> SnapshotSender<S> {
             (NodeId::Client(client), None) => drop(usage.clients.remove(&client)),
             (NodeId::Learner(peer), _) => {
                 usage.pinned_ticks = 2;
+                usage.peers.extend(next.clone().map(|next| (peer, next)));
                 if next.is_none() {
                     self.pins.pin(
                         peer,
@@ -222,10 +244,14 @@ impl<S: Storage> SnapshotSender<S> {
         Ok(())
     }
 
-    /// The cursor after the last chunk of this snapshot that was sent to a client.
+    /// The cursor after the last chunk of this snapshot that was sent to a client or a peer.
     fn next_cursor(&self, from: NodeId, slot: Option<Slot>) -> Option<Bytes> {
-        let NodeId::Client(client) = from else { return None };
-        self.served[self.index_of(slot?)?].usage.clients.get(&client).cloned()
+        let usage = &self.served[self.index_of(slot?)?].usage;
+        match from {
+            NodeId::Client(client) => usage.clients.get(&client).cloned(),
+            NodeId::Learner(peer) => usage.peers.get(&peer).cloned(),
+            NodeId::Acceptor(_) | NodeId::Proposer(_) => None,
+        }
     }
 
     /// The index of the snapshot that answers `fetch`.

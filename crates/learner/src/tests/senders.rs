@@ -17,7 +17,7 @@ fn messages_of_other_roles_and_data_from_unknown_observers_are_refused_and_chang
         (chosen(5, 2, 1, 1, &[filler(1)]), &[p]),
         (fetched(1, &[filler(1)], 1), &[a, l]),
         (quorum_reads::reply(1, INCARNATION + 1, 0), &[a]),
-        (ToLearner::Refused { tag: 1, reason: ProposeRefusal::Malformed }, &[p]),
+        (ToLearner::Refused { tag: 1, reason: ProposeRefusal::Malformed }, &[p, l]),
         (ToLearner::Fetch(Fetch { first: Slot(1), last: Slot(1) }), &[l, observer]),
         (
             ToLearner::SnapshotFetch(SnapshotFetch { slot: None, least: Slot(1), cursor: Bytes::new() }),
@@ -28,7 +28,7 @@ fn messages_of_other_roles_and_data_from_unknown_observers_are_refused_and_chang
         (ToLearner::Chains(StateHashes { told: vec![(Slot(1), 1)], asked: vec![] }), &[l, observer]),
         (ToLearner::Attach(Attach::Nonce(1)), &[c]),
         (ToLearner::Read([read(1, Consistency::Stale)].into_iter().collect()), &[c]),
-        (ToLearner::Forward(Propose { tag: 1, commands: filler(1) }), &[c]),
+        (ToLearner::Forward(Propose { tag: 1, commands: filler(1) }), &[c, l, observer]),
         (ToLearner::Status { request: 1 }, &[c]),
     ];
     for (message, senders) in messages {

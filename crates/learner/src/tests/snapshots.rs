@@ -390,3 +390,33 @@ fn a_joining_learner_redirects_clients() {
         assert_eq!(to_client(&sent, C7).contains(&ToClient::Joining), joiner);
     }
 }
+
+#[test]
+fn on_a_narrow_link_two_chunks_are_in_flight_and_each_is_sent_once() {
+    let ((mut source, _), (mut driver, _)) = (sender(2), behind_after(3, tune));
+    driver.learner.on_cluster_version(ClusterVersion::V3);
+    let (_, first) = asked(&begin(&mut driver)).unwrap();
+    let mut link = std::collections::VecDeque::from([answer(&mut source, &first).unwrap()]);
+    let mut chunks = 0;
+    while let Some(chunk) = link.pop_front() {
+        driver.run(|learner, effects| learner.on_transfer(LearnerId(2).into(), true, effects));
+        for _ in 0..5 {
+            assert_eq!(driver.fire(Timer::Transfer), []);
+            source.run(|learner, effects| learner.on_transfer(LearnerId(1).into(), true, effects));
+            if chunk.next.is_some() && link.back().is_none_or(|last| last.next.is_some()) {
+                source.fire(Timer::Give);
+            }
+        }
+        assert!(chunks == 0 || chunk.next.is_none() || link.len() == 1, "{} more are in flight", link.len());
+        for (_, request) in send_chunks(&mut driver, 2, chunk) {
+            let Message::Learner(request @ ToLearner::SnapshotFetch(_)) = request else { continue };
+            for (_, reply) in source.receive(LearnerId(1), request) {
+                let Message::Learner(ToLearner::SnapshotChunk(chunk)) = reply else { panic!("{reply:?}") };
+                link.push_back(chunk);
+            }
+        }
+        chunks += 1;
+        assert!(driver.applied() < 42 || link.is_empty(), "a chunk was sent twice");
+    }
+    assert!(driver.applied() == 42 && chunks > 4, "{chunks} chunks");
+}

@@ -2,6 +2,7 @@
 //!
 //! Listed nodes are pinged regularly ([`Keepalive`]), and the role's timeouts follow the measured
 //! round trips. Guests (clients, and observers outside the file) send pings themselves.
+//! [Transfers](synod_protocol::transport::transfer) are tracked for both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction};
 use synod_protocol::transport::timeouts::RoundTrips;
+use synod_protocol::transport::transfer::LINGER;
 use synod_protocol::{Cluster, NodeId, Roster};
 
 use crate::host::ConnectionId;
@@ -25,7 +27,9 @@ pub(super) struct Peers {
     nodes: BTreeMap<ConnectionId, NodeId>,
     /// One for each listed node, connected or not.
     keepalives: BTreeMap<NodeId, Keepalive>,
-    /// When the next keepalive is due.
+    /// The peers with a transfer under way, and when it ends unless it makes progress.
+    transfers: BTreeMap<NodeId, Duration>,
+    /// When the next keepalive is due, or a transfer ends.
     poll_at: Duration,
     /// The round trips that the role's timeouts were computed from.
     round_trips: RoundTrips,
@@ -88,8 +92,14 @@ impl Peers {
         self.poll_at
     }
 
-    /// Calls `ping` for each peer that is due one. Returns the peers that are silent.
-    pub(super) fn poll(&mut self, now: Duration, mut ping: impl FnMut(NodeId)) -> Vec<NodeId> {
+    /// Calls `ping` for each peer that is due one, and `transfer_ended` for each whose transfer has
+    /// made no progress for long. Returns the peers that are silent.
+    pub(super) fn poll(
+        &mut self,
+        now: Duration,
+        mut ping: impl FnMut(NodeId),
+        mut transfer_ended: impl FnMut(NodeId),
+    ) -> Vec<NodeId> {
         let mut silent = Vec::new();
         if now > self.poll_at + STALL_THRESHOLD {
             // A slow disk or a pause stalled this process: it hasn't read yet what peers sent
@@ -108,7 +118,34 @@ impl Peers {
             }
             self.poll_at = keepalive.next_poll().max(now).min(self.poll_at);
         }
+        self.transfers.retain(|peer, ends_at| {
+            if *ends_at <= now {
+                transfer_ended(*peer);
+                return false;
+            }
+            self.poll_at = self.poll_at.min(*ends_at);
+            true
+        });
         silent
+    }
+
+    /// A transfer to or from `peer` has made progress.
+    pub(super) fn on_transfer(&mut self, now: Duration, peer: NodeId) {
+        self.transfers.insert(peer, now + LINGER);
+        self.poll_at = self.poll_at.min(now + LINGER);
+        if let Some(keepalive) = self.keepalives.get_mut(&peer) {
+            keepalive.on_transfer(now);
+        }
+    }
+
+    /// Ends the transfer of `peer`. Returns whether one was under way.
+    pub(super) fn end_transfer(&mut self, peer: NodeId) -> bool {
+        self.transfers.remove(&peer).is_some()
+    }
+
+    /// The peers with a transfer under way.
+    pub(super) fn transfers(&self) -> impl Iterator<Item = NodeId> {
+        self.transfers.keys().copied()
     }
 
     /// A pong has arrived. Returns whether the round trips may have changed.

@@ -5,12 +5,13 @@
 //! rosters that must be asked), M7 (no ballot counts in a roster that came in force at a higher
 //! one) and S12 (a disk that was rolled back doesn't count).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{Promise, ToAcceptor};
 use synod_protocol::role::Delay;
 use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::transport::transfer::LINGER;
 use synod_protocol::{AcceptorId, Ballot, Rosters, Slot, Voter};
 
 use super::safe_value::{Inheritance, Report, inherit};
@@ -32,6 +33,8 @@ pub struct Phase1 {
     /// Because of it, acceptors aren't asked for votes up to there.
     known_chosen: Slot,
     promises: BTreeMap<AcceptorId, PartialPromise>,
+    /// The acceptors to or from which a transfer is under way: probably a chunk of their promise.
+    transfers: BTreeSet<AcceptorId>,
 }
 
 /// What Phase 1 found.
@@ -78,7 +81,15 @@ impl Phase1 {
     /// that made Phase 1 run again: the acceptors that reply first may never have heard of it.
     pub fn new(ballot: Ballot, rosters: &Rosters, positions: DiskPositions, floor: Slot) -> Phase1 {
         let (rosters, known_chosen) = (rosters.in_force(), floor.previous());
-        Phase1 { ballot, rosters, positions, floor, known_chosen, promises: BTreeMap::new() }
+        Phase1 {
+            ballot,
+            rosters,
+            positions,
+            floor,
+            known_chosen,
+            promises: BTreeMap::new(),
+            transfers: BTreeSet::new(),
+        }
     }
 
     /// The disks' positions, which are sent with each Prepare; `None` if none is known.
@@ -95,10 +106,29 @@ impl Phase1 {
         }
     }
 
-    /// Asks every acceptor whose promise is incomplete for its next chunk, and sets the timer that
-    /// repeats the request.
+    /// A transfer to or from an acceptor has made progress, or has ended. Phase 1 doesn't time out
+    /// while a promise that it lacks may be arriving.
+    pub(crate) fn on_transfer(
+        &mut self,
+        acceptor: AcceptorId,
+        is_under_way: bool,
+        times: Timeouts,
+        effects: &mut Out,
+    ) {
+        match is_under_way {
+            true => self.transfers.insert(acceptor),
+            false => self.transfers.remove(&acceptor),
+        };
+        if is_under_way && self.next_chunk_after(acceptor).is_some() {
+            let timeout_ms = times.election_timeout_ms + LINGER.as_millis() as u64;
+            effects.set_timer(Timer::PrepareTimeout, Delay::exactly(timeout_ms));
+        }
+    }
+
+    /// Asks every acceptor whose promise is incomplete for its next chunk, unless that is under
+    /// way, and sets the timer that repeats the request.
     pub(crate) fn send_prepares(&self, times: Timeouts, effects: &mut Out) {
-        for acceptor in self.rosters.acceptors() {
+        for acceptor in self.rosters.acceptors().into_iter().filter(|id| !self.transfers.contains(id)) {
             if let Some(after) = self.next_chunk_after(acceptor) {
                 // A disk that was rolled back must learn of that before it promises.
                 self.send_positions(acceptor, effects);

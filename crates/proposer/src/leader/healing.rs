@@ -5,12 +5,25 @@
 //! leader's memory or are fetched from another acceptor's held prefix. There is a rate limit (I14):
 //! one batch per acceptor is in flight at a time, at most `heal_bytes` each `heal_ms`. If no active
 //! acceptor holds a chosen value, the leader must run Phase 1 again: [`Healing::missing_ticks`]
-//! says for how long that has been so. This is a pure state machine.
+//! says for how long that has been so. On a narrow link, [`flow`] decides what is sent instead.
+//! This is a pure state machine.
+
+mod flow;
 
 use std::collections::BTreeMap;
 
 use synod_protocol::message::Fetched;
-use synod_protocol::{AcceptorId, Slot, Value};
+use synod_protocol::{AcceptorId, Slot, SlotRange, Value};
+
+use flow::{Batch, Flow};
+
+/// The timeout of a batch doubles with each retry, up to this many times.
+const MAX_DOUBLINGS: u32 = 3;
+/// Timeouts are this many times as long while a transfer is under way. They still end, because the
+/// transfer may be of other messages.
+const TRANSFER_FACTOR: u64 = 256;
+/// Bytes that a slot costs beside its value.
+const SLOT_OVERHEAD_BYTES: u64 = 64;
 
 /// The held prefixes of the leader's acceptors, and the messages in flight that extend them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -18,8 +31,10 @@ pub struct Healing {
     /// The held prefix that each acceptor has reported in this ballot. This repeats the progress
     /// tracker's figure, because `Healing` is a public type that works on its own.
     held: BTreeMap<AcceptorId, Slot>,
-    /// The last slot sent to an acceptor to heal it, and the tick when that was.
-    in_flight: BTreeMap<AcceptorId, (Slot, u64)>,
+    /// The last batch sent to an acceptor to heal it, and how often its timeout has doubled.
+    in_flight: BTreeMap<AcceptorId, (Batch, u32)>,
+    /// The acceptors to or from which a transfer is under way.
+    flows: BTreeMap<AcceptorId, Flow>,
     /// Values fetched from an acceptor's held prefix, for slots that the leader has evicted.
     fetched: BTreeMap<Slot, Value>,
     /// The unanswered Fetch: its first slot, the acceptor that was asked, and the tick.
@@ -66,6 +81,29 @@ impl Healing {
         *known = held.max(*known);
     }
 
+    /// Records the slots that `acceptor` has just voted on.
+    #[inline]
+    pub(super) fn record_votes(&mut self, acceptor: AcceptorId, held: Slot, votes: &[SlotRange]) {
+        if let Some(flow) = self.flows.get_mut(&acceptor) {
+            flow.record_votes(held, votes);
+        }
+    }
+
+    /// A transfer to or from `acceptor` has made progress, or has ended.
+    pub(super) fn on_transfer(&mut self, acceptor: AcceptorId, is_under_way: bool) {
+        if is_under_way {
+            let batch = self.in_flight.get(&acceptor).map(|(batch, _)| *batch);
+            self.flows.entry(acceptor).or_insert_with(|| Flow::new(batch, self.announced[0]));
+        } else {
+            self.flows.remove(&acceptor);
+        }
+    }
+
+    /// Whether a transfer to or from `acceptor` is under way.
+    pub(super) fn has_transfer(&self, acceptor: AcceptorId) -> bool {
+        self.flows.contains_key(&acceptor)
+    }
+
     /// The held prefix that `acceptor` has reported in this ballot.
     pub fn held_of(&self, acceptor: AcceptorId) -> Slot {
         self.held.get(&acceptor).copied().unwrap_or_default()
@@ -91,14 +129,17 @@ impl Healing {
     /// flight.
     pub fn on_disconnect(&mut self, acceptor: AcceptorId) {
         self.in_flight.remove(&acceptor);
+        self.flows.remove(&acceptor);
         if self.pending_fetch.is_some_and(|(_, source, _)| source == acceptor) {
             self.pending_fetch = None;
         }
     }
 
-    /// Takes fetched values in, if this acceptor was asked for them. They are chosen (S6).
+    /// Takes fetched values in, if they are awaited. They are chosen (S6), so the late reply of an
+    /// acceptor that was asked earlier counts too.
     pub fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
-        if self.pending_fetch.is_none_or(|(first, source, _)| first != fetched.first || source != from) {
+        let is_useful = |source| source == from || !fetched.values.is_empty();
+        if self.pending_fetch.is_none_or(|(first, source, _)| first != fetched.first || !is_useful(source)) {
             return;
         }
         self.pending_fetch = None;
@@ -121,20 +162,18 @@ impl Healing {
                 continue;
             }
             min_held = min_held.min(held);
-            let waiting = self
-                .in_flight
-                .get(acceptor)
-                .is_some_and(|(upto, since)| held < *upto && self.tick < since + input.patience_ticks);
-            if waiting {
+            let Some((SlotRange { first, last }, bytes)) = self.next_batch(*acceptor, held, expected, input)
+            else {
                 continue;
-            }
-            let run = self.run(held.next(), expected, input);
+            };
+            let run = self.run(first, last, HealingInput { bytes, ..input });
             match run.last() {
-                Some((upto, _)) => {
-                    self.in_flight.insert(*acceptor, (*upto, self.tick));
+                Some((last, _)) => {
+                    let bytes = run.iter().map(|(_, value)| value.len() as u64 + SLOT_OVERHEAD_BYTES).sum();
+                    self.on_sent(*acceptor, first, Batch { last: *last, bytes, tick: self.tick });
                     actions.push(HealingAction::Send(*acceptor, run));
                 }
-                None => first_missing = Some(first_missing.map_or(held.next(), |slot| slot.min(held.next()))),
+                None => first_missing = Some(first_missing.map_or(first, |slot| slot.min(first))),
             }
         }
         // Forget fetched values that no acceptor needs any more.
@@ -146,13 +185,40 @@ impl Healing {
         actions
     }
 
+    /// The slots from which the acceptor's next batch is taken, and its size, if one is due.
+    fn next_batch(
+        &mut self,
+        acceptor: AcceptorId,
+        held: Slot,
+        expected: Slot,
+        input: HealingInput<'_>,
+    ) -> Option<(SlotRange, u64)> {
+        if let Some(flow) = self.flows.get_mut(&acceptor) {
+            flow.on_tick(held, self.tick, input.patience_ticks.saturating_mul(TRANSFER_FACTOR));
+            return flow.next_batch(held, expected, input.bytes);
+        }
+        let waiting = self.in_flight.get(&acceptor).is_some_and(|(batch, doublings)| {
+            held < batch.last && self.tick < batch.tick + (input.patience_ticks << doublings)
+        });
+        SlotRange::new(held.next(), expected).filter(|_| !waiting).map(|slots| (slots, input.bytes))
+    }
+
+    fn on_sent(&mut self, acceptor: AcceptorId, first: Slot, batch: Batch) {
+        let repeated = self.in_flight.get(&acceptor).filter(|(before, _)| first <= before.last);
+        let doublings = repeated.map_or(0, |(_, doublings)| (doublings + 1).min(MAX_DOUBLINGS));
+        self.in_flight.insert(acceptor, (batch, doublings));
+        if let Some(flow) = self.flows.get_mut(&acceptor) {
+            flow.on_sent(batch);
+        }
+    }
+
     fn run(&self, first: Slot, last: Slot, input: HealingInput<'_>) -> Vec<(Slot, Value)> {
         let (mut run, mut bytes, mut slot) = (Vec::new(), 0, first);
         while slot <= last && bytes < input.bytes {
             let Some(value) = (input.retained)(slot).or_else(|| self.fetched.get(&slot).cloned()) else {
                 break;
             };
-            bytes += value.len() as u64 + 64;
+            bytes += value.len() as u64 + SLOT_OVERHEAD_BYTES;
             run.push((slot, value));
             slot = slot.next();
         }
@@ -175,8 +241,11 @@ impl Healing {
             return None;
         }
         self.missing_since = None;
+        let timeout_ticks = |source| {
+            input.patience_ticks.saturating_mul(if self.has_transfer(source) { TRANSFER_FACTOR } else { 1 })
+        };
         let tried = match self.pending_fetch {
-            Some((first, _, since)) if first == slot && self.tick < since + input.patience_ticks => {
+            Some((first, source, since)) if first == slot && self.tick - since < timeout_ticks(source) => {
                 return None;
             }
             Some((_, source, _)) => Some(source),
@@ -249,6 +318,58 @@ mod tests {
             sent.collect::<Vec<_>>()
         });
         assert_eq!(sent, [vec![1, 2], vec![], vec![3, 4], vec![5], vec![]]);
+    }
+
+    /// Slots of 100 bytes, of which `stated` are announced.
+    fn narrow(stated: u64) -> HealingInput<'static> {
+        HealingInput {
+            retained: &|_| Some(Value::new(vec![7; 36].into())),
+            stated: Slot(stated),
+            bytes: 3_200,
+            ..EVICTED
+        }
+    }
+
+    fn sent(actions: Vec<HealingAction>) -> Vec<u64> {
+        let slots = actions.into_iter().flat_map(|action| match action {
+            HealingAction::Send(_, run) => run.into_iter().map(|(slot, _)| slot.0),
+            HealingAction::Fetch(..) => panic!("{action:?}"),
+        });
+        slots.collect()
+    }
+
+    #[test]
+    fn healing_fills_a_narrow_link_with_a_short_queue_and_sends_each_slot_once() {
+        let (a1, mut healing) = (AcceptorId(1), Healing::default());
+        // The link delivers one slot in a tick.
+        let (mut queue, mut idle_ticks) = (std::collections::VecDeque::new(), 0);
+        while healing.held_of(a1) < Slot(500) {
+            queue.extend(sent(healing.tick(&[a1], narrow(500))));
+            assert!(healing.held_of(a1) < Slot(100) || queue.len() <= 16, "{queue:?}");
+            let Some(slot) = queue.pop_front() else {
+                idle_ticks += 1;
+                continue;
+            };
+            assert_eq!(Slot(slot), healing.held_of(a1).next());
+            healing.on_transfer(a1, true);
+            healing.record_held(a1, Slot(slot));
+        }
+        assert!(idle_ticks <= 2 && queue.is_empty(), "{idle_ticks} {queue:?}");
+    }
+
+    #[test]
+    fn slots_that_are_under_way_are_healed_only_if_votes_skip_them() {
+        let (a1, mut healing) = (AcceptorId(1), Healing::default());
+        healing.on_transfer(a1, true);
+        (0..9).for_each(|_| assert_eq!(healing.tick(&[a1], narrow(9)), []));
+        healing.record_votes(a1, Slot::ZERO, &[SlotRange { first: Slot(3), last: Slot(4) }]);
+        assert_eq!(sent(healing.tick(&[a1], narrow(9))), [1, 2]);
+        healing.record_held(a1, Slot(4));
+        assert_eq!(healing.tick(&[a1], narrow(9)), []);
+        healing.on_transfer(a1, false);
+        assert_eq!(sent(healing.tick(&[a1], narrow(9))), [5, 6, 7, 8, 9]);
+        let retries = (1..=30).filter(|_| !healing.tick(&[a1], narrow(9)).is_empty());
+        assert_eq!(retries.collect::<Vec<_>>(), [2, 6, 14, 30], "retries back off");
     }
 
     /// If the ticks went on being counted, the leader would soon run Phase 1 again.

@@ -13,6 +13,32 @@ const NEAR_US: Us = 5_000;
 /// Longest round trip of all.
 const LONGEST_US: Us = 1_000_000;
 
+/// Plans whose links are narrow during the faults, per thousand.
+const NARROW: u64 = 150;
+
+/// The capacity of each direction of every connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bandwidth {
+    pub(crate) bytes_per_s: u64,
+    /// A message that would wait longer than this in the queue is dropped.
+    pub(crate) queue_us: Us,
+    /// Whether the links stay narrow after the faults.
+    pub(crate) is_lasting: bool,
+}
+
+impl Bandwidth {
+    /// Links that carry this many bytes in a second for the whole run, and queue a minute's worth.
+    pub fn lasting(bytes_per_s: u64) -> Bandwidth {
+        Bandwidth { bytes_per_s, queue_us: 60_000_000, is_lasting: true }
+    }
+
+    /// Values are tiny in most runs, so links must be very narrow to be the bottleneck.
+    fn draw(random: &mut Random) -> Bandwidth {
+        let (bytes_per_s, queue_us) = (random.magnitude(5_000, 250_000), random.magnitude(20_000, 1_000_000));
+        Bandwidth { bytes_per_s, queue_us, is_lasting: false }
+    }
+}
+
 /// The one-way delay of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Way {
@@ -31,6 +57,8 @@ pub struct Hosts {
     ways: Vec<Vec<Way>>,
     /// Longest time that a busy host keeps a process from running.
     pub load_us: Us,
+    /// Absent if a message takes no time beside its delay.
+    pub bandwidth: Option<Bandwidth>,
 }
 
 impl Hosts {
@@ -48,7 +76,8 @@ impl Hosts {
         let ways = (0..count).map(|one| (0..=one).map(|other| way(one, other)).collect()).collect();
         let used = 1 + random.below(count);
         let load_us = if random.happens(300) { random.magnitude(100, 10_000) } else { 0 };
-        Hosts { of: (0..CLIENT_POSITIONS).map(|_| random.below(used)).collect(), ways, load_us }
+        let of = (0..CLIENT_POSITIONS).map(|_| random.below(used)).collect();
+        Hosts { of, ways, load_us, bandwidth: random.happens(NARROW).then(|| Bandwidth::draw(random)) }
     }
 
     /// The delay between two processes, by their node indexes.

@@ -137,6 +137,18 @@ impl AttachedLearner {
         }
     }
 
+    /// The learner's replies are delayed, so the timeout, if it is running, begins only at `until`.
+    pub(super) fn postpone_timeout(&mut self, until: Duration) {
+        self.restart_timeout(until);
+    }
+
+    /// Leaves the attached learner for `learner`, which has no attachment yet.
+    pub(super) fn move_to(&mut self, learner: LearnerId, now: Duration) {
+        self.index = self.learners.iter().position(|known| *known == learner).unwrap_or(self.index);
+        self.detach();
+        self.on_progress(now);
+    }
+
     /// Starts the timeout when the client begins to wait, and stops it when the wait ends.
     pub(super) fn set_awaiting_reply(&mut self, is_awaiting: bool, now: Duration) {
         self.waiting_since = is_awaiting.then(|| self.waiting_since.unwrap_or(now));

@@ -214,6 +214,13 @@ impl Links {
         }
     }
 
+    /// A transfer to or from `node` has made progress. Returns the round-trip time to that node.
+    pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) -> Duration {
+        let Some(link) = self.get_mut(node) else { return Duration::ZERO };
+        link.keepalive.on_transfer(now);
+        link.keepalive.round_trip_time().unwrap_or_default()
+    }
+
     /// The round-trip time of the slowest connected peer.
     pub(super) fn max_round_trip(&self) -> Duration {
         self.connected().filter_map(|link| link.keepalive.round_trip_time()).max().unwrap_or_default()

@@ -16,6 +16,8 @@ pub(super) struct Proposal {
     pub(super) timeout: Duration,
     /// When it is checked next.
     pub(super) due: Duration,
+    /// Whether a copy would burden a narrow link.
+    pub(super) is_large: bool,
     /// The writes that it carries. Ended writes may be missing.
     pub(super) calls: Vec<CallId>,
 }
@@ -44,6 +46,16 @@ impl InFlight {
     pub(super) fn take_due(&mut self, now: Duration) -> Option<(u64, Proposal)> {
         let (_, tag) = *self.timers.first().filter(|(due, _)| *due <= now)?;
         Some((tag, self.remove(tag)?))
+    }
+
+    /// Checks the proposals that satisfy `predicate` no earlier than `until`.
+    pub(super) fn postpone(&mut self, until: Duration, mut predicate: impl FnMut(&Proposal) -> bool) {
+        for (tag, proposal) in &mut self.proposals {
+            if predicate(proposal) && proposal.due < until {
+                self.timers.remove(&(std::mem::replace(&mut proposal.due, until), *tag));
+                self.timers.insert((until, *tag));
+            }
+        }
     }
 
     pub(super) fn next_due(&self) -> Option<Duration> {

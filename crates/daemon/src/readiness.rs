@@ -1,0 +1,55 @@
+//! The read behind a learner's `/readyz`: a learner is ready if it can serve a linearizable read.
+//!
+//! The daemon sends its role a read barrier, as a client without a connection would. Anybody may
+//! probe, so all probes share one read, and a read that hangs is cancelled before the next begins.
+
+use std::time::Duration;
+
+use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLearner};
+use synod_protocol::{ClientId, NodeId};
+use tokio::sync::oneshot;
+
+/// How long a probe waits for the read.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The read in flight, and the probes that wait for it.
+pub(crate) struct ReadinessRead {
+    /// The client in whose name the daemon reads. It is random, so no real client has it.
+    client: NodeId,
+    /// When the read in flight began.
+    began_at: Option<Duration>,
+    probes: Vec<oneshot::Sender<bool>>,
+}
+
+impl ReadinessRead {
+    pub(crate) fn new() -> ReadinessRead {
+        ReadinessRead { client: ClientId(rand::random()).into(), began_at: None, probes: Vec::new() }
+    }
+
+    /// Adds a probe. Returns a client and its request, if a new read must begin.
+    pub(crate) fn on_probe(
+        &mut self,
+        now: Duration,
+        probe: oneshot::Sender<bool>,
+    ) -> Option<(NodeId, Message)> {
+        self.probes.retain(|probe| !probe.is_closed());
+        self.probes.push(probe);
+        if self.began_at.is_some_and(|at| now < at + READ_TIMEOUT) {
+            return None;
+        }
+        self.began_at = Some(now);
+        Some((self.client, Message::Learner(ToLearner::Look(RangeQuery::read_barrier(0)))))
+    }
+
+    /// The role has sent a message that no connection took. It may be the reply to the read.
+    #[cold]
+    pub(crate) fn on_unsent(&mut self, to: NodeId, message: &Message) {
+        if let (true, Message::Client(ToClient::Seen(reply))) = (to == self.client, message) {
+            self.began_at = None;
+            for probe in self.probes.drain(..) {
+                // The probe may have timed out.
+                let _gone = probe.send(matches!(reply.sight, QueryResult::Part(_)));
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Narrow links: each direction of a connection has a bandwidth, and a queue in which messages,
+//! pings and pongs wait for their turn. A receiver whose link stays busy reports progress, as the
+//! daemon's reader does.
+
+use std::collections::{BTreeMap, HashSet};
+
+use synod_protocol::message::Message;
+use synod_protocol::transport::transfer::{LINGER, PROGRESS_INTERVAL};
+use synod_protocol::{Control, NodeId, wire};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::coverage::Happening;
+use crate::node::Input;
+use crate::plan::{Bandwidth, Us};
+use crate::story::Tracer;
+use crate::world::{Event, World};
+
+const PROGRESS_US: Us = PROGRESS_INTERVAL.as_micros() as Us;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Queue {
+    /// When its last byte has left.
+    busy_until: Us,
+    /// When the next progress is due, if it is still busy then.
+    progress_at: Us,
+}
+
+/// The queues of all connections.
+#[derive(Debug, Default)]
+pub(crate) struct Queues {
+    /// By connection and sender.
+    queues: BTreeMap<(u64, usize), Queue>,
+    /// The hash of each value that was sent, with its receiver and that receiver's incarnation.
+    sent: HashSet<(usize, u64, u64)>,
+}
+
+impl Queues {
+    /// When a ping or pong leaves that is sent at `at`.
+    pub(crate) fn free_at(&self, connection: u64, from: usize, at: Us) -> Us {
+        self.queues.get(&(connection, from)).map_or(at, |queue| queue.busy_until.max(at))
+    }
+}
+
+impl<T: Tracer> World<T> {
+    /// Queues a message at `at`. Returns when its last byte leaves, or `None` if the queue is full.
+    pub(crate) fn transmit(
+        &mut self,
+        (from, to): (usize, usize),
+        connection: u64,
+        message: &Message,
+        at: Us,
+    ) -> Option<Us> {
+        let is_narrow = |bandwidth: &Bandwidth| bandwidth.is_lasting || !self.is_calm;
+        let Some(bandwidth) = self.plan.hosts.bandwidth.filter(is_narrow) else { return Some(at) };
+        let mut queue = self.queues.queues.get(&(connection, from)).copied().unwrap_or_default();
+        if queue.busy_until > at + bandwidth.queue_us {
+            self.see(Happening::QueueFull);
+            return None;
+        }
+        let (mut head, mut value_bytes, mut repeated_bytes) = (Vec::new(), 0, 0);
+        wire::encode_frame(message, &mut head, &mut |value| {
+            let is_new = self.queues.sent.insert((to, self.nodes[to].incarnation, xxh3_64(value.bytes())));
+            value_bytes += value.len() as u64;
+            repeated_bytes += if is_new { 0 } else { value.len() as u64 };
+        });
+        self.coverage.add(Happening::NarrowBytes, value_bytes);
+        self.coverage.add(Happening::NarrowBytesRepeated, repeated_bytes);
+        if queue.busy_until <= at {
+            queue = Queue { busy_until: at, progress_at: at + PROGRESS_US };
+        }
+        queue.busy_until += (head.len() as u64 + value_bytes) * 1_000_000 / bandwidth.bytes_per_s;
+        let way_us = self.plan.hosts.way(from, to).least_us;
+        while queue.progress_at < queue.busy_until {
+            self.after(queue.progress_at + way_us - self.now, Event::Progress { index: to, connection });
+            queue.progress_at += PROGRESS_US;
+            // Until then, the transfer delays retries.
+            self.held_until = self.held_until.max(queue.busy_until + way_us + LINGER.as_micros() as Us);
+        }
+        self.queues.queues.insert((connection, from), queue);
+        Some(queue.busy_until)
+    }
+
+    /// The reader of a connection reports progress, unless a partition has stopped its bytes.
+    pub(crate) fn on_progress(&mut self, index: usize, connection: u64) {
+        let Some(socket) = self.network.socket(index, connection) else { return };
+        if !self.network.is_cut(socket.peer, index) && !self.network.is_cut(index, socket.peer) {
+            self.see(Happening::Progress);
+            self.put_in(index, Input::Progress { peer: self.nodes[socket.peer].id, connection: socket.id });
+        }
+    }
+
+    /// A server answers a client's ping. Like the daemon, it says if a transfer delays its replies.
+    pub(crate) fn report_delay(&mut self, server: usize, client: usize) {
+        let (from, to) = (self.nodes[server].id, self.nodes[client].id);
+        if matches!(to, NodeId::Client(_))
+            && self.nodes[server].network().is_some_and(|own| own.delays_clients())
+        {
+            self.send_control(from, to, Control::Delayed);
+        }
+    }
+}
