@@ -297,7 +297,11 @@ async fn send(
         if let Some(error) = failure.take_if(|_| calls.is_empty()) {
             progress.wait_before_retry(error).await?;
         }
-        while failure.is_none()
+        // Calls that begin together share a proposal, and their replies a message.
+        let is_half_empty =
+            calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= window.bytes / 2;
+        let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);
+        while may_send
             && (calls.len() < 2 || calls.len() < MAX_IN_FLIGHT_CALLS.get() && in_flight_bytes < window.bytes)
         {
             match waiting.pop_front() {
