@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use synod_protocol::Revision;
+use synod_protocol::command::BatchHeader;
 use synod_protocol::message::{
     HistoryReply, HistoryRequest, KeyRange, QueryReply, QueryResult, SnapshotChunk, SnapshotFetch,
     WatchCursor, WatchRequest,
@@ -114,10 +115,7 @@ fn backups_and_archivers_hear_of_a_large_delete_and_may_ask_ahead() {
 
     let puts = (0..1_000).map(|number| Action::put(format!("{number}"), "v")).fold(Txn::new(), Txn::then);
     call(&mut driver, Operation::Txn { body: &puts.encode() });
-    call(
-        &mut driver,
-        Operation::Txn { body: &Txn::<Bytes>::new().then(Action::Delete(KeyRange::all())).encode() },
-    );
+    call(&mut driver, Operation::Txn { body: &Txn::new().then(Action::Delete(KeyRange::all())).encode() });
     assert_eq!((page(&mut driver, HistoryRequest::NEXT_PAGE), notice(&driver)), (None, Some("range_delete")));
     assert_eq!((fetch(&mut driver, 1, START), notice(&driver)), (None, Some("range_delete")));
     driver.link(ClientId(1), false);
