@@ -7,6 +7,7 @@
 mod calls;
 mod cancellation;
 mod command;
+mod compacting;
 mod exclusion;
 mod faults;
 mod gateway;

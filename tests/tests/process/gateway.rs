@@ -87,12 +87,3 @@ async fn a_real_etcd_still_answers_so() {
         assert!(text == known, "it answers otherwise; the file of answers should hold:\n{text}");
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn random_calls_are_answered_as_by_etcd() {
-    let _caps = synod_tests::small_caps();
-    let Some(etcd) = Etcd::start("etcd-random") else { return };
-    let daemons = Daemons::formed("gateway-random", (1, 1, 1)).await;
-    let gateway = Gateway::start(&daemons.file);
-    random::compare([&etcd, &gateway], daemons.seed);
-}

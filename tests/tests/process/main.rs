@@ -23,6 +23,7 @@ mod encrypted;
 mod entry_points;
 mod examples;
 mod explain;
+mod extremes;
 mod full_disk;
 mod gateway;
 mod healing;

@@ -23,7 +23,7 @@ use super::verdict::{Made, judge};
 use super::{AGAIN, End, EntryPoint, Heard, LINES, in_time, times, until};
 
 /// Shorter than some faults, so that calls end in all ways.
-const CALL: Duration = Duration::from_millis(1_500);
+pub(super) const CALL: Duration = Duration::from_millis(1_500);
 /// The value of the last change, whose key everybody watches.
 const LAST: &str = "last";
 
@@ -51,20 +51,8 @@ enum Fault {
 #[tokio::test]
 async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
     let _caps = synod_tests::small_caps();
-    let seed = synod_tests::seed();
-    let mut random = StdRng::seed_from_u64(seed);
-    let mut tuning = "[tuning]\nsegment_bytes = 262144\n".to_string();
-    for (key, bits) in [
-        ("chunk_bytes", 9..12),
-        ("batch_commands", 0..5),
-        ("learner_tail_bytes", 8..16),
-        ("acceptor_cache_bytes", 8..16),
-        ("checkpoint_bytes", 17..20),
-    ] {
-        tuning += &format!("{key} = {}\n", 1 << random.random_range::<u32, _>(bits));
-    }
-    let mut daemons = Daemons::prepare("doors", (3, 2, 2), &tuning);
-    daemons.seed = seed;
+    let mut random = StdRng::seed_from_u64(synod_tests::seed());
+    let mut daemons = prepare("entry-points", &mut random);
     daemons.encrypt();
     let mut site = Site::open(daemons).await;
     let (hosts, operator) = ([site.host(0, CALL).await, site.host(1, CALL).await], site.operator.clone());
@@ -81,16 +69,13 @@ async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
     let work = async {
         let calls = join_all(visitors.iter().map(Visitor::call));
         let locks = join_all(visitors.iter().map(|visitor| visitor.lock(&operator)));
-        let (calls, ..) = tokio::join!(calls, locks, inject_faults(&mut site, &visitors, &mut random));
-        let (call, began) = (Call::Put("k3".into(), LAST.into()), Instant::now());
-        let last = Made {
-            entry_point: "library",
-            answer: operator.call(&call).await,
-            call,
-            began,
-            ended: Instant::now(),
+        let faults = async {
+            let answered = Vec::from_iter(visitors.iter().map(|it| (it.entry_point.name(), &it.answered)));
+            inject_faults(&mut site, &answered, &mut random).await;
+            is_over.set(true);
         };
-        Vec::from_iter(calls.into_iter().flatten().chain([last]))
+        let (calls, ..) = tokio::join!(calls, locks, faults);
+        Vec::from_iter(calls.into_iter().flatten().chain([last_call(&operator).await]))
     };
     let (calls, heard) = tokio::join!(work, join_all(visitors.iter().map(Visitor::watch)));
 
@@ -106,12 +91,33 @@ async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
     join_all(visitors.iter().zip(heard).map(|(visitor, heard)| visitor.check_watches(heard, &changes))).await;
 }
 
-fn is_complete(changes: &[Change]) -> bool {
+/// A cluster with small sizes.
+pub(super) fn prepare(name: &str, random: &mut StdRng) -> Daemons {
+    let mut tuning = "[tuning]\nsegment_bytes = 262144\n".to_string();
+    for (key, bits) in [
+        ("chunk_bytes", 9..12),
+        ("batch_commands", 0..5),
+        ("learner_tail_bytes", 8..16),
+        ("acceptor_cache_bytes", 8..16),
+        ("checkpoint_bytes", 17..20),
+    ] {
+        tuning += &format!("{key} = {}\n", 1 << random.random_range::<u32, _>(bits));
+    }
+    Daemons::prepare(name, (3, 2, 2), &tuning)
+}
+
+/// Makes the last change.
+pub(super) async fn last_call(operator: &Client) -> Made {
+    let (call, began) = (Call::Put("k3".into(), LAST.into()), Instant::now());
+    Made { entry_point: "library", answer: operator.call(&call).await, call, began, ended: Instant::now() }
+}
+
+pub(super) fn is_complete(changes: &[Change]) -> bool {
     changes.last().is_some_and(|last| last.after.as_deref() == Some(LAST))
 }
 
 /// Causes each kind of fault, in a random order. After each, every entry point must answer again.
-async fn inject_faults(site: &mut Site, visitors: &[Visitor<'_>], random: &mut StdRng) {
+pub(super) async fn inject_faults(site: &mut Site, answered: &[(&str, &Cell<u32>)], random: &mut StdRng) {
     let (nodes, learners) = (site.daemons.nodes(), [1, 2].map(|id| NodeId::from(LearnerId(id))));
     for _ in 0..times() {
         let mut faults = [
@@ -132,18 +138,14 @@ async fn inject_faults(site: &mut Site, visitors: &[Visitor<'_>], random: &mut S
                 *learners.choose(random).unwrap(),
                 Conditions { delay_ms: 30, ..Conditions::default() },
             );
-            let before = Vec::from_iter(visitors.iter().map(|visitor| visitor.answered.get()));
-            for (visitor, before) in visitors.iter().zip(before) {
-                until(visitor.entry_point.name(), async || {
-                    (visitor.answered.get() > before + 1).then_some(())
-                })
-                .await;
+            let before = Vec::from_iter(answered.iter().map(|(_, count)| count.get()));
+            for ((name, count), before) in answered.iter().zip(before) {
+                until(name, async || (count.get() > before + 1).then_some(())).await;
             }
             suffer(site, fault, Duration::from_millis(random.random_range(200..800))).await;
             site.heal();
         }
     }
-    visitors[0].is_over.set(true);
 }
 
 async fn suffer(site: &mut Site, fault: Fault, time: Duration) {

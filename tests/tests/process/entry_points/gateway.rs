@@ -204,7 +204,7 @@ fn entry(kv: api::KeyValue) -> Entry {
     Entry { key: text(&kv.key), value: text(&kv.value), created, modified, version: kv.version as u64 }
 }
 
-fn change(event: api::Event) -> Heard {
+pub(super) fn change(event: api::Event) -> Heard {
     let (is_put, kv) = (event.r#type() == EventType::Put, event.kv.unwrap());
     let (before, after) = (event.prev_kv.map(|kv| text(&kv.value)), is_put.then(|| text(&kv.value)));
     Heard::Change(Change { revision: kv.mod_revision as u64 - 1, key: text(&kv.key), before, after })

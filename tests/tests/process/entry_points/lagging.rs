@@ -99,6 +99,7 @@ fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
         ("kv/range", r#"{"key": "k", "revision": 2}"#),
         ("kv/rangestream", r#"{"key": "k", "range_end": "l"}"#),
         ("kv/txn", r#"{"success": [{"request_range": {"key": "k"}}]}"#),
+        ("kv/txn", r#"{"success": [{"request_range": {"key": "k", "range_end": "l", "limit": 1}}]}"#),
         ("watch", r#"{"create_request": {"key": "k"}}"#),
         ("lease/timetolive", r#"{"ID": 1, "keys": true}"#),
         ("lease/timetolive", r#"{"ID": 2}"#),
@@ -155,5 +156,36 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
     for (at, new) in read_all().await.into_iter().enumerate() {
         assert_eq!(during[at], new, "S10: an old answer to {}", reads[at].0);
         assert_ne!(old[at], new, "S10: an old answer to {}, for good", reads[at].0);
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
+    let mut site = Site::open(Daemons::prepare("high-water", (1, 1, 2), "")).await;
+    let (l1, l2, address) = (LearnerId(1), LearnerId(2), site.address(1));
+    let ask = async |call: &'static str, ask: Value| {
+        let address = address.clone();
+        let answer = tokio::task::spawn_blocking(move || address.ask(call, ask)).await.unwrap();
+        Some(answer).filter(|answer| answer["code"] != 14)
+    };
+    let put = async || until("a put", async || ask("kv/put", json!({"key": "k"})).await).await;
+    put().await;
+    site.hears(l2, Conditions::SILENT);
+    let revision = put().await["header"]["revision"].take();
+    // Only the learner that lags is left.
+    site.daemons.kill(l1);
+    let range = |end: &str, revision: &Value| json!({"key": "k", "range_end": end, "revision": revision, "serializable": true});
+    let txn = json!({"success": [{"request_range": range("", &json!(0))}]});
+    let calls = [("kv/txn", txn)].into_iter().chain(
+        [range("", &json!(0)), range("l", &json!(0)), range("", &revision)].map(|range| ("kv/range", range)),
+    );
+    let reads =
+        join_all(calls.map(async |(call, read)| until(call, async || ask(call, read.clone()).await).await));
+    let heal = async {
+        site.host(1, DEADLINE).await.command.prints("get k --stale").await.unwrap();
+        site.heal();
+    };
+    for answer in tokio::join!(reads, heal).0 {
+        assert_eq!(answer["header"]["revision"], revision, "{answer}");
     }
 }

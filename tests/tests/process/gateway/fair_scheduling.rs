@@ -69,6 +69,35 @@ async fn a8_replies_beyond_the_memory_quota_wait_and_watches_end_at_a_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a8_a_transaction_reads_only_what_it_asks_for_and_says_if_it_has_written() {
+    // With small caps, the learner sends no results that are longer than a few keys.
+    let _caps = synod_tests::small_caps();
+    let (_daemons, gateway) = cluster("partial").await;
+    (10..30).for_each(|key| {
+        drop(gateway.ask("kv/put", json!({"key": format!("k{key}"), "value": "v".repeat(20_000)})))
+    });
+    let txn = |mut range: Value| {
+        (range["key"], range["range_end"]) = ("k".into(), "l".into());
+        gateway.ask("kv/txn", json!({"success": [{"request_put": {"key": "k2"}}, {"request_range": range}]}))
+    };
+    for (range, keys) in [
+        (json!({"count_only": true}), 0),
+        (json!({"keys_only": true}), 21),
+        (json!({"limit": 1}), 1),
+        (json!({"limit": 2, "sort_order": "DESCEND", "sort_target": "MOD"}), 2),
+        (json!({"min_mod_revision": 21}), 2),
+        // This is more than a quarter of the quota.
+        (json!({"limit": 8}), 8),
+    ] {
+        let answer = txn(range.clone());
+        let found = &answer["responses"][1]["response_range"];
+        let lengths = json!([found["count"], found["kvs"].as_array().map_or(0, Vec::len)]);
+        assert_eq!(lengths, json!(["21", keys]), "{range}: {}", answer["message"]);
+    }
+    has(txn(json!({})), "has taken effect at revision 28");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a8_rights_and_sizes_are_checked_before_a_transaction_is_looked_at() {
     let (daemons, gateway) = cluster("guard").await;
     with_a_user(&daemons).await;

@@ -14,7 +14,7 @@ use synod_gateway::api::etcdserverpb::{
 };
 use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
 use synod_gateway::etcd_client::EtcdClient;
-use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;
 
@@ -109,10 +109,11 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
         assert!(line.ends_with(count), "{line}");
     }
     assert_eq!(gateway.ask("maintenance/status", json!({}))["errors"], json!(["etcdserver: no leader"]));
-    let mut new = gateway.open("watch", json!([create, create]));
-    for _ in 0..2 {
-        assert_eq!(new.next().unwrap()["result"]["cancel_reason"], "etcdserver: no leader");
-    }
+    let mut new = gateway.open("watch", create);
+    assert_eq!(new.next().unwrap()["result"], json!({"header": {"revision": "1"}, "created": true}));
+    // Without any learner, a resumed watch waits.
+    daemons.kill(LearnerId(1));
+    let mut resumed = gateway.open("watch", json!({"create_request": {"key": "a", "start_revision": 1}}));
     silent.set_read_timeout(Some(DEADLINE)).unwrap();
     assert_eq!(silent.read(&mut [0]).unwrap(), 0, "a connection that says nothing is closed");
 
@@ -121,7 +122,10 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     idle.set_nonblocking(true).unwrap();
     assert!(idle.read_to_end(&mut Vec::new()).is_err(), "a client that has made no call yet stays");
     gateway.ask("kv/put", json!({"key": "a"}));
-    assert_eq!(patient.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
+    assert_eq!(resumed.next().unwrap()["result"]["created"], true);
+    for mut watch in [patient, new, resumed] {
+        assert_eq!(watch.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,6 +141,35 @@ async fn gateways_find_each_other_and_forget_one_that_has_ended() {
     daemons.wait_for("both to list both", async |_| lists(&one, &all).and(lists(&other, &all))).await;
     drop(other);
     daemons.wait_for("one to be alone", async |_| lists(&one, &all[..1])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_term_rises_with_each_leader_and_a_gateway_that_serves_is_called_the_leader() {
+    let mut daemons = Daemons::formed("gateway-leaders", (1, 1, 1)).await;
+    let gateways = ["http://a:1", "http://b:1"]
+        .map(|url| Gateway::start_with(&daemons.file, &["--advertise-client-urls", url]));
+    let status = |at: usize| gateways[at].ask("maintenance/status", json!({}));
+    let term = |ballot: Ballot| json!((ballot.round + 1).to_string());
+    let (first, ballot) = (status(0), daemons.wait_for_leader().await.1);
+    assert_eq!(first["dbSize"], "4096");
+    let has = |field: &str, value: &Value| (status(1)[field] == *value).then_some(());
+    daemons.wait_for("the first term", async |_| has("raftTerm", &term(ballot))).await;
+    daemons.wait_for("one leader", async |_| has("leader", &first["leader"])).await;
+
+    // The connections of a process that hangs stay open.
+    kill_process(Pid::from_child(&gateways[0].process), Signal::STOP).unwrap();
+    daemons.kill(ProposerId(1));
+    daemons.start(ProposerId(1));
+    let next = daemons.wait_for_leader().await.1;
+    assert!(next.round > ballot.round);
+    daemons.wait_for("the next term", async |_| has("raftTerm", &term(next))).await;
+    let own = gateways[1].ask("cluster/member/list", json!({}))["members"]
+        .as_array()
+        .unwrap()
+        .last()
+        .unwrap()["ID"]
+        .clone();
+    daemons.wait_for("the other leader", async |_| has("leader", &own)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,62 +1,165 @@
-//! Random calls, the same for each server.
+//! Random calls, the same for etcd and the gateway: first with a quorum, then without one.
+
+mod draw;
+mod watches;
 
 use std::time::{Duration, Instant};
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use synod_tests::DEADLINE;
+use synod_protocol::AcceptorId;
+use synod_tests::{DEADLINE, Daemons};
 
-use super::servers::{Server, Stream};
+use super::servers::{Etcd, Gateway, Server, Stream};
+use draw::Draw;
+use watches::{Heard, sweep};
 
 const CALLS: usize = 600;
-const WATCHES: usize = 4;
-/// The last call of all writes this key.
+/// Calls without a quorum. They are made at once, since many wait for their timeout.
+const CALLS_WITHOUT_QUORUM: usize = 100;
+/// The last call before the random watches deletes this key.
 const LAST: &str = "z";
 
-/// Asks both servers the same, as root, as a user with some rights, or without a login.
-pub(super) fn compare(servers: [&dyn Server; 2], seed: u64) {
-    let mut draw = Draw(StdRng::seed_from_u64(seed));
-    let both = servers.map(|server| (server, log_in(server)));
-    let ask = |who: usize, call: &str, ask: Value| {
-        let [right, answer] =
-            both.each_ref().map(|(server, tokens)| server.ask_as(&tokens[who], call, ask.clone()));
-        assert_eq!(answer, right, "seed {seed}: caller {who}: {call} {ask}");
-    };
-    let all = json!({"create_request": {"key": "\0", "range_end": "\0", "prev_kv": true, "fragment": true}});
-    let watches = Value::from_iter((1..WATCHES).map(|_| draw.watch()).chain([all]));
-    let heard = both.each_ref().map(|(server, tokens)| {
-        let mut stream = server.open_as(&tokens[0], "watch", watches.clone());
-        (0..WATCHES).for_each(|_| assert_eq!(stream.next().unwrap()["result"]["created"], true));
-        std::thread::spawn(move || events(stream))
-    });
-    let expiry_at = draw.below(CALLS as u32) as usize;
-    for number in 0..CALLS {
-        let (call, asked) = draw.call();
-        let who = [0, 0, 0, 0, 1, 1, 1, 2][draw.below(8) as usize];
-        let has_keys = call.starts_with("kv/") && asked.to_string().contains("\"key\"");
-        ask(if has_keys && is_judged_alike(&asked) { who } else { 0 }, call, asked);
-        if number == expiry_at {
-            let puts = [draw.key(), "e"].map(|key| json!({"request_put": {"key": key, "lease": 9}}));
-            both.iter()
-                .for_each(|(server, tokens)| let_expire(*server, &tokens[0], &json!({"success": puts})));
-        }
-    }
-    for key in ["1", "2", "3"] {
-        ask(0, "kv/put", json!({"key": key, "value": "v".repeat(300_000 + draw.below(600_000) as usize)}));
-    }
-    ask(0, "kv/deleterange", json!({"key": "1", "range_end": "4"}));
-    ask(0, "kv/put", json!({"key": LAST}));
-    ask(0, "kv/deleterange", json!({"key": LAST}));
-    // Both have delivered the same changes, though perhaps not cut into the same replies.
-    let [right, answer] = heard.map(|heard| heard.join().unwrap());
-    assert!(answer == right, "seed {seed}: the watches differ: {watches}");
+/// etcd and the gateway, each with the tokens of root, of a user with some rights, and of nobody.
+struct Pair {
+    servers: [(String, [String; 3]); 2],
+    draw: Draw,
+    /// The revision of the latest compaction.
+    compacted: i64,
 }
 
-/// False where the gateway's README says that other rights are needed.
+#[tokio::test(flavor = "multi_thread")]
+async fn random_calls_are_answered_as_by_etcd() {
+    let _caps = synod_tests::small_caps();
+    let Some(etcd) = Etcd::start("etcd-random") else { return };
+    let mut daemons = Daemons::formed("gateway-random", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let servers = [etcd.address(), gateway.address()].map(String::from);
+    let mut pair = Pair {
+        servers: servers.map(|at| (at.clone(), log_in(&at))),
+        draw: Draw::new(daemons.seed),
+        compacted: 0,
+    };
+    pair.compare_calls();
+    pair.compare_watches(true);
+
+    // A second member that never starts costs etcd its quorum.
+    let added =
+        etcd.ask_as(&pair.servers[0].1[0], "cluster/member/add", json!({"peerURLs": [etcd.unused_url()]}));
+    assert!(added["members"].is_array(), "{added}");
+    daemons.kill(AcceptorId(1));
+    std::thread::scope(|threads| {
+        for _ in 0..CALLS_WITHOUT_QUORUM {
+            let (call, ask) =
+                if pair.draw.one_in(4) { ("kv/txn", pair.draw.read_only_txn()) } else { pair.draw.call() };
+            let is_empty = |branch: &str| ask[branch].as_array().is_none_or(Vec::is_empty);
+            // The manual lists both as differences.
+            if call.starts_with("lease/") || (call == "kv/txn" && is_empty("success") && is_empty("failure"))
+            {
+                continue;
+            }
+            let (who, servers) = (pair.caller(call, &ask), pair.servers.clone());
+            threads.spawn(move || compare_without_quorum(&servers, who, call, &ask));
+        }
+        pair.compare_watches(false);
+    });
+}
+
+fn compare_without_quorum(servers: &[(String, [String; 3]); 2], who: usize, call: &str, ask: &Value) {
+    let [right, answer] = std::thread::scope(|threads| {
+        let asked = servers
+            .each_ref()
+            .map(|(at, tokens)| threads.spawn(|| at.ask_as(&tokens[who], call, ask.clone())));
+        asked.map(|asked| asked.join().unwrap())
+    });
+    // UNAVAILABLE, or in etcd 3.4 also UNKNOWN. A gateway refuses a missing login only later.
+    let is_unavailable = right["code"] == 14 || right["code"] == 2;
+    if !(answer["code"] == 14 && (is_unavailable || (who == 2 && right["code"] == 3))) {
+        assert_eq!(answer, right, "without a quorum: caller {who}: {call} {ask}");
+    }
+}
+
+impl Pair {
+    fn ask(&mut self, who: usize, call: &str, ask: Value) {
+        let [right, answer] =
+            self.servers.each_ref().map(|(at, tokens)| at.ask_as(&tokens[who], call, ask.clone()));
+        assert_eq!(answer, right, "caller {who}: {call} {ask}");
+        if let Some(revision) = answer["header"]["revision"].as_str() {
+            self.draw.revision = revision.parse().unwrap();
+            self.compacted =
+                if call == "kv/compaction" { ask["revision"].as_i64().unwrap() } else { self.compacted };
+        }
+    }
+
+    fn caller(&mut self, call: &str, ask: &Value) -> usize {
+        let who = [0, 0, 0, 0, 1, 1, 1, 2][self.draw.below(8) as usize];
+        if call.starts_with("kv/") && ask.to_string().contains("\"key\"") && is_judged_alike(ask) {
+            who
+        } else {
+            0
+        }
+    }
+
+    fn ask_random(&mut self, may_compact: bool) {
+        let (call, ask) = self.draw.call();
+        if may_compact || call != "kv/compaction" {
+            let who = self.caller(call, &ask);
+            self.ask(who, call, ask);
+        }
+    }
+
+    /// Compares calls, and a watch of all their changes.
+    fn compare_calls(&mut self) {
+        let all =
+            json!({"create_request": {"key": "\0", "range_end": "\0", "prev_kv": true, "fragment": true}});
+        let heard = self.servers.each_ref().map(|(at, tokens)| {
+            let mut stream = at.open_as(&tokens[0], "watch", all.clone());
+            assert_eq!(stream.next().unwrap()["result"]["created"], true);
+            std::thread::spawn(move || events(stream))
+        });
+        let expiry_at = self.draw.below(CALLS as u32) as usize;
+        for number in 0..CALLS {
+            self.ask_random(true);
+            if number == expiry_at {
+                let puts = [self.draw.key(), "e"].map(|key| json!({"request_put": {"key": key, "lease": 9}}));
+                self.servers
+                    .iter()
+                    .for_each(|(at, tokens)| let_expire(at, &tokens[0], &json!({"success": puts})));
+            }
+        }
+        for key in ["1", "2", "3"] {
+            let value = "v".repeat(300_000 + self.draw.below(600_000) as usize);
+            self.ask(0, "kv/put", json!({"key": key, "value": value}));
+        }
+        self.ask(0, "kv/deleterange", json!({"key": "1", "range_end": "4"}));
+        self.ask(0, "kv/put", json!({"key": LAST}));
+        self.ask(0, "kv/deleterange", json!({"key": LAST}));
+        // Both have delivered the same changes, though perhaps not cut into the same replies.
+        let [right, answer] = heard.map(|heard| heard.join().unwrap());
+        assert!(answer == right, "the watches of all keys differ");
+    }
+
+    /// Compares a stream of random watches. Without new writes, they get only history.
+    fn compare_watches(&mut self, with_writes: bool) {
+        let requests = watches::requests(&mut self.draw, self.compacted);
+        let begun = self.servers.each_ref().map(|(at, tokens)| {
+            let mut stream = at.open_as(&tokens[0], "watch", requests.clone().into());
+            (Heard::replies(&mut stream), stream)
+        });
+        if with_writes {
+            (0..CALLS / 6).for_each(|_| self.ask_random(false));
+            sweep().for_each(|(call, ask)| self.ask(0, call, ask));
+        }
+        let [right, answer] =
+            begun.map(|(heard, stream)| heard.finish(stream, &requests, self.draw.revision));
+        answer.assert_same(&right, &Value::from(requests).to_string());
+    }
+}
+
+/// False where the manual says that other rights are needed.
 fn is_judged_alike(ask: &Value) -> bool {
-    let is_empty =
-        ask["range_end"].as_str().is_some_and(|end| end != "\0" && Some(end) <= ask["key"].as_str());
+    let is_empty = ask["range_end"]
+        .as_str()
+        .is_some_and(|end| !["", "\0"].contains(&end) && Some(end) <= ask["key"].as_str());
     let mut inner =
         ask.as_array().into_iter().flatten().chain(ask.as_object().into_iter().flat_map(|all| all.values()));
     let has_lease = !ask["lease"].is_null() || ask["ignore_lease"] == true;
@@ -100,152 +203,16 @@ fn let_expire(server: &dyn Server, token: &str, puts: &Value) {
     }
 }
 
-/// The events of each watch, up to the first one of the last key.
-fn events(mut stream: Stream) -> [Vec<Value>; WATCHES] {
-    let (mut all, mut unfinished): ([Vec<Value>; WATCHES], _) = (Default::default(), None);
-    let is_over = |events: &Vec<Value>| events.last().is_some_and(|event| event["kv"]["key"] == LAST);
-    while !all.iter().all(is_over) {
+/// The events of a watch, up to the first one of the last key.
+fn events(mut stream: Stream) -> Vec<Value> {
+    let mut all: Vec<Value> = Vec::new();
+    loop {
         let answer = stream.next().expect("the stream goes on")["result"].take();
-        let watch: usize = answer["watch_id"].as_str().map_or(0, |id| id.parse().unwrap());
-        assert_eq!(unfinished.unwrap_or(watch), watch, "an answer between fragments");
-        unfinished = (answer["fragment"] == true).then_some(watch);
         for event in answer["events"].as_array().unwrap_or_else(|| panic!("{answer}")) {
-            if !is_over(&all[watch]) {
-                all[watch].push(event.clone());
+            all.push(event.clone());
+            if event["kv"]["key"] == LAST {
+                return all;
             }
-        }
-    }
-    all
-}
-
-struct Draw(StdRng);
-
-impl Draw {
-    fn below(&mut self, end: u32) -> u32 {
-        self.0.random_range(0..end)
-    }
-
-    fn one_in(&mut self, count: u32) -> bool {
-        self.below(count) == 0
-    }
-
-    fn pick(&mut self, all: &[&'static str]) -> &'static str {
-        all[self.below(all.len() as u32) as usize]
-    }
-
-    fn key(&mut self) -> &'static str {
-        self.pick(&["a", "b", "c", "ca", "d"])
-    }
-
-    /// Adds a key and, often, an end.
-    fn keys(&mut self, mut ask: Value) -> Value {
-        ask["key"] = self.key().into();
-        if !self.one_in(3) {
-            ask["range_end"] = self.pick(&["b", "c", "d", "e", "\0"]).into();
-        }
-        ask
-    }
-
-    fn call(&mut self) -> (&'static str, Value) {
-        match self.below(40) {
-            0 => ("lease/grant", json!({"ID": 1 + self.below(3), "TTL": 1_000})),
-            1 => ("lease/revoke", json!({"ID": 1 + self.below(3)})),
-            2 => ("lease/timetolive", json!({"ID": 1 + self.below(3), "keys": true})),
-            // Before 2 there is nothing to compact; etcd remembers even that.
-            3 => ("kv/compaction", json!({"revision": 2 + self.below(CALLS as u32)})),
-            4..12 => ("kv/txn", self.txn(0)),
-            12..22 => ("kv/range", self.range()),
-            22..26 => ("kv/deleterange", self.delete()),
-            _ => ("kv/put", self.put()),
-        }
-    }
-
-    fn watch(&mut self) -> Value {
-        let filters = Vec::from_iter(self.one_in(2).then(|| self.pick(&["NOPUT", "NODELETE"])));
-        let (key, previous, fragment, first) = (self.key(), self.one_in(2), self.one_in(2), self.below(50));
-        json!({"create_request": {
-            "key": key, "range_end": "\0", "filters": filters, "prev_kv": previous, "fragment": fragment, "start_revision": first,
-        }})
-    }
-
-    fn put(&mut self) -> Value {
-        let mut put =
-            json!({"key": self.key(), "value": self.pick(&["", "1", "2", "3"]), "prev_kv": self.one_in(2)});
-        if self.one_in(5) {
-            put["lease"] = (1 + self.below(3)).into();
-        }
-        if self.one_in(8) {
-            put["ignore_value"] = true.into();
-        }
-        if self.one_in(8) {
-            put["ignore_lease"] = true.into();
-        }
-        put
-    }
-
-    fn delete(&mut self) -> Value {
-        let previous = self.one_in(2);
-        self.keys(json!({"prev_kv": previous}))
-    }
-
-    fn range(&mut self) -> Value {
-        let mut range = self.keys(json!({}));
-        let revision = self.below(CALLS as u32 / 3);
-        for (field, value) in [
-            ("limit", self.below(4).into()),
-            ("revision", revision.into()),
-            ("sort_order", self.pick(&["NONE", "ASCEND", "DESCEND"]).into()),
-            ("sort_target", self.pick(&["KEY", "MOD", "CREATE", "VERSION", "VALUE"]).into()),
-            ("keys_only", true.into()),
-            ("count_only", true.into()),
-            ("min_mod_revision", revision.into()),
-            (self.pick(&["max_create_revision", "min_create_revision", "max_mod_revision"]), revision.into()),
-        ] {
-            if self.one_in(5) {
-                range[field] = value;
-            }
-        }
-        range
-    }
-
-    fn txn(&mut self, depth: u32) -> Value {
-        let compare: Vec<Value> = (0..self.below(3)).map(|_| self.compare()).collect();
-        let steps = |draw: &mut Draw| -> Vec<Value> {
-            let count = draw.below(4);
-            (0..count).map(|_| draw.step(depth)).collect()
-        };
-        json!({"compare": compare, "success": steps(self), "failure": steps(self)})
-    }
-
-    fn compare(&mut self) -> Value {
-        let number = self.below(CALLS as u32 / 4);
-        let (target, field, value): (&str, &str, Value) = match self.below(5) {
-            0 => ("VERSION", "version", self.below(4).into()),
-            1 => ("CREATE", "create_revision", number.into()),
-            2 => ("MOD", "mod_revision", number.into()),
-            3 => ("VALUE", "value", self.pick(&["", "1", "2"]).into()),
-            _ => ("LEASE", "lease", self.below(4).into()),
-        };
-        let result = self.pick(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]);
-        let mut compare = self.keys(json!({"target": target, "result": result}));
-        compare[field] = value;
-        compare
-    }
-
-    fn step(&mut self, depth: u32) -> Value {
-        match self.below(if depth < 2 { 5 } else { 4 }) {
-            0 => json!({"request_range": self.range()}),
-            // Etcd lets one inner transaction put a key, and the next one delete it.
-            1 if depth == 0 => {
-                let mut delete = self.delete();
-                // Etcd lets a transaction put a key and delete it, if it deletes without an end.
-                if delete["range_end"] == "\0" {
-                    delete["range_end"] = "e".into();
-                }
-                json!({"request_delete_range": delete})
-            }
-            4 => json!({"request_txn": self.txn(depth + 1)}),
-            _ => json!({"request_put": self.put()}),
         }
     }
 }

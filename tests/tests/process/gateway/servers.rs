@@ -94,7 +94,7 @@ fn bytes(json: &mut Value, rewrite: &dyn Fn(&str) -> String) {
                         *key = rewrite(key.as_str().unwrap()).into();
                     }),
                     // Their names are in letters.
-                    _ if name == "members" => {}
+                    _ if name == "members" || name == "member" => {}
                     field => bytes(field, rewrite),
                 }
             }
@@ -190,7 +190,7 @@ pub(crate) struct Etcd {
     process: Child,
     address: String,
     folder: PathBuf,
-    _ports: Block,
+    ports: Block,
 }
 
 impl Etcd {
@@ -219,13 +219,18 @@ impl Etcd {
             synod_tests::skip("there is no etcd to compare with; Debian's package is called etcd-server");
             return None;
         };
-        let etcd = Etcd { command, process, address, folder, _ports: ports };
+        let etcd = Etcd { command, process, address, folder, ports };
         let began = Instant::now();
         while ureq::get(format!("{url}/health")).call().is_err() {
             assert!(began.elapsed() < DEADLINE, "etcd doesn't answer");
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         Some(etcd)
+    }
+
+    /// A URL at one of its own ports, where nothing listens.
+    pub(super) fn unused_url(&self) -> String {
+        format!("http://{}", self.ports.addresses().nth(2).unwrap())
     }
 
     /// Kills it, and starts it again with more flags.

@@ -30,7 +30,7 @@ async fn put(etcd: &EtcdClient, key: String, bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn progress_ends_no_quiet_watch_and_waits_for_none_from_the_future() {
+async fn progress_ends_no_quiet_watch_and_never_precedes_the_start_of_a_watch() {
     let daemons = Daemons::formed("gateway-progress", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
@@ -51,10 +51,14 @@ async fn progress_ends_no_quiet_watch_and_waits_for_none_from_the_future() {
     gateway.ask("kv/compaction", json!({"revision": 5}));
     let summary =
         |answer: WatchResponse| (answer.watch_id, answer.header.unwrap().revision, answer.events.len());
+    // The refusal of the next request shows that the first one got no response.
     ask(RequestUnion::ProgressRequest(Default::default()));
-    assert_eq!(summary(hear().await), (-1, 5, 0));
+    ask(RequestUnion::CreateRequest(WatchCreateRequest { start_revision: -1, ..Default::default() }));
+    assert!(hear().await.canceled, "D18: a client would resume its second watch from revision 6");
     put(&etcd, "a".into(), 1).await;
     assert_eq!(summary(hear().await), (0, 6, 1));
+    ask(RequestUnion::ProgressRequest(Default::default()));
+    assert_eq!(summary(hear().await), (-1, 6, 0));
     put(&etcd, "a".into(), 1).await;
     let mut both = [summary(hear().await), summary(hear().await)];
     both.sort_unstable();

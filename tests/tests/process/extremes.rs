@@ -1,0 +1,121 @@
+//! A cluster works with each setting at the least and the greatest value that its file may have.
+
+use std::time::Duration;
+
+use serde_json::json;
+use synod_client::txn::{Action, Txn};
+use synod_client::{AcceptorId, Bytes, KeyRange, LearnerId};
+use synod_protocol::Cluster;
+use synod_protocol::tuning::Tuning;
+use synod_tests::{DEADLINE, Daemons};
+
+use crate::backups::{client, synod};
+use crate::gateway::servers::{Gateway, Server};
+use crate::history::all;
+
+const LIMITS: [&str; 4] = ["key_bytes", "value_bytes", "session_window", "sessions"];
+/// At their least, these admit one client at a time.
+const CLIENT_COUNTS: [&str; 2] = ["sessions", "connections"];
+
+fn keys() -> impl Iterator<Item = &'static str> {
+    LIMITS.into_iter().chain(Tuning::KEYS.iter().map(|(key, ..)| *key))
+}
+
+/// The tables of a cluster file with these values.
+fn tables(values: &[(&str, i64)]) -> String {
+    let table = |is_limit| -> String {
+        let own = values.iter().filter(|(key, _)| LIMITS.contains(key) == is_limit);
+        own.map(|(key, value)| format!("{key} = {value}\n")).collect()
+    };
+    format!("[limits]\n{}[tuning]\n{}", table(true), table(false))
+}
+
+/// The least or the greatest value that a cluster file may have for a key.
+fn extreme(key: &'static str, is_greatest: bool) -> (&'static str, i64) {
+    let members = synod_protocol::cluster::tables((1, 1, 1), |node| format!("{node}:1"));
+    let accepts =
+        |value| Cluster::parse(&format!("name = \"x\"\n{members}{}", tables(&[(key, value)])), &[]).is_ok();
+    let (mut accepted, mut refused) = (65_536_i64, if is_greatest { i64::MAX } else { 0 });
+    if accepts(refused) {
+        return (key, refused);
+    }
+    while accepted.abs_diff(refused) > 1 {
+        let middle = accepted.midpoint(refused);
+        *(if accepts(middle) { &mut accepted } else { &mut refused }) = middle;
+    }
+    (key, accepted)
+}
+
+/// Uses the largest keys and values, while an acceptor is away and a learner restarts.
+async fn works(mut values: Vec<(&'static str, i64)>) {
+    println!("{values:?}");
+    // Small segments are quick to prepare, but large values then need resends.
+    if values.iter().all(|(key, _)| !["segment_bytes", "election_timeout_ms"].contains(key)) {
+        values.push(("segment_bytes", 1 << 20));
+    }
+    let mut daemons = Daemons::prepare("extremes", (3, 1, 2), &tables(&values));
+    daemons.start_all();
+    daemons.form().await;
+    let (limits, client) = (daemons.cluster.limits, client(&daemons));
+    let key = |letter: u8| Bytes::from(vec![letter; limits.key_bytes as usize]);
+    let value = |letter: u8| Bytes::from(vec![letter; limits.value_bytes as usize]);
+    let mut watch = client.watch(KeyRange::one(key(b'a')));
+    watch.begin().await.unwrap();
+    for letter in *b"xy" {
+        let next = tokio::time::timeout(DEADLINE, watch.next());
+        let (next, put) = tokio::join!(next, client.put(key(b'a'), value(letter)));
+        let event = next.unwrap().unwrap();
+        assert!(event.revision == put.unwrap().value && event.after.unwrap().value == value(letter));
+    }
+    drop(watch);
+    daemons.kill(AcceptorId(1));
+    daemons.stop(LearnerId(2)).await;
+    for letter in *b"bc" {
+        client.put(key(letter), value(letter)).await.unwrap();
+    }
+    let lease = client.grant(Duration::from_secs(600)).await.unwrap();
+    client.put_leased("d", "d", lease).await.unwrap();
+    assert!(client.txn(Txn::new().then(Action::put("e", "e"))).await.unwrap().value.held);
+    daemons.start(AcceptorId(1));
+    daemons.start(LearnerId(2));
+    assert_eq!(all(client.list(KeyRange::all())).await.len(), 5);
+    assert!(client.get(key(b'b')).await.unwrap().value == Some(value(b'b')));
+    client.close().await.unwrap();
+    if values.iter().any(|(key, value)| CLIENT_COUNTS.contains(key) && *value == 1) {
+        return;
+    }
+
+    let backup = synod(&daemons, &["backup", daemons.folder.join("backup").to_str().unwrap()]).await;
+    assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
+    let gateway = Gateway::start(&daemons.file);
+    let mut watch = gateway.open("watch", json!({"create_request": {"key": "g"}}));
+    assert_eq!(watch.next().unwrap()["result"]["created"], true);
+    let put = || gateway.ask("kv/put", json!({"key": "g", "value": "v"}))["header"].is_object();
+    daemons.wait_for("a put at the gateway", async |_| put().then_some(())).await;
+    assert_eq!(watch.next().unwrap()["result"]["events"][0]["kv"]["value"], "v");
+    assert_eq!(gateway.ask("kv/range", json!({"key": "d", "range_end": "h"}))["count"], "3");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_works_with_all_tuning_at_its_least_and_the_largest_values() {
+    let tuning = keys().filter(|key| !LIMITS.contains(key) && !CLIENT_COUNTS.contains(key));
+    works(tuning.map(|key| extreme(key, false)).chain(LIMITS.map(|key| extreme(key, true))).collect()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it forms 70 clusters; SYNOD_EXTREMES=KEY,KEY tries only those keys"]
+async fn not_in_ci_a_cluster_works_with_each_setting_at_its_least_and_greatest() {
+    let only = std::env::var("SYNOD_EXTREMES").ok();
+    for key in keys().filter(|key| only.as_ref().is_none_or(|only| only.split(',').any(|one| one == *key))) {
+        for is_greatest in [false, true] {
+            works(vec![extreme(key, is_greatest)]).await;
+        }
+    }
+}
+
+/// The longest election timeout and the largest segment only make the start slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_works_with_all_settings_at_their_greatest() {
+    let quick = keys().filter(|key| !["election_timeout_ms", "segment_bytes"].contains(key));
+    works(quick.map(|key| extreme(key, true)).collect()).await;
+}
