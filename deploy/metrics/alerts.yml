@@ -40,6 +40,29 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The disk of {{ $labels.instance }} takes more than 0.1 s for one sync in a hundred: writes wait for it"
+      # The processes judge by their last few seconds, so these two need no `for`.
+      - alert: SynodSlow
+        expr: synod_slow == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "The {{ $labels.part }} of {{ $labels.instance }} is slow: `synod status` says how slow"
+      - alert: SynodSlowLink
+        expr: synod_peer_slow == 1 unless on (job, peer) label_replace(synod_info and on (job, instance) synod_slow == 1, "peer", "$1", "node", "(.+)")
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.peer }} answers {{ $labels.instance }} late or not at all: their link is slow, or {{ $labels.peer }} hangs"
+      - alert: SynodLinkDown
+        expr: synod_peer_up == 0 and on (job, peer) label_replace(synod_info, "peer", "$1", "node", "(.+)")
+        for: 5s
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} doesn't reach {{ $labels.peer }}, although both run"
+      - alert: SynodSiteNeeded
+        expr: synod_site_may_be_lost == 0 and on (job, site) max by (job, site) (max_over_time(synod_site_may_be_lost[1d])) == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} would no longer survive the loss of the site {{ $labels.site }}: `synod status` says why"
       - alert: SynodManyElections
         expr: max by (job) (max_over_time(synod_proposer_round[10m])) - max by (job) (min_over_time(synod_proposer_round[10m])) > 5
         labels: { severity: ticket }

@@ -90,3 +90,38 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, job: store }
             exp_annotations: { summary: "Nobody can write: store has no leader. `synod status` says why" }
+
+  - name: a slow disk is named, and not the links to it; so are a slow link, a cut one, and a site
+    interval: 15s
+    input_series:
+      - { series: 'synod_info{job="synod", instance="h1", node="a1"}', values: "1x20" }
+      - { series: 'synod_info{job="synod", instance="h2", node="a2"}', values: "1x20" }
+      - { series: 'synod_slow{job="synod", instance="h1", part="disk"}', values: "0 1x19" }
+      - { series: 'synod_peer_slow{job="synod", instance="p1", peer="a1"}', values: "0 1x19" }
+      - { series: 'synod_peer_slow{job="synod", instance="p1", peer="a2"}', values: "0 1x19" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="a2"}', values: "0x20" }
+      - { series: 'synod_peer_up{job="synod", instance="l1", peer="a3"}', values: "0x20" }
+      - { series: 'synod_site_may_be_lost{job="synod", instance="p1", site="east"}', values: "1 0x19" }
+      - { series: 'synod_site_may_be_lost{job="synod", instance="p1", site="west"}', values: "0x20" }
+    alert_rule_test:
+      - eval_time: 15s
+        alertname: SynodSlow
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: h1, part: disk }
+            exp_annotations: { summary: "The disk of h1 is slow: `synod status` says how slow" }
+      - eval_time: 15s
+        alertname: SynodSlowLink
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: p1, peer: a2 }
+            exp_annotations: { summary: "a2 answers p1 late or not at all: their link is slow, or a2 hangs" }
+      - eval_time: 15s
+        alertname: SynodLinkDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: l1, peer: a2 }
+            exp_annotations: { summary: "l1 doesn't reach a2, although both run" }
+      - eval_time: 3m
+        alertname: SynodSiteNeeded
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: p1, site: east }
+            exp_annotations:
+              summary: "synod would no longer survive the loss of the site east: `synod status` says why"

@@ -1,7 +1,8 @@
 # For Prometheus, with the cluster of deploy/local.toml: prometheus --config.file deploy/metrics/prometheus.yml
 # Every process tells its numbers at its own port, under /metrics.
 global:
-  scrape_interval: 5s
+  scrape_interval: 3s
+  evaluation_interval: 2s
 
 rule_files: [alerts.yml]
 

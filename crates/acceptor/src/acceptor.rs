@@ -12,7 +12,7 @@ use synod_protocol::message::{
 use synod_protocol::role::{Delay, Effects, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{Ballot, ClientId, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange};
+use synod_protocol::{Ballot, ClientId, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange};
 use tracing::{debug, error, info, warn};
 
 use crate::config::Config;
@@ -387,6 +387,19 @@ impl Role for Acceptor {
             (_, from) => {
                 debug!(%from, formation = ?self.durable.head().formation, "not open: answers only formation and status");
             }
+        }
+        Ok(())
+    }
+
+    /// Relays a note between two proposers, which have no connection to each other.
+    fn on_control(
+        &mut self,
+        from: NodeId,
+        control: Control,
+        effects: &mut Out,
+    ) -> Result<(), ProtocolViolation> {
+        if let (Control::Relay(to, note), NodeId::Proposer(from)) = (control, from) {
+            effects.send_control(to, Control::Relay(from, note));
         }
         Ok(())
     }

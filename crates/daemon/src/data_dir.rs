@@ -7,6 +7,7 @@
 
 pub(crate) mod cluster_version;
 pub(crate) mod open;
+pub(crate) mod placement;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -102,6 +103,11 @@ impl DataDir {
     /// The directory.
     pub(crate) fn directory(&self) -> PathBuf {
         self.directory.clone()
+    }
+
+    /// The file that this process has locked.
+    pub(crate) fn lock(&self) -> PathBuf {
+        self.lock.clone()
     }
 
     /// Fails if the directory is gone. Checks at most once every half second.

@@ -26,15 +26,20 @@ use synod_protocol::role::{Effects, Role};
 use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::{self, Payload};
-use synod_protocol::{ClientId, Cluster, ClusterVersion, Control, NodeId, VersionReport};
+use synod_protocol::{
+    ClientId, Cluster, ClusterVersion, Control, HealthReport, NodeId, Placement, PlacementEdits,
+    VersionReport,
+};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant, sleep_until};
 use tracing::{info, warn};
 
 use crate::data_dir::DataDir;
-use crate::data_dir::cluster_version;
+use crate::data_dir::{cluster_version, placement};
 use crate::failure::Failure;
 use crate::flight_recorder::FlightRecorder;
+use crate::health::HealthMonitor;
+use crate::health::watchdog::Watchdog;
 use crate::inbox::{Chore, InboxSender, Input};
 use crate::metrics::{MetricsSnapshot, PeerStatus};
 use crate::readiness::ReadinessRead;
@@ -73,6 +78,10 @@ pub(crate) struct EventLoop<R: Role, D> {
     recorded_version: Option<ClusterVersion>,
     /// When to retry making the cluster version durable. `None` if it is durable.
     version_retry_at: Option<Duration>,
+    /// The edits of the placement that the data directory has.
+    recorded_edits: PlacementEdits,
+    monitor: HealthMonitor,
+    watchdog: Watchdog,
 }
 
 impl<R, D> EventLoop<R, D>
@@ -98,6 +107,9 @@ where
             version: None,
             recorded_version: None,
             version_retry_at: None,
+            recorded_edits: PlacementEdits::default(),
+            monitor: HealthMonitor::default(),
+            watchdog: Watchdog::default(),
         }
     }
 
@@ -108,6 +120,30 @@ where
     /// Sets the data directory that the loop monitors, and in which it records the cluster version.
     pub(crate) fn set_data_dir(&mut self, data: Option<DataDir>) {
         self.data = data;
+    }
+
+    /// Starts with the placement in the cluster file, and the edits in the data directory.
+    pub(crate) fn resume_placement(&mut self, file: Placement) {
+        self.recorded_edits =
+            self.data.as_ref().map(|data| placement::read(&data.directory())).unwrap_or_default();
+        self.process.network.set_placement(file, self.recorded_edits.clone());
+    }
+
+    /// Writes new edits of the placement to the data directory. Returns whether it has them all.
+    /// After a failure, the next tick tries again.
+    fn keep_placement(&mut self) -> bool {
+        let (Some(data), (_, edits)) = (&self.data, self.process.network.placement()) else { return true };
+        if *edits != self.recorded_edits && placement::write(&data.directory(), edits).is_ok() {
+            self.recorded_edits = edits.clone();
+        }
+        *edits == self.recorded_edits
+    }
+
+    /// Starts the threads that measure how promptly this loop runs.
+    pub(crate) fn start_watchdog(&mut self) {
+        let (inputs, lock) = (self.inputs().clone(), self.data.as_ref().map(DataDir::lock));
+        self.watchdog =
+            Watchdog::start(self.process.network.node, lock, move |tick| inputs.chore(Chore::Tick(tick)));
     }
 
     /// Starts with the cluster version that the data shows. The directory's file has `recorded`.
@@ -156,7 +192,7 @@ where
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
         let (mut timer, mut timer_at) = (std::pin::pin!(sleep_until(self.recorder.start())), Duration::MAX);
-        while self.stop.is_none() {
+        while self.stop.is_none() || self.process.role.delays_stop() {
             // Keep a timer that fires early enough, so that deadlines which keep moving out cost
             // nothing.
             let wake_at = self.process.wake_at();
@@ -179,7 +215,7 @@ where
             };
             self.step(first)?;
         }
-        drop(listener);
+        drop((listener, std::mem::take(&mut self.watchdog)));
         info!(why = self.stop, "stops");
         self.transport.drain(Instant::now() + self.drain_timeout).await;
         self.disk
@@ -256,6 +292,7 @@ where
                     match *control {
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
+                        Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
                         control => self.process.handle_control(now, peer.1, control, &mut batch),
                     }
                     continue;
@@ -281,6 +318,7 @@ where
                 }
                 Input::Stop(why) => {
                     self.stop = Some(why);
+                    self.process.role.on_stop(&mut batch);
                     break;
                 }
             };
@@ -349,6 +387,21 @@ where
                 let Cluster { name, limits, tuning, .. } = self.transport.cluster();
                 let (name, limits, session_ttl_ms) = (name.clone(), *limits, tuning.session_ttl_ms);
                 self.transport.send_control(node, &Control::ClientSettings { name, limits, session_ttl_ms });
+            }
+            Chore::ReportHealth((node, _), _credit) => {
+                let mut report = HealthReport::default();
+                report.are_edits_durable = self.keep_placement();
+                report.symptoms = self.monitor.symptoms(now, &self.process.network);
+                report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
+                let (placement, edits) = self.process.network.placement();
+                (report.placement, report.edits) = (placement.clone(), edits.clone());
+                self.transport.send_control(node, &Control::Health(report.into()));
+            }
+            Chore::Tick(tick) => {
+                let synced = &self.recorder.counts().synced;
+                self.monitor.measure(now, tick.due.elapsed(), synced, self.watchdog.take_probe());
+                self.monitor.log_changes(now, &self.process.network);
+                self.keep_placement();
             }
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
@@ -427,7 +480,13 @@ where
             is_up: network.is_connected(node),
             round_trip: network.round_trip_time(node),
         };
+        let site_losses = self.process.role.usable_members().map(|usable| {
+            let ((file, edits), members) = (network.placement(), cluster.nodes().map(|(node, _)| node));
+            file.with(edits).site_losses(members, &cluster.quorums, |node| usable.contains(&node))
+        });
         Ok(MetricsSnapshot {
+            site_losses: site_losses.unwrap_or_default(),
+            symptoms: self.monitor.symptoms(self.recorder.start().elapsed(), network),
             node: own,
             cluster: cluster.clone(),
             started: self.recorder.start(),

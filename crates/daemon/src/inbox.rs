@@ -11,6 +11,7 @@ use synod_protocol::{Control, NodeId};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
+use crate::health::watchdog::Tick;
 use crate::metrics::MetricsSnapshot;
 
 /// The node at the other end of an established connection, and that connection.
@@ -53,6 +54,10 @@ pub(crate) enum Chore {
     ReportVersions(Peer, OwnedSemaphorePermit),
     /// A client without a cluster file asks for the settings that it needs.
     ReportSettings(Peer, OwnedSemaphorePermit),
+    /// A peer asks for the recent health and the placement.
+    ReportHealth(Peer, OwnedSemaphorePermit),
+    /// The watchdog measures how promptly the loop runs.
+    Tick(Tick),
     /// An HTTP probe or scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
     /// A readiness probe asks whether a linearizable read succeeds.

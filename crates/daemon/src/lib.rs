@@ -33,6 +33,7 @@ mod embedded;
 mod event_loop;
 mod failure;
 mod flight_recorder;
+mod health;
 mod help;
 mod http;
 mod inbox;

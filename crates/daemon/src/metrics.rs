@@ -3,6 +3,7 @@
 //! Nothing is counted for them alone: the numbers come from the flight recorder, the role's status,
 //! and the operating system.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::trace::events::{Counters, Health};
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{Ballot, Cluster, ClusterVersion, NodeId, Slot};
+use synod_protocol::{Ballot, Cluster, ClusterVersion, NodeId, Site, Slot, Symptom};
 use tokio::time::Instant;
 
 use crate::data_dir::used_bytes;
@@ -39,6 +40,10 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) spare_disks: Option<SpareDisks>,
     /// How often the disk has cut a learner's history short.
     pub(crate) history_truncations: u64,
+    /// For each site, why it may not be lost, if the role knows.
+    pub(crate) site_losses: BTreeMap<Site, Option<String>>,
+    /// What is slow or unreachable.
+    pub(crate) symptoms: Vec<Symptom>,
     /// The flight recorder's counters.
     pub(crate) counts: Counters,
     /// The number of open connections.
@@ -101,6 +106,7 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> String {
     let mut page = Page::default();
     page.0.process(snapshot.started.elapsed());
     page.common(snapshot);
+    page.symptoms_and_sites(snapshot);
     match &snapshot.status {
         Status::Acceptor(status) => {
             let quorums = &snapshot.cluster.quorums;
@@ -241,6 +247,28 @@ impl Page {
             seconds(durations.sum_us()),
             durations.count(),
         );
+    }
+
+    fn symptoms_and_sites(&mut self, MetricsSnapshot { symptoms, peers, site_losses, .. }: &MetricsSnapshot) {
+        self.0.gauge("synod_slow", "Whether its disk or its process has been slow in the last seconds");
+        for part in ["disk", "process"] {
+            self.0.labelled([("part", part)], f64::from(symptoms.iter().any(|it| it.kind() == part)));
+        }
+        self.0.gauge(
+            "synod_peer_slow",
+            "Whether this peer is connected, and answers far later than usual or not at all",
+        );
+        for PeerStatus { node, is_up, .. } in peers {
+            let is_slow = *is_up && symptoms.iter().any(|it| it.peer() == Some(*node));
+            self.0.labelled([("peer", node)], f64::from(is_slow));
+        }
+        self.0.gauge(
+            "synod_site_may_be_lost",
+            "While it leads: whether the cluster would serve on without this site",
+        );
+        for (site, obstacle) in site_losses {
+            self.0.labelled([("site", site)], f64::from(obstacle.is_none()));
+        }
     }
 
     /// The metrics that all roles have.

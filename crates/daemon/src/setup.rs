@@ -193,6 +193,8 @@ impl Setup {
             shutdown::watch(self.lifeline, event_loop.inputs())?;
             self.announce(&listener);
             event_loop.set_data_dir(self.data);
+            event_loop.resume_placement(self.settings.placement);
+            event_loop.start_watchdog();
             event_loop.resume_cluster_version(self.version, self.recorded_version);
             // Run the loop as a task, not as block_on's future. A reader that wakes a task puts it
             // at the end of the scheduler's queue, behind the readers woken by the same poll, and

@@ -4,6 +4,7 @@
 //! a full disk has free space, and nothing is ever defragmented.
 
 mod bbolt;
+mod move_leader;
 pub(crate) mod snapshot;
 
 use synod_client::{At, Consistency, KeyRange, Slot};
@@ -13,8 +14,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::api::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest,
-    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
-    StatusResponse,
+    HashKvResponse, HashRequest, HashResponse, StatusRequest, StatusResponse,
 };
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
@@ -91,16 +91,5 @@ impl CallContext {
             compact_revision: -1,
             hash_revision: etcd_revision(revision),
         })
-    }
-
-    pub(crate) async fn move_leader(
-        &self,
-        request: MoveLeaderRequest,
-    ) -> Result<MoveLeaderResponse, EtcdError> {
-        self.check_root().await?;
-        if request.target_id == self.membership.leader() {
-            return Ok(MoveLeaderResponse::default());
-        }
-        Err(EtcdError(Status::unimplemented("all gateways are equal: there is no leader to move")))
     }
 }

@@ -174,12 +174,18 @@ impl Membership {
         all
     }
 
-    /// The id of the member that is reported as the leader: the first gateway that runs and reaches
-    /// a quorum.
-    pub(crate) fn leader(&self) -> u64 {
+    /// The gateways that run and reach a quorum, and this one.
+    pub(crate) fn serving(&self) -> Vec<Member> {
         let serving = self.poller.cards().into_iter().filter(|(_, is_serving)| *is_serving);
-        let serving = serving.filter_map(|(card, _)| Member::decode(card).ok()).chain([self.card.clone()]);
-        let first = serving.min_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
+        serving.filter_map(|(card, _)| Member::decode(card).ok()).chain([self.card.clone()]).collect()
+    }
+
+    /// The id of the member that is reported as the leader: among the serving gateways, the one
+    /// that MoveLeader has named, or else the first.
+    pub(crate) fn leader(&self) -> u64 {
+        let named = self.poller.named_leader();
+        let first =
+            self.serving().into_iter().min_by_key(|it| (Some(it.id) != named, it.client_ur_ls.clone()));
         first.map_or(self.member_id, |first| first.id)
     }
 }

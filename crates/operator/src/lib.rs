@@ -12,6 +12,7 @@
 //! | [`explain`] | distributed tracing of a slot, or of the last minute |
 //! | [`backup`], [`restore`] | snapshot transfer into a file, and back into a new cluster |
 //! | [`history`], [`archive`] | MVCC history of a key; continuous archiving for point-in-time recovery |
+//! | [`place`], [`move_leader`] | sites and priorities; handover of the lead |
 //! | [`upgrade()`] | raises the cluster version |
 //! | [`divergence()`] | compares learners after divergence detection has raised an alarm |
 //! | [`certificates`] | a certificate authority for mutual TLS |
@@ -25,10 +26,12 @@ mod chunk_fetcher;
 mod compat;
 mod divergence;
 pub mod explain;
+mod handover;
 pub mod history;
 pub mod launch;
 pub mod membership;
 pub mod monitor;
+mod placement;
 mod poller;
 pub mod restore;
 pub mod rpc;
@@ -40,6 +43,9 @@ mod waiter;
 
 pub use compat::*;
 pub use divergence::{Divergence, DivergenceError, divergence, trust};
+pub use handover::{MoveError, current_leader, move_leader};
+pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
+pub use status::diagnosis::{Diagnosis, Finding};
 pub use status::versions::{Overview, Versions, gateway_card, overview};
 pub use upgrade::{UpgradeError, upgrade};

@@ -8,7 +8,10 @@ mod reconfiguration;
 
 use std::time::Duration;
 
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, NodeId, ProposerId, Rosters};
+use synod_protocol::cluster::Settings;
+use synod_protocol::{
+    AcceptorId, ClientId, Cluster, ClusterId, Location, NodeId, Placement, ProposerId, Rosters,
+};
 use tokio::time::Instant;
 
 use crate::poller::StatusPoller;
@@ -168,13 +171,26 @@ pub fn describe(Membership { id, rosters, .. }: &Membership, next: Option<u64>) 
 
 /// Rewrites the text of a cluster file with the members of `cluster`. Comments are lost.
 pub fn cluster_file(text: &str, cluster: &Cluster) -> Result<String, toml::de::Error> {
+    cluster_file_with(text, cluster, &Settings::parse(text).unwrap_or_default().placement)
+}
+
+/// Like [`cluster_file`], with the sites and priorities of `placement` in place of the text's.
+pub fn cluster_file_with(
+    text: &str,
+    cluster: &Cluster,
+    placement: &Placement,
+) -> Result<String, toml::de::Error> {
     let mut file: toml::Table = text.parse()?;
-    let table = |nodes: Vec<(u16, &String)>| {
-        let node = |(id, address): (u16, &String)| {
-            toml::Table::from_iter([
-                ("id".to_string(), toml::Value::Integer(id.into())),
-                ("address".to_string(), toml::Value::String(address.clone())),
-            ])
+    let table = |nodes: Vec<(u16, NodeId, &String)>| {
+        let node = |(id, node, address): (u16, NodeId, &String)| {
+            let Location { site, priority, .. } = placement.location(node);
+            let keys = [
+                ("id", Some(toml::Value::Integer(id.into()))),
+                ("address", Some(toml::Value::String(address.clone()))),
+                ("site", site.map(|site| toml::Value::String(site.to_string()))),
+                ("priority", priority.map(|priority| toml::Value::Integer(priority.into()))),
+            ];
+            keys.into_iter().filter_map(|(key, value)| Some((key.to_string(), value?))).collect()
         };
         toml::Value::Array(nodes.into_iter().map(|one| toml::Value::Table(node(one))).collect())
     };
@@ -183,9 +199,18 @@ pub fn cluster_file(text: &str, cluster: &Cluster) -> Result<String, toml::de::E
     let changes = [
         ("members", toml::Value::Integer(cluster.members as i64)),
         ("quorum", toml::Value::Table(toml::Table::from_iter(quorum))),
-        ("acceptors", table(cluster.acceptors.iter().map(|(id, address)| (id.0, address)).collect())),
-        ("proposers", table(cluster.proposers.iter().map(|(id, address)| (id.0, address)).collect())),
-        ("learners", table(cluster.learners.iter().map(|(id, address)| (id.0, address)).collect())),
+        (
+            "acceptors",
+            table(cluster.acceptors.iter().map(|(id, address)| (id.0, (*id).into(), address)).collect()),
+        ),
+        (
+            "proposers",
+            table(cluster.proposers.iter().map(|(id, address)| (id.0, (*id).into(), address)).collect()),
+        ),
+        (
+            "learners",
+            table(cluster.learners.iter().map(|(id, address)| (id.0, (*id).into(), address)).collect()),
+        ),
     ];
     file.extend(changes.map(|(key, value)| (key.to_string(), value)));
     Ok(file.to_string())

@@ -15,13 +15,14 @@ mod verdict;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use synod_protocol::message::Status;
+use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::poller::{PollHandler, StatusPoller};
 use crate::rpc::{Connection, RpcError};
+use crate::status::diagnosis::unreached_acceptors;
 pub use dashboard::*;
 pub use description::format_milliseconds;
 use samples::{PollError, PollResult, Sample, Samples};
@@ -98,6 +99,10 @@ impl PollHandler for Shared {
                 Some((reply.life, reply.counts))
             }
         };
+        if matches!(&status, Status::Proposer(status) if status.phase == PhaseName::Leading) {
+            let report = connection.health().await?;
+            self.samples().unreached = report.as_ref().map(unreached_acceptors).unwrap_or_default();
+        }
         self.record(node, Ok(Sample { status, namesake: connection.namesake(), counts }));
         Ok(())
     }

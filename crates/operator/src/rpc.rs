@@ -13,7 +13,8 @@ use synod_protocol::message::{
 use synod_protocol::trace::events::{TraceMessage, TraceReply, TraceRequest};
 use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
 use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, Control, NodeId, ProposerId, StallReport, VersionReport,
+    AcceptorId, ClientId, Cluster, ClusterId, Control, HealthReport, NodeId, ProposerId, StallReport,
+    VersionReport,
 };
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
@@ -40,6 +41,11 @@ pub enum RpcError {
 }
 
 impl RpcError {
+    /// Whether the process neither answered nor refused the connection.
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, RpcError::Silent(_) | RpcError::Link(LinkError::NoHello(_)))
+    }
+
     /// Whether the process refused the caller's cluster file or certificate.
     pub fn is_mismatch(&self) -> bool {
         matches!(self, RpcError::Mismatch(_)) || matches!(self, RpcError::Link(error) if error.is_mismatch())
@@ -168,6 +174,16 @@ impl Connection {
             if let Control::Versions(report) = reply { Some(report) } else { None }
         });
         Ok((Some(report.await?), stall))
+    }
+
+    /// Requests the process's recent health and its placement. Returns `None` if its release is too
+    /// old to report them.
+    pub async fn health(&mut self) -> Result<Option<HealthReport>, RpcError> {
+        if !self.has_control() {
+            return Ok(None);
+        }
+        let extract = |reply| if let Control::Health(report) = reply { Some(*report) } else { None };
+        self.control(&Control::AskHealth, extract).await.map(Some)
     }
 
     /// Queues a control message, which is sent before the next request.

@@ -1,6 +1,7 @@
 //! The status of a cluster: polls every process once, and works out the leader and how many more
 //! processes may fail.
 
+pub(crate) mod diagnosis;
 mod health;
 mod table;
 mod tolerance;
@@ -8,20 +9,26 @@ pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::Serialize;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{Cluster, ClusterId, NodeId, Slot};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Slot};
+use tokio::time::{Instant, sleep};
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
 use crate::poller::StatusPoller;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
+use diagnosis::{Diagnosis, unreached_acceptors};
 pub use health::Health;
 pub use table::quota_usage;
 pub(crate) use tolerance::CAUGHT_UP_SLOTS;
 pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, format_thousands};
 use tolerance::{LearnerReport, OpenAcceptor, Unopened};
+
+/// Time between two questions to a leader that doesn't reach an acceptor.
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -144,24 +151,40 @@ pub enum State {
 
 /// Discovers the current members, and polls them concurrently.
 pub async fn status(cluster: &Cluster) -> ClusterStatus {
-    status_of_members(&membership::current_cluster(cluster).await).await
+    status_of_members(&membership::current_cluster(cluster).await).await.0
 }
 
-/// Like [`status`], for a cluster whose members are already discovered.
-pub(crate) async fn status_of_members(cluster: &Cluster) -> ClusterStatus {
+/// What a process answers.
+struct Answer {
+    status: Status,
+    health: Health,
+    /// Absent from an older release.
+    report: Option<HealthReport>,
+    /// The address of a duplicate process with its id.
+    namesake: Option<SocketAddr>,
+}
+
+/// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
+pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diagnosis) {
     let replies = StatusPoller::members_and_observers(cluster, STATUS_TIMEOUT).once(query_process).await;
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
+    let (mut reports, mut silent) = (BTreeMap::new(), Vec::new());
     for ((node, answer), address) in replies.into_iter().zip(addresses) {
         mismatches += usize::from(answer.as_ref().is_err_and(RpcError::is_mismatch));
-        let (status, other) = answer.map_err(|error| error.to_string()).map_or_else(
-            |error| (Err(error), None),
-            |(status, health, namesake)| (Ok(status), Some((health, namesake))),
-        );
+        silent.extend(answer.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
+        let (status, other) = match answer {
+            Ok(Answer { status, health, report, namesake }) => {
+                reports.extend(report.map(|report| (node, report)));
+                (Ok(status), Some((health, namesake)))
+            }
+            Err(error) => (Err(error.to_string()), None),
+        };
         others.push(other);
         answers.push((node, address, status));
     }
-    let mut status = assess(cluster, answers);
+    let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
+    let mut status = assess_with_links(cluster, answers, &unreached);
     status.certificates = crate::certificates::expiry_times(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
@@ -173,18 +196,74 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> ClusterStatus {
                 Some(format!("another process at {address} says that it is {id} too: stop one of them"));
         }
     }
-    status
+    let is_usable = |node: NodeId| {
+        let id = node.to_string();
+        match (node, status.processes.iter().find(|it| it.id == id).and_then(|it| it.state.as_ref())) {
+            (
+                NodeId::Acceptor(acceptor),
+                Some(State::Acceptor { formation: "open", full: false, lacks, .. }),
+            ) => *lacks <= CAUGHT_UP_SLOTS && !unreached.contains(&acceptor),
+            (NodeId::Proposer(_), Some(_)) => {
+                let unreached = reports.get(&node).map_or(0, |report| unreached_acceptors(report).len());
+                unreached + status.acceptors.needed <= status.acceptors.count
+            }
+            _ => status.learners.holders.contains(&id),
+        }
+    };
+    let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
+    (status, diagnosis)
 }
 
-/// Requests a process's status and health, and the address of any duplicate process with its id.
-async fn query_process(mut connection: Connection) -> Result<(Status, Health, Option<SocketAddr>), RpcError> {
+async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let status = connection.status().await?;
-    let health = connection.counters().await?;
-    Ok((status, health.into(), connection.namesake()))
+    let health = connection.counters().await?.into();
+    let report = connection.health().await.ok().flatten();
+    Ok(Answer { status, health, report, namesake: connection.namesake() })
+}
+
+/// The open acceptors that answer here, but that the leader doesn't reach. One that has just
+/// started is dialed only after a backoff, so the leader is asked again for a moment.
+async fn unreached_by_leader(
+    cluster: &Cluster,
+    answers: &[(NodeId, String, Result<Status, String>)],
+    reports: &mut BTreeMap<NodeId, HealthReport>,
+) -> Vec<AcceptorId> {
+    let leading = answers.iter().filter_map(|(node, _, answer)| match answer {
+        Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading => Some((status.ballot, *node)),
+        _ => None,
+    });
+    let Some((_, leader)) = leading.max() else { return Vec::new() };
+    let is_open = |id: &AcceptorId| {
+        let answer = answers.iter().find(|(node, ..)| *node == NodeId::from(*id));
+        matches!(answer, Some((.., Ok(Status::Acceptor(status)))) if status.formation.cluster().is_some())
+    };
+    let deadline =
+        Instant::now() + Duration::from_millis(2 * cluster.tuning.reconnect_max_ms).min(STATUS_TIMEOUT);
+    loop {
+        let mut unreached = reports.get(&leader).map(unreached_acceptors).unwrap_or_default();
+        unreached.retain(is_open);
+        if unreached.is_empty() || Instant::now() >= deadline {
+            return unreached;
+        }
+        sleep(LINK_POLL_INTERVAL).await;
+        let ask = |mut connection: Connection| async move { connection.health().await };
+        let ends = unreached.into_iter().map(NodeId::from).chain([leader]);
+        let replies = StatusPoller::new(cluster, ends.collect::<Vec<_>>(), STATUS_TIMEOUT).once(ask).await;
+        reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))));
+    }
 }
 
 /// Works out the cluster's status from the answers. Pure.
 pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, String>)>) -> ClusterStatus {
+    assess_with_links(cluster, answers, &[])
+}
+
+/// Like [`assess`], if the leader doesn't reach the acceptors `unreached`.
+pub(crate) fn assess_with_links(
+    cluster: &Cluster,
+    answers: Vec<(NodeId, String, Result<Status, String>)>,
+    unreached: &[AcceptorId],
+) -> ClusterStatus {
     let statuses = || answers.iter().filter_map(|(node, _, answer)| Some((*node, answer.as_ref().ok()?)));
     let leading = statuses().filter_map(|(node, status)| match status {
         Status::Proposer(status) if status.phase == PhaseName::Leading => {
@@ -227,7 +306,10 @@ pub fn assess(cluster: &Cluster, answers: Vec<(NodeId, String, Result<Status, St
         .iter()
         .map(|(id, status)| OpenAcceptor { id: *id, lacks: chosen - status.held.0, full: status.full })
         .collect();
-    let acceptors = tolerance::acceptors(&cluster.quorums, &voters, &unopened, leader.is_some());
+    let mut acceptors = tolerance::acceptors(&cluster.quorums, &voters, &unopened, leader.is_some());
+    if let Some(leader) = &leader {
+        acceptors.discount(&cluster.quorums, &voters, unreached, &leader.proposer);
+    }
     let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
     let holders: Vec<_> = statuses()
         .filter_map(|(node, status)| {

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use synod_protocol::random::Random;
 use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role};
-use synod_protocol::{Cluster, Control, NodeId};
+use synod_protocol::{Cluster, Control, NodeId, Pace};
 use tracing::debug;
 
 pub use compat::*;
@@ -117,7 +117,11 @@ impl<R: Role> Process<R> {
         }
         let mut batch = Effects::default();
         due.into_iter().for_each(|(_, timer)| self.role.on_timer(timer, &mut batch));
-        named.into_iter().for_each(|(_, timer)| self.role.on_named_timer(timer, &mut batch));
+        for (deadline, timer) in named {
+            let lag_ms = now.saturating_sub(deadline).as_millis() as u64;
+            self.role.on_pace(Pace::new(lag_ms, self.network.shortest_quorum_trip_ms()));
+            self.role.on_named_timer(timer, &mut batch);
+        }
         self.notify_role(&mut batch);
         self.role.end_of_batch(&mut batch);
         self.release(batch, disk, clock).map(Some)
@@ -183,6 +187,8 @@ impl<R: Role> Process<R> {
             self.network.on_cluster_version(from, version);
         } else if let Control::Receiving = control {
             self.network.on_transfer(now, from);
+        } else if let Control::Placement(edits) = &control {
+            self.network.on_placement(from, edits);
         } else if let Err(violation) = self.role.on_control(from, control, batch) {
             self.network.on_violation(now, connection, &violation);
         }
@@ -254,6 +260,7 @@ impl<R: Role> Process<R> {
                     self.role.on_transfer(peer, is_under_way, batch)
                 }
                 Notification::Caller(client, caller) => self.role.on_caller(client, caller),
+                Notification::Placement(placement) => self.role.on_placement(&placement),
                 Notification::Timeouts(timeouts) => self.role.on_times(timeouts),
                 Notification::Halt(why) => batch.halt(why),
             }

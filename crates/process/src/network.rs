@@ -12,7 +12,7 @@
 //! | Which cluster version is in force? | `cluster_version.rs` |
 //!
 //! Its handlers are in three files: outbound connections in `dialer.rs`, inbound ones in
-//! `admission.rs`, and open connections, member discovery and version gossip here.
+//! `admission.rs`, and open connections, member discovery and gossip here.
 
 mod admission;
 mod adoption;
@@ -33,7 +33,8 @@ use synod_protocol::role::ProtocolViolation;
 use synod_protocol::transport::handshake::{Greeting, Hello, Members, NodeIdentity};
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
-    ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, NodeId, Roster, Rosters,
+    ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, NodeId, Placement, PlacementEdits,
+    Roster, Rosters,
 };
 use tracing::{debug, info, warn};
 
@@ -62,6 +63,8 @@ pub(crate) enum Notification {
     Transfer(NodeId, bool),
     /// A client counts as this caller for fair scheduling.
     Caller(ClientId, CallerId),
+    /// Sites or priorities have changed.
+    Placement(Placement),
     /// Round trips have changed.
     Timeouts(Timeouts),
     /// The process must end, for this reason.
@@ -87,6 +90,8 @@ pub struct Network {
     handshakes: Handshakes,
     callbacks: Callbacks,
     version: KnownVersion,
+    /// The placement in the cluster file, and the operators' edits of it.
+    placement: (Placement, PlacementEdits),
     /// The process's only generator, for backoff and for the role's timers.
     random: Random,
     /// `seal_ms` of the file, converted once because every sync needs it.
@@ -124,6 +129,7 @@ impl Network {
             handshakes: Handshakes::new(seed),
             callbacks: Callbacks::default(),
             version: KnownVersion::default(),
+            placement: Default::default(),
             random: Random::new(seed as u64),
             started_at: now,
             handshakes_due_at: now,
@@ -301,6 +307,21 @@ impl Network {
         self.peers.round_trip_time(node)
     }
 
+    /// The round trip to `node` when nothing is slow, if it is connected.
+    pub fn shortest_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.peers.shortest_round_trip(node)
+    }
+
+    /// For how long a ping to `node` has been unanswered at `now`.
+    pub fn unanswered_for(&self, now: Duration, node: NodeId) -> Duration {
+        self.peers.unanswered_for(now, node)
+    }
+
+    /// The round trip to a quorum of the connected acceptors when nothing is slow.
+    pub(crate) fn shortest_quorum_trip_ms(&self) -> u64 {
+        RoundTrips::of(self.node, self.membership.all(), |peer| self.shortest_round_trip(peer)).quorum_ms
+    }
+
     /// The round trips that the role's timeouts were computed from.
     pub fn round_trips(&self) -> RoundTrips {
         self.peers.round_trips()
@@ -312,6 +333,7 @@ impl Network {
         self.peers.insert(now, node, connection);
         self.commands.push_back(HostCommand::Open { connection, node });
         self.send_cluster_version(node);
+        self.send_placement(node);
         self.notifications.push_back(Notification::Link(node, true));
     }
 
@@ -594,6 +616,38 @@ impl Network {
     fn send_cluster_version(&mut self, to: NodeId) {
         if !matches!(to, NodeId::Client(_)) {
             self.controls.push((to, Control::ClusterVersion(self.version.get())));
+        }
+    }
+}
+
+/// Gossip of the placement: edits go to each daemon that connects, and to all when they are news.
+impl Network {
+    /// The placement in the cluster file, and the operators' edits of it.
+    pub fn placement(&self) -> (&Placement, &PlacementEdits) {
+        (&self.placement.0, &self.placement.1)
+    }
+
+    /// The host calls this before the first step, with the placement in its cluster file and the
+    /// edits in its data directory.
+    pub fn set_placement(&mut self, file: Placement, edits: PlacementEdits) {
+        self.notifications.push_back(Notification::Placement(file.with(&edits)));
+        self.placement = (file, edits);
+    }
+
+    /// A peer or an operator has sent its edits. Those of an observer outside the file don't count.
+    pub(crate) fn on_placement(&mut self, from: NodeId, edits: &PlacementEdits) {
+        let is_trusted = self.is_listed(from) || matches!(from, NodeId::Client(_));
+        if is_trusted && self.placement.1.merge(edits) {
+            info!(%from, "sites or priorities have changed");
+            self.notifications.push_back(Notification::Placement(self.placement.0.with(&self.placement.1)));
+            let peers: Vec<NodeId> = self.peers.nodes().collect();
+            peers.into_iter().for_each(|peer| self.send_placement(peer));
+        }
+    }
+
+    fn send_placement(&mut self, to: NodeId) {
+        if !matches!(to, NodeId::Client(_)) && !self.placement.1.is_empty() {
+            self.controls.push((to, Control::Placement(self.placement.1.clone())));
         }
     }
 }

@@ -24,7 +24,7 @@ use synod_protocol::message::{
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
-use synod_protocol::{AcceptorId, Ballot, LearnerId, Roster, Rosters, Slot};
+use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot};
 use tracing::{debug, info};
 
 use crate::election::phase1::Phase1Result;
@@ -332,6 +332,9 @@ impl Leader {
     /// Sends acceptors and learners the chosen prefix, which also shows that the leader is alive.
     pub fn heartbeat(&mut self, subscribers: &Subscribers, tuning: &Tuning, effects: &mut Out) {
         self.quorum_check.on_heartbeat(&self.progress, tuning.times, effects);
+        if self.thrifty.mark_overtaken() {
+            self.send_deferred(effects);
+        }
         self.stream_late(subscribers, effects);
         self.announced = self.pipeline.chosen();
         let positions = self.progress.positions();
@@ -431,6 +434,11 @@ impl Leader {
     #[inline]
     pub(crate) fn extra_roster(&self) -> Option<&Arc<Roster>> {
         self.reconfig.extra_roster()
+    }
+
+    /// Whether a next roster is on its way.
+    pub(crate) fn is_reconfiguring(&self) -> bool {
+        self.reconfig.next_roster().is_some()
     }
 
     /// The reconfiguration, and what it reads of the other components.
@@ -575,18 +583,35 @@ impl Leader {
         }
     }
 
-    /// How many disks may be lost at this moment. A process that doesn't reply counts as lost.
-    pub(crate) fn spare_disks(&self, reports: &LearnerReports, subscribers: &Subscribers) -> SpareDisks {
+    /// How many acceptors of the roster in force have replied lately.
+    pub(crate) fn acceptors_in_reach(&self) -> usize {
+        self.rosters().now.quorums.acceptors().filter(|id| self.progress.is_active(*id)).count()
+    }
+
+    /// The acceptors that reply, and lack few slots.
+    fn caught_up_acceptors(&self) -> impl Iterator<Item = AcceptorId> {
         let roster = &self.rosters().now;
-        let is_caught_up = |id: &AcceptorId| {
+        roster.quorums.acceptors().filter(|id| {
             let lag = self.pipeline.chosen().0.saturating_sub(self.progress.held(*id).0);
             self.progress.is_member(*id, roster) && self.progress.is_active(*id) && lag <= CAUGHT_UP_SLOTS
-        };
-        let caught_up = || roster.quorums.acceptors().filter(is_caught_up);
-        let writable = caught_up().filter(|id| self.full_acceptors().all(|full| full != *id));
+        })
+    }
+
+    /// The acceptors that are caught up and have free space, and the subscribed learners that have
+    /// synced all that acceptors may have dropped.
+    pub(crate) fn usable_members(&self, reports: &LearnerReports, subscribers: &Subscribers) -> Vec<NodeId> {
+        let writable = self.caught_up_acceptors().filter(|id| self.full_acceptors().all(|full| full != *id));
         let can_replay =
             |id: &LearnerId| subscribers.has(*id) && reports.synced_of(*id).next() >= self.floor();
-        let learners = roster.learners().filter(can_replay).count();
-        SpareDisks::new(&roster.quorums, caught_up().count(), writable.count(), learners)
+        let learners = self.rosters().now.learners().filter(can_replay);
+        writable.map(NodeId::from).chain(learners.map(NodeId::from)).collect()
+    }
+
+    /// How many disks may be lost at this moment. A process that doesn't reply counts as lost.
+    pub(crate) fn spare_disks(&self, reports: &LearnerReports, subscribers: &Subscribers) -> SpareDisks {
+        let usable = self.usable_members(reports, subscribers);
+        let writable = usable.iter().filter(|node| matches!(node, NodeId::Acceptor(_))).count();
+        let caught_up = self.caught_up_acceptors().count();
+        SpareDisks::new(&self.rosters().now.quorums, caught_up, writable, usable.len() - writable)
     }
 }

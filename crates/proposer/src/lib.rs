@@ -2,13 +2,14 @@
 //!
 //! A proposer runs a pre-vote until a Phase-1 quorum reports the leader silent, runs Phase 1 once,
 //! and then leads: it assigns slots to batches of commands, counts votes, streams chosen values to
-//! the learners, and heals acceptors that missed slots. It never executes commands and never talks
-//! to other proposers. This file holds the three phases, and routes each event to a subsystem:
+//! the learners, and heals acceptors that missed slots. It never executes commands, and has no
+//! connection to other proposers. This file moves between the phases, and routes each event:
 //!
 //! | module | what it does | rules |
 //! |---|---|---|
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
 //! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
+//! | `handover` | passing the lead to a preferred or quicker proposer | |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
@@ -21,7 +22,9 @@ mod compat;
 mod config;
 mod election;
 mod fair_queue;
+mod handover;
 mod leader;
+mod phases;
 mod progress;
 mod reconfig;
 pub mod subscribers;
@@ -38,11 +41,12 @@ use synod_protocol::message::{
     Accepted, Fetched, PhaseName, Promise, Propose, ProposeRefusal, ProposerStatus, ReconfigReply,
     ReconfigRequest, Status, StreamMode, Subscribe, ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Delay, Never, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, ClusterVersion, Control, LearnerId, NodeId, Roster, Rosters, Slot, Voter,
+    AcceptorId, Ballot, ClientId, ClusterVersion, Control, HandoverNote, LearnerId, NodeId, Pace, Placement,
+    ProposerId, Roster, Rosters, Slot, Voter,
 };
 use tracing::{debug, info, warn};
 
@@ -63,51 +67,10 @@ use backpressure::{busy, refuse};
 use cluster_version::HeaderVersion;
 use election::Election;
 use fair_queue::{Admission, FairQueue};
+use handover::{Action, Handover, Situation};
+use phases::{Phase, is_full};
 use subscribers::Subscribers;
 use timer::Out;
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Phase {
-    PreVote(PreVote),
-    Preparing(Phase1),
-    Leading(Box<Leader>),
-}
-
-impl Phase {
-    /// The rosters in which this phase counts quorums. A pre-vote has none of its own, and uses the
-    /// `known` ones.
-    fn rosters<'a>(&'a self, known: &'a Rosters) -> &'a Rosters {
-        match self {
-            Phase::PreVote(_) => known,
-            Phase::Preparing(phase1) => &phase1.rosters,
-            Phase::Leading(leader) => leader.rosters(),
-        }
-    }
-
-    /// Queues a proposal's commands for a slot, or refuses the proposal.
-    #[inline]
-    fn enqueue(
-        &mut self,
-        (from, propose): (NodeId, &Propose),
-        subscribers: &Subscribers,
-        election: &Election,
-        config: &Config,
-        effects: &mut Out,
-    ) {
-        let queued = match self {
-            Phase::Leading(leader) if is_full(leader, subscribers) => Err(busy(&config.tuning)),
-            Phase::Leading(leader) => {
-                leader.pipeline.enqueue(from, propose.tag, &propose.commands, &config.tuning)
-            }
-            Phase::PreVote(_) | Phase::Preparing(_) => {
-                Err(ProposeRefusal::NotLeader { leader: election.other_leader(config.id) })
-            }
-        };
-        if let Err(reason) = queued {
-            refuse(from, propose.tag, reason, effects);
-        }
-    }
-}
 
 /// A proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -115,6 +78,7 @@ pub struct Proposer {
     config: Config,
     phase: Phase,
     election: Election,
+    handover: Handover,
     subscribers: Subscribers,
     version: HeaderVersion,
     fair_queue: FairQueue,
@@ -134,6 +98,7 @@ impl Proposer {
         Proposer {
             phase: Phase::PreVote(PreVote::after(0)),
             election: Election::new(),
+            handover: Handover::default(),
             subscribers: Subscribers::default(),
             version: HeaderVersion::default(),
             fair_queue: FairQueue::new(&config.tuning),
@@ -199,10 +164,12 @@ impl Proposer {
         }
         pre_vote.record_reply(voter, promised, silent);
         self.election.record_live_leader(pre_vote.live_leader());
+        let precedence =
+            || self.handover.precedence(self.config.id, self.election.highest_ballot(), &self.rosters);
         // A leader without learners would soon step down again.
         if has_learner
             && pre_vote.may_campaign(&self.rosters)
-            && pre_vote.on_leader_silent(self.config.tuning.times, effects)
+            && pre_vote.on_leader_silent(self.config.tuning.times, precedence(), effects)
         {
             self.campaign(Slot::FIRST, effects);
         }
@@ -281,6 +248,9 @@ impl Proposer {
         effects.set_timer(Timer::Resend, Delay::exactly(times.resend_ms));
         effects.set_timer(Timer::Heal, Delay::exactly(times.heal_ms));
         self.heartbeat(effects);
+        for (from, propose) in self.handover.take_held() {
+            self.on_propose(from, &propose, effects);
+        }
     }
 
     /// Gives up the ballot, and returns to the pre-vote. Queued proposals are refused. Those in
@@ -304,12 +274,40 @@ impl Proposer {
                 refuse(from, tag, reason, effects);
             }
         }
+        self.handover.on_step_down(self.election.other_leader(self.config.id), effects);
         self.probe(effects);
+    }
+
+    // Handover.
+
+    fn situation(&self) -> Situation {
+        self.phase.situation(&self.rosters, &self.subscribers, &self.election, &self.config)
+    }
+
+    fn on_note(&mut self, route: (ProposerId, AcceptorId), note: HandoverNote, effects: &mut Out) {
+        if let HandoverNote::Offer(ballot) | HandoverNote::TakeOver { ballot, .. } = note {
+            self.election.observe(ballot);
+        }
+        let situation = self.situation();
+        match (self.handover.on_note(route, note, &situation, effects), &mut self.phase) {
+            (Action::Redirect(to), Phase::Leading(leader)) => {
+                for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
+                    refuse(from, tag, ProposeRefusal::NotLeader { leader: Some(to) }, effects);
+                }
+                // The more the acceptors know to be chosen, the less the successor proposes again.
+                self.heartbeat(effects);
+            }
+            (Action::Campaign, _) => self.campaign(Slot::FIRST, effects),
+            (Action::None | Action::Redirect(_), _) => {}
+        }
     }
 
     // Phase 2.
 
     fn on_propose(&mut self, from: NodeId, propose: &Propose, effects: &mut Out) {
+        if self.handover.is_active() && self.handover.intercept(from, propose, &self.config, effects) {
+            return;
+        }
         let needs_scheduling = self.fair_queue.is_active() || is_signed(&propose.commands);
         // A full cluster refuses at once. Later the proposal may be split, and can't be refused.
         if needs_scheduling
@@ -483,12 +481,6 @@ impl Proposer {
     }
 }
 
-/// Whether the acceptors or the learners can take no more commands.
-#[inline]
-fn is_full(leader: &Leader, subscribers: &Subscribers) -> bool {
-    !leader.has_free_space() || subscribers.are_full(leader.rosters())
-}
-
 fn ignore_stale(from: AcceptorId, what: &str) {
     debug!(%from, what, "ignored");
 }
@@ -500,6 +492,7 @@ impl Role for Proposer {
 
     fn on_start(&mut self, effects: &mut Out) {
         effects.set_timer(Timer::Probe, Delay::between(1, self.config.tuning.times.probe_ms));
+        Handover::set_tick(self.config.tuning.times, effects);
     }
 
     fn on_message(
@@ -555,14 +548,55 @@ impl Role for Proposer {
         &mut self,
         from: NodeId,
         control: Control,
-        _effects: &mut Out,
+        effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
-        if let (Control::TxnCosts(applied, costs), NodeId::Learner(_), Phase::Leading(_)) =
-            (control, from, &self.phase)
-        {
-            self.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
+        match (control, from) {
+            (Control::TxnCosts(applied, costs), NodeId::Learner(_)) if self.leadership().is_some() => {
+                self.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
+            }
+            (Control::Relay(from, note), NodeId::Acceptor(via)) => self.on_note((from, via), note, effects),
+            (Control::MoveLeader(to), NodeId::Client(from)) => {
+                self.handover.on_request(from, to, &self.situation(), effects);
+            }
+            _ => {}
         }
         Ok(())
+    }
+
+    fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Out) {
+        if timer == handover::TIMEOUT {
+            return self.handover.on_timeout(&self.situation(), effects);
+        }
+        if let Phase::PreVote(pre_vote) = &mut self.phase {
+            pre_vote.age_replies();
+        }
+        self.handover.on_tick(&self.situation(), effects);
+    }
+
+    fn on_pace(&mut self, pace: Pace) {
+        self.handover.on_pace(pace);
+    }
+
+    fn on_placement(&mut self, placement: &Placement) {
+        self.handover.on_placement(placement);
+    }
+
+    fn on_stop(&mut self, effects: &mut Out) {
+        self.handover.on_stop(&self.situation(), effects);
+    }
+
+    fn delays_stop(&self) -> bool {
+        self.handover.is_giving()
+    }
+
+    fn usable_members(&self) -> Option<Vec<NodeId>> {
+        let Phase::Leading(leader) = &self.phase else { return None };
+        let proposers =
+            self.handover.candidates(self.config.tuning.times).into_iter().chain([self.config.id]);
+        Some(
+            [leader.usable_members(&self.reports, &self.subscribers), proposers.map(NodeId::from).collect()]
+                .concat(),
+        )
     }
 
     /// Only the pre-vote adopts these rosters. Phase 1 and the leader learn of newer ones from the

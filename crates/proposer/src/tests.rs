@@ -18,6 +18,7 @@ mod cluster_version;
 mod fair_queue;
 mod flexible_quorums;
 mod grace;
+mod handover;
 mod leader;
 mod positions;
 mod pre_vote;

@@ -71,6 +71,11 @@ pub(crate) fn healing() -> Config {
     Config { start: Start::Led, ballots: &[1, 1], timers, symmetry: false, tuning, ..reduced() }
 }
 
+/// p1 hands over to p2, whose priority is higher, while its slots are in flight.
+pub(crate) fn handover() -> Config {
+    Config { start: Start::Led, hands_over: true, slots: 2, ..reduced() }
+}
+
 pub(crate) fn resending() -> Config {
     Config { timers: &[(1, Resend, 2), (2, Resend, 2)], ..reduced() }
 }

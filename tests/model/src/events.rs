@@ -170,6 +170,8 @@ impl Synod {
             (Cell::Proposer(proposer), Event::Campaign) => proposer.campaign(config),
             (Cell::Proposer(proposer), Event::StepDown) => Some(proposer.step_down()),
             (Cell::Proposer(proposer), Event::Change(next_roster)) => proposer.change(config, next_roster),
+            (Cell::Proposer(proposer), Event::HandOver) => proposer.hand_over(),
+            (Cell::Proposer(proposer), Event::TakeOver) => proposer.take_over(config),
             (Cell::Proposer(proposer), Event::Offer) => proposer.offer(config),
             (Cell::Proposer(proposer), Event::Fire(timer)) => proposer.fire(config, timer),
             (Cell::Proposer(proposer), Event::Restart) => proposer.restart(config),
@@ -260,6 +262,9 @@ impl Synod {
             Cell::Acceptor(_) => {}
             Cell::Proposer(_) => {
                 events.extend([Event::Campaign, Event::Offer, Event::Restart]);
+                if self.config.hands_over {
+                    events.extend([Event::HandOver, Event::TakeOver]);
+                }
                 events.extend(
                     (0..).zip(self.config.next_rosters).map(|(next_roster, _)| Event::Change(next_roster)),
                 );

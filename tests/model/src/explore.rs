@@ -89,6 +89,8 @@ fn describe_event(model: &Synod, index: u8, event: Event) -> String {
         | Event::Crash(_)
         | Event::Campaign
         | Event::StepDown
+        | Event::HandOver
+        | Event::TakeOver
         | Event::Offer
         | Event::Change(_)
         | Event::Fire(_)

@@ -94,6 +94,8 @@ impl Synod {
             | Event::Sync
             | Event::Campaign
             | Event::StepDown
+            | Event::HandOver
+            | Event::TakeOver
             | Event::Offer
             | Event::Change(_)
             | Event::Fire(_)

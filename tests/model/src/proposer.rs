@@ -10,13 +10,19 @@ use synod_protocol::message::{
     Message, PhaseName, Propose, ProposerStatus, ReconfigRequest, Status, StreamMode, Subscribe, ToAcceptor,
     ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Effects, Never, NothingToPersist, Role, TimerCommand};
-use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange};
+use synod_protocol::role::{Effects, NamedTimer, Never, NothingToPersist, Role, TimerCommand};
+use synod_protocol::{
+    AcceptorId, Ballot, Control, Fitness, HandoverNote, LearnerId, NodeId, ProposerId, Rosters, Slot,
+    SlotRange,
+};
 
 use crate::step::{Cell, Fact, Goal, Outcome};
-use crate::world::{ANY, CLIENT, Config, LISTENER, Origin, Start, value_of};
+use crate::world::{ANY, CLIENT, Config, LISTENER, Origin, Start, origin_of, value_of};
 
 type Out = Effects<Never, Timer>;
+
+/// The number of the value that a successor holds before it leads.
+const HELD: u8 = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProposerCell {
@@ -246,6 +252,56 @@ impl ProposerCell {
         Some(self.outcome(sends))
     }
 
+    /// An acceptor relays a note of the other proposer. Returns the messages that follow.
+    fn on_note(&mut self, note: HandoverNote) -> Vec<(NodeId, Message)> {
+        let (mut effects, relay) = (Out::default(), Control::Relay(ProposerId(3 - self.id.0), note));
+        self.role.on_control(AcceptorId(1).into(), relay, &mut effects).expect("acceptors relay");
+        self.take(effects)
+    }
+
+    /// p1 hears of a higher priority until it offers the lead, and is told that p2 is ready. Notes
+    /// aren't among the model's messages: they may arrive at any time, whatever was sent.
+    pub(crate) fn hand_over(mut self) -> Option<Outcome> {
+        let (ballot, _) = self.role.leadership().filter(|_| self.id.0 == 1 && !self.role.delays_stop())?;
+        let mut fitness = Fitness::default();
+        (fitness.priority, fitness.peers) = (1, u32::MAX);
+        for _ in 0..100 {
+            if !self.role.delays_stop() {
+                self.on_note(HandoverNote::Candidate(fitness));
+                self.role.on_named_timer(NamedTimer::new("succession"), &mut Out::default());
+            }
+        }
+        assert!(self.role.delays_stop(), "a leader ignores a higher priority");
+        let sends = self.on_note(HandoverNote::Ready(ballot));
+        let mut outcome = self.outcome(sends);
+        outcome.reach(Goal::HandedOver);
+        Some(outcome)
+    }
+
+    /// p2 begins Phase 1 although every acceptor hears p1, with a client's value in hand.
+    pub(crate) fn take_over(mut self, config: &Config) -> Option<Outcome> {
+        if self.id.0 != 2 || !self.may_campaign(config) || self.ballot().is_some() {
+            return None;
+        }
+        self.campaigns += 1;
+        let (ballot, mut sends) = (Ballot { round: 1, proposer: ProposerId(1), life: 1 }, Vec::new());
+        self.on_timer(Timer::Probe, &mut sends);
+        let mut effects = Out::default();
+        for (acceptor, disk) in self.role.rosters().now.disks.clone() {
+            let (probe, promised) = (self.probe, ballot);
+            let reply = ToProposer::ProbeReply { probe, promised, silent: false, disk, news: None };
+            self.role.on_message(acceptor.into(), reply, &mut effects).expect("acceptors answer");
+        }
+        self.on_note(HandoverNote::Offer(ballot));
+        let commands = value_of(Origin { proposer: self.id.0, lead: self.campaigns, number: HELD });
+        let propose = ToProposer::Propose(Propose { tag: 0, commands });
+        self.role.on_message(CLIENT.into(), propose, &mut effects).expect("clients propose");
+        sends.extend(self.take(effects));
+        sends.extend(self.on_note(HandoverNote::TakeOver { ballot, delay_ms: 0 }));
+        assert_eq!(self.status().phase, PhaseName::Preparing, "a successor doesn't take over");
+        Some(self.outcome(sends))
+    }
+
     /// Its timers fire until it neither prepares nor leads.
     fn give_up(&mut self, sends: &mut Vec<(NodeId, Message)>) {
         // Two checks without an answer in between end a lead. One timeout ends Phase 1.
@@ -368,6 +424,9 @@ fn note(id: ProposerId, message: &Message, outcome: &mut Outcome) {
             outcome.facts.push(Fact::CalledPrefix { who, slot: accept.chosen });
             for entry in &accept.entries {
                 let (slot, value) = (entry.slot, entry.value.clone());
+                if origin_of(&value).is_some_and(|origin| origin.number == HELD) {
+                    outcome.reach(Goal::HeldValueProposed);
+                }
                 outcome.facts.push(Fact::Asked { slot, ballot: accept.ballot, value });
             }
         }

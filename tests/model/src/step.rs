@@ -31,6 +31,10 @@ pub(crate) enum Event {
     Campaign,
     /// The proposer's timers end its Phase 1 or its lead.
     StepDown,
+    /// The leader finds a healthy proposer with a higher priority, and redirects its clients there.
+    HandOver,
+    /// The proposer is offered the lead, holds a client's value, and is told to take over.
+    TakeOver,
     /// A client offers the leader a new value.
     Offer,
     /// The admin command asks the leader for this next roster
@@ -140,6 +144,8 @@ pub(crate) enum Goal {
     FloorRaised,
     FloorPassedHeldPrefix,
     FloorPromised,
+    HandedOver,
+    HeldValueProposed,
 }
 
 impl Goal {

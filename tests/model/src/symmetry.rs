@@ -120,6 +120,8 @@ impl Synod {
             | Event::Crash(_)
             | Event::Campaign
             | Event::StepDown
+            | Event::HandOver
+            | Event::TakeOver
             | Event::Offer
             | Event::Change(_)
             | Event::Fire(_)

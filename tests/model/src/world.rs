@@ -46,6 +46,8 @@ pub(crate) struct Config {
     pub(crate) batch: u8,
     /// Number of acceptor crashes; `None` for any number.
     pub(crate) crashes: Option<u8>,
+    /// Whether p1 may hand over to p2, and p2 may be told to take over.
+    pub(crate) hands_over: bool,
     /// Restarts of each proposer.
     pub(crate) restarts: u8,
     /// Acceptors that have joined the cluster, and are no members yet. Each runs beside the
@@ -126,6 +128,7 @@ impl Config {
             offers: 1,
             batch: 0,
             crashes: None,
+            hands_over: false,
             restarts: 0,
             joins: &[],
             next_rosters: &[],

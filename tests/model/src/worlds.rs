@@ -115,6 +115,12 @@ fn s4_s11_floors_rise_while_leaders_change_and_acceptors_crash() {
 }
 
 #[test]
+fn s4_s5_a_leader_hands_over_to_a_preferred_proposer() {
+    let needed = [Chosen, ChosenAfterLeaderChange, HandedOver, HeldValueProposed];
+    check("handover", worlds::handover(), 0, &needed);
+}
+
+#[test]
 fn s10_reads_of_what_a_dead_leader_left_settle_it() {
     let needed = [Chosen, NoopChosen, ReadAnswered, ReadAfterSettle, ReadOfNewValue];
     check("settling", worlds::settling(), 12_360, &needed);

@@ -173,7 +173,11 @@ impl<T: Tracer> World<T> {
                     client.session.on_members(&self.plan.cluster.with_rosters(&rosters, None), now);
                 }
                 Input::Timer(Timer::Think(caller)) => self.call(index, client, caller, now),
-                Input::Timer(_) | Input::Start | Input::Called { .. } | Input::Replied { .. } => {}
+                Input::Timer(_)
+                | Input::Order(_)
+                | Input::Start
+                | Input::Called { .. }
+                | Input::Replied { .. } => {}
             }
         }
         // A list or a watch sends its next request as soon as it has a reply.

@@ -98,6 +98,9 @@ counters! {
     PartitionChained: "partitions: chained";
     PartitionPair: "partitions: one connection";
     Deposed: "leaders hit";
+    HandedOver: "handovers of the lead";
+    SlowLeaderGaveWay: "handovers by slow leaders";
+    LeadTakenBack: "runs in which a preferred proposer took the lead back after the faults";
     Reset: "connections reset";
     Relayed: "proposals that a learner sent through a peer";
     SilentLeader: "clients whose connection to the leader fell silent";

@@ -100,6 +100,11 @@ impl<T: Tracer> World<T> {
     /// A control message is never lost on an open connection, and is read before later messages. It
     /// waits for its receiver's next step. Only those that are repeated are lost in a partition.
     pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
+        match control {
+            Control::Relay(other, note) => return self.send_note(from, to, (other, note)),
+            Control::LeaderMoved(_) => return,
+            _ => {}
+        }
         self.coverage.add(Happening::CallersReported, u64::from(matches!(control, Control::TxnCosts(..))));
         let (index, target) = (self.index_of(from), self.index_of(to));
         let is_repeated =

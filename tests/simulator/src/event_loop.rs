@@ -41,7 +41,7 @@ impl<T: Tracer> World<T> {
             return;
         }
         let at = self.now.max(node.busy_until).max(node.paused_until);
-        let at = at + self.random.nodes.between(0, self.plan.hosts.load_us);
+        let at = self.next_turn(index, at) + self.random.nodes.between(0, self.plan.hosts.load_us);
         self.nodes[index].wake_at = Some(at);
         self.after(at - self.now, Event::Wake { index });
     }
@@ -75,6 +75,7 @@ impl<T: Tracer> World<T> {
         };
         if goes_on {
             (self.nodes[index].process, self.nodes[index].inbox) = (Some(running), inputs);
+            self.end_if_handed_over(index);
         }
         Ok(())
     }
@@ -112,6 +113,7 @@ impl<T: Tracer> World<T> {
                 process.handle_progress(self.clock(index), connection, batch);
                 return Ok(());
             }
+            Input::Order(request) => return crate::handover::obey(process, request.map(|it| *it), batch),
             Input::Start => Arrived::Start,
             Input::Called { connection, greeting } => {
                 Arrived::Called { connection, from: ([127, 0, 0, 1], 1).into(), greeting }

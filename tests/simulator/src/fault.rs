@@ -4,6 +4,7 @@
 mod ambush;
 mod draw;
 mod fires;
+mod shift;
 
 use std::fmt;
 
@@ -14,6 +15,8 @@ pub use ambush::Ambush;
 pub(crate) use ambush::draw_ambushes;
 pub(crate) use draw::{draw, draw_around, draw_changes, draw_copies, draw_of_stores, draw_reads, draw_stops};
 pub(crate) use fires::draw_fires;
+pub use shift::Shift;
+pub(crate) use shift::draw_shifts;
 
 /// Shapes of partitions: full ones, and the partial ones described by NIFTY (OSDI 2020) and
 /// OmniPaxos (EuroSys 2023).
@@ -230,6 +233,8 @@ pub enum Fault {
     },
     /// A fault waits for a short moment of the protocol.
     Ambush(Ambush),
+    /// Something makes the leader hand over.
+    Shift(Shift),
     /// A connection is reset.
     Reset {
         /// One end of the connection.
@@ -307,6 +312,7 @@ impl fmt::Display for Fault {
             }
             Fault::Depose { blow, us } => write!(f, "the leader is hit ({blow:?}) for {:.1} ms", ms(us)),
             Fault::Ambush(ambush) => ambush.fmt(f),
+            Fault::Shift(shift) => write!(f, "the lead may move: {shift:?}"),
             Fault::Reset { one, other } => write!(f, "connection between {one} and {other} is reset"),
             Fault::Pause { node, us } => write!(f, "{node} is paused for {:.1} ms", ms(us)),
             Fault::Drift { node, per_mille } => write!(f, "clock of {node} runs at {per_mille} per mille"),

@@ -55,6 +55,7 @@ impl<T: Tracer> World<T> {
             Fault::Cut { shape, pairs, us } => self.cut(shape, &pairs, us),
             Fault::Depose { blow, us } => return self.depose(blow, us),
             Fault::Ambush(ambush) => self.ambushes.push(ambush),
+            Fault::Shift(shift) => self.shift(shift),
             Fault::Reset { one, other } => self.reset(self.index_of(one), self.index_of(other)),
             Fault::RestartAll { addresses, down_us } => return self.restart_all(addresses, down_us),
             Fault::Move { node } => self.begin_move(node),

@@ -22,6 +22,7 @@ pub mod explore;
 pub mod fault;
 mod folder;
 mod greetings;
+mod handover;
 mod history;
 mod inject;
 mod learner;

@@ -36,6 +36,8 @@ pub(crate) enum Input {
     Message { from: NodeId, message: Message, on: Option<ConnectionId> },
     /// A control message from another process.
     Control { from: NodeId, on: ConnectionId, control: Box<Control> },
+    /// An operator's request to a proposer, or else SIGTERM.
+    Order(Option<Box<Control>>),
     /// A server has started.
     Start,
     /// Somebody calls a server.
@@ -117,6 +119,10 @@ pub(crate) struct Node {
     /// Until when its disk keeps it busy.
     pub(crate) busy_until: Us,
     pub(crate) paused_until: Us,
+    /// Until when it gets too little CPU.
+    pub(crate) starved_until: Us,
+    /// If it got SIGTERM: how long it will be down.
+    pub(crate) stops_for: Option<Us>,
     /// Timers that are set or due, each with its event's number and its time.
     pub(crate) timers: BTreeMap<Timer, (u64, Us)>,
     /// The longest round trip to a quorum that it has measured, in milliseconds.
@@ -152,6 +158,8 @@ impl Node {
             wake_at: None,
             busy_until: 0,
             paused_until: 0,
+            starved_until: 0,
+            stops_for: None,
             timers: BTreeMap::new(),
             longest_trip_ms: 0,
             clock: Clock { since_us: 0, local_us: 0, per_mille: 1000 },
@@ -213,6 +221,7 @@ impl Node {
         self.inbox.clear();
         self.timers.clear();
         self.longest_trip_ms = 0;
+        self.stops_for = None;
         (self.wake_at, self.busy_until, self.paused_until) = (None, 0, 0);
     }
 }

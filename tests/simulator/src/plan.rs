@@ -48,6 +48,7 @@ pub(crate) mod stream {
     pub(crate) const AROUND: u64 = 15;
     pub(crate) const AMBUSHES: u64 = 16;
     pub(crate) const READS: u64 = 20;
+    pub(crate) const SHIFTS: u64 = 60;
     pub(crate) const CAPS: u64 = 2_487;
     pub(crate) const FIRES: u64 = 42;
 }
@@ -240,6 +241,7 @@ impl Plan {
         plan.faults.extend(fault::draw_changes(&mut Random::new(seed, stream::CHANGES), &plan));
         plan.faults.extend(fault::draw_copies(&mut Random::new(seed, stream::COPIES), &plan));
         plan.faults.extend(fault::draw_around(&mut Random::new(seed, stream::AROUND), &plan));
+        plan.faults.extend(fault::draw_shifts(&mut Random::new(seed, stream::SHIFTS), &plan));
         plan.faults.extend(fault::draw_reads(&mut Random::new(seed, stream::READS), &plan));
         plan.faults.extend(fault::draw_ambushes(&mut Random::new(seed, stream::AMBUSHES), &plan));
         plan.faults.extend(fault::draw_fires(&mut Random::new(seed, stream::FIRES), &plan));

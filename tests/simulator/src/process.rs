@@ -67,6 +67,7 @@ impl<T: Tracer> World<T> {
         let seed = self.random.nodes.bits().into();
         let mut process =
             Process::new(self.nodes[index].id, self.file.clone(), role, seed, self.clock(index));
+        process.network.set_placement(crate::handover::placement(&self.plan), Default::default());
         if self.plan.upgrade_us().is_some_and(|at| at <= self.now) {
             process.network.raise_cluster_version(ClusterVersion::NEWEST);
         }

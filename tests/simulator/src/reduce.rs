@@ -5,7 +5,7 @@ use std::fmt;
 
 use synod_protocol::{ClientId, NodeId};
 
-use crate::fault::Fault;
+use crate::fault::{Fault, Shift};
 use crate::plan::{Plan, Weather};
 use crate::trial;
 use crate::violation::Violation;
@@ -77,6 +77,8 @@ fn drop_clients(plan: &mut Plan) {
             pairs.retain(|(from, to)| there(from) && there(to));
             !pairs.is_empty()
         }
+        Fault::Shift(Shift::Move(Some(id)) | Shift::Prioritize(id, _)) => there(&(*id).into()),
+        Fault::Shift(_) => true,
         Fault::Reset { one, other } => there(one) && there(other),
         Fault::Pause { node, .. } | Fault::Drift { node, .. } | Fault::Stop { node, .. } => there(node),
         Fault::PowerLoss { .. }

@@ -65,6 +65,8 @@ impl<F: FnMut(String)> Tracer for Story<F> {
                 format!("{from:>4} -> {to:<4} {}", describe(*from, to, message))
             }
             Input::Control { from, control, .. } => format!("{from:>4} -> {to:<4} {control:?}"),
+            Input::Order(Some(request)) => format!("        {to:<4} is asked: {request:?}"),
+            Input::Order(None) => format!("        {to:<4} gets SIGTERM"),
             Input::Timer(timer) => format!("        {to:<4} timer {timer:?}"),
             Input::Start => format!("        {to:<4} begins"),
             Input::Called { greeting, .. } => format!("        {to:<4} is called: {}", greeted(greeting)),

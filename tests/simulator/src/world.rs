@@ -15,7 +15,7 @@ use synod_journal::memory::MemoryDisk;
 use synod_process::ConnectionId;
 use synod_protocol::message::Message;
 use synod_protocol::transport::handshake::Greeting;
-use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, NodeId, Slot};
+use synod_protocol::{AcceptorId, Ballot, ClientId, Cluster, Control, NodeId, Slot};
 
 use crate::bandwidth::Queues;
 use crate::coverage::{Coverage, Happening};
@@ -23,7 +23,7 @@ use crate::fault::Ambush;
 use crate::history::Histories;
 use crate::ledger::Ledger;
 use crate::network::Network;
-use crate::node::{Node, Running, Timer};
+use crate::node::{Input, Node, Running, Timer};
 use crate::node_indexes::NodeIndexes;
 use crate::operator::Edit;
 use crate::plan::{CLIENT_POSITIONS, Plan, Us, Weather, stream};
@@ -43,6 +43,8 @@ pub(crate) enum Event {
     /// A message arrives, if its receiver still has that connection. A message that `outlives` its
     /// connection always arrives.
     Arrive { from: NodeId, to: NodeId, message: Box<Message>, connection: u64, outlives: bool },
+    /// A note of a handover arrives, if its receiver still has that connection.
+    Note { from: NodeId, index: usize, connection: u64, control: Box<Control> },
     /// A timer fires, unless it was set again or cancelled.
     Timer { index: usize, timer: Timer },
     /// A process runs an event-loop step.
@@ -280,6 +282,11 @@ impl<T: Tracer> World<T> {
             Event::Fault(_) => {}
             Event::Arrive { from, to, message, connection, outlives } => {
                 self.on_arrive(from, to, *message, connection, outlives);
+            }
+            Event::Note { from, index, connection, control } => {
+                if let Some(on) = self.network.socket(index, connection).map(|socket| socket.id) {
+                    self.put_in(index, Input::Control { from, on, control });
+                }
             }
             Event::Timer { index, timer } => {
                 if self.nodes[index].timers.get(&timer).is_some_and(|(running, _)| *running == number) {

@@ -49,6 +49,7 @@ mod released;
 mod replaced;
 mod service;
 mod shell;
+mod sites;
 mod steady;
 mod strangers;
 mod supervisor;

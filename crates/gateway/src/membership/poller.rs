@@ -22,7 +22,7 @@ use synod_client::{CallError, Client, Consistency, Failure, Options};
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
-use synod_protocol::{ClientId, Cluster, ClusterId, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterId, NodeId, PlacementEdits};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -61,6 +61,8 @@ struct Heartbeat {
 struct LearnerReports {
     /// When each card was first and last seen.
     cards: BTreeMap<Bytes, (Instant, Instant)>,
+    /// The operators' edits, which include the target of the last MoveLeader.
+    edits: PlacementEdits,
     /// Bytes of keys and values.
     bytes: u64,
     /// The cluster of each connected learner.
@@ -227,6 +229,11 @@ impl ClusterPoller {
         reports.cards.iter().map(|(card, (since, _))| (card.clone(), is_serving(card, since))).collect()
     }
 
+    /// The member that etcd's MoveLeader has named last.
+    pub(crate) fn named_leader(&self) -> Option<u64> {
+        self.reports.borrow().edits.leading_gateway()
+    }
+
     /// Polls the learners at once, and waits a moment for the first reply.
     pub(crate) async fn refresh(&self) {
         let mut reports = self.reports.subscribe();
@@ -316,6 +323,7 @@ impl Polls<'_> {
         let heartbeat = Heartbeat { probes: Some(poller.successful_probes.load(Ordering::Relaxed)) };
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
         let (status, cards) = connection.status_and_cards(&card).await?;
+        let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
         match status {
@@ -328,8 +336,10 @@ impl Polls<'_> {
                     // Another cluster counts its rounds anew.
                     if reports.last_cluster.replace(id).is_some_and(|last| last != id) {
                         poller.round.send_replace(0);
+                        reports.edits = PlacementEdits::default();
                     }
                 }
+                health.iter().for_each(|health| _ = reports.edits.merge(&health.edits));
                 poller.on_round(learner.leader.round);
             }),
             Status::Proposer(proposer) if leads => {

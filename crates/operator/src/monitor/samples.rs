@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, PhaseName, ProposerStatus, Status};
 use synod_protocol::trace::events::Counters;
 use synod_protocol::trace::histogram::DurationHistogram;
-use synod_protocol::{Ballot, Cluster, NodeId, Slot};
+use synod_protocol::{AcceptorId, Ballot, Cluster, NodeId, Slot};
 
 use super::dashboard::{Activity, WINDOW_MS};
 use crate::status::CAUGHT_UP_SLOTS;
@@ -46,6 +46,8 @@ pub(super) type PollResult = Result<Sample, PollError>;
 pub(super) struct Samples {
     pub(super) cluster: Cluster,
     pub(super) processes: BTreeMap<NodeId, ProcessSamples>,
+    /// The acceptors that the latest leader to answer doesn't reach.
+    pub(super) unreached: Vec<AcceptorId>,
     /// The samples from leaders, oldest first.
     pub(super) progress: VecDeque<Progress>,
     /// The ballots in `processes`, numbered as they appeared.
@@ -99,7 +101,8 @@ impl Samples {
     pub(super) fn new(cluster: Cluster) -> Samples {
         let nodes = cluster.nodes().chain(cluster.observers());
         let processes = nodes.map(|(node, _)| (node, ProcessSamples::default())).collect();
-        Samples { cluster, processes, progress: VecDeque::new(), ballots: BTreeMap::new(), next_ballot: 0 }
+        let (unreached, progress, ballots) = Default::default();
+        Samples { cluster, processes, unreached, progress, ballots, next_ballot: 0 }
     }
 
     /// Records the result of polling `node` at time `at`.

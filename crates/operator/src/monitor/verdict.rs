@@ -11,7 +11,7 @@ use super::dashboard::{Severity, Verdict};
 use super::description::{counted, duration, join_names};
 use super::events;
 use super::samples::{PollResult, Samples};
-use crate::status::{AcceptorTolerance, ClusterStatus, assess};
+use crate::status::{AcceptorTolerance, ClusterStatus, assess_with_links};
 
 /// The fault tolerance of one role.
 struct RoleTolerance {
@@ -47,7 +47,7 @@ fn assessed(samples: &Samples) -> ClusterStatus {
         };
         (node, address.to_string(), answer)
     });
-    assess(&samples.cluster, answers.collect())
+    assess_with_links(&samples.cluster, answers.collect(), &samples.unreached)
 }
 
 /// Why the cluster doesn't work, if it doesn't.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use synod_protocol::trace::events::TraceReply;
 
 use super::ClusterStatus;
+use super::diagnosis::Diagnosis;
 
 const DAY_S: u64 = 24 * 60 * 60;
 /// Warnings begin this many days before a certificate expires.
@@ -55,7 +56,7 @@ impl From<TraceReply> for Health {
 }
 
 /// The lines of `synod status` that summarize the health of all processes that answered.
-pub(super) struct Summary<'a>(pub(super) &'a ClusterStatus);
+pub(super) struct Summary<'a>(pub(super) &'a ClusterStatus, pub(super) &'a Diagnosis);
 
 impl Display for Summary<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -89,11 +90,10 @@ impl Display for Summary<'_> {
             let advice = "renew them with `synod admin certificates`, and copy them";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
         }
-        let slowest = all().filter_map(|(id, health)| Some((health.slowest_sync_us?, id))).max();
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();
-        if let (Some((slowest_us, slow)), Some((free_bytes, full))) = (slowest, fullest) {
-            let (ms, gib) = (slowest_us as f64 / 1e3, free_bytes as f64 / f64::from(1 << 30));
-            writeln!(f, "disks      slowest sync {ms:.1} ms ({slow}), least room {gib:.1} GiB ({full})")?;
+        if let Some((free_bytes, full)) = fullest {
+            let (syncs, gib) = (self.1.describe_syncs(), free_bytes as f64 / f64::from(1 << 30));
+            writeln!(f, "disks      {syncs}least room {gib:.1} GiB ({full})")?;
         }
         Ok(())
     }

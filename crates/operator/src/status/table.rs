@@ -2,21 +2,23 @@
 
 use synod_protocol::message::SizeQuota;
 
+use super::diagnosis::Diagnosis;
 use super::health::Summary;
 use super::{ClusterStatus, Leader, Process};
 
 impl std::fmt::Display for ClusterStatus {
     /// Renders the status in aligned columns.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.write_with(f, &"")
+        self.write_with(f, &Diagnosis::default(), &"")
     }
 }
 
 impl ClusterStatus {
-    /// Writes the table, with `more` lines at the end of its summary.
+    /// Writes the table, with the diagnosis and `more` lines in its summary.
     pub(crate) fn write_with(
         &self,
         f: &mut std::fmt::Formatter<'_>,
+        diagnosis: &Diagnosis,
         more: &dyn std::fmt::Display,
     ) -> std::fmt::Result {
         if self.mismatch {
@@ -44,7 +46,7 @@ impl ClusterStatus {
         if let Some(total) = self.total {
             writeln!(f, "limit      {}", quota_usage(total))?;
         }
-        write!(f, "{}{more}", Summary(self))?;
+        write!(f, "{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
     }
 

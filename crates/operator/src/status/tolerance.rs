@@ -1,8 +1,9 @@
 //! Fault tolerance: how many more processes the cluster can lose. This module does no I/O.
 //!
 //! This assumes the worst: the processes with the most data fail next. An acceptor counts if it is
-//! up, open in this cluster, and has nearly all chosen slots. If its disk is full, it can still
-//! help to elect a leader, but it can't vote on new slots. With flexible quorums, a new leader
+//! up, open in this cluster, in reach of the leader, and has nearly all chosen slots. If its disk
+//! is full, it can still help to elect a leader, but it can't vote on new slots.
+//! With flexible quorums, a new leader
 //! needs a Phase-1 quorum, which may be larger than the Phase-2 quorum that the present leader
 //! needs. Only learners have the slots that acceptors have dropped. So a learner counts if it has
 //! synced all of those (S8, S11).
@@ -65,7 +66,8 @@ pub struct AcceptorTolerance {
     pub behind: Vec<LaggingAcceptor>,
     /// Acceptors whose disks are full.
     pub full: Vec<String>,
-    /// Acceptors that are up but not open, while others are. Each with the command that opens it.
+    /// Acceptors that are up but don't vote, while others do: they aren't open, or the leader
+    /// doesn't reach them. Each with the reason, or with the command that opens it.
     pub waiting: Vec<String>,
 }
 
@@ -120,6 +122,20 @@ pub(super) fn acceptors(
 }
 
 impl AcceptorTolerance {
+    /// Stops counting on those of the `voters` that the `leader` doesn't reach.
+    pub(super) fn discount(
+        &mut self,
+        quorums: &QuorumSystem,
+        voters: &[OpenAcceptor],
+        unreached: &[AcceptorId],
+        leader: &str,
+    ) {
+        let (lost, reached): (Vec<OpenAcceptor>, Vec<_>) =
+            voters.iter().partition(|it| unreached.contains(&it.id));
+        self.more_failures = acceptors(quorums, &reached, &[], true).more_failures;
+        self.waiting.extend(lost.iter().map(|it| format!("the leader {leader} doesn't reach {}", it.id)));
+    }
+
     /// What `synod status` prints about the acceptors.
     pub fn verdict(&self) -> String {
         let AcceptorTolerance { count, needed, needed_to_choose, open, unformed, more_failures, .. } = self;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterVersion, NodeId, StallReport, VersionReport};
 
+use super::diagnosis::Diagnosis;
 use super::{ClusterStatus, State, status_of_members};
 use crate::membership;
 use crate::poller::StatusPoller;
@@ -44,6 +45,9 @@ pub struct Overview {
     /// Their releases.
     #[serde(flatten)]
     pub versions: Versions,
+    /// What is slow, and which sites may be lost.
+    #[serde(flatten)]
+    pub diagnosis: Diagnosis,
     /// The learners whose apply loop is stalled, each with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stalls: BTreeMap<String, StallReport>,
@@ -103,8 +107,9 @@ async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, R
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
     let cluster = &membership::current_cluster(cluster).await;
-    let (status, (versions, stalls)) = tokio::join!(status_of_members(cluster), versions_and_stalls(cluster));
-    Overview { status, versions, stalls }
+    let ((status, diagnosis), (versions, stalls)) =
+        tokio::join!(status_of_members(cluster), versions_and_stalls(cluster));
+    Overview { status, versions, diagnosis, stalls }
 }
 
 pub(crate) async fn versions_of_members(cluster: &Cluster) -> Versions {
@@ -205,7 +210,7 @@ impl Display for Overview {
         };
         let line = |(learner, stall): (_, &StallReport)| format!("stalled    {learner}: {}\n", stall.reason);
         let stalls: String = self.stalls.iter().map(line).collect();
-        self.status.write_with(f, &format_args!("{}{warning}{stalls}", self.versions))
+        self.status.write_with(f, &self.diagnosis, &format_args!("{}{warning}{stalls}", self.versions))
     }
 }
 
@@ -224,7 +229,8 @@ mod tests {
             upgrade_blocked_by: BTreeMap::new(),
             releases: BTreeMap::new(),
         };
-        let mut overview = Overview { status, versions, stalls: BTreeMap::new() };
+        let mut overview =
+            Overview { status, versions, diagnosis: Diagnosis::default(), stalls: BTreeMap::new() };
         let without_stalls = overview.status.to_string();
         assert_eq!(overview.to_string(), without_stalls);
         overview.stalls.insert("l2".into(), StallReport::new("name", "the reason"));

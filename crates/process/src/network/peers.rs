@@ -20,6 +20,10 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// Time to read what arrived during a stall, before any peer counts as silent.
 const STALL_GRACE: Duration = Duration::from_millis(10);
 
+/// With each pong, the usual round trip may grow by this much. So a longer route becomes the usual
+/// one within an hour or so.
+const USUAL_DRIFT: Duration = Duration::from_micros(20);
+
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     connections: BTreeMap<NodeId, ConnectionId>,
@@ -27,6 +31,10 @@ pub(super) struct Peers {
     nodes: BTreeMap<ConnectionId, NodeId>,
     /// One for each listed node, connected or not.
     keepalives: BTreeMap<NodeId, Keepalive>,
+    /// The shortest round trip to each listed node: what it takes when nothing is slow.
+    shortest_trips: BTreeMap<NodeId, Duration>,
+    /// When each unanswered ping was sent.
+    pinged_at: BTreeMap<NodeId, Duration>,
     /// The peers with a transfer under way, and when it ends unless it makes progress.
     transfers: BTreeMap<NodeId, Duration>,
     /// When the next keepalive is due, or a transfer ends.
@@ -75,6 +83,7 @@ impl Peers {
     pub(super) fn remove(&mut self, node: NodeId) -> bool {
         let Some(connection) = self.connections.remove(&node) else { return false };
         self.nodes.remove(&connection);
+        self.pinged_at.remove(&node);
         true
     }
 
@@ -113,7 +122,10 @@ impl Peers {
         {
             match keepalive.poll(now) {
                 KeepaliveAction::Wait => {}
-                KeepaliveAction::Ask => ping(*node),
+                KeepaliveAction::Ask => {
+                    self.pinged_at.entry(*node).or_insert(now);
+                    ping(*node);
+                }
                 KeepaliveAction::Silent => silent.push(*node),
             }
             self.poll_at = keepalive.next_poll().max(now).min(self.poll_at);
@@ -132,6 +144,7 @@ impl Peers {
     /// A transfer to or from `peer` has made progress.
     pub(super) fn on_transfer(&mut self, now: Duration, peer: NodeId) {
         self.transfers.insert(peer, now + LINGER);
+        self.pinged_at.remove(&peer);
         self.poll_at = self.poll_at.min(now + LINGER);
         if let Some(keepalive) = self.keepalives.get_mut(&peer) {
             keepalive.on_transfer(now);
@@ -150,6 +163,13 @@ impl Peers {
 
     /// A pong has arrived. Returns whether the round trips may have changed.
     pub(super) fn on_pong(&mut self, now: Duration, connection: ConnectionId) -> bool {
+        if let Some((peer, pinged_at)) =
+            self.node_of(connection).and_then(|it| self.pinged_at.remove_entry(&it))
+        {
+            let took = now.saturating_sub(pinged_at);
+            let shortest = self.shortest_trips.entry(peer).or_insert(took);
+            *shortest = took.min(*shortest + USUAL_DRIFT);
+        }
         let Some(keepalive) = self.node_of(connection).and_then(|peer| self.keepalives.get_mut(&peer)) else {
             return false;
         };
@@ -162,6 +182,15 @@ impl Peers {
 
     pub(super) fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
         self.keepalives.get(&node).filter(|_| self.is_connected(node))?.round_trip_time()
+    }
+
+    pub(super) fn shortest_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.shortest_trips.get(&node).copied().filter(|_| self.is_connected(node))
+    }
+
+    /// For how long a ping to `node` has been unanswered.
+    pub(super) fn unanswered_for(&self, now: Duration, node: NodeId) -> Duration {
+        self.pinged_at.get(&node).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
     pub(super) fn round_trips(&self) -> RoundTrips {

@@ -15,6 +15,18 @@ use synod_protocol::{AcceptorId, Ballot, DiskId, Rosters, Voter};
 
 use crate::timer::{Out, Timer};
 
+/// After this many ticks of the succession, a reply doesn't show that its acceptor is in reach.
+const MAX_REPLY_AGE: u64 = 10;
+
+/// Which part of the backoff a proposer draws from, so that the one with the highest priority
+/// usually campaigns first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Precedence {
+    First,
+    Equal,
+    Last,
+}
+
 /// A pre-vote, which lasts as long as the proposer neither runs Phase 1 nor leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PreVote {
@@ -24,6 +36,8 @@ pub struct PreVote {
     /// Each acceptor's latest reply: its disk, the ballot promised, and whether that ballot's
     /// leader is silent.
     replies: BTreeMap<AcceptorId, (DiskId, Ballot, bool)>,
+    /// For each of those replies, the ticks of the succession since it came.
+    ages: BTreeMap<AcceptorId, u64>,
     /// The stage of the pre-vote.
     pub resolve: PreVoteStage,
 }
@@ -44,18 +58,21 @@ pub enum PreVoteStage {
 impl PreVote {
     /// A new pre-vote, whose first probe has the number after `probe`.
     pub fn after(probe: u64) -> PreVote {
-        PreVote { probe: probe + 1, replies: BTreeMap::new(), resolve: PreVoteStage::Watching }
+        let (replies, ages) = Default::default();
+        PreVote { probe: probe + 1, replies, ages, resolve: PreVoteStage::Watching }
     }
 
     /// Begins another probe, for which earlier replies don't count.
     pub fn next_probe(&mut self) {
         self.probe += 1;
         self.replies.clear();
+        self.ages.clear();
     }
 
     /// Records an acceptor's reply to the probe.
     pub fn record_reply(&mut self, (from, disk): Voter, promised: Ballot, silent: bool) {
         self.replies.insert(from, (disk, promised, silent));
+        self.ages.insert(from, 0);
     }
 
     /// A connection to an acceptor has opened or closed. If it has closed, the acceptor's last
@@ -63,6 +80,7 @@ impl PreVote {
     pub fn on_link(&mut self, acceptor: AcceptorId, up: bool) {
         if !up {
             self.replies.remove(&acceptor);
+            self.ages.remove(&acceptor);
         }
     }
 
@@ -75,6 +93,20 @@ impl PreVote {
             counted.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect()
         };
         rosters.is_phase1(&voters(false)) && rosters.is_phase2(&voters(true))
+    }
+
+    /// One tick of the succession has passed.
+    pub(crate) fn age_replies(&mut self) {
+        self.ages.values_mut().for_each(|age| *age += 1);
+    }
+
+    /// How many acceptors have replied lately, if they are enough to elect this proposer and to
+    /// choose values.
+    pub(crate) fn acceptors_in_reach(&self, rosters: &Rosters) -> Option<usize> {
+        let recent = self.replies.iter().filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE);
+        let voters: Vec<Voter> = recent.map(|(acceptor, (disk, ..))| (*acceptor, *disk)).collect();
+        let is_enough = rosters.now.is_known() && rosters.is_phase1(&voters) && rosters.is_phase2(&voters);
+        is_enough.then_some(voters.len())
     }
 
     /// The highest ballot whose leader some acceptor hears.
@@ -92,16 +124,26 @@ impl PreVote {
     }
 
     /// A quorum calls the leader silent. True if that confirms an earlier probe, so Phase 1 begins.
-    pub(crate) fn on_leader_silent(&mut self, times: Timeouts, effects: &mut Out) -> bool {
+    pub(crate) fn on_leader_silent(
+        &mut self,
+        times: Timeouts,
+        precedence: Precedence,
+        effects: &mut Out,
+    ) -> bool {
         if self.resolve == PreVoteStage::Watching {
-            self.start_backoff(times.election_jitter_ms, effects);
+            self.start_backoff(times.election_jitter_ms, precedence, effects);
         }
         self.resolve == PreVoteStage::Confirming
     }
 
-    fn start_backoff(&mut self, max_ms: u64, effects: &mut Out) {
+    fn start_backoff(&mut self, max_ms: u64, precedence: Precedence, effects: &mut Out) {
         self.resolve = PreVoteStage::Waiting(max_ms);
-        effects.set_timer(Timer::Stand, Delay::between(1, max_ms));
+        let delay = match precedence {
+            Precedence::First => Delay::between(1, max_ms / 8),
+            Precedence::Equal => Delay::between(1, max_ms),
+            Precedence::Last => Delay::between(max_ms.div_ceil(2), max_ms),
+        };
+        effects.set_timer(Timer::Stand, delay);
     }
 
     /// Cancels the backoff if the leader was heard again, and restarts it if it is too long.
@@ -112,7 +154,7 @@ impl PreVote {
             effects.cancel_timer(Timer::Stand);
         } else if times.election_jitter_ms < max_ms {
             // An acceptor seemed far away, but was only paused.
-            self.start_backoff(times.election_jitter_ms, effects);
+            self.start_backoff(times.election_jitter_ms, Precedence::Equal, effects);
         }
     }
 

@@ -132,6 +132,10 @@ impl Pipeline {
         self.in_flight.len()
     }
 
+    pub(crate) fn in_flight_bytes(&self) -> u64 {
+        self.in_flight_bytes
+    }
+
     /// Bytes of commands that wait.
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes

@@ -133,6 +133,21 @@ impl Thrifty {
         }
     }
 
+    /// Marks the acceptors of the quorum as lagging that a spare has overtaken, although it is sent
+    /// each slot later. Rounds miss them if slots are so rare that they catch up in between.
+    /// Returns whether there is one.
+    pub(crate) fn mark_overtaken(&mut self) -> bool {
+        let spares = self.order[self.quorum_size..self.member_count].iter();
+        let ahead = spares.filter_map(|spare| Some(self.lags.get(spare)?.voted)).max().unwrap_or_default();
+        let mut is_any = false;
+        for acceptor in &self.order[..self.quorum_size] {
+            if let Some(lag) = self.lags.get_mut(acceptor).filter(|lag| lag.voted < ahead) {
+                (lag.expected, is_any) = (lag.expected.max(ahead), true);
+            }
+        }
+        is_any
+    }
+
     /// Returns what to send to the spares. Spares that keep up replace lagging acceptors in the
     /// quorum.
     pub fn take_deferred(&mut self) -> Deferred {

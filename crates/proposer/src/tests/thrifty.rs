@@ -118,3 +118,15 @@ fn a_deposed_leader_sends_nothing_deferred() {
     assert!(!world.timers.contains(&Timer::Thrifty));
     assert!(asked(&world.timer(Timer::Thrifty)).is_empty());
 }
+
+#[test]
+fn a_slow_acceptor_is_replaced_even_if_it_catches_up_between_two_puts() {
+    let (mut world, ballot) = leading_five();
+    put(&mut world, 1);
+    vote(&mut world, ballot, &[1, 3], &[1]);
+    world.timer(Timer::Thrifty);
+    vote(&mut world, ballot, &[4, 5], &[1]);
+    world.timer(Timer::Heartbeat);
+    vote(&mut world, ballot, &[2], &[1]);
+    assert_eq!(put(&mut world, 2), [(1, vec![2]), (3, vec![2]), (4, vec![2])]);
+}

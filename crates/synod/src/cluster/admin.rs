@@ -13,6 +13,7 @@ use synod_operator::{bootstrap, status};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId};
 
+use super::sites::{self, MoveLeader, Place};
 use crate::exit::Exit;
 use crate::invocation::Invocation;
 
@@ -50,6 +51,17 @@ enum Step {
     /// host. Afterwards removed processes stop, and their directories may be deleted. It gives up
     /// after --deadline-ms without progress; with new processes, after at least 30 seconds.
     Change(Change),
+    /// Show or change the members' sites, and the proposers' priorities
+    ///
+    /// The healthy proposer with the highest priority leads. A change takes effect at once,
+    /// overrides the cluster files, and outlasts restarts. It needs a quorum of acceptors.
+    Place(Place),
+    /// Hand the lead over to another proposer; no call fails
+    ///
+    /// Writes pause for about two round trips. If a healthy proposer has a higher priority than the
+    /// new leader, it takes the lead back after some seconds: see `synod admin place`. A leader
+    /// that gets SIGTERM hands over by itself.
+    MoveLeader(MoveLeader),
     /// Raise the cluster version to this release's; older releases are refused afterwards
     ///
     /// Run it once every acceptor, proposer and learner runs this release and you no longer need a
@@ -161,6 +173,8 @@ impl Admin {
             | Step::Members { .. }
             | Step::Limit { .. }
             | Step::Change(_)
+            | Step::Place(_)
+            | Step::MoveLeader(_)
             | Step::Upgrade
             | Step::Divergence { .. } => None,
         }
@@ -193,6 +207,10 @@ impl Admin {
                 )
                 .await?;
                 report_spare_disks(&invocation.cluster, formed.already).await;
+                sites::report_tolerance(
+                    &invocation.cluster,
+                    &sites::known_placement(invocation, &invocation.cluster).await,
+                );
                 let how = if formed.already { "already formed" } else { "formed" };
                 eprintln!("{how}: cluster {}", formed.cluster);
                 Ok(Exit::Ok)
@@ -201,13 +219,9 @@ impl Admin {
                 let file = invocation.file.as_deref().unwrap_or_else(|| Path::new(""));
                 let text = std::fs::read_to_string(file)?;
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
-                println!(
-                    "{}",
-                    membership::cluster_file(
-                        &text,
-                        &invocation.cluster.with_rosters(&present.rosters, None)
-                    )?
-                );
+                let placement = sites::known_placement(invocation, &present.cluster).await;
+                let cluster = invocation.cluster.with_rosters(&present.rosters, None);
+                println!("{}", membership::cluster_file_with(&text, &cluster, &placement)?);
                 Ok(Exit::Ok)
             }
             Step::Members { toml: false } => {
@@ -238,6 +252,8 @@ impl Admin {
                 eprintln!("done: the state of {right} counts as right");
                 Ok(Exit::Ok)
             }
+            Step::Place(place) => place.run(invocation).await,
+            Step::MoveLeader(step) => step.run(invocation).await,
             Step::Limit { total_bytes } => limit(invocation, total_bytes).await,
             Step::Change(change) => {
                 let report = |line: &str| eprintln!("{line}");
@@ -250,6 +266,8 @@ impl Admin {
                 });
                 let (rosters, changed) =
                     membership::reconfigure(&invocation.cluster, &change.into(), timeout, report).await?;
+                let cluster = invocation.cluster.with_rosters(&rosters, None);
+                sites::report_tolerance(&cluster, &sites::known_placement(invocation, &cluster).await);
                 let how = if changed { "done" } else { "nothing to do" };
                 eprintln!("{how}: members number {} are in force", rosters.now.number);
                 Ok(Exit::Ok)

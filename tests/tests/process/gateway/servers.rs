@@ -131,7 +131,7 @@ fn strip(json: &mut Value) {
 /// A gateway.
 pub(crate) struct Gateway {
     pub(super) process: Child,
-    address: String,
+    pub(crate) address: String,
 }
 
 impl Gateway {

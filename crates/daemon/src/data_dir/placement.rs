@@ -1,0 +1,27 @@
+//! The file in a data directory that keeps the operators' edits of sites and priorities, so that
+//! they outlast a restart of all processes. Older releases ignore it.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use synod_journal::directory::replace_file;
+use synod_protocol::PlacementEdits;
+
+const FILE: &str = "placement";
+
+/// Reads the edits. Peers have them too, so a file that can't be used counts as missing.
+pub(crate) fn read(directory: &Path) -> PlacementEdits {
+    let path = directory.join(FILE);
+    let edits = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return PlacementEdits::default(),
+        content => content.ok().and_then(|content| PlacementEdits::from_file(&content)),
+    };
+    edits.unwrap_or_else(|| {
+        tracing::warn!(path = %path.display(), "ignores an unreadable file, and learns sites and priorities from its peers");
+        PlacementEdits::default()
+    })
+}
+
+pub(crate) fn write(directory: &Path, edits: &PlacementEdits) -> io::Result<()> {
+    replace_file(directory, FILE, &edits.to_file())
+}

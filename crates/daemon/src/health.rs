@@ -1,0 +1,162 @@
+//! Finds gray failures: a disk, this process or a peer that is slow, but not dead.
+//!
+//! Only the last few seconds count, so a symptom appears and ends soon after its cause. The log,
+//! the metrics and `synod status` all show the same symptoms. They decide nothing: the leader's
+//! reasons to give way are in `synod-proposer`.
+
+pub(crate) mod watchdog;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use synod_process::Network;
+use synod_protocol::trace::histogram::DurationHistogram;
+use synod_protocol::{NodeId, Symptom};
+use tracing::{info, warn};
+
+/// Syncs count for this long, and a symptom must be gone for as long before the log says so.
+const WINDOW: Duration = Duration::from_secs(5);
+/// A disk is slow if most recent syncs take this long.
+const SLOW_SYNC: Duration = Duration::from_millis(50);
+/// A single sync shows a slow disk only if it takes this long.
+const VERY_SLOW_SYNC: Duration = Duration::from_secs(1);
+/// The lag is the mean over this many ticks.
+const LAG_TICKS: u32 = 16;
+/// A process is slow if its mean lag is this long.
+const SLOW_LAG: Duration = Duration::from_millis(15);
+/// No tick counts as later than this, so that one pause doesn't make a process slow.
+const MAX_LAG: Duration = Duration::from_millis(100);
+/// A peer is slow if its round trip is this much above twice the usual one.
+const SLOW_TRIP: Duration = Duration::from_millis(50);
+/// No longer round trip counts as usual, even if the link has never been quicker.
+const MAX_USUAL_TRIP: Duration = Duration::from_millis(250);
+/// A peer is unreachable if a ping is unanswered for this long, beyond two round trips.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// The recent measurements of one process. Times are durations since its start.
+#[derive(Debug, Default)]
+pub(crate) struct HealthMonitor {
+    /// When syncs were measured, and how long they took.
+    syncs: VecDeque<(Duration, Duration)>,
+    /// The role's syncs until the last tick.
+    counted_syncs: DurationHistogram,
+    /// How late the latest ticks were handled, without the time that the disk explains.
+    lags: VecDeque<Duration>,
+    /// The symptoms that the log has named, by kind and peer, and when each was last seen.
+    logged: BTreeMap<(&'static str, Option<NodeId>), Duration>,
+}
+
+impl HealthMonitor {
+    /// Takes the measurements of one tick: its `lag`, the role's syncs since its start, and the
+    /// duration of a probe of the disk.
+    pub(crate) fn measure(
+        &mut self,
+        now: Duration,
+        lag: Duration,
+        synced: &DurationHistogram,
+        probe: Option<Duration>,
+    ) {
+        let new = synced.since(&self.counted_syncs);
+        self.counted_syncs.clone_from(synced);
+        let mean = new.sum_us().checked_div(new.count()).map(Duration::from_micros);
+        self.syncs.retain(|(at, _)| now < *at + WINDOW);
+        self.syncs.extend(mean.or(probe).map(|took| (now, took)));
+        // A tick waits for the sync that is under way, and for that of its own batch.
+        let longest = Duration::from_micros(new.quantile_us(1.0).unwrap_or(0));
+        self.lags.push_front(lag.saturating_sub(2 * longest));
+        self.lags.truncate(LAG_TICKS as usize);
+    }
+
+    /// The slowest of the recent syncs.
+    pub(crate) fn slowest_sync(&self) -> Option<Duration> {
+        self.syncs.iter().map(|(_, took)| *took).max()
+    }
+
+    /// What is slow in this process itself. A slow disk explains a lag.
+    fn own_symptom(&self) -> Option<Symptom> {
+        let mut syncs: Vec<Duration> = self.syncs.iter().map(|(_, took)| *took).collect();
+        syncs.sort_unstable();
+        let median = syncs.get(syncs.len() / 2).filter(|took| syncs.len() >= 3 && **took >= SLOW_SYNC);
+        let latest = self.syncs.back().map(|(_, took)| took).filter(|took| **took >= VERY_SLOW_SYNC);
+        if let Some(took) = latest.or(median) {
+            return Some(Symptom::SlowDisk { sync_ms: took.as_millis() as u64 });
+        }
+        let capped = self.lags.iter().map(|lag| MAX_LAG.min(*lag)).sum::<Duration>() / LAG_TICKS;
+        let lag_ms = (self.lags.iter().sum::<Duration>() / LAG_TICKS).as_millis() as u64;
+        (capped >= SLOW_LAG).then_some(Symptom::SlowProcess { lag_ms })
+    }
+
+    /// Everything that is slow or unreachable at this moment.
+    pub(crate) fn symptoms(&self, now: Duration, network: &Network) -> Vec<Symptom> {
+        let (own, cluster) = (self.own_symptom(), network.cluster());
+        let peers = cluster.nodes().map(|(peer, _)| peer);
+        let peers =
+            peers.filter(|peer| cluster.dials(network.node, *peer) || cluster.dials(*peer, network.node));
+        let links = peers.filter_map(|peer| {
+            let trip = network.round_trip_time(peer).unwrap_or_default();
+            if !network.is_connected(peer) || network.unanswered_for(now, peer) > SILENCE + 2 * trip {
+                return Some(Symptom::Unreachable(peer));
+            }
+            let usual = network.shortest_round_trip(peer)?;
+            // A slow process reads every pong late.
+            let is_slow = own.is_none() && trip > 2 * usual.min(MAX_USUAL_TRIP) + SLOW_TRIP;
+            let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);
+            is_slow.then_some(Symptom::SlowPeer { peer, round_trip_ms, usual_ms })
+        });
+        own.into_iter().chain(links).collect()
+    }
+
+    /// Logs the symptoms that have begun or ended. The dialer logs connections that are down.
+    pub(crate) fn log_changes(&mut self, now: Duration, network: &Network) {
+        for symptom in self.symptoms(now, network) {
+            let is_down = symptom.peer().is_some_and(|peer| !network.is_connected(peer));
+            if !is_down && self.logged.insert((symptom.kind(), symptom.peer()), now).is_none() {
+                warn!("{symptom}");
+            }
+        }
+        self.logged.retain(|(kind, peer), seen_at| {
+            let is_over = now >= *seen_at + WINDOW;
+            match peer {
+                _ if !is_over => {}
+                Some(peer) if network.is_connected(*peer) => info!(%peer, "answers promptly again"),
+                Some(_) => {}
+                None => info!("its {kind} is quick again"),
+            }
+            !is_over
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kind of symptom after each run of ticks, which has a count, a lag and a sync.
+    fn kinds(runs: &[(u32, u64, Option<u64>)]) -> Vec<&'static str> {
+        let (mut monitor, mut now, mut synced) =
+            (HealthMonitor::default(), Duration::ZERO, DurationHistogram::default());
+        let run = |&(ticks, lag_ms, sync_ms): &(u32, u64, Option<u64>)| {
+            for _ in 0..ticks {
+                now += Duration::from_millis(250 + lag_ms);
+                sync_ms.iter().for_each(|ms| synced.record(ms * 1_000));
+                monitor.measure(now, Duration::from_millis(lag_ms), &synced, None);
+            }
+            monitor.own_symptom().map_or("", |symptom| symptom.kind())
+        };
+        runs.iter().map(run).collect()
+    }
+
+    #[test]
+    fn a_symptom_follows_its_cause_and_names_it() {
+        let (quick, idle) = ((24, 1, Some(2)), (24, 1, None));
+        assert_eq!(kinds(&[quick, (12, 150, Some(100)), quick]), ["", "disk", ""]);
+        assert_eq!(kinds(&[quick, (1, 4_000, Some(2_000)), idle]), ["", "disk", ""]);
+        assert_eq!(kinds(&[quick, (12, 45, Some(2)), quick]), ["", "process", ""]);
+    }
+
+    #[test]
+    fn one_hiccup_or_an_ordinary_hard_disk_is_no_symptom() {
+        let quick = (24, 1, Some(2));
+        assert_eq!(kinds(&[quick, (1, 300, Some(300)), (1, 3_000, None), (24, 40, Some(25))]), [""; 4]);
+    }
+}

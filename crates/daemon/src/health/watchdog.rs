@@ -1,0 +1,116 @@
+//! The threads that measure a daemon from outside its event loop.
+//!
+//! One sends the loop a tick a few times a second. How late it is handled shows whether the process
+//! gets enough CPU. If it isn't handled at all, the loop can't log, so this thread does. The other
+//! thread probes a learner's disk, which the role syncs too seldom to judge.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use synod_protocol::NodeId;
+use tracing::{Span, warn};
+
+/// The mean time between two ticks.
+const TICK: Duration = Duration::from_millis(250);
+/// After this many ticks' time without a step, the loop counts as blocked. Counting them, and not
+/// the time, tells a blocked loop from a process that was stopped as a whole.
+const BLOCKED_TICKS: u32 = 8;
+/// The time between two probes of the disk.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A tick for the event loop. Dropping it tells the watchdog that the loop runs.
+pub(crate) struct Tick {
+    /// When the loop would have handled it without any delay.
+    pub(crate) due: Instant,
+    _handled: Sender<()>,
+}
+
+#[derive(Debug, Default)]
+enum Probe {
+    #[default]
+    Idle,
+    Began(Instant),
+    Took(Duration),
+}
+
+/// The threads, which end soon after this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Watchdog(Arc<Mutex<Probe>>);
+
+impl Watchdog {
+    /// Starts the threads of `node`, whose data directory has the file `lock`. Without them, the
+    /// process only lacks some diagnostics.
+    pub(crate) fn start(
+        node: NodeId,
+        lock: Option<PathBuf>,
+        send: impl Fn(Tick) + Send + 'static,
+    ) -> Watchdog {
+        let watchdog = Watchdog::default();
+        let (alive, span) = (Arc::downgrade(&watchdog.0), Span::current());
+        let tick = move || span.in_scope(|| send_ticks(node, &alive, send));
+        let _optional = thread::Builder::new().name("watchdog".into()).spawn(tick);
+        if let (NodeId::Learner(_), Some(lock)) = (node, lock) {
+            let state = Arc::downgrade(&watchdog.0);
+            let _optional =
+                thread::Builder::new().name("disk-probe".into()).spawn(move || probe(&lock, &state));
+        }
+        watchdog
+    }
+
+    /// How long the latest probe took, once; or how long one has been hanging.
+    pub(crate) fn take_probe(&self) -> Option<Duration> {
+        let mut probe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match *probe {
+            Probe::Idle => None,
+            Probe::Began(at) => Some(at.elapsed()).filter(|waited| *waited > PROBE_INTERVAL),
+            Probe::Took(took) => {
+                *probe = Probe::Idle;
+                Some(took)
+            }
+        }
+    }
+}
+
+fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
+    let mut was_blocked = false;
+    while alive.strong_count() > 0 {
+        // A fixed pause could keep step with a CPU quota, and never be late.
+        let pause = TICK.mul_f64(0.5 + rand::random::<f64>());
+        let (due, (handled, outcome)) = (Instant::now() + pause, mpsc::channel());
+        thread::sleep(pause);
+        send(Tick { due, _handled: handled });
+        let mut ticks = 0;
+        while outcome.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) && alive.strong_count() > 0 {
+            ticks += 1;
+            if ticks == BLOCKED_TICKS && !was_blocked {
+                let cause = match node {
+                    NodeId::Proposer(_) | NodeId::Client(_) => "its process is slow",
+                    NodeId::Acceptor(_) => "its disk is slow, or hangs",
+                    NodeId::Learner(_) => "its disk hangs, or its process is slow",
+                };
+                warn!("has answered nobody for {:?}: {cause}", TICK * ticks);
+            }
+        }
+        was_blocked = ticks >= BLOCKED_TICKS;
+    }
+}
+
+/// Syncs the lock file again and again. That writes nothing, but waits for the device like any
+/// sync. No data depends on that file, so an error there hides none from the role (S3).
+fn probe(lock: &std::path::Path, state: &Weak<Mutex<Probe>>) {
+    let Ok(file) = File::open(lock) else { return };
+    let set = |probe| state.upgrade().map(|it| *it.lock().unwrap_or_else(PoisonError::into_inner) = probe);
+    loop {
+        thread::sleep(PROBE_INTERVAL);
+        let began = Instant::now();
+        if set(Probe::Began(began)).is_none() {
+            return;
+        }
+        let _only_timed = file.sync_data();
+        set(Probe::Took(began.elapsed()));
+    }
+}

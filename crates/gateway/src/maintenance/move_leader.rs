@@ -1,0 +1,69 @@
+//! etcd's MoveLeader. Its target is a gateway, whereas proposers lead. So it does two things: it
+//! hands the lead to a proposer on the target's host, and it makes the target the member that all
+//! gateways report as the leader.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use synod_operator::membership::current_cluster;
+use synod_protocol::{Cluster, ProposerId};
+use tokio::net::lookup_host;
+use tonic::Code;
+
+use crate::api::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
+use crate::context::CallContext;
+use crate::error::EtcdError;
+use crate::settings::address;
+
+/// How long the handover is tried.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+impl CallContext {
+    pub(crate) async fn move_leader(
+        &self,
+        request: MoveLeaderRequest,
+    ) -> Result<MoveLeaderResponse, EtcdError> {
+        self.check_root().await?;
+        let (membership, id) = (&self.membership, request.target_id);
+        membership.poller().refresh().await;
+        if id == membership.leader() {
+            return Ok(MoveLeaderResponse::default());
+        }
+        let Some(target) = membership.serving().into_iter().find(|member| member.id == id) else {
+            return Err(EtcdError::new(Code::FailedPrecondition, "bad leader transferee"));
+        };
+        let unavailable =
+            |error: &dyn std::error::Error| EtcdError(tonic::Status::unavailable(error.to_string()));
+        let cluster = current_cluster(membership.cluster()).await;
+        let leader = synod_operator::current_leader(&cluster).await;
+        let near = proposers_at(&cluster, &target.client_ur_ls).await;
+        if let Some(to) = near.into_iter().find(|proposer| Some(*proposer) != leader) {
+            synod_operator::move_leader(&cluster, Some(to), TIMEOUT)
+                .await
+                .map_err(|error| unavailable(&error))?;
+        }
+        let named = synod_operator::edit_placement(&cluster, |edits| edits.set_leading_gateway(id)).await;
+        named.map_err(|error| unavailable(&error))?;
+        membership.poller().refresh().await;
+        Ok(MoveLeaderResponse::default())
+    }
+}
+
+async fn resolve(address: &str) -> BTreeSet<IpAddr> {
+    lookup_host(address).await.into_iter().flatten().map(|found| found.ip().to_canonical()).collect()
+}
+
+/// The proposers on the host of these URLs.
+async fn proposers_at(cluster: &Cluster, urls: &[String]) -> Vec<ProposerId> {
+    let (mut host, mut found) = (BTreeSet::new(), Vec::new());
+    for url in urls {
+        host.extend(resolve(address(url)).await);
+    }
+    for (id, address) in &cluster.proposers {
+        if !resolve(address).await.is_disjoint(&host) {
+            found.push(*id);
+        }
+    }
+    found
+}

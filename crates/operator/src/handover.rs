@@ -1,0 +1,101 @@
+//! `synod admin move-leader`: asks the leader to hand over, and waits until its successor leads.
+
+use std::time::Duration;
+
+use futures::future::select_ok;
+use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::{Cluster, Control, MoveReply, ProposerId};
+use tokio::time::{Instant, sleep};
+
+use crate::rpc::{self, Connection, STATUS_TIMEOUT};
+
+/// Time between two attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Why the lead didn't move.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MoveError {
+    /// The cluster has no such proposer.
+    #[error("there is no proposer {0}; nothing was changed; `synod admin members` lists the members")]
+    NoMember(ProposerId),
+    /// The cluster has one proposer.
+    #[error("{0} is the only proposer; nothing was changed; add another with `synod admin change --add`")]
+    Alone(ProposerId),
+    /// No proposer said that it leads.
+    #[error("no proposer has led for {0:?}; see `synod status`")]
+    NoLeader(Duration),
+    /// The leader's release has no handover.
+    #[error(
+        "{0} leads with a release that can't hand over; nothing was changed; stop it, and another is elected"
+    )]
+    OlderRelease(ProposerId),
+    /// The leader has kept the lead, for this reason.
+    #[error("{0} still leads: {1}; see `synod status`")]
+    Kept(ProposerId, &'static str),
+}
+
+/// The first proposer that says that it leads. One that is cut off doesn't delay the answer.
+async fn find_leader(cluster: &Cluster) -> Option<(ProposerId, Connection)> {
+    let ask = |&id: &ProposerId| {
+        Box::pin(async move {
+            let mut connection = rpc::connect(cluster, id.into(), STATUS_TIMEOUT).await.map_err(drop)?;
+            match connection.status().await {
+                Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading => Ok((id, connection)),
+                _ => Err(()),
+            }
+        })
+    };
+    let asked: Vec<_> = cluster.proposers.keys().map(ask).collect();
+    select_ok(asked).await.ok().map(|(leader, _)| leader)
+}
+
+/// The proposer of `cluster` that leads at this moment.
+pub async fn current_leader(cluster: &Cluster) -> Option<ProposerId> {
+    find_leader(cluster).await.map(|(leader, _)| leader)
+}
+
+/// Makes `to` the leader of `cluster`, or else the best proposer that doesn't lead now. Returns the
+/// leaders before and after, which are the same if `to` has led already. It tries for `timeout`.
+pub async fn move_leader(
+    cluster: &Cluster,
+    to: Option<ProposerId>,
+    timeout: Duration,
+) -> Result<(ProposerId, ProposerId), MoveError> {
+    if let Some(unknown) = to.filter(|to| !cluster.proposers.contains_key(to)) {
+        return Err(MoveError::NoMember(unknown));
+    }
+    let (deadline, mut first) = (Instant::now() + timeout, None);
+    let mut failure = MoveError::NoLeader(timeout);
+    loop {
+        let is_last_look = Instant::now() >= deadline;
+        if let Some((leader, mut connection)) = find_leader(cluster).await {
+            let before = *first.get_or_insert(leader);
+            if to.map_or(leader != before, |to| leader == to) {
+                return Ok((before, leader));
+            } else if cluster.proposers.len() == 1 {
+                return Err(MoveError::Alone(leader));
+            } else if !connection.has_control() {
+                return Err(MoveError::OlderRelease(leader));
+            } else if is_last_look && matches!(failure, MoveError::Kept(..)) {
+                return Err(failure);
+            }
+            let request = Control::MoveLeader(to);
+            let reply = connection.control(&request, |reply| match reply {
+                Control::LeaderMoved(reply) => Some(reply),
+                _ => None,
+            });
+            let why = match reply.await {
+                Ok(MoveReply::NoSuccessor) => {
+                    "no successor is ready; it must run this release, and reach a quorum of acceptors and a learner"
+                }
+                Ok(MoveReply::Busy) => "a reconfiguration or another handover is under way",
+                _ => "it hasn't handed over in time",
+            };
+            failure = MoveError::Kept(leader, why);
+        } else if is_last_look {
+            return Err(MoveError::NoLeader(timeout));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,170 @@
+//! `synod admin place`: reads and changes the sites and priorities of a running cluster.
+//!
+//! A change reads the edits of a quorum of acceptors, and writes newer ones to a quorum, as the ABD
+//! register does (Attiya, Bar-Noy and Dolev, 1995). Gossip takes them to the other processes.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Formatter};
+
+use serde::Serialize;
+use synod_protocol::{Cluster, Control, HealthReport, Location, NodeId, Placement, PlacementEdits, Site};
+
+use crate::poller::StatusPoller;
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+
+/// Why sites or priorities weren't changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PlaceError {
+    /// The cluster has no such member.
+    #[error("there is no member {0}; nothing was changed; `synod admin members` lists them")]
+    NoMember(NodeId),
+    /// A priority was given for an acceptor or a learner.
+    #[error("{0} can't have a priority, since only proposers lead; nothing was changed")]
+    NoProposer(NodeId),
+    /// Too few acceptors report the edits so far.
+    #[error(
+        "{0} acceptors with this release must answer, and {1} do; nothing was changed; see `synod status`"
+    )]
+    NoQuorum(usize, usize),
+    /// Too few acceptors have recorded the change.
+    #[error("{0} acceptors must record the change, and {1} have; it may still take effect; run this again")]
+    Unfinished(usize, usize),
+}
+
+/// Which sites a cluster may lose. Its `Display` is a sentence for operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SiteTolerance {
+    /// The sites of which any one may be lost.
+    pub may_lose: Vec<Site>,
+    /// The other sites, each with the reason.
+    pub needs: BTreeMap<Site, String>,
+    /// The members without a site. They may be anywhere, so they don't count.
+    pub unplaced: Vec<String>,
+}
+
+impl SiteTolerance {
+    /// The tolerance of `cluster` if it can rely on the `usable` members. `None` if no member has a
+    /// site.
+    pub fn new(
+        cluster: &Cluster,
+        placement: &Placement,
+        usable: impl Fn(NodeId) -> bool,
+    ) -> Option<SiteTolerance> {
+        let members = || cluster.nodes().map(|(node, _)| node);
+        let unplaced = members().filter(|node| placement.site(*node).is_none()).map(|node| node.to_string());
+        let mut tolerance = SiteTolerance { unplaced: unplaced.collect(), ..SiteTolerance::default() };
+        for (site, obstacle) in placement.site_losses(members(), &cluster.quorums, usable) {
+            match obstacle {
+                Some(why) => drop(tolerance.needs.insert(site, why)),
+                None => tolerance.may_lose.push(site),
+            }
+        }
+        (tolerance.unplaced.len() < members().count()).then_some(tolerance)
+    }
+}
+
+impl Display for SiteTolerance {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.may_lose.iter().map(Site::to_string).collect();
+        match names.as_slice() {
+            [] => write!(f, "no site may be lost")?,
+            [only] => write!(f, "{only} may be lost")?,
+            _ => write!(f, "any one of {} may be lost", names.join(", "))?,
+        }
+        self.needs.iter().try_for_each(|(site, why)| write!(f, "; not {site}: {why}"))?;
+        match self.unplaced.as_slice() {
+            [] => Ok(()),
+            unplaced => write!(f, "; not counted, for want of a site: {}", unplaced.join(", ")),
+        }
+    }
+}
+
+/// The placement that these processes report. If their cluster files differ, each member's own file
+/// counts for it, as it does for a proposer's priority.
+pub(crate) fn combine(cluster: &Cluster, reports: &BTreeMap<NodeId, HealthReport>) -> Placement {
+    let in_files = |(node, _)| {
+        let all = reports.get(&node).into_iter().chain(reports.values());
+        let location =
+            all.fold(Location::default(), |known, report| known.or(&report.placement.location(node)));
+        let own_priority = reports.get(&node).map(|own| own.placement.location(node).priority);
+        (node, Location::new(location.site, own_priority.unwrap_or(location.priority)))
+    };
+    cluster
+        .nodes()
+        .chain(cluster.observers())
+        .map(in_files)
+        .collect::<Placement>()
+        .with(&merged_edits(reports))
+}
+
+fn merged_edits(reports: &BTreeMap<NodeId, HealthReport>) -> PlacementEdits {
+    let mut edits = PlacementEdits::default();
+    reports.values().for_each(|report| _ = edits.merge(&report.edits));
+    edits
+}
+
+/// Sends all members `edits`, if there are any, and returns the reports of those that answer.
+async fn exchange(cluster: &Cluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
+    let ask = |mut connection: Connection| async move {
+        if connection.has_control() && !edits.is_empty() {
+            connection.push_control(&Control::Placement(edits.clone()));
+        }
+        connection.health().await
+    };
+    let replies = StatusPoller::members(cluster, STATUS_TIMEOUT).once(ask).await;
+    replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))).collect()
+}
+
+/// The sites and priorities that the members of `cluster` report. `None` if none does.
+pub async fn placement(cluster: &Cluster) -> Option<Placement> {
+    let reports = exchange(cluster, &PlacementEdits::default()).await;
+    (!reports.is_empty()).then(|| combine(cluster, &reports))
+}
+
+/// Gives these members of `cluster` the values that `location` has, and returns the new placement.
+/// A location without any value makes their cluster files count again.
+pub async fn place(
+    cluster: &Cluster,
+    members: &[NodeId],
+    location: &Location,
+) -> Result<Placement, PlaceError> {
+    for &node in members {
+        if cluster.address(node).is_none() {
+            return Err(PlaceError::NoMember(node));
+        } else if location.priority.is_some() && !matches!(node, NodeId::Proposer(_)) {
+            return Err(PlaceError::NoProposer(node));
+        }
+    }
+    let is_reset = *location == Location::default();
+    edit_placement(cluster, |edits| {
+        for &node in members {
+            edits.set(node, if is_reset { Location::default() } else { location.or(&edits.location(node)) });
+        }
+    })
+    .await
+}
+
+/// Applies `change` to the cluster's edits, and returns the new placement.
+pub async fn edit_placement(
+    cluster: &Cluster,
+    change: impl FnOnce(&mut PlacementEdits),
+) -> Result<Placement, PlaceError> {
+    let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
+    let count = |reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthReport) -> bool| {
+        reports.iter().filter(|(node, report)| matches!(node, NodeId::Acceptor(_)) && counts(report)).count()
+    };
+    let before = exchange(cluster, &PlacementEdits::default()).await;
+    let answered = count(&before, |_| true);
+    if answered < needed {
+        return Err(PlaceError::NoQuorum(needed, answered));
+    }
+    let mut edits = merged_edits(&before);
+    change(&mut edits);
+    let after = exchange(cluster, &edits).await;
+    match count(&after, |report| report.are_edits_durable) {
+        recorded if recorded < needed => Err(PlaceError::Unfinished(needed, recorded)),
+        _ => Ok(combine(cluster, &after)),
+    }
+}

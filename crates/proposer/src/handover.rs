@@ -1,0 +1,362 @@
+//! Handover: the leader passes the lead to another proposer, so that clients wait for no timeout.
+//! This follows Raft's leadership transfer (Ongaro's dissertation, section 3.10).
+//!
+//! 1. The leader *offers* the lead, and serves on. So a successor that is gone costs no pause.
+//! 2. The successor says that it is *ready*, and holds the proposals that reach it from then on.
+//! 3. The leader redirects new proposals, finishes its slots in flight, and tells the successor to
+//!    *take over*.
+//! 4. The successor runs Phase 1 without a pre-vote, and then proposes what it has held.
+//!
+//! The leader learns of the higher ballot as of any other. If it doesn't in time, it serves again.
+//! No safety rule depends on this file: it only decides when Phase 1 begins, and a proposal is
+//! either held or refused, never both (S9). [`succession`] decides when to hand over unasked.
+
+mod succession;
+
+use synod_protocol::message::{Propose, ProposeRefusal};
+use synod_protocol::role::{Delay, NamedTimer};
+use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::{
+    AcceptorId, Ballot, ClientId, Control, HandoverNote, MoveReply, NodeId, Pace, Placement, ProposerId,
+    Rosters,
+};
+use tracing::{info, warn};
+
+use crate::backpressure::refuse;
+use crate::config::Config;
+use crate::election::pre_vote::Precedence;
+use crate::timer::Out;
+use succession::{Reason, Succession, tick_ms};
+
+/// Every proposer measures its delay, and the leader reviews the candidates.
+pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
+/// The other side of a handover hasn't done its step.
+pub(crate) const TIMEOUT: NamedTimer = NamedTimer::new("handover");
+/// A candidate reports to the leader once in this many ticks.
+const REPORT_TICKS: u64 = 5;
+
+/// What the handover reads of the rest of the proposer.
+#[derive(Clone, Debug)]
+pub(crate) struct Situation {
+    pub(crate) id: ProposerId,
+    pub(crate) times: Timeouts,
+    pub(crate) rosters: Rosters,
+    /// The highest known ballot.
+    pub(crate) ballot: Ballot,
+    /// Whether this proposer leads that ballot.
+    pub(crate) leads: bool,
+    /// How many acceptors and learners it reaches; `None` if it couldn't begin to lead now.
+    pub(crate) peers: Option<u32>,
+    pub(crate) is_reconfiguring: bool,
+    pub(crate) in_flight_bytes: u64,
+}
+
+impl Situation {
+    /// Sends a note through every acceptor, so that none of them can delay it.
+    fn send(&self, to: ProposerId, note: HandoverNote, effects: &mut Out) {
+        for acceptor in self.rosters.now.quorums.acceptors() {
+            effects.send_control(acceptor, Control::Relay(to, note));
+        }
+    }
+
+    /// The proposer of the highest ballot, unless it is this one.
+    fn other_leader(&self) -> Option<ProposerId> {
+        Some(self.ballot.proposer).filter(|leader| *leader != self.id && !self.ballot.is_none())
+    }
+}
+
+/// What the proposer must do after a note.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Action {
+    None,
+    /// Refuse the queued proposals, and name this successor.
+    Redirect(ProposerId),
+    /// Begin Phase 1.
+    Campaign,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+enum Step {
+    #[default]
+    Idle,
+    /// The leader waits for `to` to be ready. If it isn't, the `others` are asked in their order.
+    Offering { to: ProposerId, others: Vec<ProposerId>, delay_ms: u64 },
+    /// The leader waits for the ballot of this successor.
+    Redirecting(ProposerId),
+    /// The successor holds these proposals, of so many bytes, until it leads.
+    Holding(Vec<(NodeId, Propose)>, u64),
+}
+
+/// One proposer's part in handovers, as leader and as successor.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Handover {
+    step: Step,
+    /// The operator that waits for the outcome.
+    requester: Option<ClientId>,
+    is_stopping: bool,
+    placement: Placement,
+    succession: Succession,
+    /// The ballot to whose leader this candidate has reported, and the ticks since.
+    reported: Option<(Ballot, u64)>,
+}
+
+impl Handover {
+    pub(crate) fn on_placement(&mut self, placement: &Placement) {
+        (self.placement, self.reported) = (placement.clone(), self.reported.map(|it| (it.0, REPORT_TICKS)));
+    }
+
+    pub(crate) fn on_pace(&mut self, pace: Pace) {
+        self.succession.on_pace(pace);
+    }
+
+    /// How soon `own` should campaign, now that the leader of the ballot `silent` is.
+    pub(crate) fn precedence(&self, own: ProposerId, silent: Ballot, rosters: &Rosters) -> Precedence {
+        let priority = |id| self.placement.priority(id);
+        let rivals = rosters.now.proposers().filter(|id| *id != own && *id != silent.proposer);
+        match rivals.map(priority).max() {
+            _ if rosters.now.proposers().all(|id| priority(id) == priority(own)) => Precedence::Equal,
+            Some(best) if best > priority(own) => Precedence::Last,
+            Some(best) if best == priority(own) => Precedence::Equal,
+            Some(_) | None => Precedence::First,
+        }
+    }
+
+    /// The other proposers that could take over, best first.
+    pub(crate) fn candidates(&self, times: Timeouts) -> Vec<ProposerId> {
+        self.succession.ranking(times)
+    }
+
+    /// Sets the timer of the next tick. Its length is random, because a fixed one could keep step
+    /// with a CPU quota, and never be late.
+    pub(crate) fn set_tick(times: Timeouts, effects: &mut Out) {
+        effects.set_named_timer(TICK, Delay::between(tick_ms(times) / 2, 3 * tick_ms(times) / 2));
+    }
+
+    pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) {
+        Handover::set_tick(now.times, effects);
+        self.succession.measure(now.in_flight_bytes, now.times);
+        if !now.leads {
+            return self.report(now, effects);
+        }
+        let own = self.succession.fitness(self.placement.priority(now.id), now.peers.unwrap_or(0));
+        let advice = self.succession.review(own, now.times);
+        let Some((to, reason)) = advice.filter(|_| self.step == Step::Idle && !now.is_reconfiguring) else {
+            return;
+        };
+        match reason {
+            Reason::Slow => warn!(%to, delay_ms = own.delay_ms, "is slow: gives way to a quicker proposer"),
+            Reason::Priority => info!(%to, "gives way to a healthy proposer with a higher priority"),
+        }
+        self.succession.on_gave_way();
+        self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, now, effects);
+    }
+
+    /// Tells the leader whether this proposer could take over: on a change, and now and then.
+    fn report(&mut self, now: &Situation, effects: &mut Out) {
+        let Some(leader) = now.other_leader() else { return };
+        match (now.peers.filter(|_| !self.is_stopping), self.reported.take()) {
+            (None, None) => {}
+            (None, Some(_)) => now.send(leader, HandoverNote::Withdraw, effects),
+            (Some(_), Some((ballot, ticks))) if ballot == now.ballot && ticks < REPORT_TICKS => {
+                self.reported = Some((ballot, ticks + 1));
+            }
+            (Some(peers), _) => {
+                let fitness = self.succession.fitness(self.placement.priority(now.id), peers);
+                now.send(leader, HandoverNote::Candidate(fitness), effects);
+                self.reported = Some((now.ballot, 1));
+            }
+        }
+    }
+
+    /// An operator wants `to` to lead, or else the best other proposer.
+    pub(crate) fn on_request(
+        &mut self,
+        from: ClientId,
+        to: Option<ProposerId>,
+        now: &Situation,
+        effects: &mut Out,
+    ) {
+        let reply = if !now.leads {
+            MoveReply::NotLeading
+        } else if self.step != Step::Idle || now.is_reconfiguring {
+            MoveReply::Busy
+        } else if to == Some(now.id) {
+            MoveReply::Moved(now.id)
+        } else {
+            let known = self.candidates(now.times);
+            let unknown = now.rosters.now.proposers().filter(|id| *id != now.id && !known.contains(id));
+            let all = known.iter().copied().chain(unknown).filter(|id| to.is_none_or(|to| to == *id));
+            self.requester = Some(from);
+            return self.offer(all.collect(), 0, now, effects);
+        };
+        effects.send_control(from, Control::LeaderMoved(reply));
+    }
+
+    /// The process is about to stop: a leader hands over first, and a candidate withdraws.
+    pub(crate) fn on_stop(&mut self, now: &Situation, effects: &mut Out) {
+        self.is_stopping = true;
+        if !now.leads {
+            self.refuse_held(now.other_leader(), effects);
+            self.report(now, effects);
+        } else if self.step == Step::Idle {
+            self.offer(self.candidates(now.times), 0, now, effects);
+        }
+    }
+
+    /// Whether this leader is handing over.
+    pub(crate) fn is_giving(&self) -> bool {
+        matches!(self.step, Step::Offering { .. } | Step::Redirecting(_))
+    }
+
+    /// Offers the lead to the first of `successors`, or gives up if there is none.
+    fn offer(&mut self, mut successors: Vec<ProposerId>, delay_ms: u64, now: &Situation, effects: &mut Out) {
+        if successors.is_empty() {
+            return self.finish(MoveReply::NoSuccessor, effects);
+        }
+        let to = successors.remove(0);
+        now.send(to, HandoverNote::Offer(now.ballot), effects);
+        self.await_successor(to, now, effects);
+        self.step = Step::Offering { to, others: successors, delay_ms };
+    }
+
+    fn await_successor(&self, to: ProposerId, now: &Situation, effects: &mut Out) {
+        let distance_ms = self.succession.round_trip_ms(to).min(10 * now.times.election_timeout_ms);
+        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.election_timeout_ms + 2 * distance_ms));
+    }
+
+    /// The successor has refused, or is silent. The leader serves again, and asks the next one.
+    fn on_successor_failed(&mut self, now: &Situation, effects: &mut Out) {
+        let (to, others, delay_ms) = match std::mem::take(&mut self.step) {
+            Step::Offering { to, others, delay_ms } => (to, others, delay_ms),
+            Step::Redirecting(to) => (to, Vec::new(), 0),
+            Step::Idle | Step::Holding(..) => return,
+        };
+        warn!(%to, "the successor doesn't take over");
+        self.succession.forget(to);
+        self.offer(others, delay_ms, now, effects);
+    }
+
+    fn finish(&mut self, outcome: MoveReply, effects: &mut Out) {
+        self.step = Step::Idle;
+        if let Some(requester) = self.requester.take() {
+            effects.send_control(requester, Control::LeaderMoved(outcome));
+        }
+    }
+
+    /// The acceptor `via` has relayed a note.
+    pub(crate) fn on_note(
+        &mut self,
+        (from, via): (ProposerId, AcceptorId),
+        note: HandoverNote,
+        now: &Situation,
+        effects: &mut Out,
+    ) -> Action {
+        let offered =
+            if let Step::Offering { to, delay_ms, .. } = self.step { Some((to, delay_ms)) } else { None };
+        let offered = offered.filter(|(to, _)| *to == from);
+        // A note about any other ballot is stale, or a copy of one that has taken effect.
+        let is_from_leader = |ballot: Ballot| ballot == now.ballot && now.other_leader() == Some(from);
+        let can_lead = now.peers.is_some() && !self.is_stopping;
+        match (note, offered) {
+            (HandoverNote::Candidate(fitness), _) if now.leads && now.rosters.now.contains(from) => {
+                self.succession.on_candidate(from, fitness);
+            }
+            (HandoverNote::Withdraw, Some(_)) => self.on_successor_failed(now, effects),
+            (HandoverNote::Withdraw, None) => self.succession.forget(from),
+            (HandoverNote::Offer(ballot), _) if is_from_leader(ballot) && !now.leads => {
+                let reply = if can_lead { HandoverNote::Ready(ballot) } else { HandoverNote::Withdraw };
+                effects.send_control(via, Control::Relay(from, reply));
+                if can_lead {
+                    self.hold(now, effects);
+                }
+            }
+            (HandoverNote::Ready(ballot), Some((to, delay_ms))) if ballot == now.ballot => {
+                info!(%ballot, %to, "hands over");
+                now.send(to, HandoverNote::TakeOver { ballot, delay_ms }, effects);
+                self.await_successor(to, now, effects);
+                self.step = Step::Redirecting(to);
+                return Action::Redirect(to);
+            }
+            (HandoverNote::TakeOver { ballot, delay_ms }, _)
+                if is_from_leader(ballot) && can_lead && !now.leads =>
+            {
+                info!(%ballot, %from, "takes over");
+                self.succession.inherit(delay_ms);
+                self.hold(now, effects);
+                return Action::Campaign;
+            }
+            _ => {}
+        }
+        Action::None
+    }
+
+    fn hold(&mut self, now: &Situation, effects: &mut Out) {
+        if self.step == Step::Idle {
+            self.step = Step::Holding(Vec::new(), 0);
+        }
+        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.election_timeout_ms));
+    }
+
+    /// [`TIMEOUT`] has fired. Nobody cancels it, so the handover may be over.
+    pub(crate) fn on_timeout(&mut self, now: &Situation, effects: &mut Out) {
+        self.refuse_held(now.other_leader(), effects);
+        self.on_successor_failed(now, effects);
+    }
+
+    /// Whether a handover is under way, so that proposals must pass [`Handover::intercept`].
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        !matches!(self.step, Step::Idle)
+    }
+
+    /// Redirects or holds a proposal, if the step calls for that. False if it did neither.
+    #[cold]
+    pub(crate) fn intercept(
+        &mut self,
+        from: NodeId,
+        propose: &Propose,
+        config: &Config,
+        effects: &mut Out,
+    ) -> bool {
+        match &mut self.step {
+            Step::Redirecting(to) => {
+                refuse(from, propose.tag, ProposeRefusal::NotLeader { leader: Some(*to) }, effects);
+            }
+            Step::Holding(held, bytes)
+                if *bytes + (propose.commands.len() as u64) < config.tuning.queue_bytes =>
+            {
+                // An empty proposal takes memory too (I14).
+                *bytes += (propose.commands.len() + size_of::<(NodeId, Propose)>()) as u64;
+                held.push((from, propose.clone()));
+            }
+            Step::Idle | Step::Offering { .. } | Step::Holding(..) => return false,
+        }
+        true
+    }
+
+    /// Ends the holding of proposals, and returns them.
+    pub(crate) fn take_held(&mut self) -> Vec<(NodeId, Propose)> {
+        let Step::Holding(held, _) = &mut self.step else { return Vec::new() };
+        let held = std::mem::take(held);
+        self.step = Step::Idle;
+        held
+    }
+
+    fn refuse_held(&mut self, leader: Option<ProposerId>, effects: &mut Out) {
+        for (from, propose) in self.take_held() {
+            refuse(from, propose.tag, ProposeRefusal::NotLeader { leader }, effects);
+        }
+    }
+
+    /// The proposer has given up its ballot, and presumes that `leader` leads.
+    pub(crate) fn on_step_down(&mut self, leader: Option<ProposerId>, effects: &mut Out) {
+        self.refuse_held(leader, effects);
+        self.succession.on_step_down();
+        let outcome = match self.step {
+            Step::Redirecting(to) if leader == Some(to) => MoveReply::Moved(to),
+            _ => MoveReply::NotLeading,
+        };
+        self.finish(outcome, effects);
+    }
+}

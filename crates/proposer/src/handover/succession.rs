@@ -1,0 +1,195 @@
+//! Succession: which proposer should lead, and when the leader hands over by itself.
+//!
+//! Every proposer measures its *delay*: what a write would take beyond the usual, because its
+//! timers fire late or its round trips have grown. Those that could lead report that to the leader.
+//! The leader gives way to a candidate that has been far quicker for a while, or that has a higher
+//! priority and has been healthy for a while. Three rules keep leaders from flapping:
+//!
+//! * Delays are compared with each other, so a load that slows all proposers moves nothing.
+//! * If the successor of a slow leader is slow too, the work was the cause. It then keeps the lead,
+//!   unless it becomes twice as slow.
+//! * Each handover of this kind doubles the wait for the next one, as in BGP's route flap damping
+//!   (RFC 2439). The leader keeps that count, since a candidate that crashes would forget it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::{Fitness, Pace, ProposerId};
+
+// Times are counted in ticks, which last 100 ms with the default election timeout.
+/// The delay is the mean over this many ticks.
+const WINDOW_TICKS: usize = 10;
+/// A candidate that hasn't reported for this long is forgotten.
+const EXPIRY_TICKS: u64 = 15;
+/// How long a candidate must have been far quicker than the leader.
+const SLOW_TICKS: u64 = 20;
+/// How long a candidate with a higher priority must have been healthy.
+const HEALTHY_TICKS: u64 = 50;
+/// How long the successor of a slow leader must be quick to show that the work wasn't the cause.
+const RELIEF_TICKS: u64 = 100;
+/// The waits double up to this many times.
+const MAX_DOUBLINGS: u32 = 7;
+/// The waits halve after this long without a handover, or after eight times the longer wait.
+const CALM_TICKS: u64 = 600;
+/// With more bytes in flight, the leader's own messages may fill a narrow link. Its round trips
+/// then don't count as delay for [`HEALTHY_TICKS`].
+const BULK_BYTES: u64 = 16 << 10;
+
+/// The mean length of a tick.
+pub(super) fn tick_ms(times: Timeouts) -> u64 {
+    2 * times.probe_ms
+}
+
+/// Differences of delay below this are noise: 30 ms with the default election timeout.
+fn margin_ms(times: Timeouts) -> u64 {
+    (3 * times.probe_ms / 5).max(10)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Candidate {
+    fitness: Fitness,
+    /// Ticks since its last report.
+    silent_ticks: u64,
+    /// Ticks for which it has been about as quick and as well connected as the leader.
+    healthy_ticks: u64,
+    /// Ticks for which it has been far quicker than the leader.
+    quicker_ticks: u64,
+}
+
+/// Why the leader hands over by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    Slow,
+    Priority,
+}
+
+/// A proposer's own delay, and as leader its view of the candidates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Succession {
+    pace: Pace,
+    /// The delay at each of the latest ticks, in milliseconds.
+    delays: VecDeque<u64>,
+    /// Ticks until round trips count as delay again.
+    bulk_ticks: u64,
+    candidates: BTreeMap<ProposerId, Candidate>,
+    /// The delay with which the previous leader gave way; 0 once this one has proved quicker.
+    inherited_delay_ms: u64,
+    /// Ticks for which this leader has had less than half that delay.
+    relief_ticks: u64,
+    doublings: u32,
+    /// Ticks since `doublings` last changed.
+    calm_ticks: u64,
+}
+
+impl Succession {
+    pub(super) fn on_pace(&mut self, pace: Pace) {
+        self.pace = pace;
+    }
+
+    /// Takes the measurements of one tick.
+    pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
+        self.bulk_ticks =
+            if in_flight_bytes > BULK_BYTES { HEALTHY_TICKS } else { self.bulk_ticks.saturating_sub(1) };
+        // The usual round trip is the shortest one, so jitter comes on top of it.
+        let network_ms = times.round_trip_ms.saturating_sub(3 * self.pace.usual_round_trip_ms / 2);
+        if self.delays.len() == WINDOW_TICKS {
+            self.delays.pop_front();
+        }
+        // A write waits for the leader twice: as a proposal, and as votes.
+        self.delays.push_back(2 * self.pace.lag_ms + if self.bulk_ticks > 0 { 0 } else { network_ms });
+        self.calm_ticks += 1;
+        if self.calm_ticks >= CALM_TICKS.max((8 * HEALTHY_TICKS) << self.doublings.saturating_sub(1)) {
+            (self.doublings, self.calm_ticks) = (self.doublings.saturating_sub(1), 0);
+        }
+    }
+
+    /// The fitness of this proposer, which has this priority and reaches so many peers.
+    pub(super) fn fitness(&self, priority: u32, peers: u32) -> Fitness {
+        let mut fitness = Fitness::default();
+        (fitness.priority, fitness.peers, fitness.usual_ms) =
+            (priority, peers, self.pace.usual_round_trip_ms);
+        fitness.delay_ms = self.delays.iter().sum::<u64>() / self.delays.len().max(1) as u64;
+        fitness
+    }
+
+    pub(super) fn on_candidate(&mut self, from: ProposerId, fitness: Fitness) {
+        let candidate = self.candidates.entry(from).or_default();
+        (candidate.fitness, candidate.silent_ticks) = (fitness, 0);
+    }
+
+    pub(super) fn forget(&mut self, candidate: ProposerId) {
+        self.candidates.remove(&candidate);
+    }
+
+    /// This proposer takes over from a leader that had this delay.
+    pub(super) fn inherit(&mut self, delay_ms: u64) {
+        (self.inherited_delay_ms, self.relief_ticks) = (delay_ms, 0);
+    }
+
+    pub(super) fn on_step_down(&mut self) {
+        self.candidates.clear();
+        self.inherit(0);
+    }
+
+    /// The usual round trip of a candidate; 0 if it is unknown.
+    pub(super) fn round_trip_ms(&self, candidate: ProposerId) -> u64 {
+        self.candidates.get(&candidate).map_or(0, |candidate| candidate.fitness.usual_ms)
+    }
+
+    /// The candidates, best first: those that aren't slow, by priority, then by speed.
+    pub(super) fn ranking(&self, times: Timeouts) -> Vec<ProposerId> {
+        let least_ms = self.candidates.values().map(|it| it.fitness.delay_ms).min().unwrap_or(0);
+        let mut ranking: Vec<_> = self.candidates.iter().map(|(id, it)| (*id, it.fitness)).collect();
+        ranking.sort_by_key(|(_, it)| {
+            (is_far_slower(it.delay_ms, least_ms, times), Reverse((it.priority, it.peers)), total_ms(it))
+        });
+        ranking.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// One tick of the leader, whose fitness is `own`. Returns the successor if it should give way.
+    pub(super) fn review(&mut self, own: Fitness, times: Timeouts) -> Option<(ProposerId, Reason)> {
+        let margin_ms = margin_ms(times);
+        self.relief_ticks =
+            if 2 * own.delay_ms < self.inherited_delay_ms { self.relief_ticks + 1 } else { 0 };
+        if self.relief_ticks >= RELIEF_TICKS {
+            self.inherit(0);
+        }
+        self.candidates.retain(|_, candidate| candidate.silent_ticks < EXPIRY_TICKS);
+        for candidate in self.candidates.values_mut() {
+            let other = candidate.fitness;
+            let is_quicker = is_far_slower(own.delay_ms, other.delay_ms, times)
+                && own.delay_ms / 2 > self.inherited_delay_ms
+                && total_ms(&own) > total_ms(&other).saturating_add(margin_ms);
+            let is_healthy =
+                other.peers >= own.peers && other.delay_ms <= 2 * own.delay_ms + 2 * margin_ms / 3;
+            candidate.silent_ticks += 1;
+            candidate.quicker_ticks = if is_quicker { candidate.quicker_ticks + 1 } else { 0 };
+            candidate.healthy_ticks = if is_healthy { candidate.healthy_ticks + 1 } else { 0 };
+        }
+        self.ranking(times).into_iter().find_map(|id| {
+            let Candidate { fitness, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
+            let is_preferred = fitness.priority > own.priority && self.inherited_delay_ms == 0;
+            if quicker_ticks >= SLOW_TICKS << self.doublings {
+                Some((id, Reason::Slow))
+            } else {
+                (is_preferred && healthy_ticks >= HEALTHY_TICKS << self.doublings)
+                    .then_some((id, Reason::Priority))
+            }
+        })
+    }
+
+    /// The leader has followed the advice of [`Succession::review`].
+    pub(super) fn on_gave_way(&mut self) {
+        (self.doublings, self.calm_ticks) = (MAX_DOUBLINGS.min(self.doublings + 1), 0);
+    }
+}
+
+fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
+    delay_ms > other_ms.saturating_mul(3).saturating_add(margin_ms(times))
+}
+
+/// How long a write takes at this proposer.
+fn total_ms(fitness: &Fitness) -> u64 {
+    fitness.usual_ms.saturating_add(fitness.delay_ms)
+}

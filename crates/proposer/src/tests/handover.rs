@@ -1,0 +1,209 @@
+//! Handovers: their steps, and when a leader gives way by itself.
+
+use synod_protocol::{Fitness, Location, MoveReply};
+
+use super::*;
+use crate::election::pre_vote::Precedence;
+use crate::handover::{TICK, TIMEOUT};
+
+const P2: ProposerId = ProposerId(2);
+const P3: ProposerId = ProposerId(3);
+/// The ballot of another leader.
+const THEIRS: Ballot = Ballot { round: 5, proposer: P2, life: 1 };
+
+/// The messages of a step, its notes through a1, and its replies to the operator.
+#[derive(Debug, Default)]
+struct Output(Sent, Vec<(ProposerId, HandoverNote)>, Vec<MoveReply>);
+
+fn three_proposers() -> World {
+    let mut first = roster(3, 1);
+    first.addresses.extend([P2, P3].map(|id| (id.into(), format!("{id}:1"))));
+    proposer_of(tuning(), first)
+}
+
+/// A candidate that reaches all three acceptors and the learner.
+fn fitness(priority: u32, delay_ms: u64) -> Fitness {
+    let mut fitness = Fitness::default();
+    (fitness.priority, fitness.peers, fitness.delay_ms) = (priority, 4, delay_ms);
+    fitness
+}
+
+impl World {
+    fn run(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Output {
+        let mut effects = Out::default();
+        event(&mut self.proposer, &mut effects);
+        self.proposer.end_of_batch(&mut effects);
+        let Ok((released, control)) = effects.release_all(&mut NothingToPersist);
+        let mut output = Output(released.messages, Vec::new(), Vec::new());
+        for (to, control) in control.unwrap_or_default().messages {
+            match control {
+                Control::Relay(peer, note) if to == acceptor(1) => output.1.push((peer, note)),
+                Control::LeaderMoved(reply) => output.2.push(reply),
+                _ => {}
+            }
+        }
+        output
+    }
+
+    fn note(&mut self, from: ProposerId, note: HandoverNote) -> Output {
+        self.run(|it, effects| it.on_control(acceptor(1), Control::Relay(from, note), effects).unwrap())
+    }
+
+    fn request(&mut self, to: Option<ProposerId>) -> Output {
+        self.run(|it, effects| it.on_control(C7, Control::MoveLeader(to), effects).unwrap())
+    }
+
+    fn fire(&mut self, timer: NamedTimer) -> Output {
+        self.run(|it, effects| it.on_named_timer(timer, effects))
+    }
+
+    /// Follows p2, and reaches everybody.
+    fn following(mut self) -> World {
+        self.message(L1, subscribe(1));
+        self.timer(Timer::Probe);
+        for id in 1..=3 {
+            self.message(acceptor(id), reply(self.proposer.election.last_probe(), THEIRS, false));
+        }
+        self
+    }
+
+    /// Leads with this lag beside the candidate p2, for up to 1,000 ticks. Returns after how many
+    /// it offers the lead. p2 then refuses.
+    fn ticks_until_offer(&mut self, lag_ms: u64, candidate: impl Fn(u64) -> Fitness) -> Option<u64> {
+        let ticks = (1..=1_000).find(|tick| {
+            self.note(P2, HandoverNote::Candidate(candidate(*tick)));
+            self.proposer.on_pace(Pace::new(lag_ms, 0));
+            !self.fire(TICK).1.is_empty()
+        });
+        self.note(P2, HandoverNote::Withdraw);
+        ticks
+    }
+}
+
+fn leader() -> (World, Ballot) {
+    let (mut world, ballot) = three_proposers().leading_with(&[]);
+    (1..=3).for_each(|id| drop(world.message(acceptor(id), accepted(ballot, &[], 0))));
+    (world, ballot)
+}
+
+fn redirect(tag: u64, to: ProposerId) -> Vec<(u64, ProposeRefusal)> {
+    vec![(tag, ProposeRefusal::NotLeader { leader: Some(to) })]
+}
+
+#[test]
+fn s9_a_leader_serves_until_its_successor_is_ready_and_refuses_only_what_has_no_slot() {
+    let (mut world, ballot) = leader();
+    assert_eq!(world.request(Some(P2)).1, [(P2, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.request(Some(P3)).2, [MoveReply::Busy]);
+    let opened = [1, 2, 3].map(|tag| accepts(&world.message(C7, propose(tag, 1)), acceptor(1)));
+    assert_eq!(opened, [vec![1], vec![2], vec![]], "the window has two slots");
+    assert!(world.note(P3, HandoverNote::Ready(ballot)).1.is_empty(), "p3 wasn't asked");
+    let Output(sent, notes, _) = world.note(P2, HandoverNote::Ready(ballot));
+    assert_eq!(notes, [(P2, HandoverNote::TakeOver { ballot, delay_ms: 0 })]);
+    assert_eq!(refusals(&sent), redirect(3, P2));
+    assert_eq!(refusals(&world.message(C7, propose(4, 1))), redirect(4, P2));
+    world.message(acceptor(1), accepted(ballot, &[1, 2], 0));
+    assert_eq!(streamed(&world.message(acceptor(2), accepted(ballot, &[1, 2], 0))), [(1, 2)]);
+    let nack = ToProposer::Nack { ballot, promised: THEIRS };
+    let replies = world.run(|it, effects| it.on_message(acceptor(1), nack, effects).unwrap()).2;
+    assert_eq!(replies, [MoveReply::Moved(P2)]);
+}
+
+#[test]
+fn a_leader_that_stops_asks_the_best_candidate_first_and_serves_again_if_none_takes_over() {
+    let (mut world, ballot) = leader();
+    world.note(P2, HandoverNote::Candidate(fitness(0, 0)));
+    world.note(P3, HandoverNote::Candidate(fitness(1, 0)));
+    assert_eq!(world.run(Proposer::on_stop).1, [(P3, HandoverNote::Offer(ballot))]);
+    assert_eq!(world.fire(TIMEOUT).1, [(P2, HandoverNote::Offer(ballot))]);
+    world.note(P2, HandoverNote::Ready(ballot));
+    assert!(world.proposer.delays_stop());
+    world.fire(TIMEOUT);
+    assert!(!world.proposer.delays_stop());
+    assert_eq!(accepts(&world.message(C7, propose(1, 1)), acceptor(1)), [1]);
+}
+
+#[test]
+fn a_successor_holds_proposals_through_phase_1_and_campaigns_once() {
+    let mut world = three_proposers().following();
+    assert_eq!(world.note(P2, HandoverNote::Offer(THEIRS)).1, [(P2, HandoverNote::Ready(THEIRS))]);
+    assert_eq!(world.message(C7, propose(1, 1)), []);
+    let take_over = HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 0 };
+    assert_eq!(world.note(P2, take_over).0.len(), 3, "Prepares");
+    assert_eq!(world.note(P2, take_over).0, [], "a copy through another acceptor");
+    let ballot = world.proposer.election.highest_ballot();
+    world.message(acceptor(1), promise(ballot, 0, &[]));
+    assert_eq!(accepts(&world.message(acceptor(2), promise(ballot, 0, &[])), acceptor(1)), [1]);
+}
+
+#[test]
+fn a_successor_releases_what_it_holds_and_refuses_the_lead_without_a_quorum() {
+    let mut world = three_proposers().following();
+    world.note(P2, HandoverNote::Offer(THEIRS));
+    world.message(C7, propose(1, 1));
+    assert_eq!(refusals(&world.fire(TIMEOUT).0), redirect(1, P2));
+    let notes: Vec<_> = (0..20).flat_map(|_| world.fire(TICK).1).map(|(_, note)| note).collect();
+    let candidacy = HandoverNote::Candidate(fitness(0, 0));
+    assert_eq!(notes, [candidacy, candidacy, HandoverNote::Withdraw], "the acceptors have fallen silent");
+    assert_eq!(world.note(P2, HandoverNote::Offer(THEIRS)).1, [(P2, HandoverNote::Withdraw)]);
+    assert_eq!(world.note(P2, HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 0 }).0, []);
+}
+
+#[test]
+fn a_higher_priority_gets_the_lead_only_while_healthy_and_waits_longer_each_time() {
+    let (mut world, _) = leader();
+    assert_eq!(world.ticks_until_offer(0, |_| fitness(0, 0)), None);
+    assert_eq!(world.ticks_until_offer(0, |tick| fitness(1, if tick % 40 == 0 { 90 } else { 0 })), None);
+    let mut half_connected = fitness(1, 0);
+    half_connected.peers -= 1;
+    assert_eq!(world.ticks_until_offer(0, |_| half_connected), None);
+    let waits = [(); 3].map(|()| world.ticks_until_offer(0, |_| fitness(1, 0)));
+    assert_eq!(waits, [Some(50), Some(100), Some(200)]);
+    (0..3).for_each(|_| _ = world.ticks_until_offer(0, |_| fitness(0, 0)));
+    assert_eq!(world.ticks_until_offer(0, |_| fitness(1, 0)), Some(50), "calm has reset the wait");
+}
+
+#[test]
+fn a_slow_leader_gives_way_unless_all_are_slow_or_its_own_traffic_fills_the_link() {
+    let with_round_trip = |round_trip_ms| {
+        let (mut world, _) = leader();
+        world.proposer.on_times(Timeouts { round_trip_ms, ..Timeouts::default() });
+        world
+    };
+    assert_eq!(leader().0.ticks_until_offer(45, |_| fitness(0, 1)), Some(20));
+    assert_eq!(leader().0.ticks_until_offer(45, |_| fitness(0, 30)), None);
+    assert_eq!(leader().0.ticks_until_offer(10, |_| fitness(0, 0)), None);
+    assert_eq!(with_round_trip(200).ticks_until_offer(0, |_| fitness(0, 1)), Some(20));
+    let mut far = fitness(0, 0);
+    far.usual_ms = 180;
+    assert_eq!(with_round_trip(200).ticks_until_offer(0, |_| far), None);
+    let mut busy = with_round_trip(200);
+    busy.proposer.config.tuning.batch_commands = 10_000;
+    busy.message(C7, propose(1, 2_000));
+    assert_eq!(busy.ticks_until_offer(0, |_| fitness(0, 1)), None);
+}
+
+#[test]
+fn the_successor_of_a_slow_leader_keeps_the_lead_if_it_is_slow_too() {
+    let successor = || {
+        let mut world = three_proposers().following();
+        world.note(P2, HandoverNote::TakeOver { ballot: THEIRS, delay_ms: 90 });
+        let ballot = world.proposer.election.highest_ballot();
+        (1..=2).for_each(|id| drop(world.message(acceptor(id), promise(ballot, 0, &[]))));
+        world
+    };
+    assert_eq!(successor().ticks_until_offer(45, |_| fitness(1, 0)), None);
+    assert_eq!(successor().ticks_until_offer(0, |_| fitness(1, 0)), Some(100));
+}
+
+#[test]
+fn the_best_of_the_remaining_proposers_campaigns_first() {
+    let precedence = |priorities: [u32; 3]| {
+        let mut proposer = three_proposers().proposer;
+        let location = |(id, priority)| (ProposerId(id).into(), Location::new(None, Some(priority)));
+        proposer.on_placement(&(1..).zip(priorities).map(location).collect());
+        proposer.handover.precedence(ProposerId(1), THEIRS, &proposer.rosters)
+    };
+    let expected = [Precedence::Equal, Precedence::First, Precedence::Equal, Precedence::Last];
+    assert_eq!([[0, 0, 0], [1, 2, 0], [0, 1, 0], [0, 0, 1]].map(precedence), expected);
+}

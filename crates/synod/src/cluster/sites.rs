@@ -1,0 +1,108 @@
+//! `synod admin place` and `synod admin move-leader`: where members are, and where the leader is.
+
+use clap::Args;
+use synod_console::{eprintln, println};
+use synod_operator::membership::{self, parse_node};
+use synod_operator::{MoveError, PlaceError, SiteTolerance};
+use synod_protocol::{Cluster, Location, NodeId, Placement, ProposerId, Site};
+
+use crate::exit::{Exit, Usage};
+use crate::invocation::Invocation;
+
+/// The arguments of `synod admin place`.
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("how").multiple(true).requires("members"))]
+pub(super) struct Place {
+    /// The members to change, such as a1,p1,l1 [default: show all, and change none]
+    #[arg(value_delimiter = ',', value_parser = parse_node, requires = "how")]
+    members: Vec<NodeId>,
+    /// Their site: a group of hosts that may fail together
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| Site::try_from(name.to_string()), group = "how")]
+    site: Option<Site>,
+    /// The priority of these proposers; a higher number is preferred, and the default is 0
+    #[arg(long, value_name = "N", group = "how")]
+    priority: Option<u32>,
+    /// Undo earlier changes, so that the cluster files count again
+    #[arg(long, group = "how", conflicts_with_all = ["site", "priority"])]
+    reset: bool,
+}
+
+impl Place {
+    pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let cluster = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?.cluster;
+        let location = if self.reset { Location::default() } else { Location::new(self.site, self.priority) };
+        let placement = match self.members.as_slice() {
+            [] => known_placement(invocation, &cluster).await,
+            members => match synod_operator::place(&cluster, members, &location).await {
+                Err(error @ (PlaceError::NoMember(_) | PlaceError::NoProposer(_))) => {
+                    anyhow::bail!(Usage(error.to_string()))
+                }
+                placed => placed?,
+            },
+        };
+        println!("{:<4} {:<8} SITE", "NODE", "PRIORITY");
+        for (node, _) in cluster.nodes().chain(cluster.observers()) {
+            let priority =
+                if let NodeId::Proposer(id) = node { placement.priority(id).to_string() } else { "".into() };
+            println!("{node:<4} {priority:<8} {}", placement.site(node).map_or("-".into(), Site::to_string));
+        }
+        report_tolerance(&cluster, &placement);
+        Ok(Exit::Ok)
+    }
+}
+
+/// The placement that the members of `cluster` report. The cluster file fills in missing sites.
+pub(super) async fn known_placement(invocation: &Invocation, cluster: &Cluster) -> Placement {
+    let file = &invocation.settings.placement;
+    let Some(reported) = synod_operator::placement(cluster).await else { return file.clone() };
+    let location =
+        |(node, _)| (node, reported.location(node).or(&Location::new(file.site(node).cloned(), None)));
+    cluster.nodes().chain(cluster.observers()).map(location).collect()
+}
+
+/// Says which sites `cluster` may lose while all its members are up, and warns if none.
+pub(super) fn report_tolerance(cluster: &Cluster, placement: &Placement) {
+    match SiteTolerance::new(cluster, placement, |_| true) {
+        Some(sites) if sites.may_lose.is_empty() => eprintln!("warning: {sites}"),
+        Some(sites) => eprintln!("sites: {sites}"),
+        None => {}
+    }
+}
+
+/// The arguments of `synod admin move-leader`.
+#[derive(Debug, Args)]
+pub(super) struct MoveLeader {
+    /// The new leader, such as p2 [default: the healthy proposer with the highest priority]
+    #[arg(value_parser = proposer)]
+    to: Option<ProposerId>,
+}
+
+fn proposer(text: &str) -> Result<ProposerId, String> {
+    match parse_node(text)? {
+        NodeId::Proposer(id) => Ok(id),
+        other => Err(format!("{other} is no proposer, and only proposers lead")),
+    }
+}
+
+impl MoveLeader {
+    pub(super) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let cluster = membership::current_cluster(&invocation.cluster).await;
+        let (before, after) = match synod_operator::move_leader(&cluster, self.to, invocation.deadline).await
+        {
+            Err(error @ MoveError::NoMember(_)) => anyhow::bail!(Usage(error.to_string())),
+            moved => moved?,
+        };
+        match before == after {
+            true => eprintln!("nothing to do: {after} leads already"),
+            false => eprintln!("done: {after} has taken over from {before}"),
+        }
+        let placement = known_placement(invocation, &cluster).await;
+        let best = cluster.proposers.keys().max_by_key(|id| placement.priority(**id));
+        if let Some(best) = best.filter(|best| placement.priority(**best) > placement.priority(after)) {
+            eprintln!(
+                "{best} has a higher priority, and takes the lead back while it is healthy: see `synod admin place`"
+            );
+        }
+        Ok(Exit::Ok)
+    }
+}
