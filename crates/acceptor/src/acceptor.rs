@@ -4,18 +4,22 @@
 //! only through records; a crash may lose everything else. Old values are on disk only:
 //! `Effects::release` adds them to messages. Upholds S1, S2, S4, S6 (held prefix), S11, S12 and M2.
 
-use synod_protocol::membership::disk_positions::DiskPositions;
+use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
-    Accept, Accepted, AcceptorStatus, FormStep, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
+    Accept, Accepted, AcceptorStatus, FormStep, Promise, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, Effects, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{Ballot, ClientId, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange};
+use synod_protocol::{
+    Ballot, ClientId, ClusterVersion, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, SlotRange,
+};
 use tracing::{debug, error, info, warn};
 
+use crate::chunks::VoteReader;
 use crate::config::Config;
+use crate::disk_positions::OwnPosition;
 use crate::durable::{Durable, Head};
 use crate::free_space::{FreeSpace, Space};
 use crate::record::Record;
@@ -44,6 +48,8 @@ pub struct Acceptor {
     reply: Option<Accepted>,
     /// Free space for votes on the disk.
     free_space: FreeSpace,
+    /// The position that this acceptor reports for its disk.
+    position: OwnPosition,
 }
 
 impl Acceptor {
@@ -52,6 +58,7 @@ impl Acceptor {
         let timer_ms = config.election_timeout_ms;
         Acceptor {
             config,
+            position: OwnPosition::default(),
             durable,
             leader_silent: false,
             timer_ms,
@@ -82,7 +89,13 @@ impl Acceptor {
 
     fn record(&mut self, record: Record, effects: &mut Out) {
         self.durable.apply(&record);
+        self.position.on_applied(&record, self.durable.head());
         effects.persist(record);
+    }
+
+    /// This disk, and the position that it reports (S12).
+    fn disk(&self) -> DiskPosition {
+        self.position.of(self.durable.head())
     }
 
     fn on_prepare(&mut self, from: ProposerId, ballot: Ballot, after: Slot, effects: &mut Out) {
@@ -97,7 +110,7 @@ impl Acceptor {
         }
         self.on_leader_message(effects);
         let (promise, fills) = chunks::promise(&self.durable, ballot, after, self.config.chunk_bytes);
-        effects.send_filled(from, ToProposer::Promise(promise), fills);
+        effects.send_filled(from, ToProposer::Promise(Promise { disk: self.disk(), ..promise }), fills);
     }
 
     fn on_accept(&mut self, from: ProposerId, accept: Accept, effects: &mut Out) {
@@ -111,9 +124,14 @@ impl Acceptor {
         }
         let voted_otherwise = entries.iter().find(|entry| {
             let vote = self.durable.vote(entry.slot);
-            vote.is_some_and(|vote| vote.ballot == ballot && !vote.value.is(&entry.value))
+            let is_fixed = |voted: Ballot| voted == ballot || entry.slot <= self.durable.head().held;
+            vote.is_some_and(|vote| is_fixed(vote.ballot) && !vote.value.is(&entry.value))
         });
         if let Some(entry) = voted_otherwise {
+            if entry.slot <= self.durable.head().held {
+                error!(%ballot, slot = %entry.slot, %from, "S12: refused another value for a chosen slot: other acceptors were rolled back");
+                return;
+            }
             error!(%ballot, slot = %entry.slot, %from, "S1: refused a second value for a slot voted on at this ballot");
             return;
         }
@@ -133,8 +151,7 @@ impl Acceptor {
             self.record(Record::Voted { ballot, held, entries }, effects);
         }
         let Head { held, floor, ref rosters, .. } = *self.durable.head();
-        let (disk, free_bytes, known) =
-            (self.durable.head().disk(), self.free_space.bytes(), rosters.version());
+        let (disk, free_bytes, known) = (self.disk(), self.free_space.bytes(), rosters.version());
         self.reply = Some(Accepted { ballot, disk, slots, held, floor, room_bytes: free_bytes, known });
         self.on_leader_message(effects);
     }
@@ -184,10 +201,7 @@ impl Acceptor {
     fn on_quorum_read(&self, from: LearnerId, round: u64, known: RosterVersion, effects: &mut Out) {
         let Head { highest, positions, rosters, .. } = self.durable.head();
         let (highest, positions, news) = (*highest, positions.clone(), rosters.if_newer_than(known));
-        effects.send(
-            from,
-            ToLearner::QuorumReadReply { round, highest, disk: self.durable.head().disk(), positions, news },
-        );
+        effects.send(from, ToLearner::QuorumReadReply { round, highest, disk: self.disk(), positions, news });
     }
 
     /// Votes for a next roster by the rules of any vote (M2), or learns of the roster in force.
@@ -241,8 +255,15 @@ impl Acceptor {
     }
 
     fn on_positions(&mut self, from: ProposerId, ballot: Ballot, reported: DiskPositions, effects: &mut Out) {
-        match disk_positions::check(self.durable.head(), from, ballot, reported) {
-            Err(why) => effects.halt(why),
+        match disk_positions::check(self.durable.head(), self.disk(), from, ballot, &reported) {
+            Err(why) => {
+                if let Some(positions) = self.position.evidence(self.durable.head(), &reported)
+                    && !self.free_space.is_disk_full()
+                {
+                    self.record(Record::Positions { positions }, effects);
+                }
+                effects.halt(why);
+            }
             // The last space on a full disk is for promises and floors.
             Ok(Some(positions)) if !self.free_space.is_disk_full() => {
                 self.record(Record::Positions { positions }, effects);
@@ -364,6 +385,9 @@ impl Role for Acceptor {
             );
         }
         self.halt_if_removed(effects);
+        if let Err(why) = disk_positions::check_own_record(self.durable.head()) {
+            effects.halt(why);
+        }
         // After a restart, the leader gets a whole election timeout to be heard.
         self.set_leader_timer(effects);
     }
@@ -391,17 +415,30 @@ impl Role for Acceptor {
         Ok(())
     }
 
-    /// Relays a note between two proposers, which have no connection to each other.
+    /// Relays a note between two proposers, which have no connection to each other, or shows an
+    /// operator the votes.
     fn on_control(
         &mut self,
         from: NodeId,
         control: Control,
         effects: &mut Out,
     ) -> Result<(), ProtocolViolation> {
-        if let (Control::Relay(to, note), NodeId::Proposer(from)) = (control, from) {
-            effects.send_control(to, Control::Relay(from, note));
+        match (control, from) {
+            (Control::Relay(to, note), NodeId::Proposer(from)) => {
+                effects.send_control(to, Control::Relay(from, note))
+            }
+            (Control::AskVotes(after), NodeId::Client(from)) if self.is_open() => {
+                let promised = self.durable.head().promised;
+                let (votes, fills) = chunks::votes(&self.durable, promised, after, self.config.chunk_bytes);
+                effects.send_filled(VoteReader(from), Promise { disk: self.disk(), ..votes }, fills);
+            }
+            _ => {}
         }
         Ok(())
+    }
+
+    fn on_cluster_version(&mut self, version: ClusterVersion) {
+        self.position.on_cluster_version(version, self.durable.head());
     }
 
     fn on_rosters(&mut self, received: &Rosters, effects: &mut Out) {

@@ -5,19 +5,43 @@
 //! (only the held prefix is served). A value that is on disk only becomes a hole in the message,
 //! with the slot that fills it.
 
-use synod_protocol::message::{Fetch, Fetched, Promise, Vote};
-use synod_protocol::{Ballot, Slot};
+use synod_protocol::message::{Address, Fetch, Fetched, Message, Promise, ToProposer, Vote};
+use synod_protocol::{Ballot, ClientId, NodeId, Slot};
 
 use crate::durable::{Durable, Head};
 
 /// Which values of a message are holes, and the slots that fill them.
 pub(crate) type Fills = Vec<(usize, Slot)>;
 
+/// An operator's client that has asked for votes. It reads them as a candidate does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VoteReader(pub(crate) ClientId);
+
+impl From<VoteReader> for NodeId {
+    fn from(VoteReader(client): VoteReader) -> NodeId {
+        client.into()
+    }
+}
+
+impl Address for VoteReader {
+    type Message = Promise;
+    fn wrap(votes: Promise) -> Message {
+        Message::Proposer(ToProposer::Promise(votes))
+    }
+}
+
 /// The votes above `after` and the held prefix, as many as fit a chunk, and the slots whose
 /// values are on disk. The promise names the range that it covers (S4).
 pub(crate) fn promise(durable: &Durable, ballot: Ballot, after: Slot, chunk_bytes: u64) -> (Promise, Fills) {
-    let (floor, held) = (durable.head().floor, durable.head().held);
+    let held = durable.head().held;
     let after = after.max(held);
+    votes(durable, ballot, after, chunk_bytes)
+}
+
+/// Like [`promise`], with the votes of the held prefix too.
+pub(crate) fn votes(durable: &Durable, ballot: Ballot, after: Slot, chunk_bytes: u64) -> (Promise, Fills) {
+    let (floor, held) = (durable.head().floor, durable.head().held);
+    let after = after.min(Slot(u64::MAX - 1));
     let mut promise = Promise {
         ballot,
         disk: durable.head().disk(),

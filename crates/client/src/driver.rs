@@ -71,6 +71,8 @@ pub(crate) struct Driver {
     /// The identity of the cluster that has answered last.
     cluster_id: Option<ClusterId>,
     session: Session<ReplySender>,
+    /// Whether the client acts for the callers of a gateway.
+    is_gateway: bool,
     start: Instant,
     connections: BTreeMap<NodeId, Connection>,
     /// The id of the latest connection.
@@ -94,6 +96,7 @@ impl Driver {
         let (event_sender, events) = mpsc::channel(MAX_QUEUED_EVENTS.get());
         // The session's own renewals take this deadline, and must have a chance.
         let renewal_deadline = deadline.clamp(IMPLICIT_CLOSE_DEADLINE, FOREVER);
+        let is_gateway = actor.is_some();
         let session = Session::new(&cluster, renewal_deadline, randomness).acting_for(actor);
         let (sender, requests) = mpsc::unbounded_channel();
         let write_credit = WriteCredit::new(session.write_credit());
@@ -101,6 +104,7 @@ impl Driver {
         let cluster = Arc::new(cluster);
         let driver = Driver {
             session,
+            is_gateway,
             configured: Arc::clone(&cluster),
             cluster,
             cluster_id: None,
@@ -217,7 +221,10 @@ impl Driver {
                     self.session.on_cluster_replaced(now);
                 }
             }
-            Event::Up(outbox) => {
+            Event::Up(mut outbox) => {
+                if self.is_gateway && matches!(node, NodeId::Learner(_)) {
+                    outbox.push_control(&Control::SerializableReads);
+                }
                 connection.outbox = Some(outbox);
                 self.session.on_link_up(node, now);
             }

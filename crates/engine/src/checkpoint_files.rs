@@ -3,7 +3,8 @@
 //! A checkpoint is written under a temporary name, in small steps. It is synced and renamed, and
 //! then the directory is synced. Only then does it count, and only then are the files that it
 //! replaces removed. Once the incremental files are as large as the full one, the next checkpoint
-//! is full again.
+//! is full again. So that a quiet learner doesn't collect thousands of tiny files, a small file at
+//! the end of a long chain is replaced by one that has its changes too.
 //!
 //! This upholds the disk's part of S7 (each checkpoint is the state of one slot), and of S8 and S11
 //! (a slot is reported as synced only when it is). A crash at any moment leaves the latest synced
@@ -25,10 +26,15 @@ use format::{FileHeader, Writer};
 
 use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{checkpoint_name, create_empty, should_abandon_write};
-pub use recovery::{QuarantinedFile, RecoveredState, VerifyReport, verify};
+pub use recovery::{QuarantinedFile, RecoveredState, VerifyReport, read, verify};
 
 /// The temporary name of a checkpoint that is being written.
 const TEMPORARY_NAME: &str = "checkpoint.new";
+
+/// A chain of this many files counts as long.
+const LONG_CHAIN_FILES: usize = 16;
+/// An incremental file below this size counts as small.
+const SMALL_FILE_BYTES: u64 = 128 << 10;
 
 /// The learner, its limits, and how to write its checkpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +161,8 @@ pub struct CheckpointFiles<D: Disk> {
     chain: Vec<CheckpointFile>,
     /// The base for the next incremental checkpoint. `None` if the next checkpoint must be full.
     latest: Option<DeltaBase<MemorySnapshot>>,
+    /// The base on which the last file of the chain was built, while that file is small.
+    before_latest: Option<DeltaBase<MemorySnapshot>>,
     /// The highest number that any file here ever had.
     number: u64,
     pending: Option<PendingCheckpoint<D::File>>,
@@ -209,7 +217,11 @@ impl<D: Disk> CheckpointFiles<D> {
         }
         let PendingCheckpoint { writer, header, snapshot, .. } = pending;
         let bytes = writer.finish().map_err(CheckpointError::io("sync a checkpoint"))?;
+        let replaces_last = self.chain.last().is_some_and(|last| last.header.number == header.number);
+        let base = if replaces_last { self.before_latest.clone() } else { self.latest.clone() };
         self.commit(CheckpointFile { header, bytes })?;
+        let may_replace = header.base.is_some() && bytes < SMALL_FILE_BYTES;
+        self.before_latest = base.filter(|_| may_replace && self.chain.len() >= LONG_CHAIN_FILES);
         self.latest = Some(snapshot.delta_base());
         Ok(CheckpointStep::Over(Some(snapshot.applied())))
     }
@@ -225,7 +237,8 @@ impl<D: Disk> CheckpointFiles<D> {
         self.disk.sync_directory().map_err(CheckpointError::io("sync the directory"))?;
         // If a removal below fails, the next checkpoint must not build on the old delta base.
         self.latest = None;
-        self.number = file.header.number;
+        self.number = self.number.max(file.header.number);
+        self.chain.pop_if(|last| last.header.number == file.header.number);
         self.chain.push(file);
         for file in &obsolete {
             self.disk
@@ -258,15 +271,23 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         is_replaced: bool,
     ) -> Result<CheckpointStep, CheckpointError> {
         assert!(self.pending.is_none(), "one checkpoint at a time");
-        if is_replaced || self.latest.as_ref().is_some_and(|latest| snapshot.removes_quota_of(latest)) {
+        if is_replaced
+            || self.latest.iter().chain(&self.before_latest).any(|base| snapshot.removes_quota_of(base))
+        {
             self.latest = None;
         }
         let base = self.latest.as_ref().and(self.chain.last()).filter(|_| !self.is_full_due());
         let base = base.filter(|latest| latest.header.cluster == cluster).map(|latest| latest.header.number);
-        let delta = base.and(self.latest.as_ref()).map(|latest| snapshot.delta_since(latest));
         let is_upgraded = snapshot.cluster_version().is_some();
-        let header =
+        let mut header =
             FileHeader { learner: self.options.learner, cluster, number: self.number + 1, base, is_upgraded };
+        let replaced = base.and(self.chain.last()).zip(self.before_latest.as_ref());
+        if let Some((last, _)) = replaced {
+            // The rename replaces the last file atomically.
+            (header.number, header.base) = (last.header.number, last.header.base);
+        }
+        let older = replaced.map(|(_, older)| older).or(self.latest.as_ref());
+        let delta = base.and(older).map(|older| snapshot.delta_since(older));
         match create_empty(&mut self.disk, TEMPORARY_NAME) {
             Ok(file) => {
                 let writer = Writer::begin(file, &header);

@@ -5,9 +5,13 @@
 //! while the learner goes on, and reports the result. This is the learner's half of log truncation
 //! (S8, S11): a slot is reported as synced, so that acceptors may drop it, only once a checkpoint
 //! that contains it is durable.
+//!
+//! A *timed* checkpoint saves the changes of a quiet cluster, in case the acceptors are lost. It
+//! isn't reported, so acceptors keep as much of the log as they would without it, in case the
+//! learners are lost.
 
 use synod_protocol::message::Chosen;
-use synod_protocol::role::Delay;
+use synod_protocol::role::{Delay, NamedTimer};
 use synod_protocol::tuning::{Tuning, journal_bytes};
 use synod_protocol::{ClusterId, Revision, Slot};
 use synod_store::{StateMachine, StateSnapshot, Storage};
@@ -16,6 +20,12 @@ use tracing::{debug, info, warn};
 use crate::disk_full::DiskFullBackoff;
 use crate::state::State;
 use crate::timer::{Out, Timer};
+
+/// The timer of timed checkpoints.
+pub(crate) const TIMED_CHECKPOINT: NamedTimer = NamedTimer::new("timed checkpoint");
+/// A checkpoint has all leases, leased keys and sessions, changed or not. Each this many of them
+/// delay a timed checkpoint by one more interval, which bounds the cost per second.
+const ITEMS_PER_INTERVAL: u64 = 20_000;
 
 /// A checkpoint that must be made durable.
 #[derive(Clone, Debug)]
@@ -45,6 +55,16 @@ enum Stage {
 pub(crate) struct Checkpoints {
     /// Every slot up to here is applied and synced.
     synced: Slot,
+    /// The slot of the last checkpoint that wasn't timed. Acceptors may drop the slots up to here.
+    released: Slot,
+    /// Milliseconds between two timed checkpoints, if there are any.
+    interval_ms: Option<u64>,
+    /// Intervals that have ended with slots that no checkpoint holds.
+    unsaved_intervals: u64,
+    /// Whether a timed checkpoint is due.
+    is_time_due: bool,
+    /// Whether the checkpoint that began last is timed.
+    is_timed: bool,
     /// Bytes that the slots since the last checkpoint may take in acceptors' journals.
     since_bytes: u64,
     /// Bytes of new slots for which the acceptors have space, as the leader last reported.
@@ -69,6 +89,11 @@ impl Checkpoints {
     pub(crate) fn new(applied: Slot) -> Checkpoints {
         Checkpoints {
             synced: applied,
+            released: applied,
+            interval_ms: None,
+            unsaved_intervals: 0,
+            is_time_due: false,
+            is_timed: false,
             since_bytes: 0,
             acceptor_free_bytes: u64::MAX,
             acceptors_are_full: false,
@@ -86,9 +111,33 @@ impl Checkpoints {
         self.synced
     }
 
+    /// The synced slot that the leader is told (S11).
+    pub(crate) fn released(&self) -> Slot {
+        self.released
+    }
+
     #[cfg(test)]
     pub(crate) fn set_synced(&mut self, slot: Slot) {
-        self.synced = slot;
+        (self.synced, self.released) = (slot, slot);
+    }
+
+    pub(crate) fn set_interval(&mut self, interval_ms: u64) {
+        self.interval_ms = Some(interval_ms);
+    }
+
+    pub(crate) fn set_timer(&self, effects: &mut Out) {
+        if let Some(ms) = self.interval_ms {
+            effects.set_named_timer(TIMED_CHECKPOINT, Delay::exactly(ms));
+        }
+    }
+
+    pub(crate) fn on_interval<S: Storage>(&mut self, machine: &StateMachine<S>, effects: &mut Out) {
+        if machine.applied() > self.synced && self.stage == Stage::Idle {
+            self.unsaved_intervals += 1;
+            let items = machine.leases().item_count() + machine.session_count();
+            self.is_time_due = self.unsaved_intervals > items / ITEMS_PER_INTERVAL;
+        }
+        self.set_timer(effects);
     }
 
     /// Whether the acceptors have no space for new slots, as the leader last reported.
@@ -144,13 +193,46 @@ impl Checkpoints {
         self.stage == Stage::Writing
     }
 
+    /// Begins a checkpoint, if one is due and can begin.
+    #[inline]
+    pub(crate) fn begin_if_due<S: Storage>(
+        &mut self,
+        state: &mut State<S>,
+    ) -> Option<Checkpoint<S::Snapshot>> {
+        match self.is_needed(state) {
+            true if self.released < self.synced && self.synced == state.machine.applied() => {
+                // A timed checkpoint holds everything already.
+                (self.released, self.since_bytes, self.is_requested) = (self.synced, 0, false);
+                None
+            }
+            true => self.begin(state),
+            false if self.is_time_due => self.begin_timed(state),
+            false => None,
+        }
+    }
+
+    #[cold]
+    fn begin_timed<S: Storage>(&mut self, state: &mut State<S>) -> Option<Checkpoint<S::Snapshot>> {
+        let since_bytes = self.since_bytes;
+        let checkpoint = self.begin(state)?;
+        (self.is_timed, self.since_bytes) = (true, since_bytes);
+        Some(checkpoint)
+    }
+
+    #[cfg(test)]
     pub(crate) fn is_due<S: Storage>(&self, state: &State<S>) -> bool {
+        (self.is_needed(state) || self.is_time_due) && self.may_begin(state)
+    }
+
+    /// Whether log truncation or the storage needs a checkpoint.
+    #[inline]
+    fn is_needed<S: Storage>(&self, state: &State<S>) -> bool {
         let is_urgent = self.is_requested
             || self.has_installed
             || !self.has_version()
             || self.is_disk_full()
             || state.machine.storage().wants_checkpoint();
-        (is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)) && self.may_begin(state)
+        is_urgent || self.since_bytes >= self.interval_bytes(&state.config.tuning)
     }
 
     /// Bytes of applied slots after which a checkpoint is due. Never more than the acceptors' free
@@ -173,6 +255,7 @@ impl Checkpoints {
         let cluster = state.cluster.filter(|_| self.may_begin(state))?;
         (self.stage, self.since_bytes) = (Stage::Writing, 0);
         self.is_requested = false;
+        (self.is_timed, self.is_time_due, self.unsaved_intervals) = (false, false, 0);
         let has_installed = std::mem::take(&mut self.has_installed);
         Some(Checkpoint { image: state.machine.checkpoint(), cluster, is_other: has_installed })
     }
@@ -215,6 +298,9 @@ impl Checkpoints {
             info!(%slot, "there is space for checkpoints again");
         }
         self.synced = self.synced.max(slot);
+        if !self.is_timed {
+            self.released = self.synced;
+        }
     }
 
     /// Logs when the apply loop stalls because the storage is full (I14), and when it resumes.

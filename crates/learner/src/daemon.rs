@@ -6,3 +6,4 @@ pub(crate) mod divergence_file;
 pub(crate) mod history_thread;
 pub(crate) mod legacy_version;
 mod rate_limit;
+pub(crate) mod restart_files;

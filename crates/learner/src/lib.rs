@@ -29,6 +29,7 @@ mod query;
 mod range_delete;
 mod read;
 mod replication;
+mod restart;
 mod session;
 mod snapshot;
 mod state;
@@ -45,7 +46,7 @@ use synod_protocol::message::{
     ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
-use synod_protocol::transport::handshake::NodeIdentity;
+use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
     ClientId, ClusterId, ClusterVersion, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, StallReport,
@@ -58,7 +59,7 @@ use admission::{Admission, Job};
 use apply::ApplyLoop;
 pub use apply::Stall;
 pub use checkpoint::Checkpoint;
-use checkpoint::Checkpoints;
+use checkpoint::{Checkpoints, TIMED_CHECKPOINT};
 pub use config::Config;
 use divergence::{DivergenceDetector, MAX_CHAINS_PER_MESSAGE};
 use history::LocalHistory;
@@ -67,6 +68,7 @@ use outbox::Outbox;
 use range_delete::TombstoneCollector;
 use read::{GetHandler, PendingRead, QueryContext, QuorumReads, QuorumReply, RangeQueries, ReadKind};
 use replication::{Demand, RELAY_TIMER, Relay, Replication};
+pub use restart::Restart;
 use session::{Forwarder, SessionExpiry, Sessions};
 use snapshot::{SnapshotReceiver, SnapshotSender};
 use state::State;
@@ -153,6 +155,27 @@ impl<S: Storage> Learner<S> {
         self.history.attach_store(store, resume);
     }
 
+    /// Sets how this learner survives crashes, and what it knows from before. Call it before the
+    /// start.
+    pub fn resume(&mut self, restart: Restart) {
+        self.checkpoints.set_interval(restart.checkpoint_interval_ms);
+        self.state.remembered = restart.members;
+        if !restart.was_clean {
+            self.quorum_reads.await_catch_up();
+        }
+    }
+
+    /// Whether a restart would lose nothing that clients have seen: this learner has caught up
+    /// since its last crash, and its last checkpoint holds every applied slot.
+    pub fn is_saved(&self) -> bool {
+        self.quorum_reads.is_caught_up() && self.checkpoints.synced() == self.state.machine.applied()
+    }
+
+    /// The cluster to which this learner's state belongs, once it is known.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.state.cluster
+    }
+
     /// What `synod status` shows of this learner.
     pub fn status(&self) -> LearnerStatus {
         let machine = &self.state.machine;
@@ -183,7 +206,9 @@ impl<S: Storage> Learner<S> {
     /// The next checkpoint to make durable, if one is due. Call [`Learner::on_checkpoint`] with the
     /// result.
     pub fn next_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
-        if self.checkpoints.is_due(&self.state) { self.last_checkpoint() } else { None }
+        let checkpoint = self.checkpoints.begin_if_due(&mut self.state)?;
+        self.history.on_checkpoint(checkpoint.image.state_hash());
+        Some(checkpoint)
     }
 
     /// The last checkpoint before the process ends: due or not, if there are slots that aren't
@@ -339,7 +364,7 @@ impl<S: Storage> Learner<S> {
         let subscribe = Subscribe {
             next: log.next(),
             // A synced state counts (S11) only if it is right (S7).
-            synced: if state.suspects_divergence { Slot::ZERO } else { self.checkpoints.synced() },
+            synced: if state.suspects_divergence { Slot::ZERO } else { self.checkpoints.released() },
             pinned: self.pinned(),
             wants: if log.is_far_behind() { StreamMode::Nothing } else { self.demand.stream_mode() },
             known: state.rosters.version(),
@@ -421,6 +446,7 @@ impl<S: Storage> Learner<S> {
                         .answer(client, &gets.iter().collect::<Vec<_>>());
                 }
                 ReadKind::Query(query) => queries.push((client, query)),
+                ReadKind::CatchUp => self.quorum_reads.on_caught_up(),
             }
         }
         for (client, query) in queries {
@@ -503,6 +529,7 @@ impl<S: Storage> Role for Learner<S> {
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
         SessionExpiry::set_timer(&self.state.config, effects);
         self.relay.set_timer(&self.state, effects);
+        self.checkpoints.set_timer(effects);
         effects.set_timer(Timer::Compare, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 
@@ -512,6 +539,10 @@ impl<S: Storage> Role for Learner<S> {
 
     /// S12: a state may only continue in its own cluster.
     fn on_cluster(&mut self, cluster: ClusterId, effects: &mut Out) {
+        let adopted = Members { cluster: Some(cluster), rosters: self.state.rosters.clone() };
+        if let Some(why) = self.state.cluster.and_then(|ours| adopted.supersedes(ours)) {
+            return effects.halt(why);
+        }
         match self.state.cluster {
             Some(ours) if ours != cluster => effects.halt(format!(
                 "S12: this learner's data directory belongs to cluster {ours}, but the acceptors belong to {cluster}: nothing was changed; \
@@ -662,6 +693,15 @@ impl<S: Storage> Role for Learner<S> {
         }
         let NodeId::Client(from) = from else { return Ok(()) };
         match control {
+            Control::AskFreshness => {
+                effects
+                    .send_control(from, Control::Freshness(restart::freshness(&self.state, &self.history)));
+                return Ok(());
+            }
+            Control::SerializableReads => {
+                self.quorum_reads.on_gateway(from);
+                return Ok(());
+            }
             Control::AskDivergence => {}
             Control::Trust(learner) => {
                 self.state.suspects_divergence = self.divergence.on_trust(learner, &self.state, effects)
@@ -683,6 +723,10 @@ impl<S: Storage> Role for Learner<S> {
         }
         effects.send_control(from, Control::Divergence(self.suspected_divergence()));
         Ok(())
+    }
+
+    fn remembered_members(&self) -> Option<&Members> {
+        self.state.remembered.as_ref()
     }
 
     fn stall_report(&self) -> Option<StallReport> {
@@ -737,6 +781,8 @@ impl<S: Storage> Role for Learner<S> {
     fn on_named_timer(&mut self, timer: NamedTimer, effects: &mut Out) {
         if timer == RELAY_TIMER {
             self.on_relay_timer(effects);
+        } else if timer == TIMED_CHECKPOINT {
+            self.checkpoints.on_interval(&self.state.machine, effects);
         }
     }
 

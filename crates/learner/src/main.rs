@@ -23,6 +23,7 @@ use daemon::checkpoint_thread::CheckpointThread;
 use daemon::divergence_file::{DivergenceFile, refuse_wrong_state};
 use daemon::history_thread::HistoryThread;
 use daemon::legacy_version;
+use daemon::restart_files::RestartFiles;
 
 #[derive(Debug, clap::Parser)]
 #[command(
@@ -121,10 +122,12 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
             let history =
                 HistoryThread::open(&flags.data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(&flags.data_dir, &mut learner).map_err(Failure::fatal)?;
+            let restart = RestartFiles::open(&flags.data_dir, &mut learner);
             let new_storage = move |_: &MemoryStorage| Ok(Some(MemoryStorage::seeded(seed)));
             setup.run(
                 learner,
-                CheckpointThread::start(writer, history, divergence, new_storage).map_err(Failure::fatal)?,
+                CheckpointThread::start(writer, history, divergence, restart, new_storage)
+                    .map_err(Failure::fatal)?,
             )
         }
         Engine::Disk => {
@@ -143,10 +146,11 @@ fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
             let history =
                 HistoryThread::open(&flags.data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(&flags.data_dir, &mut learner).map_err(Failure::fatal)?;
+            let restart = RestartFiles::open(&flags.data_dir, &mut learner);
             let new_storage = move |state: &_| opened.folders.create_empty(state);
             setup.run(
                 learner,
-                CheckpointThread::start(opened.stores, history, divergence, new_storage)
+                CheckpointThread::start(opened.stores, history, divergence, restart, new_storage)
                     .map_err(Failure::fatal)?,
             )
         }

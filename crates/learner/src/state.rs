@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use synod_protocol::message::{AsOf, ToLearner};
 use synod_protocol::role::ProtocolViolation;
+use synod_protocol::transport::handshake::Members;
 use synod_protocol::{Ballot, ClusterId, ClusterVersion, LearnerId, NodeId, ProposerId, Rosters};
 use synod_store::{StateMachine, Storage};
 
@@ -19,6 +20,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) config: Config,
     /// The newest rosters that this learner knows.
     pub(crate) rosters: Rosters,
+    /// The members that it knew before its restart. They only serve as addresses to dial.
+    pub(crate) remembered: Option<Members>,
     /// Learners that the last reconfiguration removed. Their messages may still be in flight.
     pub(crate) removed_learners: BTreeSet<LearnerId>,
     /// The replicated state, with its applied slot.
@@ -43,6 +46,7 @@ impl<S: Storage> State<S> {
         State {
             config,
             rosters: Rosters::default(),
+            remembered: None,
             removed_learners: BTreeSet::new(),
             version: machine.cluster_version(),
             machine,

@@ -18,6 +18,7 @@ mod range_delete;
 mod range_queries;
 mod relay;
 mod replication;
+mod restart;
 mod rights;
 mod senders;
 mod sessions;

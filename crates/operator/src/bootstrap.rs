@@ -192,6 +192,17 @@ pub async fn form_with(
     cluster: &Cluster,
     settings: &Settings,
     timeout: Duration,
+    report: impl FnMut(AcceptorId, &str),
+) -> Result<Formed, FormError> {
+    form_successor(cluster, settings, None, timeout, report).await
+}
+
+/// Like [`form_with`]. The members of the cluster `old` will stop when they meet the new one.
+pub async fn form_successor(
+    cluster: &Cluster,
+    settings: &Settings,
+    old: Option<ClusterId>,
+    timeout: Duration,
     mut report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
     let acceptors = cluster.acceptors.keys().copied().map(NodeId::from);
@@ -212,7 +223,9 @@ pub async fn form_with(
         match plan(cluster, &states, new_formation)? {
             Plan::Formed(cluster) => return Ok(Formed { cluster, already }),
             Plan::Prepare { formation, empty } => {
-                let step = || FormStep::Prepare { formation, disk: DiskId(rand::random()) };
+                let disk =
+                    || old.map_or(DiskId(rand::random()), |old| DiskId::succeeding(old, rand::random()));
+                let step = || FormStep::Prepare { formation, disk: disk() };
                 send_step(cluster, step, empty, &mut report).await?;
             }
             Plan::Open { formation, first, prepared } => {

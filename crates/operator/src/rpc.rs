@@ -7,14 +7,15 @@ use std::time::Duration;
 use synod_client::Bytes;
 use synod_link::{Frame, Link, LinkError, Outbox, Received};
 use synod_protocol::message::{
-    FormStep, Formation, Message, QueryReply, QueryResult, RangeQuery, ReconfigReply, ReconfigRequest,
-    Status, ToAcceptor, ToClient, ToLearner, ToProposer,
+    FormStep, Formation, Message, Promise, QueryReply, QueryResult, RangeQuery, ReconfigReply,
+    ReconfigRequest, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
 };
 use synod_protocol::trace::events::{TraceMessage, TraceReply, TraceRequest};
 use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
+use synod_protocol::wire::Payload;
 use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, Control, HealthReport, NodeId, ProposerId, StallReport,
-    VersionReport,
+    AcceptorId, ClientId, Cluster, ClusterId, Control, Freshness, HealthReport, NodeId, ProposerId, Slot,
+    StallReport, VersionReport,
 };
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
@@ -186,6 +187,29 @@ impl Connection {
         self.control(&Control::AskHealth, extract).await.map(Some)
     }
 
+    /// Asks a learner how new its state is. Returns `None` if its release is too old to say.
+    pub async fn freshness(&mut self) -> Result<Option<Freshness>, RpcError> {
+        if !self.has_control() {
+            return Ok(None);
+        }
+        let extract = |reply| if let Control::Freshness(freshness) = reply { Some(freshness) } else { None };
+        self.control(&Control::AskFreshness, extract).await.map(Some)
+    }
+
+    /// Asks an acceptor for a chunk of its votes above `after`, which changes nothing. Returns
+    /// `None` if it isn't open, or if its release is too old to say.
+    pub async fn votes(&mut self, after: Slot) -> Result<Option<Promise>, RpcError> {
+        if !self.has_control() || self.cluster().is_none() {
+            return Ok(None);
+        }
+        self.push_control(&Control::AskVotes(after));
+        let reply = self.receive_as(self.timeout, |frame| match frame {
+            Received::Frame(Frame::Message(ToProposer::Promise(votes), _)) => Some(votes),
+            _ => None,
+        });
+        reply.await.map(Some)
+    }
+
     /// Queues a control message, which is sent before the next request.
     pub(crate) fn push_control(&mut self, control: &Control) {
         self.link.outbox.push_control(control);
@@ -302,7 +326,16 @@ impl Connection {
     pub(crate) async fn receive<A>(
         &mut self,
         timeout: Duration,
-        mut extract: impl FnMut(Received<ToClient>) -> Option<A>,
+        extract: impl FnMut(Received<ToClient>) -> Option<A>,
+    ) -> Result<A, RpcError> {
+        self.receive_as(timeout, extract).await
+    }
+
+    /// Like [`Connection::receive`], for the messages of any role.
+    async fn receive_as<M: Payload, A>(
+        &mut self,
+        timeout: Duration,
+        mut extract: impl FnMut(Received<M>) -> Option<A>,
     ) -> Result<A, RpcError> {
         let link = &mut self.link;
         loop {

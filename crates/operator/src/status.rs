@@ -2,6 +2,7 @@
 //! processes may fail.
 
 pub(crate) mod diagnosis;
+mod disks;
 mod health;
 mod table;
 mod tolerance;
@@ -183,6 +184,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         others.push(other);
         answers.push((node, address, status));
     }
+    let signs = disks::examine(cluster, &mut answers).await;
     let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
     let mut status = assess_with_links(cluster, answers, &unreached);
     status.certificates = crate::certificates::expiry_times(cluster);
@@ -190,6 +192,9 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     for (process, other) in status.processes.iter_mut().zip(others) {
         let Some((health, namesake)) = other else { continue };
         (process.trouble, process.health) = (health.disk_problem(), Some(health));
+        if let Some(sign) = signs.get(&process.id) {
+            process.trouble = Some(sign.clone());
+        }
         if let Some(address) = namesake {
             let id = &process.id;
             process.trouble =

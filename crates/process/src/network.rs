@@ -445,6 +445,7 @@ impl Network {
         if let Some(own) = self.identity().cluster {
             let is_ours = reported.cluster == Some(own);
             self.notifications.extend(is_ours.then(|| Notification::Rosters(reported.rosters.clone())));
+            self.notifications.extend(reported.supersedes(own).map(Notification::Halt));
             self.wake_by(now);
             return is_ours;
         }

@@ -25,7 +25,7 @@ use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
 use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot};
-use tracing::{debug, info};
+use tracing::{debug, error, info};
 
 use crate::election::phase1::Phase1Result;
 use crate::progress::{ProgressTracker, Update};
@@ -190,6 +190,16 @@ impl Leader {
         self.progress.record_position(disk)
     }
 
+    /// The highest position that each disk has reported, in this ballot or before (S12).
+    pub(crate) fn collect_positions(&mut self) -> &DiskPositions {
+        self.progress.collect_positions()
+    }
+
+    /// A promise of this ballot has come after Phase 1, with these positions.
+    pub(crate) fn on_late_promise(&mut self, positions: &DiskPositions) {
+        self.progress.on_late_promise(positions);
+    }
+
     /// Retransmits unanswered Accepts in the same ballot, and rosters that weren't recorded.
     pub fn resend(&mut self, effects: &mut Out) {
         for (acceptor, entries) in self.pipeline.resend(self.reconfig.rosters()) {
@@ -337,13 +347,21 @@ impl Leader {
         }
         self.stream_late(subscribers, effects);
         self.announced = self.pipeline.chosen();
+        if let Some((acceptor, held)) = self.progress.take_acceptor_ahead(self.pipeline.last_opened()) {
+            error!(
+                %acceptor, %held, chosen = %self.pipeline.chosen(),
+                "S12: an acceptor holds more slots than this leader found: the others were rolled back, and acknowledged writes are \
+                 missing; stop all processes, and see `synod admin recover`"
+            );
+        }
         let positions = self.progress.positions();
         for acceptor in self.reconfig.acceptors() {
-            self.send_accept(acceptor, Vec::new(), effects);
+            // A disk that was rolled back must learn of that before it votes.
             if !positions.is_empty() {
                 let positions = positions.clone();
                 effects.send(acceptor, ToAcceptor::Reached { ballot: self.ballot, positions });
             }
+            self.send_accept(acceptor, Vec::new(), effects);
         }
         for learner in subscribers.all() {
             let withheld_bytes = subscribers.withheld_bytes(learner);

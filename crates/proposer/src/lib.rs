@@ -192,6 +192,11 @@ impl Proposer {
 
     fn on_promise(&mut self, from: AcceptorId, promise: Promise, effects: &mut Out) {
         let (ballot, times) = (promise.ballot, self.config.tuning.times);
+        if let Phase::Leading(leader) = &mut self.phase
+            && leader.ballot == ballot
+        {
+            leader.on_late_promise(&promise.positions);
+        }
         let Phase::Preparing(phase1) = &mut self.phase else {
             return ignore_stale(from, "a promise outside Phase 1");
         };
@@ -269,6 +274,7 @@ impl Proposer {
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
         if let Phase::Leading(mut leader) = old {
             self.election.on_step_down(leader.ballot);
+            self.positions.merge(leader.collect_positions());
             let reason = ProposeRefusal::NotLeader { leader: self.election.other_leader(self.config.id) };
             for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
                 refuse(from, tag, reason, effects);
@@ -346,9 +352,6 @@ impl Proposer {
         match &mut self.phase {
             Phase::Leading(leader) if leader.ballot == accepted.ballot => {
                 leader.on_accepted(from, accepted, &self.config.tuning);
-                if let Some(positions) = leader.record_position(accepted.disk) {
-                    self.positions.merge(positions);
-                }
                 if accepted.known.0 > leader.rosters().now.number {
                     info!(ballot = %leader.ballot, members = accepted.known.0, "other members are in force: steps down");
                     return self.step_down(effects);
@@ -394,6 +397,7 @@ impl Proposer {
         if let Phase::Leading(leader) = &mut self.phase {
             leader.raise_floor(&self.reports, &self.subscribers, &self.config.tuning);
             leader.assert_invariants();
+            self.positions.merge(leader.collect_positions());
             leader.heartbeat(&self.subscribers, &self.config.tuning, effects);
             effects.set_timer(Timer::Heartbeat, Delay::exactly(self.config.tuning.times.heartbeat_ms));
         }
@@ -657,7 +661,11 @@ impl Role for Proposer {
                         phase1.send_prepare(acceptor, after, effects);
                     }
                 }
-                Phase::Leading(leader) => leader.on_link(acceptor, up, effects),
+                Phase::Leading(leader) => {
+                    // The acceptor's next hello must show all that it has acknowledged (S12).
+                    self.positions.merge(leader.collect_positions());
+                    leader.on_link(acceptor, up, effects);
+                }
             },
             (NodeId::Learner(_) | NodeId::Client(_), true) | (NodeId::Proposer(_), _) => {}
         }

@@ -22,6 +22,8 @@ use synod_protocol::{AcceptorId, DiskId, QuorumSystem, Roster, Slot, Voter};
 struct Progress {
     /// The disk with which the acceptor replies.
     disk: DiskId,
+    /// The highest position reported for this disk.
+    position: u64,
     /// The highest held prefix reported for this disk.
     held: Slot,
     /// The version of the newest rosters that this disk has recorded. `None` from a disconnect
@@ -66,6 +68,8 @@ pub(crate) struct ProgressTracker {
     phase1_positions: DiskPositions,
     /// The disks' highest positions, which heartbeats pass on to the acceptors.
     latest_positions: DiskPositions,
+    /// Whether [`ProgressTracker::take_acceptor_ahead`] has returned an acceptor.
+    has_reported_ahead: bool,
 }
 
 impl ProgressTracker {
@@ -77,6 +81,7 @@ impl ProgressTracker {
             quorum_free_bytes: u64::MAX,
             latest_positions: positions.clone(),
             phase1_positions: positions,
+            has_reported_ahead: false,
         }
     }
 
@@ -87,6 +92,7 @@ impl ProgressTracker {
         }
         let reported = Progress {
             disk: accepted.disk.id,
+            position: accepted.disk.position,
             held: accepted.held,
             roster_version: Some(accepted.known),
             free_bytes: accepted.room_bytes,
@@ -100,6 +106,7 @@ impl ProgressTracker {
         if is_same_disk {
             // This reply may have been overtaken by a later one.
             progress.held = old.held.max(reported.held);
+            progress.position = old.position.max(reported.position);
             progress.roster_version = old.roster_version.max(reported.roster_version);
         }
         self.refresh_free_space(quorums);
@@ -143,6 +150,28 @@ impl ProgressTracker {
     pub(crate) fn record_position(&mut self, disk: DiskPosition) -> Option<&DiskPositions> {
         // A disk that was rolled back is below its latest position too, so it changes nothing.
         self.latest_positions.record(disk).then_some(&self.latest_positions)
+    }
+
+    /// Records the positions in the acceptors' replies so far, and returns all positions.
+    pub(crate) fn collect_positions(&mut self) -> &DiskPositions {
+        for Progress { disk, position, .. } in self.acceptors.values() {
+            self.latest_positions.record(DiskPosition { id: *disk, position: *position });
+        }
+        &self.latest_positions
+    }
+
+    /// A promise of this ballot has come after Phase 1. Its positions are from before this ballot,
+    /// so they are as good a proof of a rollback as those of the other promises.
+    pub(crate) fn on_late_promise(&mut self, positions: &DiskPositions) {
+        self.phase1_positions.merge(positions);
+        self.latest_positions.merge(positions);
+    }
+
+    /// An acceptor that holds slots above `last_opened`, with its held prefix. It is reported once.
+    /// Phase 1 finds every chosen slot, unless its quorum has forgotten votes (S12).
+    pub(crate) fn take_acceptor_ahead(&mut self, last_opened: Slot) -> Option<(AcceptorId, Slot)> {
+        let ahead = self.held_prefixes().find(|(_, held)| *held > last_opened)?;
+        (!std::mem::replace(&mut self.has_reported_ahead, true)).then_some(ahead)
     }
 
     pub(crate) fn positions(&self) -> &DiskPositions {

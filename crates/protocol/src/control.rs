@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::fair_scheduling::CallerId;
 use crate::handover::{HandoverNote, MoveReply};
 use crate::health::HealthReport;
-use crate::ids::{LearnerId, ProposerId, Slot};
+use crate::ids::{ClusterId, LearnerId, ProposerId, Revision, Slot};
 use crate::keys::KeyMetadata;
 use crate::limits::Limits;
 use crate::membership::placement::PlacementEdits;
@@ -95,6 +95,17 @@ pub enum Control {
     AskSlotTime(Slot),
     /// The leader's clock at that slot, in microseconds since 1970, if the learner knows it.
     SlotTime(Option<u64>),
+    /// Asks an open acceptor for its votes above this slot. It is Phase 1 without the promise:
+    /// nothing changes, and the reply is a [`Promise`](crate::message::Promise) of the ballot that
+    /// is promised already. Unlike a candidate, the caller gets the held votes too.
+    AskVotes(Slot),
+    /// Asks a learner for its [`Control::Freshness`].
+    AskFreshness,
+    /// How new a learner's state is.
+    Freshness(Freshness),
+    /// A gateway's connection asks that its stale reads wait until the learner has caught up after
+    /// a crash, as etcd's serializable reads do.
+    SerializableReads,
 }
 
 impl Control {
@@ -107,8 +118,23 @@ impl Control {
                 | Control::AskHealth
                 | Control::AskSlotTime(_)
                 | Control::Receiving
+                | Control::SerializableReads
         )
     }
+}
+
+/// How new a learner's state is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Freshness {
+    /// The cluster to which the state belongs, if the learner knows it.
+    pub cluster: Option<ClusterId>,
+    /// The applied slot.
+    pub applied: Slot,
+    /// The revision at that slot.
+    pub revision: Revision,
+    /// The time of that slot, in microseconds since 1970; 0 if unknown.
+    pub time_us: u64,
 }
 
 /// What a daemon reports of its release and its cluster version.

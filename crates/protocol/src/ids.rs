@@ -248,6 +248,20 @@ impl fmt::Display for ClusterId {
 #[serde(transparent)]
 pub struct DiskId(pub u64);
 
+impl DiskId {
+    /// The id of a disk in a cluster that was recovered from the cluster `old`. Its second half is
+    /// a checksum of `old` and of the first half, so the members of `old` recognize their successor
+    /// from its roster alone.
+    pub fn succeeding(old: ClusterId, random: u32) -> DiskId {
+        DiskId(u64::from(random) << 32 | u64::from(crate::codec::hash_of(&(old, random)) as u32))
+    }
+
+    /// Whether [`DiskId::succeeding`] made this id for `old`.
+    pub fn succeeds(self, old: ClusterId) -> bool {
+        self == DiskId::succeeding(old, (self.0 >> 32) as u32)
+    }
+}
+
 impl fmt::Display for DiskId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

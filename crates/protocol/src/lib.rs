@@ -51,7 +51,7 @@ pub mod wire;
 pub use backoff::Backoff;
 pub use cluster::Cluster;
 pub use compat::*;
-pub use control::{Control, KeyDigest, StallReport, VersionReport};
+pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 pub use ids::{

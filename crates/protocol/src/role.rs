@@ -20,7 +20,7 @@ use crate::membership::placement::Placement;
 use crate::membership::redundancy::SpareDisks;
 use crate::membership::roster::{Roster, Rosters};
 use crate::message::{Address, Message};
-use crate::transport::handshake::NodeIdentity;
+use crate::transport::handshake::{Members, NodeIdentity};
 use crate::transport::timeouts::Timeouts;
 use crate::value::Value;
 use crate::version::ClusterVersion;
@@ -137,6 +137,12 @@ pub trait Role {
 
     /// The rosters that this role knows. The host dials their members, and admits them.
     fn rosters(&self) -> &Rosters;
+
+    /// The members that this role knew before its restart. The host dials them too, in case the
+    /// cluster file is outdated.
+    fn remembered_members(&self) -> Option<&Members> {
+        None
+    }
 
     /// Another roster whose members the role must reach: they are about to join, or have just left.
     fn others(&self) -> Option<&Arc<Roster>> {

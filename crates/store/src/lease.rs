@@ -209,6 +209,11 @@ impl Leases {
         self.granted.is_empty()
     }
 
+    /// The number of leases and attached keys together.
+    pub fn item_count(&self) -> u64 {
+        (self.granted.len() + self.by_key.len()) as u64
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.granted.len() as u64
     }

@@ -16,11 +16,13 @@
 //! | `range_delete` | range tombstones for large deletes, and their collection |
 //! | [`history`] | the MVCC history, for watches, historical reads and archives |
 //! | `snapshot` | the format of checkpoints, snapshot transfers and backups |
+//! | `archived` | a state from an archive, whose sessions are inferred from the log |
 //! | `observer` | the [`ApplyObserver`] hooks through which a learner follows the apply loop |
 //!
 //! Consensus, messages, files and the clocks that expire sessions and leases are elsewhere.
 
 mod apply_state;
+mod archived;
 mod auth;
 mod command;
 mod compat;
@@ -38,6 +40,7 @@ mod state_machine;
 mod storage;
 mod user_counts;
 
+pub use archived::{ArchiveLoader, AssumedSessions};
 pub use auth::{Authorizer, Permission, permission_for_query};
 pub use compat::*;
 pub use history::{Change, History, HistoryEntry};

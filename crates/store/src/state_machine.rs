@@ -87,6 +87,11 @@ impl<S: Storage> StateMachine<S> {
         (limits, Parts { apply_state, sessions, leases, authorizer }, storage.into_engine())
     }
 
+    /// The tables that an archive doesn't have in full.
+    pub(crate) fn sessions_and_leases(&mut self) -> (&mut Sessions, &mut Leases) {
+        (&mut self.sessions, &mut self.leases)
+    }
+
     /// A copy of the state other than the keys. It shares its memory with the original.
     pub(crate) fn parts(&self) -> Parts {
         let (sessions, leases) = (self.sessions.clone(), self.leases.clone());

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod explain;
+mod recover;
 mod sites;
 pub(crate) mod status;
 pub(crate) mod top;

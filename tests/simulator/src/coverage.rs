@@ -176,6 +176,12 @@ counters! {
     CallersReported: "reports to the leader of expensive transactions";
     WatchBeyondLimit: "watches refused for their user's memory";
     PutBeyondLimit: "puts refused at the limit of all bytes";
+    Disaster: "recoveries from the survivors of a disaster";
+    DisasterInChange: "recoveries during a change of members";
+    DisasterComplete: "recoveries that proved that nothing is missing";
+    DisasterUncertain: "recoveries that applied uncertain votes";
+    DisasterStranded: "recoveries that left out votes after a gap";
+    DisasterFromArchive: "recoveries that inferred the sessions of an archive";
     Healthy: "status answers within their limits";
 }
 

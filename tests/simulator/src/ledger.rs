@@ -13,6 +13,7 @@ mod leases;
 mod members;
 mod pins;
 mod ranges;
+mod recovery;
 mod rights;
 mod stores;
 
@@ -35,6 +36,7 @@ use crate::violation::{Check, Violation, check};
 use leases::Held;
 pub(crate) use members::is_quorum;
 use pins::Pins;
+pub(crate) use recovery::Survivor;
 use rights::Rights;
 use stores::Stores;
 

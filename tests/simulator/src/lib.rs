@@ -17,6 +17,7 @@ mod client;
 mod connections;
 pub mod coverage;
 mod delivery;
+mod disaster;
 mod event_loop;
 pub mod explore;
 pub mod fault;

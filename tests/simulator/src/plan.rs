@@ -32,6 +32,7 @@ pub type Us = u64;
 pub(crate) mod stream {
     pub(crate) const PLAN: u64 = 1;
     pub(crate) const PASTS: u64 = 42;
+    pub(crate) const DISASTERS: u64 = 59;
     pub(crate) const FAULTS: u64 = 2;
     pub(crate) const NETWORK: u64 = 3;
     pub(crate) const NODES: u64 = 4;

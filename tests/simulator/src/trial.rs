@@ -10,6 +10,7 @@ use synod_protocol::{LearnerId, NodeId, Slot};
 
 use crate::client::{PROBES, Probe};
 use crate::coverage::{Coverage, Happening};
+use crate::disaster;
 use crate::node::{Node, Running, Timer};
 use crate::plan::{Plan, Us, Weather};
 use crate::story::{Story, Tracer};
@@ -95,7 +96,7 @@ fn silence_panics() {
 fn phases<T: Tracer>(world: &mut World<T>) -> Check {
     let faulty_us = world.plan.faulty_us;
     world.coverage.add(Happening::FarApart, u64::from(world.plan.longest_trip_us() >= 50_000));
-    world.run(faulty_us, |_| false)?;
+    disaster::run_with_disasters(world, faulty_us)?;
     // A plan with few events runs longer, until enough has happened.
     world.run(20 * faulty_us, |world| world.events >= MIN_EVENTS)?;
     end_faults(world)?;

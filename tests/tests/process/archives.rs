@@ -17,7 +17,7 @@ use crate::backups::{client, ended, synod};
 use crate::history::{all, now_us, overwrite};
 
 /// Starts an archiver for the folder `archive`, and waits until it has caught up.
-async fn archiver(daemons: &Daemons, flags: &[&str]) -> Child {
+pub(crate) async fn archiver(daemons: &Daemons, flags: &[&str]) -> Child {
     let (mut archiver, log) = (Command::from(command("synod")), daemons.folder.join("archive.log"));
     archiver
         .arg("--cluster")

@@ -44,6 +44,7 @@ mod mounted;
 mod names;
 mod page;
 mod readmes;
+mod recovery;
 mod release;
 mod released;
 mod replaced;

@@ -38,7 +38,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client", &["protocol", "link"]),
     // The store defines the format of backups, for `synod backup` and `synod restore`.
     ("operator", &["protocol", "link", "store", "client"]),
-    ("synod", &["protocol", "link", "operator", "client", "console"]),
+    // Recovery reads the files of acceptors and learners with their own code.
+    ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator"]),
+    ("synod", &["protocol", "link", "operator", "recovery", "client", "console"]),
     // The three roles in the daemons' event loop, inside a user's test.
     ("test-cluster", &["protocol", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
     // These form clusters or ask processes how they are, as the `synod` command does.

@@ -103,7 +103,8 @@ pub(super) fn open<D: Disk>(
         }
         let cluster = chain.last().map(|file| file.header.cluster);
         let latest = cluster.map(|_| machine.snapshot().delta_base());
-        let files = CheckpointFiles { disk, options, chain, latest, number, pending: None };
+        let files =
+            CheckpointFiles { disk, options, chain, latest, before_latest: None, number, pending: None };
         return Ok((files, RecoveredState { machine, cluster, set_aside }));
     }
 }
@@ -112,7 +113,18 @@ pub(super) fn open<D: Disk>(
 ///
 /// # Errors
 /// If it can't be read, or belongs to another release or to a cluster with other limits.
-pub fn verify<D: Disk>(mut disk: D, limits: Limits) -> Result<VerifyReport, CheckpointError> {
+pub fn verify<D: Disk>(disk: D, limits: Limits) -> Result<VerifyReport, CheckpointError> {
+    read(disk, limits).map(|(_, report)| report)
+}
+
+/// Like [`verify`], and also returns the latest usable state.
+///
+/// # Errors
+/// As for [`verify`].
+pub fn read<D: Disk>(
+    mut disk: D,
+    limits: Limits,
+) -> Result<(StateMachine<MemoryStorage>, VerifyReport), CheckpointError> {
     let names = list(&disk)?;
     let mut numbers = numbers_of(&names);
     let mut flaws = Vec::new();
@@ -124,7 +136,7 @@ pub fn verify<D: Disk>(mut disk: D, limits: Limits) -> Result<VerifyReport, Chec
             numbers.retain(|number| *number != corrupt_file);
             continue;
         }
-        return Ok(VerifyReport {
+        let report = VerifyReport {
             files: chain.iter().map(|file| (checkpoint_name(file.header.number), file.bytes)).collect(),
             owner: chain.last().map(|file| (file.header.learner, file.header.cluster)),
             applied: machine.applied(),
@@ -132,7 +144,8 @@ pub fn verify<D: Disk>(mut disk: D, limits: Limits) -> Result<VerifyReport, Chec
             keys: synod_store::Storage::len(machine.storage()),
             sessions: machine.session_count(),
             flaws,
-        });
+        };
+        return Ok((machine, report));
     }
 }
 

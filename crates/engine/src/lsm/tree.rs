@@ -10,7 +10,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lsm_tree::compaction::Leveled;
+use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, SeqNo, SequenceNumberCounter};
 use rustix::process::{Resource, getrlimit};
@@ -30,6 +30,11 @@ const MAX_OPEN_FILES: u64 = 400;
 const MAX_COMPACTIONS: usize = 4;
 /// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
 const MAX_L0_RUNS: usize = 100;
+/// Level 0 is merged within itself while it is smaller than the tree, and than a full table, by this
+/// factor.
+const SMALL_L0_DIVISOR: u64 = 64;
+/// Leveled compaction moves level 0 down once it has this many tables.
+const L0_TABLES: usize = 4;
 /// A tree of at most this many full tables gets a major compaction if it has many tombstones.
 const FEW_TABLES: u64 = 8;
 /// "Many tombstones" means at least this number, and at least an eighth of all entries.
@@ -153,6 +158,14 @@ impl Tree {
         let table_bytes = self.0.table_bytes;
         // Dropping dead tables comes first, because it needs no free space.
         let has_dropped = self.drop_dead()?;
+        // Each checkpoint writes the header, so its table overlaps most of the level below. Moving
+        // the tiny tables of a quiet learner down would rewrite that level again and again.
+        let (version, bytes) = (self.0.tree.current_version(), self.bytes());
+        let (l0_tables, l0_bytes) = (version.l0().table_count(), version.l0().size());
+        drop(version);
+        if l0_tables >= L0_TABLES && l0_bytes * SMALL_L0_DIVISOR < table_bytes.min(bytes) {
+            self.modify(|tree| tree.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
+        }
         for _ in 0..MAX_COMPACTIONS {
             let before = self.0.tree.current_version().id();
             let leveled = Leveled::default().with_table_target_size(table_bytes);

@@ -38,3 +38,8 @@ fn i14_many_checkpoints_take_a_few_times_the_state() {
 fn i12_a_renamed_corrupt_checkpoint_is_never_overwritten() {
     scenarios::two_damaged_checkpoints();
 }
+
+#[test]
+fn i14_small_checkpoints_of_a_large_state_are_small_and_make_few_files() {
+    scenarios::small_checkpoints();
+}

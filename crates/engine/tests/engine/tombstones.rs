@@ -136,3 +136,29 @@ fn s7_no_key_is_lost_or_comes_back_whatever_is_deleted() {
         }
     }
 }
+
+#[test]
+fn tiny_batches_rewrite_no_large_table_and_leave_few_files() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("tiny-{}", std::process::id()));
+    let disk = open(&folder, LIMITS, Options::default()).unwrap().into_storage();
+    let mut both = Both { folder, disk, model: BTreeMap::new() };
+    (0..3_000).for_each(|key| both.put(key, 0));
+    both.tidy();
+    let tables = |both: &Both| {
+        Vec::from_iter(both.folder.join("tables").read_dir().unwrap().map(|it| it.unwrap().path()))
+    };
+    let large = tables(&both);
+    for round in 1..=12 {
+        both.put(0, round);
+        both.put(2_999, round);
+        both.delete(u64::from(round)..u64::from(round) + 1, false);
+        both.tidy();
+        let first_byte = |key: u64| both.disk.get(&key.to_be_bytes()).map(|record| record.value[0]);
+        assert_eq!([0, 1, 2_000, 2_999].map(first_byte), [Some(round), None, Some(0), Some(round)]);
+    }
+    let now = tables(&both);
+    assert!(
+        large.iter().all(|table| now.contains(table)) && now.len() <= large.len() + 4,
+        "{large:?}, then {now:?}"
+    );
+}

@@ -14,6 +14,7 @@ use synod_store::Storage;
 use super::divergence_file::DivergenceFile;
 use super::history_thread::HistoryThread;
 use super::rate_limit::RateLimiter;
+use super::restart_files::RestartFiles;
 
 /// At shutdown: how long to wait for the checkpoint under way, and then for a last one. With it,
 /// the next start has less to learn.
@@ -42,6 +43,7 @@ pub(crate) struct CheckpointThread<S: Storage> {
     /// Batches until `new_storage` is called again.
     storage_retry_batches: u32,
     divergence: DivergenceFile,
+    restart: RestartFiles,
     history: HistoryThread,
 }
 
@@ -50,6 +52,7 @@ impl<S: Storage> CheckpointThread<S> {
         mut writer: K,
         history: HistoryThread,
         divergence: DivergenceFile,
+        restart: RestartFiles,
         new_storage: impl FnMut(&S) -> Result<Option<S>, String> + Send + 'static,
     ) -> std::io::Result<Self>
     where
@@ -81,6 +84,7 @@ impl<S: Storage> CheckpointThread<S> {
             new_storage: Box::new(new_storage),
             storage_retry_batches: 0,
             divergence,
+            restart,
             history,
         })
     }
@@ -93,6 +97,7 @@ impl<S: Storage> CheckpointThread<S> {
             Err(TryRecvError::Disconnected) => return Err(THREAD_ENDED.into()),
         }
         self.divergence.update(learner);
+        self.restart.update(learner);
         self.history.after_batch(learner);
         self.rate.set(learner.checkpoint_bytes_per_s());
         if learner.needs_storage() {
@@ -129,6 +134,7 @@ impl<S: Storage> CheckpointThread<S> {
             self.begin(last)?;
             self.wait(learner)?;
         }
+        self.restart.close(learner);
         Ok(())
     }
 

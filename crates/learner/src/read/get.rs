@@ -48,7 +48,10 @@ impl<'a, S: Storage> GetHandler<'a, S> {
             return queue.enqueue_gets(from, gets, demand);
         }
         let capacity = usize::try_from(queue.free_capacity()).unwrap_or(usize::MAX);
-        let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(is_linearizable);
+        // A gateway reads the empty key only to check a login.
+        let is_delayed = queue.delays_stale_reads(from);
+        let must_wait = |get: &Read<'_>| is_linearizable(get) || (is_delayed && !get.key.is_empty());
+        let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(must_wait);
         if !stale.is_empty() {
             self.answer(from, &stale);
         }

@@ -12,7 +12,7 @@
 //! While nobody writes, no acceptor is busy with its disk. Then a round is thrifty: it asks only
 //! the quorum that answered the last one. After `thrifty_ms`, all are asked again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{RangeQuery, Reads, ToAcceptor, ToProposer};
@@ -41,6 +41,8 @@ pub(crate) enum ReadKind {
     Gets(Reads),
     /// A range query.
     Query(RangeQuery),
+    /// The learner's own read after a crash. Once it is ready, the learner has caught up.
+    CatchUp,
 }
 
 impl PendingRead {
@@ -48,6 +50,7 @@ impl PendingRead {
         match &self.kind {
             ReadKind::Gets(reads) => reads.len() as u64,
             ReadKind::Query(_) => 1,
+            ReadKind::CatchUp => 0,
         }
     }
 }
@@ -101,6 +104,9 @@ pub(crate) struct QuorumReads {
     timer_slot: Option<Slot>,
     /// Absent if all acceptors are always asked.
     thrifty: Option<Thrifty>,
+    /// Until the learner has caught up after a crash: the gateways' connections, whose stale reads
+    /// wait like linearizable ones.
+    gateways: Option<BTreeSet<ClientId>>,
 }
 
 /// What is needed to ask only a quorum.
@@ -128,7 +134,32 @@ impl QuorumReads {
             timer_round: None,
             timer_slot: None,
             thrifty: None,
+            gateways: None,
         }
+    }
+
+    /// The learner has crashed, and may lack slots that it had applied.
+    pub(crate) fn await_catch_up(&mut self) {
+        self.gateways = Some(BTreeSet::new());
+        self.arrived.push(PendingRead { client: ClientId(0), kind: ReadKind::CatchUp });
+    }
+
+    pub(crate) fn on_caught_up(&mut self) {
+        self.gateways = None;
+    }
+
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.gateways.is_none()
+    }
+
+    /// This client is a gateway's connection.
+    pub(crate) fn on_gateway(&mut self, client: ClientId) {
+        self.gateways.iter_mut().for_each(|gateways| _ = gateways.insert(client));
+    }
+
+    /// Whether the stale reads of keys by this client must wait for a quorum read.
+    pub(crate) fn delays_stale_reads(&self, client: ClientId) -> bool {
+        self.gateways.as_ref().is_some_and(|gateways| gateways.contains(&client))
     }
 
     /// How many reads wait.
@@ -334,7 +365,8 @@ impl QuorumReads {
 
     /// Drops the reads of a client that has disconnected.
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
-        let is_kept = |reads: &PendingRead| reads.client != client;
+        self.gateways.iter_mut().for_each(|gateways| _ = gateways.remove(&client));
+        let is_kept = |reads: &PendingRead| reads.client != client || reads.kind == ReadKind::CatchUp;
         self.arrived.retain(is_kept);
         self.in_flight.iter_mut().for_each(|round| round.reads.retain(is_kept));
         self.unsettled.retain(|_, reads| {

@@ -121,7 +121,8 @@ impl<S: Storage> RangeQueries<S> {
     ) -> Option<RangeQuery> {
         let id = query.id;
         truncate_bounds(&mut query.keys, state);
-        if query.consistency == Consistency::Stale {
+        let reads_keys = matches!(query.want, QueryKind::Records | QueryKind::Keys | QueryKind::Count);
+        if query.consistency == Consistency::Stale && !(reads_keys && queue.delays_stale_reads(from)) {
             return Some(query);
         }
         if !queue.try_enqueue_query(from, query, demand) {

@@ -208,8 +208,10 @@ impl Network {
                 | HandshakeRefusal::Unreachable { .. }
                 | HandshakeRefusal::Namesake { .. }
         );
-        if is_unknown && self.is_newer_roster(None, hello.known.0) {
-            // The caller may have joined or moved in a reconfiguration that this process missed.
+        let is_foreign = matches!(why, HandshakeRefusal::OtherCluster { .. });
+        if is_foreign || (is_unknown && self.is_newer_roster(None, hello.known.0)) {
+            // The caller may have joined or moved in a reconfiguration that this process missed, or
+            // its cluster may have been recovered from this one.
             self.membership.suspect_stale();
             self.wake_by(now);
         }

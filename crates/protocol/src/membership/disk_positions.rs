@@ -1,8 +1,8 @@
 //! Rollback detection for the acceptors' disks (S12).
 //!
 //! A disk that is restored from an old copy has forgotten votes. So acceptors report their journal
-//! positions, rounded down to [`POSITION_STEP`], and other processes remember the highest. A disk
-//! that is behind a position that it reported earlier isn't counted in any quorum.
+//! positions, and other processes remember the highest. A disk that is behind a position that it
+//! reported earlier isn't counted in any quorum.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use serde::{Deserialize, Serialize};
 use crate::ids::DiskId;
 use crate::membership::roster::Rosters;
 
-/// Positions are rounded down to a multiple of this many records. A smaller rollback may go
-/// unnoticed. With a smaller step, acceptors record each other's positions more often.
+/// Below cluster version 3, positions are rounded down to a multiple of this many records, and a
+/// smaller rollback may go unnoticed. From version 3 on, they include the last vote.
 pub const POSITION_STEP: u64 = 100;
 
-/// A disk, and a position that it has surely reached: its number of synced records, rounded down.
+/// A disk, and a position that it has surely reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskPosition {
     /// The disk.
     pub id: DiskId,
-    /// A multiple of [`POSITION_STEP`].
+    /// A number of synced records.
     pub position: u64,
 }
 
 impl DiskPosition {
-    /// The position of a disk with this many synced records.
+    /// The position of a disk with this many synced records, rounded down to [`POSITION_STEP`].
     pub fn new(id: DiskId, records: u64) -> DiskPosition {
         DiskPosition { id, position: records - records % POSITION_STEP }
     }

@@ -90,6 +90,20 @@ pub struct Members {
     pub rosters: Rosters,
 }
 
+impl Members {
+    /// If `synod admin recover` made this cluster from `old`: why a member of `old` must stop.
+    pub fn supersedes(&self, old: ClusterId) -> Option<String> {
+        let new = self.cluster.filter(|new| *new != old)?;
+        self.rosters.now.disks.values().any(|disk| disk.succeeds(old)).then(|| {
+            format!(
+                "S12: this process belongs to cluster {old}, which `synod admin recover` has replaced by cluster {new}: nothing was \
+                 changed; keep its old data directory out of service, since a quorum of old members would be a second cluster. To \
+                 take part in the new cluster, start it with an empty data directory"
+            )
+        })
+    }
+}
+
 impl Greeting {
     /// The node id that the caller claims; `None` for a greeting that is only valid as a reply.
     pub fn from(&self) -> Option<NodeId> {

@@ -1,4 +1,4 @@
-//! `synod admin`: bootstrap, reconfiguration, upgrade, divergence, the storage quota and
+//! `synod admin`: bootstrap, reconfiguration, recovery, upgrade, divergence, the storage quota and
 //! certificates.
 
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use synod_operator::{bootstrap, status};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId};
 
+use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
 use crate::exit::Exit;
 use crate::invocation::Invocation;
@@ -62,6 +63,15 @@ enum Step {
     /// new leader, it takes the lead back after some seconds: see `synod admin place`. A leader
     /// that gets SIGTERM hands over by itself.
     MoveLeader(MoveLeader),
+    /// Make a new cluster from the survivors of one that has lost its quorum or all its learners
+    ///
+    /// It takes the newest state among the running processes and the named paths, and applies the
+    /// acceptors' votes beyond it. It reports what is certain and what may be missing, and asks
+    /// before it goes on. Then it forms the new cluster, whose processes must run with empty data
+    /// directories, and restores the state with higher revisions. Survivors are only read. If it is
+    /// interrupted, run it again. Afterwards the old data directories must stay out of service: a
+    /// quorum of old members would be a second cluster.
+    Recover(Recover),
     /// Raise the cluster version to this release's; older releases are refused afterwards
     ///
     /// Run it once every acceptor, proposer and learner runs this release and you no longer need a
@@ -175,6 +185,7 @@ impl Admin {
             | Step::Change(_)
             | Step::Place(_)
             | Step::MoveLeader(_)
+            | Step::Recover(_)
             | Step::Upgrade
             | Step::Divergence { .. } => None,
         }
@@ -182,7 +193,10 @@ impl Admin {
 
     /// Whether the step needs more of the cluster file than the members report.
     pub(crate) fn needs_file(&self) -> bool {
-        matches!(self.step, Step::Form | Step::Members { toml: true } | Step::Certificates { .. })
+        matches!(
+            self.step,
+            Step::Form | Step::Recover(_) | Step::Members { toml: true } | Step::Certificates { .. }
+        )
     }
 
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
@@ -230,6 +244,7 @@ impl Admin {
                 println!("{}", membership::describe(&present, next_roster));
                 Ok(Exit::Ok)
             }
+            Step::Recover(recover) => recover.run(invocation).await,
             Step::Upgrade => {
                 let timeout = invocation.deadline.max(bootstrap::STARTUP_TIMEOUT);
                 let version =

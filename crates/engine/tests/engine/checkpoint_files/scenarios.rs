@@ -361,3 +361,35 @@ pub(crate) fn two_damaged_checkpoints() {
         assert_eq!(disk.files().len() as u64, aside, "I12: a checkpoint that was set aside is gone");
     }
 }
+
+/// Like a quiet learner, with a power loss during the checkpoints that replace a file.
+pub(crate) fn small_checkpoints() {
+    for power_loss_at in 0..12 {
+        let (disk, mut incarnation) = (MemoryDisk::new(), Incarnation::new());
+        let options = Options { chunk_bytes: 1 << 20, ..OPTIONS };
+        let (mut files, _) = CheckpointFiles::open(disk.clone(), options).unwrap();
+        let (mut batch, session) = (BatchBuilder::default(), SessionId { slot: Slot(1), position: 1 });
+        batch.push(&Command::Open { nonce: 5 });
+        batch.push(&Command::Open { nonce: 6 });
+        for sequence in 1..=300_u64 {
+            let operation = Operation::Put { key: &sequence.to_be_bytes()[..], value: &[7; 90][..] };
+            batch.push(&Command::Call(Call { session, sequence, lowest: sequence, operation }));
+        }
+        incarnation.machine.apply(Slot(1), &batch.finish().0);
+        for round in 0..40 {
+            incarnation.apply(round % 4);
+            assert!(incarnation.checkpoint(&mut files).unwrap());
+        }
+        let chain = verify(disk.clone(), LIMITS).unwrap().files;
+        assert_eq!(chain.len(), 16, "{chain:?}");
+        assert!(chain[1..].iter().all(|(_, bytes)| *bytes < chain[0].1 / 20), "{chain:?}");
+        disk.plant(power_loss_at, Fault::PowerLoss);
+        incarnation.apply(3);
+        let _may_fail = incarnation.checkpoint(&mut files);
+        for keep in patterns() {
+            let (_, recovered) = open(&disk.after_power_loss(keep));
+            incarnation.check(&recovered, &format!("at operation {power_loss_at}"));
+            assert_eq!(recovered.set_aside, []);
+        }
+    }
+}

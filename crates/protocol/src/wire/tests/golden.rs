@@ -156,6 +156,10 @@ fn controls() -> Vec<Control> {
         Control::HearsLeader,
         Control::AskSlotTime(Slot(5)),
         Control::SlotTime(Some(7)),
+        Control::AskVotes(Slot(5)),
+        Control::AskFreshness,
+        Control::Freshness(crate::Freshness { applied: Slot(5), time_us: 7, ..Default::default() }),
+        Control::SerializableReads,
     ]
 }
 

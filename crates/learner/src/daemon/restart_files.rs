@@ -1,0 +1,79 @@
+//! The files that tell a learner's next start what its state doesn't.
+//!
+//! `members` has the roster in force, so that the learner finds its cluster even if no address of
+//! its cluster file is right any more. `stopped-cleanly` has the slot at which the learner stopped
+//! with everything saved. A learner works without either file, so a failure to write one is only
+//! logged.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use synod_journal::directory::replace_file;
+use synod_learner::{Learner, Restart};
+use synod_protocol::role::Role;
+use synod_protocol::transport::handshake::Members;
+use synod_protocol::wire;
+use synod_store::Storage;
+use tracing::warn;
+
+const MEMBERS: &str = "members";
+const STOPPED_CLEANLY: &str = "stopped-cleanly";
+
+pub(crate) struct RestartFiles {
+    directory: PathBuf,
+    /// The number of the newest roster that needn't be written. The first one is in every cluster
+    /// file.
+    roster_number: u64,
+}
+
+impl RestartFiles {
+    /// Reads the files into a learner that hasn't started.
+    pub(crate) fn open<S: Storage>(directory: &Path, learner: &mut Learner<S>) -> RestartFiles {
+        let (mut restart, mark) = (Restart::default(), directory.join(STOPPED_CLEANLY));
+        // The mark must be gone for good before the learner applies another slot.
+        restart.was_clean = fs::read(&mark).is_ok_and(|text| {
+            let removed = fs::remove_file(&mark).and_then(|()| File::open(directory)?.sync_all());
+            removed.is_ok() && text == mark_text(learner).as_bytes()
+        });
+        restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
+        let roster_number = restart.members.as_ref().map_or(1, |members| members.rosters.now.number);
+        learner.resume(restart);
+        RestartFiles { directory: directory.into(), roster_number }
+    }
+
+    /// Writes the members, if they have changed.
+    #[inline]
+    pub(crate) fn update<S: Storage>(&mut self, learner: &Learner<S>) {
+        if learner.rosters().now.number > self.roster_number {
+            self.write_members(Members { cluster: learner.cluster(), rosters: learner.rosters().in_force() });
+        }
+    }
+
+    #[cold]
+    fn write_members(&mut self, members: Members) {
+        self.roster_number = members.rosters.now.number;
+        let bytes = [&wire::hash_of(&members).to_le_bytes()[..], &wire::encode_opaque(&members)].concat();
+        if let Err(error) = replace_file(&self.directory, MEMBERS, &bytes) {
+            warn!(%error, "can't write the file {MEMBERS}: keep the cluster file up to date");
+        }
+    }
+
+    /// The process ends.
+    pub(crate) fn close<S: Storage>(&self, learner: &Learner<S>) {
+        if learner.is_saved()
+            && let Err(error) = replace_file(&self.directory, STOPPED_CLEANLY, mark_text(learner).as_bytes())
+        {
+            warn!(%error, "can't write the file {STOPPED_CLEANLY}: the next start counts as one after a crash");
+        }
+    }
+}
+
+fn mark_text<S: Storage>(learner: &Learner<S>) -> String {
+    format!("{}\n", learner.machine().applied())
+}
+
+fn decode(bytes: &[u8]) -> Option<Members> {
+    let (checksum, body) = bytes.split_first_chunk()?;
+    let members: Members = wire::decode_opaque(body).ok()?;
+    (wire::hash_of(&members) == u128::from_le_bytes(*checksum)).then_some(members)
+}

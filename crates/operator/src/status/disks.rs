@@ -1,0 +1,106 @@
+//! Finds the acceptors whose disks don't count, and the signs of a rollback (M1, S12).
+//!
+//! Replies arrive at different moments, so a process that seems to be behind is asked again. Only
+//! if it is behind what others had reported *before* is that a sign.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::message::{Formation, PhaseName, Promise, ProposerStatus, Status};
+use synod_protocol::{AcceptorId, Cluster, DiskPositions, NodeId, Rosters, Slot};
+
+use crate::poller::StatusPoller;
+use crate::rpc::{self, STATUS_TIMEOUT};
+
+/// Each process with its address and its status.
+type Answers = [(NodeId, String, Result<Status, String>)];
+
+/// Changes the answers of acceptors that don't count, so that they aren't counted. Returns what is
+/// wrong with each process, by its name.
+pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> BTreeMap<String, String> {
+    let mut signs = ahead_of_leader(cluster, answers).await;
+    let clusters = answers.iter().filter_map(|(node, _, answer)| match (node, answer) {
+        (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) => Some((*id, status.formation.cluster()?)),
+        _ => None,
+    });
+    let clusters: BTreeMap<_, _> = clusters.collect();
+    let heads = heads(cluster, clusters.keys().copied().collect()).await;
+    for (node, _, answer) in answers {
+        let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
+        let Some(own) = heads.get(&id) else { continue };
+        let (mut rosters, mut known) = (Rosters::default(), DiskPositions::default());
+        for (_, head) in heads.iter().filter(|(other, _)| clusters.get(other) == clusters.get(&id)) {
+            rosters.merge(&head.rosters);
+            known.merge(&head.positions);
+        }
+        let sign = if rosters.now.disks.get(&id).is_some_and(|member| *member != own.disk.id) {
+            format!(
+                "its disk isn't a member yet; `synod admin change --replace {id}` needs a quorum of the others"
+            )
+        } else if known.rolled_back_from(own.disk).is_some()
+            && let Some(again) = self::heads(cluster, vec![id]).await.remove(&id)
+            && let Some(reached) = known.rolled_back_from(again.disk)
+        {
+            let now = again.disk.position;
+            format!("its disk was rolled back from record {reached} to {now}: give it an empty directory")
+        } else {
+            continue;
+        };
+        status.formation = Formation::Empty;
+        signs.insert(id.to_string(), sign);
+    }
+    signs
+}
+
+/// The state of these acceptors, without their votes.
+async fn heads(cluster: &Cluster, ids: Vec<AcceptorId>) -> BTreeMap<AcceptorId, Promise> {
+    let poller = StatusPoller::new(cluster, ids, STATUS_TIMEOUT);
+    let replies = poller.once(|mut acceptor| async move { acceptor.votes(Slot(u64::MAX)).await }).await;
+    replies.into_iter().filter_map(|(id, reply)| Some((id, reply.ok()??))).collect()
+}
+
+/// The processes that have chosen slots which the leader lacks. Its quorum has forgotten them.
+async fn ahead_of_leader(cluster: &Cluster, answers: &Answers) -> BTreeMap<String, String> {
+    let leaders = answers.iter().filter_map(|(_, _, answer)| leading(answer.as_ref().ok()?));
+    let Some(leader) = leaders.max_by_key(|leader| leader.ballot) else { return BTreeMap::new() };
+    if signs_against(leader, answers).is_empty() {
+        return BTreeMap::new();
+    }
+    let again = rpc::status(cluster, leader.ballot.proposer.into(), STATUS_TIMEOUT).await.ok();
+    again.as_ref().and_then(leading).map(|leader| signs_against(leader, answers)).unwrap_or_default()
+}
+
+fn leading(status: &Status) -> Option<&ProposerStatus> {
+    match status {
+        Status::Proposer(status) if status.phase == PhaseName::Leading => Some(status),
+        Status::Proposer(_) | Status::Acceptor(_) | Status::Learner(_) => None,
+    }
+}
+
+fn signs_against(leader: &ProposerStatus, answers: &Answers) -> BTreeMap<String, String> {
+    let statuses = || answers.iter().filter_map(|(node, _, answer)| Some((node, answer.as_ref().ok()?)));
+    let is_newer = |status: &Status| match status {
+        Status::Acceptor(status) => status.promised > leader.ballot,
+        Status::Learner(status) => status.leader > leader.ballot,
+        Status::Proposer(_) => false,
+    };
+    // A deposed leader doesn't know what its successor has chosen.
+    if statuses().any(|(_, status)| is_newer(status)) {
+        return BTreeMap::new();
+    }
+    let signs = statuses().filter_map(|(node, status)| {
+        let slot = match status {
+            Status::Acceptor(status) => status.held,
+            Status::Learner(status) => status.applied,
+            Status::Proposer(_) => return None,
+        };
+        let chosen = leader.chosen;
+        (slot > chosen.plus(leader.in_flight)).then(|| {
+            let sign = format!(
+                "it has slot {slot}, but the leader has chosen only {chosen}: other acceptors were rolled back; stop all \
+                 processes, and see `synod admin recover`"
+            );
+            (node.to_string(), sign)
+        })
+    });
+    signs.collect()
+}

@@ -1,0 +1,72 @@
+//! Why a recovery fails.
+
+use std::io;
+use std::path::PathBuf;
+
+use synod_operator::bootstrap::FormError;
+use synod_operator::restore::RestoreError;
+use synod_protocol::Slot;
+
+/// Why no cluster was recovered. No error changes a survivor.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// A file can't be read or written.
+    #[error("{0}: {1}; nothing was changed")]
+    File(PathBuf, io::Error),
+    /// Temporary files can't be written.
+    #[error(
+        "can't write temporary files: {0}; nothing was changed; set TMPDIR to a directory with space for two backups"
+    )]
+    Scratch(io::Error),
+    /// Two survivors belong to different clusters.
+    #[error(
+        "{0} and {1} belong to different clusters; nothing was changed; name the survivors of one cluster only"
+    )]
+    TwoClusters(String, String),
+    /// A survivor was made under other limits.
+    #[error(
+        "{0} was made under other [limits] than the cluster file has; nothing was changed; use the old cluster's file"
+    )]
+    OtherLimits(String),
+    /// Two learners have different states at one slot.
+    #[error(
+        "{0} and {1} have different states at slot {2}; nothing was changed; find out which one is right, and leave the other out"
+    )]
+    Diverged(String, String, Slot),
+    /// The running cluster has lost nothing that it needs.
+    #[error(
+        "the running cluster has a quorum of acceptors and a learner with its keys, so it needs no recovery; nothing was changed; \
+         `synod status` says what it lacks. To replace it all the same, stop it, and name its data directories"
+    )]
+    NotLost,
+    /// No survivor has a state to begin with. The text lists what was found.
+    #[error(
+        "no survivor has the keys; nothing was changed; name data directories, a backup or an archive\n{0}"
+    )]
+    NoState(String),
+    /// The old cluster was being restored itself.
+    #[error(
+        "a backup was being restored into the old cluster, so its keys are incomplete; nothing was changed; restore that backup"
+    )]
+    Restoring,
+    /// A slot needs a newer release.
+    #[error(
+        "slot {0} has a cluster version that this release doesn't support; nothing was changed; use the cluster's release"
+    )]
+    Newer(Slot),
+    /// Processes at the new cluster's addresses have data.
+    #[error(
+        "{0} of the new cluster must be restarted with empty data directories, but run with old data; nothing was changed. If they \
+         are survivors, first rescue what they have with --save FILE, or name other addresses with --into"
+    )]
+    Occupied(String),
+    /// The new cluster can't be formed.
+    #[error(transparent)]
+    Form(#[from] FormError),
+    /// The keys can't be restored.
+    #[error(
+        "the new cluster is formed, but the keys weren't restored; run this again with the same survivors"
+    )]
+    Restore(#[from] RestoreError),
+}

@@ -1,0 +1,223 @@
+//! The report for the operator: what was found, up to where everything is certain, what was perhaps
+//! never acknowledged, and what may be missing.
+//!
+//! A saved backup has its report beside it, in a file whose first line names the backup's checksum
+//! and the old cluster. So a recovery in two steps knows as much as one in a single step.
+
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use synod_operator::text::escape;
+use synod_protocol::command::{Command, Operation, commands};
+use synod_protocol::txn::{Action, FlatTxn};
+use synod_protocol::{ClusterId, Revision, Slot, Value, wire};
+
+use crate::survivors::Survivors;
+use crate::votes::{Choice, known_positions};
+
+/// The lines of a list of commands that are shown unless all are wanted.
+const SHOWN_COMMANDS: usize = 10;
+/// The labels of the lines that describe the result, and not the survivors.
+const RESULT_LABELS: [&str; 2] = ["certain ", "earlier "];
+
+/// A position in the old cluster's history.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Point {
+    pub(crate) slot: Slot,
+    pub(crate) revision: Revision,
+    /// Microseconds since 1970; 0 if unknown.
+    pub(crate) time_us: u64,
+}
+
+impl std::fmt::Display for Point {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let time = i64::try_from(self.time_us)
+            .ok()
+            .filter(|us| *us > 0)
+            .and_then(|us| Timestamp::from_microsecond(us).ok());
+        let time = time.map_or("time unknown".into(), |time| {
+            time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string()
+        });
+        write!(f, "revision {} (slot {}, {time})", self.revision, self.slot)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Findings {
+    /// The lines about the survivors.
+    pub(crate) survivors: String,
+    /// The name and the slot of the base.
+    pub(crate) base: (String, Slot),
+    /// Whether the base may belong to another cluster than the votes.
+    pub(crate) is_unidentified: bool,
+    /// Whether the base lacks its sessions.
+    pub(crate) is_archive: bool,
+    /// The findings of the earlier recovery that saved the base.
+    pub(crate) earlier: Option<String>,
+    pub(crate) choice: Choice,
+    /// The last slot that is certain.
+    pub(crate) certain: Point,
+    /// The last slot that was applied.
+    pub(crate) last: Point,
+    pub(crate) keys: u64,
+}
+
+fn line(label: &str, text: impl std::fmt::Display) -> String {
+    format!("{label:<11}{text}\n")
+}
+
+fn slots(first: Slot, last: Slot) -> String {
+    if first == last { format!("slot {first}") } else { format!("slots {first} to {last}") }
+}
+
+/// A line for each survivor that can be used.
+pub(crate) fn list(survivors: &Survivors) -> String {
+    let mut text = survivors.cluster_id().map(|id| line("cluster", id)).unwrap_or_default();
+    for state in &survivors.states {
+        text += &line("state", format!("{}: slot {}", state.name, state.slot));
+    }
+    let known = known_positions(&survivors.acceptors);
+    for (name, acceptor) in survivors.acceptor_names.iter().zip(&survivors.acceptors) {
+        let highest =
+            acceptor.votes.last_key_value().map_or(acceptor.held, |(slot, _)| acceptor.held.max(*slot));
+        let flaw =
+            if acceptor.is_whole && acceptor.is_rolled_back(&known) { "; it was rolled back" } else { "" };
+        text += &line("votes", format!("{name}: up to slot {highest}, chosen up to {}{flaw}", acceptor.held));
+    }
+    text
+}
+
+/// A line for each survivor that can't be used.
+pub(crate) fn list_unused(survivors: &Survivors) -> String {
+    survivors.unused.iter().map(|why| line("not used", why)).collect()
+}
+
+/// The line about the chosen slots after `last` whose values no survivor has, if there are any.
+pub(crate) fn describe_gap(last: Slot, choice: &Choice) -> Option<String> {
+    let end = choice.stranded.first().map_or(choice.chosen, |(slot, _)| choice.chosen.min(slot.previous()));
+    (end > last).then(|| {
+        let gap = slots(last.next(), end);
+        line("gap", format!("no survivor has what was chosen in {gap}: a newer backup, archive or learner would close the gap"))
+    })
+}
+
+impl Findings {
+    /// The report. Its lists of commands are cut short unless `is_full`.
+    pub(crate) fn text(&self, is_full: bool) -> String {
+        let Findings { base: (name, base), choice, certain, last, .. } = self;
+        let mut text = self.survivors.clone() + &line("base", name);
+        if self.is_unidentified {
+            text += &line("", "A backup doesn't name its cluster: make sure that it is this cluster's.");
+        }
+        let keys = line("result", format!("{} keys at {last}", self.keys));
+        match &self.earlier {
+            Some(earlier) if choice.values.is_empty() && choice.chosen <= *base => return text + earlier,
+            Some(earlier) => text += &earlier.lines().map(|old| line("earlier", old)).collect::<String>(),
+            None => text += &line("certain", format!("everything up to {certain}")),
+        }
+        let voted = base.plus(choice.values.len() as u64);
+        let uncertain = (base.0 + 1..).map(Slot).zip(&choice.values).filter(|(slot, _)| *slot > certain.slot);
+        text += &if voted == certain.slot {
+            line("uncertain", "nothing")
+        } else {
+            let how = if last.slot == voted { "applied" } else { "left out" };
+            let why = match self.is_archive {
+                true => {
+                    "an archive has no sessions, so a retry may count twice, and the last writes were perhaps never acknowledged"
+                }
+                false => "perhaps never acknowledged",
+            };
+            line("uncertain", format!("{}, {how}: {why}", slots(certain.slot.next(), voted)))
+                + &list_commands(uncertain, is_full)
+        };
+        text += &describe_gap(voted, choice).unwrap_or_default();
+        if let Some(((first, _), (end, _))) = choice.stranded.first().zip(choice.stranded.last()) {
+            text +=
+                &line("left out", format!("the votes in {}, since they follow a gap", slots(*first, *end)));
+            text += &list_commands(choice.stranded.iter().map(|(slot, value)| (*slot, value)), is_full);
+        }
+        text += &if choice.chosen > last.slot {
+            line(
+                "missing",
+                format!("the writes after {last}; slots up to {} at least were chosen", choice.chosen),
+            )
+        } else if choice.is_complete && last.slot == voted {
+            line("missing", "nothing: a quorum of the acceptors has survived")
+        } else {
+            line("missing", format!("perhaps writes after {certain}, if only lost processes had them"))
+        };
+        text + &keys
+    }
+}
+
+/// A line for each command of these slots that may change the keys, the leases or the users.
+fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: bool) -> String {
+    let mut lines = values.flat_map(|(slot, value)| {
+        let commands = commands(value.bytes()).flatten().filter_map(Command::unsigned);
+        commands
+            .filter_map(move |(_, command)| Some(line("", format!("slot {slot}: {}", describe(command)?))))
+    });
+    let shown: String = lines.by_ref().take(if is_full { usize::MAX } else { SHOWN_COMMANDS }).collect();
+    match lines.count() {
+        0 => shown,
+        more => shown + &line("", format!("and {more} more; --save lists all of them")),
+    }
+}
+
+fn describe(command: Command<'_>) -> Option<String> {
+    let operation = match command {
+        Command::Call(call) => call.operation,
+        Command::Lapse { lease, .. } => return Some(format!("expire lease {lease}")),
+        Command::Open { .. } | Command::Expire { .. } | Command::Signed { .. } => return None,
+    };
+    Some(match operation {
+        Operation::Put { key, .. } | Operation::Restore { key, .. } => format!("put {}", escape(key)),
+        Operation::Delete { key } => format!("delete {}", escape(key)),
+        Operation::Txn { body } => {
+            let steps = wire::decode_command::<FlatTxn<&[u8]>>(body).ok()?.steps;
+            let writes = steps.iter().filter_map(|step| match step {
+                Action::Put { key, .. } => Some(format!("put {}", escape(key))),
+                Action::Delete(keys) => Some(format!("delete from {}", escape(keys.first))),
+                Action::Read(_) | Action::Txn => None,
+            });
+            Some(format!("transaction: {}", Vec::from_iter(writes).join(", ")))
+                .filter(|text| !text.ends_with(": "))?
+        }
+        Operation::Grant { lease, .. } => format!("grant lease {lease}"),
+        Operation::Revoke { lease } => format!("revoke lease {lease}"),
+        Operation::Rights { .. } => "change users or roles".into(),
+        Operation::Limit { .. } => "set the size limit".into(),
+        Operation::KeepAlive
+        | Operation::Close
+        | Operation::Renew { .. }
+        | Operation::Compact { .. }
+        | Operation::RestoreEnd { .. }
+        | Operation::RestoreLease { .. }
+        | Operation::RestoreAttached { .. } => return None,
+    })
+}
+
+/// The file with the report on a saved backup.
+pub(crate) fn report_path(backup: &Path) -> PathBuf {
+    let mut name = backup.as_os_str().to_owned();
+    name.push(".report");
+    name.into()
+}
+
+/// The first line of that file.
+pub(crate) fn saved_heading(checksum: u64) -> String {
+    line("backup", format!("checksum {checksum:016x}"))
+}
+
+/// The old cluster and the lines about the result, if a recovery has saved this backup.
+pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<ClusterId>, String)> {
+    let text = std::fs::read_to_string(report_path(backup)).ok()?;
+    let lines = text.strip_prefix(&saved_heading(checksum))?.lines();
+    let cluster =
+        lines.clone().find_map(|line| u128::from_str_radix(line.strip_prefix("cluster ")?.trim(), 16).ok());
+    let result = lines.skip_while(|line| !RESULT_LABELS.iter().any(|label| line.starts_with(label)));
+    // The lists of commands are indented, and may be long.
+    let result = result.filter(|line| !line.starts_with(' '));
+    Some((cluster.map(ClusterId), result.flat_map(|line| [line, "\n"]).collect()))
+}

@@ -1,0 +1,55 @@
+//! Disaster recovery, as `synod admin recover` does it: a new cluster from the survivors of one
+//! that has lost its quorum or all its learners.
+//!
+//! The newest surviving state is the *base*. The acceptors' votes beyond it are applied as Phase 1
+//! would choose them ([`choose`]). The result is an ordinary backup, which is restored into a newly
+//! formed cluster. The survivors are only read, so a recovery can be repeated with more of them.
+//!
+//! | module | job |
+//! |---|---|
+//! | `votes` | which values follow the base, and which of them are certain; pure |
+//! | `journal`, `paths`, `running` | read the survivors: journals, other files, running processes |
+//! | `survivors`, `rebuild` | pick the base, and apply the votes to it |
+//! | `findings` | the report for the operator |
+//! | `rescue` | saves the result, or restores it into a new cluster |
+
+mod error;
+mod findings;
+mod journal;
+mod paths;
+mod rebuild;
+mod rescue;
+mod running;
+mod survivors;
+mod votes;
+
+use std::path::PathBuf;
+
+use synod_protocol::Cluster;
+
+pub use error::RecoveryError;
+pub use journal::read_journal;
+pub use rescue::{REVISION_BUMP, Rescue};
+use survivors::Survivors;
+pub use votes::{AcceptorVotes, Choice, choose};
+
+/// Reads the survivors of `cluster`: its running processes, and the data directories, backups and
+/// archives at `paths`. Changes nothing. With `certain_only`, applies no vote that may never have
+/// been chosen.
+///
+/// # Errors
+/// If the survivors don't belong together, if none has a state, or if the cluster needs no
+/// recovery.
+pub async fn examine(
+    cluster: &Cluster,
+    paths: &[PathBuf],
+    certain_only: bool,
+) -> Result<Rescue, RecoveryError> {
+    let mut survivors = Survivors::new(cluster.limits)?;
+    let journals = paths::read_states(&mut survivors, paths)?;
+    // The directories say which cluster is meant, so they come first.
+    let after = survivors.votes_needed_after();
+    paths::read_journals(&mut survivors, &journals, after)?;
+    running::read(&mut survivors, cluster).await?;
+    rebuild::rebuild(survivors, certain_only).await
+}

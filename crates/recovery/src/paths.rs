@@ -1,0 +1,238 @@
+//! Reads the survivors that are files: data directories, backups and archives. It changes none of
+//! them, so they may lie on a read-only volume.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use synod_engine::checkpoint_files::{self, CheckpointError};
+use synod_engine::lsm;
+use synod_journal::directory::read_only::ReadOnly;
+use synod_operator::archive::recover_to;
+use synod_operator::backup;
+use synod_protocol::Slot;
+use synod_store::history::RecoveryTarget;
+
+use crate::error::RecoveryError;
+use crate::survivors::{Candidate, Source, Survivors};
+use crate::{findings, journal};
+
+/// The files by which a learner marks a state that may be wrong (S7).
+const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
+
+/// What a directory holds, by the names in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Journal,
+    Checkpoints,
+    Store,
+    /// An archive, whose names begin with these digits of its cluster.
+    Archive(u32),
+}
+
+/// The outer error ends the recovery. The inner one says why one survivor isn't used.
+type Outcome = Result<Result<(), String>, RecoveryError>;
+
+/// Reads the states at `paths`, or in their subdirectories. Returns the acceptors' directories.
+pub(crate) fn read_states(
+    survivors: &mut Survivors,
+    paths: &[PathBuf],
+) -> Result<Vec<PathBuf>, RecoveryError> {
+    let mut found = Vec::new();
+    for path in paths {
+        let failed = |error| RecoveryError::File(path.clone(), error);
+        if !fs::metadata(path).map_err(failed)?.is_dir() {
+            found.push((path.clone(), None));
+            continue;
+        }
+        let (inside, before) = (entries(path).map_err(failed)?, found.len());
+        match kind_of(&inside) {
+            Some(kind) => found.push((path.clone(), Some(kind))),
+            None => found.extend(
+                inside
+                    .into_iter()
+                    .filter_map(|inner| Some((inner.clone(), Some(kind_of(&entries(&inner).ok()?)?)))),
+            ),
+        }
+        if found.len() == before {
+            survivors.skip(&path.display().to_string(), "has no journal, no checkpoint and no archive");
+        }
+    }
+    let mut journals = Vec::new();
+    for (path, kind) in found {
+        let name = path.display().to_string();
+        let mark = DIVERGENCE_MARKS.into_iter().find(|mark| path.join(mark).exists());
+        let outcome = match (kind, mark) {
+            (_, Some(mark)) => Err(format!("its state may be wrong, since it has the file {mark}")),
+            (None, _) => read_backup(survivors, &path, &name)?,
+            (Some(Kind::Journal), _) => {
+                journals.push(path);
+                Ok(())
+            }
+            (Some(Kind::Checkpoints), _) => read_checkpoints(survivors, &path, &name)?,
+            (Some(Kind::Store), _) => read_store(survivors, &path, &name)?,
+            (Some(Kind::Archive(digits)), _) => read_archive(survivors, &path, &name, digits),
+        };
+        outcome.unwrap_or_else(|why| survivors.skip(&name, why));
+    }
+    Ok(journals)
+}
+
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths =
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}
+
+fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
+    entries.iter().find_map(|path| {
+        let (first, rest) = path.file_name()?.to_str()?.split_once('-')?;
+        match (first, u64::from_str_radix(rest, 16).is_ok()) {
+            ("segment", true) => Some(Kind::Journal),
+            ("checkpoint", true) => Some(Kind::Checkpoints),
+            ("store", true) => Some(Kind::Store),
+            _ if first.len() == 8 && rest.ends_with(".backup") => {
+                u32::from_str_radix(first, 16).ok().map(Kind::Archive)
+            }
+            _ => None,
+        }
+    })
+}
+
+/// When a file was written, in microseconds since 1970; 0 if unknown.
+fn written_us(path: &Path) -> u64 {
+    let since = fs::metadata(path)
+        .and_then(|file| file.modified())
+        .ok()
+        .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    since.map_or(0, |since| since.as_micros() as u64)
+}
+
+fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
+    let verified = match ReadOnly::open(path).map(|disk| checkpoint_files::verify(disk, survivors.limits)) {
+        Ok(Ok(verified)) => verified,
+        Ok(Err(CheckpointError::OtherLimits)) => return Err(RecoveryError::OtherLimits(name.into())),
+        Ok(Err(error)) => return Ok(Err(error.to_string())),
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    verified.flaws.iter().for_each(|flaw| survivors.skip(&format!("{name}/{}", flaw.name), &flaw.why));
+    let (Some((learner, cluster)), Some((file, _))) = (verified.owner, verified.files.last()) else {
+        return Ok(Err("has no checkpoint that can be used".into()));
+    };
+    survivors.identify(name, cluster)?;
+    let state =
+        Candidate::new(format!("{learner} in {name}"), Source::Checkpoints(path.into()), verified.applied);
+    survivors.states.push(Candidate {
+        hash: Some(verified.chain),
+        time_us: written_us(&path.join(file)),
+        ..state
+    });
+    Ok(Ok(()))
+}
+
+/// Opening a store tidies it up, so a copy is opened.
+fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
+    let copy = tempfile::tempdir_in(&survivors.scratch).map_err(RecoveryError::Scratch)?.keep();
+    let open = || -> Result<_, Box<dyn std::error::Error>> {
+        let _locked = ReadOnly::open(path)?;
+        let owner = lsm::find_owner(path).map_err(|error| error.text)?.ok_or("has no checkpoint")?;
+        let (store, verified) = (owner.store_dir(path), lsm::verify(&owner.store_dir(path)));
+        if let Some((file, why)) = verified.flaws.iter().chain(&verified.unread).next() {
+            return Err(format!("{file}: {why}").into());
+        }
+        copy_store(&store, &copy, false)?;
+        Ok((owner, lsm::open(&copy, survivors.limits, lsm::Options::default())?, written_us(&store)))
+    };
+    let (owner, machine, time_us) = match open() {
+        Ok(opened) => opened,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    survivors.identify(name, owner.cluster)?;
+    let (slot, hash) = (machine.applied(), Some(machine.state_hash()));
+    let state =
+        Candidate::new(format!("{} in {name}", owner.learner), Source::Store(Box::new(machine)), slot);
+    survivors.states.push(Candidate { hash, time_us, ..state });
+    Ok(Ok(()))
+}
+
+/// Copies a store. Tables never change, so a symbolic link stands for each of them.
+fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if source.is_dir() {
+            copy_store(&source, &target, entry.file_name() == "tables")?;
+        } else if has_tables {
+            std::os::unix::fs::symlink(source.canonicalize()?, target)?;
+        } else {
+            fs::write(target, fs::read(source)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
+    let file = File::open(path).map_err(|error| RecoveryError::File(path.into(), error))?;
+    let verified = match backup::verify(&file) {
+        Ok(verified) => verified,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    let (cluster, earlier) = findings::read_saved(path, verified.checksum).unzip();
+    if let Some(cluster) = cluster.flatten() {
+        survivors.identify(name, cluster)?;
+    }
+    let state = Candidate::new(format!("the backup {name}"), Source::Backup(file), verified.summary.applied);
+    let is_identified = cluster.flatten().is_some();
+    survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });
+    Ok(Ok(()))
+}
+
+/// An archive has two states: its newest base, which is exact, and its end, which lacks the
+/// sessions.
+fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32) -> Result<(), String> {
+    let (file, replay) = recover_to(path, RecoveryTarget::Latest).map_err(|error| error.to_string())?;
+    let base = backup::verify(&file).map_err(|error| error.to_string())?.summary.applied;
+    let (end, time_us) = (replay.reached.spot.0.previous(), replay.reached.time_us);
+    survivors.archives.push((name.into(), digits));
+    let same_file = file.try_clone().map_err(|error| error.to_string())?;
+    let state =
+        Candidate::new(format!("the last base of the archive {name}"), Source::Backup(same_file), base);
+    survivors.states.push(Candidate { time_us: if end > base { 0 } else { time_us }, ..state });
+    if end > base {
+        let state =
+            Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);
+        survivors.states.push(Candidate { time_us, ..state });
+    }
+    Ok(())
+}
+
+/// Reads the votes above `after` in these acceptors' directories.
+pub(crate) fn read_journals(
+    survivors: &mut Survivors,
+    paths: &[PathBuf],
+    after: Slot,
+) -> Result<(), RecoveryError> {
+    for path in paths {
+        let name = path.display().to_string();
+        let (found, error) = match ReadOnly::open(path) {
+            Ok(disk) => journal::read(disk, after),
+            Err(error) => (None, Some(error)),
+        };
+        match (&found, error) {
+            (Some(_), Some(error)) => survivors.skip(&format!("the rest of {name}"), error),
+            (None, Some(error)) => survivors.skip(&name, error),
+            (None, None) => survivors.skip(&name, "its acceptor was never open in a cluster of this format"),
+            (Some(_), None) => {}
+        }
+        let Some((head, votes)) = found else { continue };
+        if head.limits != survivors.limits.digest() {
+            return Err(RecoveryError::OtherLimits(name));
+        }
+        head.formation.cluster().map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
+        survivors.add_votes(format!("{} in {name}", head.acceptor), votes);
+    }
+    Ok(())
+}

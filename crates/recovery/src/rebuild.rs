@@ -1,0 +1,247 @@
+//! Picks the base, applies the votes to it with the learners' own state machine, and writes the
+//! result as a backup. If a base can't be loaded, the next best is taken.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Seek};
+use std::path::Path;
+
+use synod_engine::{checkpoint_files, lsm};
+use synod_journal::directory::read_only::ReadOnly;
+use synod_operator::backup::{self, Reader, Target};
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{BatchHeader, Command, SessionId, commands};
+use synod_protocol::metamorphic::Cap;
+use synod_protocol::{ClusterVersion, Slot, Value};
+use synod_store::history::Replay;
+use synod_store::{
+    ArchiveLoader, AssumedSessions, BackupReader, BackupWriter, Cursor, MemoryStorage, SnapshotLoader,
+    StateMachine, Storage,
+};
+
+use crate::error::RecoveryError;
+use crate::findings::{self, Findings, Point};
+use crate::rescue::Rescue;
+use crate::survivors::{Candidate, Source, Survivors};
+use crate::votes::{AcceptorVotes, choose, has_quorum};
+
+/// A larger backup is loaded into a temporary store on disk, in bytes.
+const MAX_IN_MEMORY_BYTES: Cap<u64> = Cap::size(256 << 20, 1..=2_000);
+/// The size of the chunks of the result, in bytes.
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// Why a base wasn't used.
+type Unusable = Box<dyn std::error::Error + Send + Sync>;
+
+/// A loaded base.
+enum Loaded {
+    Memory(Box<StateMachine<MemoryStorage>>),
+    Disk(Box<StateMachine<lsm::DiskStorage>>),
+}
+
+pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Result<Rescue, RecoveryError> {
+    survivors.check()?;
+    let found = findings::list(&survivors);
+    let mut states = std::mem::take(&mut survivors.states);
+    if !choose(Slot::ZERO, &survivors.acceptors).values.is_empty() {
+        states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
+    }
+    let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
+    // The best base leads furthest with certainty. Slots after the end of an archive aren't certain.
+    states.sort_by_cached_key(|state| {
+        let is_exact = !matches!(state.source, Source::Archive(..));
+        let certain = if is_exact { choose(state.slot, &survivors.acceptors).certain } else { state.slot };
+        (certain, is_exact, state.is_identified, state.slot)
+    });
+    while let Some(mut base) = states.pop() {
+        let is_archive = matches!(base.source, Source::Archive(..));
+        let source = std::mem::replace(&mut base.source, Source::Empty);
+        let loaded = load(source, base.slot, survivors.limits, survivors.scratch.path()).await;
+        let plan = Plan { base: &base, acceptors: &survivors.acceptors, is_archive, certain_only };
+        let result = match loaded {
+            Ok(Loaded::Memory(machine)) => plan.run(*machine)?,
+            Ok(Loaded::Disk(machine)) => plan.run(*machine)?,
+            Err(why) => Err(why),
+        };
+        match result {
+            Ok((mut findings, file, checksum)) => {
+                findings.choice.chosen = findings.choice.chosen.max(applied.unwrap_or_default());
+                findings.survivors = found + &findings::list_unused(&survivors);
+                return Ok(Rescue::new(survivors.cluster_id(), findings, file, checksum));
+            }
+            Err(why) => survivors.skip(&base.name, why),
+        }
+    }
+    let gap = findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors));
+    let text = found + &findings::list_unused(&survivors) + &gap.unwrap_or_default();
+    Err(RecoveryError::NoState(text.trim_end().into()))
+}
+
+async fn load(source: Source, slot: Slot, limits: Limits, scratch: &Path) -> Result<Loaded, Unusable> {
+    let (mut file, replay) = match source {
+        Source::Empty => {
+            return Ok(Loaded::Memory(StateMachine::new(limits, MemoryStorage::default()).into()));
+        }
+        Source::Checkpoints(path) => {
+            return Ok(Loaded::Memory(checkpoint_files::read(ReadOnly::open(path)?, limits)?.0.into()));
+        }
+        Source::Store(machine) => return Ok(Loaded::Disk(machine)),
+        Source::Running(cluster) => {
+            let path = scratch.join("learner.backup");
+            backup::back_up(&cluster, Target::file(&path, true)?, slot, |_| {}).await?;
+            (File::open(path)?, None)
+        }
+        Source::Backup(file) => (file, None),
+        Source::Archive(file, replay) => (file, Some(*replay)),
+    };
+    file.rewind()?;
+    if file.metadata()?.len() > MAX_IN_MEMORY_BYTES.get() {
+        match lsm::open(&tempfile::tempdir_in(scratch)?.keep(), limits, lsm::Options::default()) {
+            Err(lsm::EngineError::KeysTooLong { .. }) => {}
+            empty => return Ok(Loaded::Disk(read(&file, replay, limits, empty?.into_storage())?.into())),
+        }
+    }
+    Ok(Loaded::Memory(read(&file, replay, limits, MemoryStorage::default())?.into()))
+}
+
+/// Reads a backup into an empty storage, with the changes of an archive, if any.
+fn read<S: Storage>(
+    file: &File,
+    replay: Option<Replay>,
+    limits: Limits,
+    storage: S,
+) -> Result<StateMachine<S>, Unusable> {
+    if let Some(replay) = replay {
+        let end = (replay.reached.spot.0.previous(), replay.reached.revision);
+        let mut reader = Reader::new(file)?.with_replay(Some(replay));
+        let mut loader = ArchiveLoader::new(storage, &reader.leases());
+        while let Some(records) = reader.records()? {
+            records.iter().for_each(|(key, record)| loader.push(key, record));
+        }
+        let machine = loader.finish(limits, end, reader.rights().clone(), reader.total_bytes());
+        reader.finish()?;
+        return Ok(machine);
+    }
+    let (mut reader, mut loader) =
+        (BackupReader::new(BufReader::new(file))?, SnapshotLoader::new(limits, storage));
+    while let Some(chunk) = reader.chunk()? {
+        loader.push_chunk(&chunk)?;
+        if loader.is_full() {
+            loader.spill();
+        }
+    }
+    Ok(loader.finish()?)
+}
+
+/// What is to be applied to a base.
+struct Plan<'a> {
+    base: &'a Candidate,
+    acceptors: &'a [AcceptorVotes],
+    /// Whether the base lacks its sessions.
+    is_archive: bool,
+    certain_only: bool,
+}
+
+impl Plan<'_> {
+    /// Applies the votes. Returns the findings, and the backup with its checksum.
+    #[allow(clippy::type_complexity, reason = "the inner error only rules out this base")]
+    fn run<S: Storage>(
+        &self,
+        mut machine: StateMachine<S>,
+    ) -> Result<Result<(Findings, File, u64), Unusable>, RecoveryError> {
+        let base = machine.applied();
+        if !self.base.is_identified && self.is_foreign(&machine) {
+            return Ok(Err("it doesn't fit the acceptors' votes, so it is another cluster's".into()));
+        }
+        let mut choice = choose(base, self.acceptors);
+        let mut sessions = self.is_archive.then(|| AssumedSessions::new(base));
+        if let Some(sessions) = &mut sessions {
+            let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
+            for slot in (first.unwrap_or(base.next()).0..=base.0).map(Slot) {
+                self.held(slot).into_iter().for_each(|value| sessions.infer(&mut machine, slot, value));
+            }
+        }
+        if self.is_archive || self.base.earlier.is_some() {
+            choice.certain = base;
+        }
+        let time_us = machine.time_us().or(self.held(base).and_then(time_of)).unwrap_or(self.base.time_us);
+        let mut last = Point { slot: base, revision: machine.revision(), time_us };
+        let mut certain = last;
+        for value in &choice.values {
+            let slot = last.slot.next();
+            if machine.version_of(value) > ClusterVersion::NEWEST {
+                return Err(RecoveryError::Newer(slot));
+            }
+            if !machine.can_apply(value) {
+                choice.certain = choice.certain.min(last.slot);
+            }
+            if self.certain_only && slot > choice.certain {
+                break;
+            }
+            sessions.iter_mut().for_each(|sessions| sessions.infer(&mut machine, slot, value));
+            machine.apply(slot, value);
+            last =
+                Point { slot, revision: machine.revision(), time_us: time_of(value).unwrap_or(last.time_us) };
+            if slot <= choice.certain {
+                certain = last;
+            }
+        }
+        if machine.is_restoring() {
+            return Err(RecoveryError::Restoring);
+        }
+        let (file, checksum) = write(&machine).map_err(RecoveryError::Scratch)?;
+        let findings = Findings {
+            survivors: String::new(),
+            base: (self.base.name.clone(), base),
+            is_unidentified: !self.base.is_identified && !self.acceptors.is_empty(),
+            is_archive: self.is_archive,
+            earlier: self.base.earlier.clone(),
+            certain,
+            last,
+            keys: machine.storage().len(),
+            choice,
+        };
+        Ok(Ok((findings, file, checksum)))
+    }
+
+    /// The chosen value of `slot`, if an acceptor holds it.
+    fn held(&self, slot: Slot) -> Option<&Value> {
+        let votes = self.acceptors.iter().filter_map(|acceptor| acceptor.votes.get(&slot));
+        votes.filter(|vote| vote.is_held).map(|vote| &vote.value).next()
+    }
+
+    /// Whether the votes prove that a backup is another cluster's: it has a slot that a quorum
+    /// never voted on, or a session was used at a slot that has no command of that session.
+    fn is_foreign<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
+        let has_slot =
+            |it: &AcceptorVotes| it.held >= machine.applied() || it.votes.contains_key(&machine.applied());
+        let is_absent = |(session, slot): (SessionId, Slot)| {
+            let is_own = |(_, command)| match command {
+                Command::Call(call) => call.session == session,
+                Command::Open { .. } => true,
+                Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. } => false,
+            };
+            self.held(slot).is_some_and(|value| {
+                !commands(value.bytes()).flatten().filter_map(Command::unsigned).any(is_own)
+            })
+        };
+        (has_quorum(self.acceptors) && !self.acceptors.iter().any(has_slot))
+            || machine.renewals().any(is_absent)
+    }
+}
+
+fn time_of(value: &Value) -> Option<u64> {
+    BatchHeader::parse(value.bytes()).map(|header| header.time_us).filter(|time_us| *time_us > 0)
+}
+
+/// Writes the state as a backup into a file without a name. Returns that and its checksum.
+fn write<S: Storage>(machine: &StateMachine<S>) -> io::Result<(File, u64)> {
+    let (snapshot, mut next) = (machine.snapshot(), Some(Cursor::start()));
+    let mut writer = BackupWriter::new(BufWriter::new(tempfile::tempfile()?))?;
+    while let Some(cursor) = next {
+        let chunk = snapshot.chunk(&cursor, CHUNK_BYTES);
+        writer.chunk(&chunk.bytes)?;
+        next = chunk.next;
+    }
+    let (out, _, checksum) = writer.finish()?;
+    Ok((out.into_inner()?, checksum))
+}

@@ -1,0 +1,133 @@
+//! The survivors that were found: the states that may serve as the base, and the acceptors' votes.
+
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use synod_engine::DiskStorage;
+use synod_protocol::cluster::Limits;
+use synod_protocol::{Cluster, ClusterId, Slot};
+use synod_store::StateMachine;
+use synod_store::history::Replay;
+use tempfile::TempDir;
+
+use crate::error::RecoveryError;
+use crate::votes::AcceptorVotes;
+
+/// Where a state comes from.
+pub(crate) enum Source {
+    /// The state before the first slot.
+    Empty,
+    /// The directory of a learner with the memory engine.
+    Checkpoints(PathBuf),
+    /// A copy of the store of a learner with the disk engine.
+    Store(Box<StateMachine<DiskStorage>>),
+    /// A running learner of this cluster file.
+    Running(Box<Cluster>),
+    /// A backup, or the newest base of an archive.
+    Backup(File),
+    /// The end of an archive: its newest base, and the changes after it.
+    Archive(File, Box<Replay>),
+}
+
+/// A state that may serve as the base.
+pub(crate) struct Candidate {
+    /// What the report calls it.
+    pub(crate) name: String,
+    pub(crate) source: Source,
+    pub(crate) slot: Slot,
+    /// The state hash, if the state is a learner's.
+    pub(crate) hash: Option<u64>,
+    /// The time of its slot in microseconds since 1970, or else when its file was written; 0 if
+    /// unknown.
+    pub(crate) time_us: u64,
+    /// Whether it is known to belong to the old cluster. A backup doesn't name its cluster.
+    pub(crate) is_identified: bool,
+    /// The findings of the earlier recovery that saved it.
+    pub(crate) earlier: Option<String>,
+}
+
+impl Candidate {
+    /// A state of the old cluster, of which no more is known.
+    pub(crate) fn new(name: String, source: Source, slot: Slot) -> Candidate {
+        Candidate { name, source, slot, hash: None, time_us: 0, is_identified: true, earlier: None }
+    }
+}
+
+pub(crate) struct Survivors {
+    pub(crate) limits: Limits,
+    /// The old cluster, and the first survivor that named it.
+    pub(crate) cluster: Option<(ClusterId, String)>,
+    pub(crate) states: Vec<Candidate>,
+    pub(crate) acceptors: Vec<AcceptorVotes>,
+    /// The name of each of `acceptors`.
+    pub(crate) acceptor_names: Vec<String>,
+    /// The archives, each with the digits of its cluster that its files' names have.
+    pub(crate) archives: Vec<(String, u32)>,
+    /// What isn't used, each with the reason.
+    pub(crate) unused: Vec<String>,
+    /// The directory for temporary files. It comes last, so that it outlives the stores in it.
+    pub(crate) scratch: TempDir,
+}
+
+impl Survivors {
+    pub(crate) fn new(limits: Limits) -> Result<Survivors, RecoveryError> {
+        let mut builder = tempfile::Builder::new();
+        let scratch = builder.prefix("synod-recover-").permissions(Permissions::from_mode(0o700)).tempdir();
+        Ok(Survivors {
+            limits,
+            cluster: None,
+            states: Vec::new(),
+            acceptors: Vec::new(),
+            acceptor_names: Vec::new(),
+            archives: Vec::new(),
+            unused: Vec::new(),
+            scratch: scratch.map_err(RecoveryError::Scratch)?,
+        })
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster.as_ref().map(|(id, _)| *id)
+    }
+
+    /// The survivor `name` belongs to `cluster`. All of them must belong to one (S12).
+    pub(crate) fn identify(&mut self, name: &str, cluster: ClusterId) -> Result<(), RecoveryError> {
+        let (known, first) = self.cluster.get_or_insert_with(|| (cluster, name.into()));
+        if *known == cluster { Ok(()) } else { Err(RecoveryError::TwoClusters(first.clone(), name.into())) }
+    }
+
+    pub(crate) fn add_votes(&mut self, name: String, votes: AcceptorVotes) {
+        self.acceptor_names.push(name);
+        self.acceptors.push(votes);
+    }
+
+    pub(crate) fn skip(&mut self, name: &str, why: impl std::fmt::Display) {
+        self.unused.push(format!("{name}: {why}"));
+    }
+
+    /// The slot above which votes are needed. The vote for a learner's own slot gives its time.
+    /// All votes are needed to check a backup, and to infer the sessions of an archive.
+    pub(crate) fn votes_needed_after(&self) -> Slot {
+        let needed =
+            |state: &Candidate| if state.hash.is_some() { state.slot.previous() } else { Slot::ZERO };
+        self.states.iter().map(needed).min().unwrap_or_default()
+    }
+
+    /// Checks that the archives belong to the old cluster, and that the learners agree (S7).
+    pub(crate) fn check(&self) -> Result<(), RecoveryError> {
+        if let Some((cluster, first)) = &self.cluster
+            && let Some((name, _)) = self.archives.iter().find(|(_, digits)| *digits != cluster.0 as u32)
+        {
+            return Err(RecoveryError::TwoClusters(first.clone(), name.clone()));
+        }
+        for one in &self.states {
+            let differs = |other: &&Candidate| {
+                other.slot == one.slot && one.hash.zip(other.hash).is_some_and(|(a, b)| a != b)
+            };
+            if let Some(other) = self.states.iter().find(differs) {
+                return Err(RecoveryError::Diverged(one.name.clone(), other.name.clone(), one.slot));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! The core of a recovery: which values follow a state, given the votes of any set of acceptors.
+//! Pure, with the argument in numbered steps.
+//!
+//! It is the rule of Phase 1 ("Paxos Made Simple", section 2.2), applied to acceptors that may be
+//! no quorum. So it also says how far the result is certain. Unlike a leader, it fills no gap with
+//! a noop: a lost acceptor may have had a value there, on which the later commands depend.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use synod_protocol::message::Promise;
+use synod_protocol::{AcceptorId, Ballot, DiskPosition, DiskPositions, Rosters, Slot, Value, Voter};
+
+/// An acceptor's latest vote for a slot.
+#[derive(Clone, Debug)]
+pub(crate) struct Vote {
+    pub(crate) ballot: Ballot,
+    pub(crate) value: Value,
+    /// Whether the acceptor knew this value to be chosen (S6).
+    pub(crate) is_held: bool,
+}
+
+/// What one acceptor's disk has.
+#[derive(Clone, Debug)]
+pub struct AcceptorVotes {
+    pub(crate) acceptor: AcceptorId,
+    pub(crate) disk: DiskPosition,
+    /// The positions of the other disks, as far as this one knows them (S12).
+    pub(crate) positions: DiskPositions,
+    pub(crate) rosters: Rosters,
+    /// Every slot up to here is chosen, whether or not its vote is still there.
+    pub(crate) held: Slot,
+    /// Whether `votes` has every vote above the base. It hasn't if the journal is damaged.
+    pub(crate) is_whole: bool,
+    pub(crate) votes: BTreeMap<Slot, Vote>,
+}
+
+impl AcceptorVotes {
+    /// Begins with the first chunk of a running acceptor's votes.
+    pub(crate) fn new(acceptor: AcceptorId, chunk: Promise) -> AcceptorVotes {
+        let mut all = AcceptorVotes {
+            acceptor,
+            disk: chunk.disk,
+            positions: chunk.positions.clone(),
+            rosters: (*chunk.rosters).clone(),
+            held: Slot::ZERO,
+            is_whole: false,
+            votes: BTreeMap::new(),
+        };
+        all.extend(chunk);
+        all
+    }
+
+    /// Adds the next chunk.
+    pub(crate) fn extend(&mut self, chunk: Promise) {
+        (self.held, self.is_whole) = (chunk.held, chunk.complete);
+        for vote in chunk.votes {
+            let is_held = vote.slot <= chunk.held;
+            self.votes.insert(vote.slot, Vote { ballot: vote.ballot, value: vote.value, is_held });
+        }
+    }
+
+    /// Whether `known` or the disk's own record shows that it was rolled back (S12).
+    pub(crate) fn is_rolled_back(&self, known: &DiskPositions) -> bool {
+        known.rolled_back_from(self.disk).is_some()
+            || self.positions.all().any(|disk| disk.id == self.disk.id)
+    }
+}
+
+/// What the votes add to a base.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Choice {
+    /// The values of the slots after the base, in order, up to the first slot without a vote.
+    pub values: Vec<Value>,
+    /// Up to this slot, the values are those that were chosen. Later ones may never have been.
+    pub certain: Slot,
+    /// The best vote for each slot after the first gap. These are reported, and not applied.
+    pub stranded: Vec<(Slot, Value)>,
+    /// Every slot up to here is known to be chosen, even if its value is lost.
+    pub chosen: Slot,
+    /// Whether `values` includes every acknowledged write after the base.
+    pub is_complete: bool,
+}
+
+/// The positions of all disks, as far as any of `acceptors` knows them.
+pub(crate) fn known_positions(acceptors: &[AcceptorVotes]) -> DiskPositions {
+    let mut known = DiskPositions::default();
+    acceptors.iter().for_each(|acceptor| _ = known.merge(&acceptor.positions));
+    known
+}
+
+/// Whether the acceptors whose disks are whole are a Phase-1 quorum of the newest rosters that any
+/// of them knows, including the next one during a reconfiguration (M5).
+pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
+    let (mut rosters, known) = (Rosters::default(), known_positions(acceptors));
+    acceptors.iter().for_each(|acceptor| _ = rosters.merge(&acceptor.rosters));
+    let whole = acceptors.iter().filter(|acceptor| acceptor.is_whole && !acceptor.is_rolled_back(&known));
+    let voters: BTreeSet<Voter> = whole.map(|acceptor| (acceptor.acceptor, acceptor.disk.id)).collect();
+    rosters.is_phase1(&Vec::from_iter(voters))
+}
+
+/// Chooses the values of the slots after `base`, from the votes of acceptors of one cluster.
+pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
+    // 1. Of several votes for a slot, a held one is the chosen value. Otherwise the one at the
+    //    highest ballot counts, as in Phase 1. Each ballot had one leader, so it doesn't matter in
+    //    which roster the voter was a member.
+    let mut best: BTreeMap<Slot, &Vote> = BTreeMap::new();
+    // Two held values for one slot mean that a quorum was rolled back, and has chosen anew.
+    let mut disputed = BTreeSet::new();
+    for (slot, vote) in acceptors.iter().flat_map(|acceptor| acceptor.votes.range(base.next()..)) {
+        let best = best.entry(*slot).or_insert(vote);
+        if best.is_held && vote.is_held && best.value != vote.value {
+            disputed.insert(*slot);
+        }
+        if (vote.is_held, vote.ballot) > (best.is_held, best.ballot) {
+            *best = vote;
+        }
+    }
+
+    // 2. The values are applied up to the first gap. They are certain up to the first one that no
+    //    acceptor holds. It is no proof that a slot lies below some floor: the vote that survives
+    //    may be for another value than the one that was chosen and dropped.
+    let (mut values, mut stranded, mut last, mut certain) = (Vec::new(), Vec::new(), base, base);
+    for (slot, vote) in best {
+        if slot != last.next() {
+            stranded.push((slot, vote.value.clone()));
+            continue;
+        }
+        if certain == last && vote.is_held && !disputed.contains(&slot) {
+            certain = slot;
+        }
+        last = slot;
+        values.push(vote.value.clone());
+    }
+
+    // 3. A Phase-1 quorum has a vote for every chosen slot above its held prefixes, and the highest
+    //    one is the chosen value. A slot without any vote wasn't chosen, so no later one was
+    //    applied or acknowledged.
+    let chosen = acceptors.iter().map(|acceptor| acceptor.held).fold(base, Slot::max);
+    Choice { values, certain, stranded, chosen, is_complete: certain >= chosen && has_quorum(acceptors) }
+}
+
+#[cfg(test)]
+mod tests;

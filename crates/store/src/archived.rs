@@ -1,0 +1,140 @@
+//! A state machine that continues from the end of an archive, for disaster recovery.
+//!
+//! An archive has keys, leases and users, but neither sessions nor the renewals of leases, and the
+//! outcome of a command depends on those. They are inferred from the log: a session that makes a
+//! call is open, and a lease that a learner proposes to expire wasn't renewed. The slots before the
+//! archive's end, as far as they survive, show which later calls are retries. The result is right
+//! unless a retry or an expiry spans the whole surviving log, so it is never called certain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{Command, Operation, Outcome, Record, SessionId, commands, decode_lease_ids};
+use synod_protocol::rights::Rights;
+use synod_protocol::{LeaseId, Revision, Slot, Value, wire};
+
+use crate::apply_state::ApplyState;
+use crate::auth::Authorizer;
+use crate::lease::Leases;
+use crate::quota::Quota;
+use crate::session::{CachedReply, Dedup, ReplyCache, Session};
+use crate::state_machine::{Parts, StateMachine};
+use crate::storage::Storage;
+
+/// Stands for the last renewal of a lease, while that isn't known.
+const UNKNOWN_RENEWAL: Slot = Slot::ZERO;
+
+/// Builds a state machine from what an archive has.
+#[derive(Debug)]
+pub struct ArchiveLoader<S> {
+    storage: S,
+    leases: Leases,
+}
+
+impl<S: Storage> ArchiveLoader<S> {
+    /// Begins in an empty storage. Each lease comes with its time to live in milliseconds.
+    pub fn new(storage: S, granted: &BTreeMap<LeaseId, u64>) -> ArchiveLoader<S> {
+        let mut leases = Leases::default();
+        granted.iter().for_each(|(lease, ttl_ms)| _ = leases.grant(*lease, *ttl_ms, UNKNOWN_RENEWAL));
+        ArchiveLoader { storage, leases }
+    }
+
+    /// Adds a key.
+    pub fn push(&mut self, key: &[u8], record: &Record) {
+        self.storage.put(key, &record.value, |_| record.stamp);
+        if record.lease.is_some() {
+            self.leases.attach(key, record.lease);
+        }
+        if self.storage.is_full() {
+            self.storage.relieve();
+        }
+    }
+
+    /// The state after the slot `applied`, without sessions.
+    pub fn finish(
+        self,
+        limits: Limits,
+        (applied, revision): (Slot, Revision),
+        rights: Rights,
+        quota_bytes: Option<u64>,
+    ) -> StateMachine<S> {
+        let mut authorizer = Authorizer::new(rights);
+        authorizer.set_quota(quota_bytes.map(|bytes| Quota::new(bytes, None)));
+        let parts = Parts {
+            apply_state: ApplyState { applied, revision, ..ApplyState::default() },
+            leases: self.leases,
+            authorizer: Arc::new(authorizer),
+            ..Parts::default()
+        };
+        StateMachine::from_parts(limits, parts, self.storage)
+    }
+}
+
+/// Infers the sessions of a state from an [`ArchiveLoader`].
+#[derive(Debug)]
+pub struct AssumedSessions {
+    /// The last slot of the archive.
+    end: Slot,
+    /// The sessions that were inferred. Some may have ended since.
+    seen: BTreeSet<SessionId>,
+}
+
+impl AssumedSessions {
+    /// For an archive whose last slot is `end`.
+    pub fn new(end: Slot) -> AssumedSessions {
+        AssumedSessions { end, seen: BTreeSet::new() }
+    }
+
+    /// Takes in a slot. Call it in slot order: for the slots up to the archive's end, and then for
+    /// each later one before it is applied.
+    pub fn infer<S: Storage>(&mut self, machine: &mut StateMachine<S>, slot: Slot, value: &Value) {
+        let (window, is_archived) = (machine.limits().session_window, slot <= self.end);
+        let (sessions, leases) = machine.sessions_and_leases();
+        for (position, command) in (0..).zip(commands(value.bytes())) {
+            let Some((actor, command)) = command.and_then(Command::unsigned) else { continue };
+            match command {
+                Command::Open { nonce } if is_archived => {
+                    let opened = sessions.open(nonce, SessionId { slot, position }, actor, u64::MAX);
+                    self.seen.extend(opened.session);
+                }
+                Command::Call(call) if call.session.slot <= self.end => {
+                    if self.seen.insert(call.session) {
+                        let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
+                        let actor = actor.map(|actor| Arc::new(actor.owned()));
+                        sessions.set(
+                            call.session,
+                            Session { nonce, actor, renewed: self.end, lowest: 1, replies },
+                        );
+                    }
+                    let Some(session) = sessions.get_mut(call.session).filter(|_| is_archived) else {
+                        continue;
+                    };
+                    if session.deduplicate(slot, call.sequence, call.lowest, window) != Dedup::New {
+                        continue;
+                    }
+                    // Nobody will read this reply. It only makes a retry a duplicate.
+                    session.cache_reply(call.sequence, CachedReply { slot, outcome: Outcome::Granted });
+                    if let Operation::Renew { leases: renewed } = call.operation {
+                        decode_lease_ids(renewed).for_each(|lease| _ = leases.renew(lease, slot));
+                    } else if let Operation::Grant { lease, .. } = call.operation {
+                        leases.renew(lease, slot);
+                    } else if call.operation == Operation::Close {
+                        sessions.end(call.session);
+                    }
+                }
+                Command::Expire { session, renewed } if is_archived => _ = sessions.expire(session, renewed),
+                Command::Lapse { lease, renewed }
+                    if !is_archived && leases.get(lease).is_some_and(|it| it.renewed == UNKNOWN_RENEWAL) =>
+                {
+                    leases.renew(lease, renewed.min(self.end));
+                }
+                Command::Call(_)
+                | Command::Open { .. }
+                | Command::Expire { .. }
+                | Command::Lapse { .. }
+                | Command::Signed { .. } => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! `synod admin recover`: its flags, and the operator's confirmation.
+
+use std::io::{IsTerminal, stdin};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::Args;
+use synod_console::{eprintln, println};
+use synod_protocol::Cluster;
+use synod_protocol::cluster::{Protection, Settings};
+
+use crate::exit::Exit;
+use crate::invocation::{Invocation, Source};
+
+const STAY_STOPPED: &str =
+    "The old members must stay stopped: a quorum of them would serve as a second cluster.";
+
+/// The flags of a recovery.
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    /// Survivors that don't run: data directories of acceptors and learners or their parent,
+    /// backups, archives
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// The cluster file of the new cluster [default: the old cluster's file]
+    #[arg(long, value_name = "FILE")]
+    into: Option<PathBuf>,
+    /// Only write the result as a backup, and the report as FILE.report. A later `recover FILE`
+    /// makes the new cluster
+    #[arg(long, value_name = "FILE", conflicts_with = "into")]
+    save: Option<PathBuf>,
+    /// Leave out the writes that were perhaps never acknowledged
+    #[arg(long)]
+    certain_only: bool,
+    /// Don't ask. Without it, and without a terminal, the command only reports
+    #[arg(long)]
+    yes: bool,
+}
+
+impl Recover {
+    pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        let other = self.into.as_ref().map(|file| other_cluster(file, invocation)).transpose()?;
+        let new = other.as_ref().unwrap_or(invocation);
+        let rescue = synod_recovery::examine(&invocation.cluster, &self.paths, self.certain_only).await?;
+        println!("{}", rescue.report().trim_end());
+        if let Some(file) = &self.save {
+            let report = rescue.save(file)?;
+            eprintln!(
+                "saved {0} and {1}. Now stop the old processes, start new ones with empty data directories, and run `synod admin \
+                 recover {0}`. {STAY_STOPPED}",
+                file.display(),
+                report.display()
+            );
+            return Ok(Exit::Ok);
+        }
+        rescue.check_target(&new.cluster).await?;
+        eprintln!("{STAY_STOPPED}");
+        if !self.yes && !confirm(invocation).await? {
+            eprintln!(
+                "nothing was changed; to make a new cluster from this result without being asked, add --yes"
+            );
+            return Ok(Exit::Failed);
+        }
+        let restored =
+            rescue.restore((&new.cluster, &new.settings), &new.client(), |line| eprintln!("{line}")).await;
+        if let Some(other) = &other {
+            other.close().await;
+        }
+        let (cluster, revision) = restored?;
+        eprintln!("recovered: cluster {cluster} takes writes, from revision {revision} on");
+        Ok(Exit::Ok)
+    }
+}
+
+/// The context of the new cluster. If its file names no certificates, those of the old one are used.
+fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
+    let mut cluster = Cluster::read(file)?;
+    let settings =
+        Settings::parse(&std::fs::read_to_string(file)?).with_context(|| file.display().to_string())?;
+    let is_local = cluster
+        .nodes()
+        .all(|(_, address)| address.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().is_loopback()));
+    if cluster.protection == Protection::OwnHost && !is_local {
+        cluster.protection = old.cluster.protection.clone();
+    }
+    Ok(Invocation::new(cluster, settings, Some(file.into()), old.deadline))
+}
+
+/// Asks the operator, if there is a terminal.
+async fn confirm(invocation: &Invocation) -> anyhow::Result<bool> {
+    if invocation.source == Source::Script || !stdin().is_terminal() {
+        return Ok(false);
+    }
+    eprintln!("Make a new cluster from this result? Type yes to go on.");
+    let answer = tokio::task::spawn_blocking(|| stdin().lines().next().transpose()).await??;
+    Ok(answer.is_some_and(|answer| answer.trim() == "yes"))
+}

@@ -1,0 +1,109 @@
+//! I25: a recovery is certain only of what was chosen, applies the later votes up to the first gap,
+//! reports the rest, and calls nothing complete that lacks a chosen slot.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::command::Record;
+use synod_protocol::{AcceptorId, Ballot, Slot};
+use synod_recovery::Choice;
+use synod_store::{ArchiveLoader, AssumedSessions, Cursor, MemoryStorage, SnapshotReader, StateMachine};
+
+use super::Ledger;
+use crate::violation::{Check, check};
+
+/// An acceptor that has survived a disaster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Survivor {
+    pub(crate) id: AcceptorId,
+    /// Whether its disk has all that it has acknowledged.
+    pub(crate) is_sound: bool,
+}
+
+impl Ledger {
+    pub(crate) fn is_recovery(&self, base: Slot, survivors: &[Survivor], choice: &Choice) -> Check {
+        let last = base.plus(choice.values.len() as u64);
+        let applied = (base.0 + 1..).map(Slot).zip(&choice.values);
+        let reported: BTreeMap<_, _> =
+            applied.chain(choice.stranded.iter().map(|(slot, value)| (*slot, value))).collect();
+        let is_chosen = |slot: &Slot| {
+            self.chosen.get(slot).is_some_and(|(_, chosen)| reported.get(slot) == Some(&chosen))
+        };
+        let first_wrong = |upto: Slot| (base.0 + 1..=upto.0).map(Slot).find(|slot| !is_chosen(slot));
+        check(choice.certain <= last && first_wrong(choice.certain).is_none(), "I25", || {
+            format!(
+                "a recovery is certain up to slot {}, but wrong at {:?}",
+                choice.certain,
+                first_wrong(choice.certain)
+            )
+        })?;
+        check(choice.stranded.iter().all(|(slot, _)| *slot > last.next()), "I25", || {
+            format!("a recovery stops at slot {last}, though there is no gap")
+        })?;
+        let sound = survivors.iter().filter(|it| it.is_sound).filter_map(|it| self.durable(it.id));
+        for durable in sound {
+            let (id, held) = (durable.head().acceptor, durable.head().held);
+            let is_reached = durable.head().floor <= base.next();
+            check(!is_reached || choice.certain >= held, "I25", || {
+                format!(
+                    "{id} holds the slots from {base} to {held}, but a recovery is certain up to {}",
+                    choice.certain
+                )
+            })?;
+            for (slot, vote) in durable.votes_above(base) {
+                // The value is that of this vote, or of one at a higher ballot, or the chosen one.
+                let is_as_good = |(ballot, votes): (&Ballot, &super::Ballotted)| {
+                    *ballot >= vote.ballot && reported.get(&slot) == Some(&&votes.value)
+                };
+                check(is_chosen(&slot) || self.votes[&slot].iter().any(is_as_good), "I25", || {
+                    format!("a recovery passes over the vote of {id} for slot {slot} at {:?}", vote.ballot)
+                })?;
+            }
+        }
+        let is_promised = choice.is_complete && survivors.iter().all(|survivor| survivor.is_sound);
+        check(!is_promised || (last >= self.prefix() && first_wrong(self.prefix()).is_none()), "I25", || {
+            format!(
+                "a recovery calls slot {last} complete, but lacks {:?} of {}",
+                first_wrong(self.prefix()),
+                self.prefix()
+            )
+        })
+    }
+
+    /// An archive that ends at `end` has no sessions. If the whole log survives, then inferring them
+    /// must lead to the keys of slot `last`.
+    pub(crate) fn is_recovery_from_archive(&self, end: Slot, last: Slot) -> Check {
+        let archived = self.stores.state(end);
+        let (records, leases) = contents(archived);
+        let mut loader = ArchiveLoader::new(MemoryStorage::default(), &leases);
+        records.iter().for_each(|(key, record)| loader.push(key, record));
+        let (rights, quota) = (archived.authorizer().rights().clone(), archived.authorizer().quota_usage());
+        // An archive also lacks the owners of leases, a quota's usage, and which sessions were refused.
+        let has_refused = (1..=last.0)
+            .any(|slot| self.stores.state(Slot(slot)).session_count() >= archived.limits().sessions);
+        if quota.is_some() || !rights.users.is_empty() || has_refused {
+            return Ok(());
+        }
+        let mut machine = loader.finish(*archived.limits(), (end, archived.revision()), rights, None);
+        let mut sessions = AssumedSessions::new(end);
+        for (slot, (_, value)) in self.chosen.range(..=last) {
+            sessions.infer(&mut machine, *slot, value);
+            if *slot > end {
+                machine.apply(*slot, value);
+            }
+        }
+        check(contents(&machine) == contents(self.stores.state(last)), "I25", || {
+            format!(
+                "an archive up to slot {end} and the log up to {last} give other keys or leases than the log alone"
+            )
+        })
+    }
+}
+
+/// The keys and the leases of a state, as a backup has them.
+fn contents(
+    machine: &StateMachine<MemoryStorage>,
+) -> (Vec<(bytes::Bytes, Record)>, BTreeMap<synod_protocol::LeaseId, u64>) {
+    let mut reader = SnapshotReader::new();
+    let records = reader.read_chunk(&machine.snapshot().chunk(&Cursor::start(), u64::MAX).bytes);
+    (records.expect("a state machine's own snapshot is valid"), reader.leases())
+}
