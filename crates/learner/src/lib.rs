@@ -12,8 +12,8 @@
 //! sessions and leases, and detects divergence by comparing hash chains with its peers. It says
 //! when to write a [`Checkpoint`]; after a restart, it learns again what came after the last one.
 //!
-//! This file composes the subsystems, and routes each event to them. The library has no clock,
-//! thread, socket or file: the daemon and the simulator supply those.
+//! `learner.rs` composes the subsystems, and this file routes each event to them. The library has no
+//! clock, thread, socket or file: the daemon and the simulator supply those.
 
 mod admission;
 mod apply;
@@ -23,6 +23,7 @@ mod config;
 mod disk_full;
 mod divergence;
 mod history;
+mod learner;
 mod lease_expiry;
 mod outbox;
 mod query;
@@ -42,8 +43,8 @@ use synod_protocol::command::BatchVersion;
 use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
-    Chosen, Consistency, Fetched, LearnerStatus, QueryKind, StateHashes, Status, StreamMode, Subscribe,
-    ToClient, ToLearner, ToProposer,
+    Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, Subscribe, ToClient, ToLearner,
+    ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
@@ -51,227 +52,24 @@ use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
     ClientId, ClusterId, ClusterVersion, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, StallReport,
 };
-use synod_store::history::{History, HistoryStore, ResumeState};
-use synod_store::{MemoryStorage, StateMachine, Storage};
+use synod_store::Storage;
 use tracing::{debug, info};
 
-use admission::{Admission, Job};
+use admission::Job;
 use apply::ApplyLoop;
 pub use apply::Stall;
 pub use checkpoint::Checkpoint;
-use checkpoint::{Checkpoints, TIMED_CHECKPOINT};
+use checkpoint::TIMED_CHECKPOINT;
 pub use config::Config;
-use divergence::{DivergenceDetector, MAX_CHAINS_PER_MESSAGE};
-use history::LocalHistory;
-use lease_expiry::LeaseExpiry;
-use outbox::Outbox;
-use range_delete::TombstoneCollector;
-use read::{GetHandler, PendingRead, QueryContext, QuorumReads, QuorumReply, RangeQueries, ReadKind};
-use replication::{Demand, RELAY_TIMER, Relay, Replication};
+use divergence::MAX_CHAINS_PER_MESSAGE;
+pub use learner::Learner;
+use read::{GetHandler, PendingRead, QueryContext, QuorumReply, RangeQueries, ReadKind};
+use replication::RELAY_TIMER;
 pub use restart::Restart;
-use session::{Forwarder, SessionExpiry, Sessions};
-use snapshot::{SnapshotReceiver, SnapshotSender};
-use state::State;
+use session::SessionExpiry;
 use timer::Out;
 pub use timer::Timer;
-use watch::{WatchContext, Watches};
-
-/// A learner over a storage engine. Each subsystem owns its state, and borrows what it needs of the
-/// others for the duration of one event.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Learner<S: Storage = MemoryStorage> {
-    state: State<S>,
-
-    // Keeping the replicated state up to date, durable and right.
-    replication: Replication,
-    relay: Relay,
-    demand: Demand,
-    checkpoints: Checkpoints,
-    snapshot_sender: SnapshotSender<S>,
-    snapshot_receiver: SnapshotReceiver<S>,
-    divergence: DivergenceDetector,
-    history: LocalHistory,
-    tombstones: TombstoneCollector,
-
-    // Serving clients.
-    admission: Admission,
-    sessions: Sessions,
-    quorum_reads: QuorumReads,
-    range_queries: RangeQueries<S>,
-    watches: Watches,
-    outbox: Outbox,
-
-    // Proposing to the leader.
-    forwarder: Forwarder,
-    session_expiry: SessionExpiry,
-    lease_expiry: LeaseExpiry,
-}
-
-impl<S: Storage> Learner<S> {
-    /// A learner that has applied nothing, over an empty storage.
-    pub fn new(config: Config, storage: S) -> Learner<S> {
-        let machine = StateMachine::new(config.limits, storage);
-        Learner::recovered(config, machine, None)
-    }
-
-    /// A learner that continues from a durable checkpoint, which was made in `cluster`.
-    pub fn recovered(config: Config, machine: StateMachine<S>, cluster: Option<ClusterId>) -> Learner<S> {
-        let (tuning, applied) = (&config.tuning, machine.applied());
-        Learner {
-            replication: Replication::new(applied, tuning),
-            relay: Relay::default(),
-            demand: Demand::new(tuning),
-            checkpoints: Checkpoints::new(applied),
-            snapshot_sender: SnapshotSender::default(),
-            snapshot_receiver: SnapshotReceiver::new(),
-            divergence: DivergenceDetector::new(applied, machine.state_hash()),
-            history: LocalHistory::new(&machine, tuning.history_bytes),
-            tombstones: TombstoneCollector::default(),
-            admission: Admission::new(tuning),
-            sessions: Sessions::new(&config),
-            quorum_reads: QuorumReads::new(config.life, tuning.waiting_reads),
-            range_queries: RangeQueries::default(),
-            watches: Watches::default(),
-            outbox: Outbox::new(tuning.peer_queue_bytes / 2),
-            forwarder: Forwarder::new(config.life),
-            session_expiry: SessionExpiry::default(),
-            lease_expiry: LeaseExpiry::default(),
-            state: State::new(config, machine, cluster),
-        }
-    }
-
-    /// The replicated state at the applied slot.
-    pub fn machine(&self) -> &StateMachine<S> {
-        &self.state.machine
-    }
-
-    /// The MVCC history: the latest changes.
-    pub fn history(&self) -> &History {
-        &self.history
-    }
-
-    /// Keeps the history in this store, whose pages end at `resume`. Call it before the start.
-    pub fn keep_history_on(&mut self, store: Arc<dyn HistoryStore>, resume: ResumeState) {
-        self.history.attach_store(store, resume);
-    }
-
-    /// Sets how this learner survives crashes, and what it knows from before. Call it before the
-    /// start.
-    pub fn resume(&mut self, restart: Restart) {
-        self.checkpoints.set_interval(restart.checkpoint_interval_ms);
-        self.state.remembered = restart.members;
-        if !restart.was_clean {
-            self.quorum_reads.await_catch_up();
-        }
-    }
-
-    /// Whether a restart would lose nothing that clients have seen: this learner has caught up
-    /// since its last crash, and its last checkpoint holds every applied slot.
-    pub fn is_saved(&self) -> bool {
-        self.quorum_reads.is_caught_up() && self.checkpoints.synced() == self.state.machine.applied()
-    }
-
-    /// The cluster to which this learner's state belongs, once it is known.
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.state.cluster
-    }
-
-    /// What `synod status` shows of this learner.
-    pub fn status(&self) -> LearnerStatus {
-        let machine = &self.state.machine;
-        LearnerStatus {
-            applied: machine.applied(),
-            known: self.replication.log().known(),
-            chain: machine.state_hash(),
-            keys: machine.storage().len(),
-            bytes: machine.storage().bytes(),
-            sessions: machine.session_count(),
-            waiting_reads: self.quorum_reads.len(),
-            leader: self.state.leader,
-            synced: self.checkpoints.synced(),
-            engine: self.state.config.engine.into(),
-            full: self.checkpoints.is_disk_full() || self.snapshot_receiver.is_disk_full(),
-            in_doubt: self.state.suspects_divergence,
-            transfer: self.snapshot_receiver.status(),
-            serving: self.snapshot_sender.slot(),
-            total: machine.authorizer().quota_usage(),
-        }
-    }
-
-    /// Why this learner applies no slots at the moment, if it is stalled.
-    pub fn stall(&self) -> Option<Stall> {
-        Stall::find(&self.state, &self.replication, &self.tombstones, &self.history)
-    }
-
-    /// The next checkpoint to make durable, if one is due. Call [`Learner::on_checkpoint`] with the
-    /// result.
-    pub fn next_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
-        let checkpoint = self.checkpoints.begin_if_due(&mut self.state)?;
-        self.history.on_checkpoint(checkpoint.image.state_hash());
-        Some(checkpoint)
-    }
-
-    /// The last checkpoint before the process ends: due or not, if there are slots that aren't
-    /// synced.
-    pub fn last_checkpoint(&mut self) -> Option<Checkpoint<S::Snapshot>> {
-        let checkpoint = self.checkpoints.begin(&mut self.state)?;
-        self.history.on_checkpoint(checkpoint.image.state_hash());
-        Some(checkpoint)
-    }
-
-    /// Whether a checkpoint is being made durable.
-    pub fn is_writing_checkpoint(&self) -> bool {
-        self.checkpoints.is_writing()
-    }
-
-    /// The rate limit of the checkpoint that is being written, in bytes per second.
-    pub fn checkpoint_bytes_per_s(&self) -> u64 {
-        self.checkpoints.bytes_per_s(self.snapshot_receiver.is_joining(), &self.state.config.tuning)
-    }
-
-    /// The checkpoint is durable up to `synced`. `None` means that the disk was full.
-    pub fn on_checkpoint(&mut self, synced: Option<Slot>) {
-        self.checkpoints.finish(synced, &mut self.state.machine);
-    }
-
-    /// Whether the state has reached this cluster version, and its last checkpoint too.
-    pub fn has_checkpointed(&self, version: ClusterVersion) -> bool {
-        version < ClusterVersion::V3
-            || (self.state.machine.cluster_version() >= Some(version) && self.checkpoints.has_version())
-    }
-
-    /// The peers whose hash chains differ from this learner's, each with the lowest such slot
-    /// known, while it is unknown whose state is right (S7). Empty otherwise.
-    pub fn suspected_divergence(&self) -> Vec<(LearnerId, Slot)> {
-        if self.state.suspects_divergence { self.divergence.differing(&self.state) } else { Vec::new() }
-    }
-
-    /// Whether the operator has declared this learner's state wrong. It is about to halt then.
-    pub fn is_declared_wrong(&self) -> bool {
-        self.divergence.is_declared_wrong()
-    }
-
-    /// Resumes a [`Learner::suspected_divergence`] after a restart.
-    pub fn suspect_divergence(&mut self, peers: &[(LearnerId, Slot)]) {
-        self.divergence.resume(peers);
-        self.state.suspects_divergence |= !peers.is_empty();
-    }
-
-    /// Whether an empty storage is needed to build a peer's snapshot in.
-    pub fn needs_storage(&self) -> bool {
-        self.snapshot_receiver.needs_storage()
-    }
-
-    /// Supplies the empty storage that [`Learner::needs_storage`] asks for.
-    pub fn on_storage(&mut self, storage: S) {
-        self.snapshot_receiver.on_storage(storage);
-    }
-
-    /// How many snapshots this incarnation has installed.
-    pub fn installed(&self) -> u64 {
-        self.snapshot_receiver.installed()
-    }
-}
+use watch::WatchContext;
 
 /// The events that involve several subsystems.
 impl<S: Storage> Learner<S> {

@@ -39,6 +39,7 @@ use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, ProposerId, QuorumSystem, Roster, Slot, Value, role,
 };
+use synod_store::MemoryStorage;
 
 use super::*;
 

@@ -14,6 +14,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::txn::{Action, Txn};
 use synod_store::history::{HistoryPosition, HistoryReadError, Page, SeekTarget};
+use synod_store::history::{HistoryStore, ResumeState};
 use synod_store::{Cursor, SnapshotLoader};
 
 use super::*;

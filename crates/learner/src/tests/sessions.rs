@@ -1,6 +1,8 @@
 //! S9 as clients see it: attachments, replies, forwarded commands, expiry.
 
 use super::*;
+use crate::outbox::Outbox;
+use crate::session::Sessions;
 use synod_protocol::command::{Opened, Outcome, Refusal, Reply};
 use synod_protocol::message::{Attach, AttachState, Propose, ProposeRefusal};
 
