@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
 use crate::membership::poller::ClusterPoller;
-use crate::settings::{Settings, address, host};
+use crate::settings::{Settings, address, host, socket_path};
 
 /// This gateway's identity and configuration, and what it knows of the others. All threads share
 /// it.
@@ -55,7 +55,11 @@ fn stable_id(cluster: &Cluster, text: &str) -> u64 {
 fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
     let name = address(&client_ur_ls[0]).to_string();
     // Clients expect peer URLs, though nobody connects to them.
-    let peer_ur_ls = vec![format!("http://{name}")];
+    let peer_ur_ls = vec![if socket_path(&client_ur_ls[0]).is_some() {
+        client_ur_ls[0].clone()
+    } else {
+        format!("http://{name}")
+    }];
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
 }
 

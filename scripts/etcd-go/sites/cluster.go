@@ -108,7 +108,16 @@ func Synod(directory string) Store {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			return err
 		}
-		if err := forAll(c.processes, (*process).start); err != nil {
+		// The second site's proposers start once there is a leader, which spares a handover.
+		var early, late []*process
+		for _, p := range c.processes {
+			if p.leads != "" && p.host.site != siteA {
+				late = append(late, p)
+			} else {
+				early = append(early, p)
+			}
+		}
+		if err := forAll(early, (*process).start); err != nil {
 			return err
 		}
 		form := &process{host: c.clients[siteA], arguments: command("synod", "admin", "form"), log: filepath.Join(c.folder, "form.log")}
@@ -118,7 +127,13 @@ func Synod(directory string) Store {
 		if <-form.ended; !form.running.ProcessState.Success() {
 			return fmt.Errorf("synod admin form: %v", form.running.ProcessState)
 		}
-		return forAll(c.processes, c.awaitReady)
+		if err := forAll(early, c.awaitReady); err != nil {
+			return err
+		}
+		if err := forAll(late, (*process).start); err != nil {
+			return err
+		}
+		return forAll(late, c.awaitReady)
 	}}
 }
 

@@ -1,8 +1,8 @@
 //! The metrics of etcd's log, disks and peers, from the processes behind the gateway.
 //!
 //! A scrape asks each process for its status and its counters, so a gateway that nobody scrapes
-//! asks nothing. An acceptor's journal stands for etcd's write-ahead log, a learner's files for its
-//! backend, and a slot for a proposal.
+//! asks nothing. An acceptor's journal stands for etcd's write-ahead log, a learner's event-loop
+//! step for a commit to its backend, and a slot for a proposal.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,15 +23,15 @@ struct Peer {
     /// Polls that it didn't answer.
     failures: u64,
     round_trips: DurationHistogram,
-    /// Its disk's syncs, as it last reported them.
-    syncs: DurationHistogram,
+    /// An acceptor's syncs or a learner's steps, as it last reported them.
+    commits: DurationHistogram,
 }
 
 /// One process's answer to a poll.
 struct Reply {
     status: Status,
     round_trip: Duration,
-    syncs: DurationHistogram,
+    commits: DurationHistogram,
     free_bytes: Option<u64>,
 }
 
@@ -81,7 +81,7 @@ impl Processes {
                 continue;
             };
             peer.round_trips.record(reply.round_trip.as_micros() as u64);
-            peer.syncs = reply.syncs;
+            peer.commits = reply.commits;
             if let Status::Learner(learner) = reply.status {
                 self.round = self.round.max(learner.leader.round);
                 learners.push((learner, reply.free_bytes));
@@ -99,9 +99,9 @@ impl Processes {
     pub(super) fn render(&self, page: &mut MetricsPage) {
         page.counter("etcd_server_leader_changes_seen_total", "The round of the leader's ballot.")
             .value(self.round as f64);
-        page.gauge("etcd_server_proposals_committed_total", "The highest chosen slot.")
+        page.counter("etcd_server_proposals_committed_total", "The highest chosen slot.")
             .value(self.chosen as f64);
-        page.gauge("etcd_server_proposals_applied_total", "The highest applied slot.")
+        page.counter("etcd_server_proposals_applied_total", "The highest applied slot.")
             .value(self.applied as f64);
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.").value(self.keys as f64);
         if let Some(bytes) = self.quota_bytes {
@@ -110,14 +110,14 @@ impl Processes {
         }
         page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_))) {
-            add_durations(page, ("node", node), &peer.syncs);
+            add_durations(page, ("node", node), &peer.commits);
         }
         page.histograms(
             "etcd_disk_backend_commit_duration_seconds",
-            "How long a learner's disk takes to sync.",
+            "How long a learner's steps take, in which it applies slots.",
         );
         for (node, peer) in self.peers.iter().filter(|(node, _)| matches!(node, NodeId::Learner(_))) {
-            add_durations(page, ("node", node), &peer.syncs);
+            add_durations(page, ("node", node), &peer.commits);
         }
         page.histograms("etcd_network_peer_round_trip_time_seconds", "How soon a process answered a scrape.");
         for (node, peer) in &self.peers {
@@ -135,7 +135,9 @@ async fn ask(mut connection: Connection) -> Result<Reply, RpcError> {
     let status = connection.status().await?;
     let round_trip = began.elapsed();
     let trace = connection.counters().await?;
-    Ok(Reply { status, round_trip, syncs: trace.counts.synced, free_bytes: trace.health.free_bytes })
+    // A learner's checkpoints run in the background, so only its steps delay writes.
+    let commits = if matches!(status, Status::Learner(_)) { trace.counts.turns } else { trace.counts.synced };
+    Ok(Reply { status, round_trip, commits, free_bytes: trace.health.free_bytes })
 }
 
 fn add_durations(page: &mut MetricsPage, label: (&'static str, &NodeId), durations: &DurationHistogram) {
