@@ -76,8 +76,8 @@ impl CallContext {
         }
     }
 
-    /// The current revision, or if no quorum answers soon, that of a serializable read. Also returns
-    /// whether it is the current one.
+    /// The current revision, or if no quorum answers soon, that of a serializable read. Also
+    /// returns whether it is the current one.
     pub(crate) async fn newest_revision(&self) -> Result<(Revision, bool), CallError> {
         let short_client = self.client.with_deadline(QUORUM_TIMEOUT);
         let current = async { Ok(current_revision(&short_client, Consistency::Linearizable).await?) };

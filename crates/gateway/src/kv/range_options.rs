@@ -74,8 +74,8 @@ pub(crate) fn build_range_response(request: &RangeRequest, mut kvs: Vec<KeyValue
 }
 
 /// The request for the keys from which [`build_range_response`] selects, if `overwritten` of them
-/// may be replaced, and others may be added. It finds one key beyond the limit, and keeps the values
-/// that are sorted by.
+/// may be replaced, and others may be added. It finds one key beyond the limit, and keeps the
+/// values that are sorted by.
 pub(crate) fn candidates_request(request: &RangeRequest, overwritten: usize) -> RangeRequest {
     RangeRequest {
         limit: if request.limit > 0 {

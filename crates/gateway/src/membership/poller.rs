@@ -7,8 +7,9 @@
 //! another, and nothing is written.
 //!
 //! The term is the round of the leader's ballot plus one, since etcd's first leader has term 2.
-//! Clients such as Patroni take a response with a lower term for stale. So the term rises only after
-//! a quorum read has raised the high-water mark: a response in the new term has all earlier writes.
+//! Clients such as Patroni take a response with a lower term for stale. So the term rises only
+//! after a quorum read has raised the high-water mark: a response in the new term has all earlier
+//! writes.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

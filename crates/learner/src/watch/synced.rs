@@ -48,9 +48,10 @@ impl SyncedWatches {
         self.watches.is_empty()
     }
 
-    /// Whether the owner would stay within `max_bytes` with this reservation.
+    /// Whether the owner would stay within `max_bytes` with this reservation. Its first watch
+    /// always fits, however long the keys are.
     pub(super) fn fits(&self, Reservation { owner, bytes }: Reservation, max_bytes: u64) -> bool {
-        self.reserved_bytes.get(&owner).unwrap_or(&0) + bytes <= max_bytes
+        self.reserved_bytes.get(&owner).is_none_or(|reserved| reserved + bytes <= max_bytes)
     }
 
     /// Adds a watch whose id isn't in use.

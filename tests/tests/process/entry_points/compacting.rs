@@ -36,7 +36,7 @@ struct Watched(WatchCreateRequest, Vec<(WatchResponse, i64)>);
 
 #[tokio::test]
 async fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails() {
-    let _caps = synod_tests::small_caps();
+    // No small caps: they would make every range a long one, which a compaction may overtake.
     let mut random = StdRng::seed_from_u64(synod_tests::seed());
     let mut site = Site::open(prepare("compacting", &mut random)).await;
     let gateways = [site.host(0, CALL).await.gateway, site.host(1, CALL).await.gateway];

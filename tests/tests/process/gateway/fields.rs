@@ -222,7 +222,7 @@ async fn every_field_of_auth_lease_lock_and_election_requests_is_answered_as_by_
                 }
             }
             "election/observe" if both("kv/range", &queue)["kvs"].is_null() => continue,
-            // The gateway's README lists how users without a password differ.
+            // The manual lists how users without a password differ.
             "auth/authenticate" | "auth/user/changepw" if without_password.contains(&ask["name"]) => continue,
             _ => {}
         }
