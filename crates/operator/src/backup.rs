@@ -129,7 +129,7 @@ pub(crate) struct Download<R> {
     source: Source,
     waiter: Waiter,
     min_slot: Slot,
-    /// Whether any learner has answered a request for a chunk.
+    /// Whether any learner has answered a request for a chunk, or may still do so.
     has_contact: bool,
     /// The last [`Source::catch_up_mark`].
     catch_up_mark: u64,
@@ -285,7 +285,8 @@ impl<R: FnMut(&str)> Download<R> {
         if std::mem::replace(&mut self.catch_up_mark, mark) != mark || is_deferred {
             self.waiter.extend();
         }
-        self.has_contact |= is_deferred || replies.values().any(Result::is_ok);
+        self.has_contact |=
+            is_deferred || replies.values().any(|reply| matches!(reply, Ok(_) | Err(RpcError::Silent(_))));
         let is_hopeless = !self.has_contact && self.waiter.elapsed() >= CONTACT_TIMEOUT;
         match replies.into_values().filter_map(Result::err).find(RpcError::is_mismatch) {
             Some(mismatch) if !self.has_contact => return Err(BackUpError::Mismatch(mismatch)),

@@ -81,7 +81,7 @@ fn i14_each_backup_keeps_its_snapshot_within_bounds() {
     }
     assert_eq!(next(&mut driver, 1, 21), None);
 
-    (0..720).for_each(|_| drop((next(&mut driver, 9, 28), driver.fire(Timer::Give))));
+    (0..=720).for_each(|_| drop(driver.fire(Timer::Give)));
     assert_eq!(driver.learner.status().serving, None, "after an hour");
     let first = fetch(&mut driver, 1, START).unwrap();
     (0..50).for_each(|_| write(&mut driver, "k0"));
