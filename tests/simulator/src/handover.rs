@@ -116,6 +116,14 @@ impl<T: Tracer> World<T> {
         if !self.plan.ending.cut.is_empty() {
             return Ok(());
         }
+        // Amid other faults, a leader seldom lasts until it finds itself slow.
+        if let Some(ballot) = self.ballots.last().filter(|_| self.plan.seed.is_multiple_of(8)) {
+            let (index, until) = (self.index_of(ballot.proposer.into()), self.now + 2 * self.timeout_us());
+            let elections = self.ballots.len();
+            self.nodes[index].starved_until = until;
+            self.run(until, |world| world.ballots.len() > elections)?;
+            self.nodes[index].starved_until = 0;
+        }
         let (began, end) = (self.now, self.now + SLACK * self.timeout_us());
         let is_led = self.run(end, |world| world.overlooked().is_none())?;
         self.coverage.add(Happening::LeadTakenBack, u64::from(self.now > began));

@@ -75,7 +75,7 @@ pub(super) struct Succession {
     candidates: BTreeMap<ProposerId, Candidate>,
     /// The delay with which the previous leader gave way; 0 once this one has proved quicker.
     inherited_delay_ms: u64,
-    /// Ticks for which this leader has had less than half that delay.
+    /// Rises while this leader has less than half that delay, and falls faster otherwise.
     relief_ticks: u64,
     doublings: u32,
     /// Ticks since `doublings` last changed.
@@ -150,8 +150,11 @@ impl Succession {
     /// One tick of the leader, whose fitness is `own`. Returns the successor if it should give way.
     pub(super) fn review(&mut self, own: Fitness, times: Timeouts) -> Option<(ProposerId, Reason)> {
         let margin_ms = margin_ms(times);
+        let is_relieved = 2 * own.delay_ms < self.inherited_delay_ms;
         self.relief_ticks =
-            if 2 * own.delay_ms < self.inherited_delay_ms { self.relief_ticks + 1 } else { 0 };
+            if is_relieved { self.relief_ticks + 1 } else { self.relief_ticks.saturating_sub(4) };
+        // A starved leader has fewer ticks. The cap keeps one long pause from counting as many.
+        let elapsed_ticks = 1 + ((self.pace.lag_ms + tick_ms(times) / 2) / tick_ms(times).max(1)).min(2);
         if self.relief_ticks >= RELIEF_TICKS {
             self.inherit(0);
         }
@@ -164,7 +167,7 @@ impl Succession {
             let is_healthy =
                 other.peers >= own.peers && other.delay_ms <= 2 * own.delay_ms + 2 * margin_ms / 3;
             candidate.silent_ticks += 1;
-            candidate.quicker_ticks = if is_quicker { candidate.quicker_ticks + 1 } else { 0 };
+            candidate.quicker_ticks = if is_quicker { candidate.quicker_ticks + elapsed_ticks } else { 0 };
             candidate.healthy_ticks = if is_healthy { candidate.healthy_ticks + 1 } else { 0 };
         }
         self.ranking(times).into_iter().find_map(|id| {
