@@ -12,8 +12,8 @@
 //! sessions and leases, and detects divergence by comparing hash chains with its peers. It says
 //! when to write a [`Checkpoint`]; after a restart, it learns again what came after the last one.
 //!
-//! `learner.rs` composes the subsystems, and this file routes each event to them. The library has no
-//! clock, thread, socket or file: the daemon and the simulator supply those.
+//! `learner.rs` composes the subsystems, and this file routes each event to them. The library has
+//! no clock, thread, socket or file: the daemon and the simulator supply those.
 
 mod admission;
 mod apply;

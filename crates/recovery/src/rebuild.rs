@@ -46,7 +46,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
     }
     let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
-    // The best base leads furthest with certainty. Slots after the end of an archive aren't certain.
+    // The best base leads furthest with certainty. Slots after an archive's end aren't certain.
     states.sort_by_cached_key(|state| {
         let is_exact = !matches!(state.source, Source::Archive(..));
         let certain = if is_exact { choose(state.slot, &survivors.acceptors).certain } else { state.slot };

@@ -72,7 +72,7 @@ impl Recover {
     }
 }
 
-/// The context of the new cluster. If its file names no certificates, those of the old one are used.
+/// The context of the new cluster. If its file names no certificates, the old one's are used.
 fn other_cluster(file: &Path, old: &Invocation) -> anyhow::Result<Invocation> {
     let mut cluster = Cluster::read(file)?;
     let settings =

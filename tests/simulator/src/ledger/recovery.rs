@@ -69,15 +69,15 @@ impl Ledger {
         })
     }
 
-    /// An archive that ends at `end` has no sessions. If the whole log survives, then inferring them
-    /// must lead to the keys of slot `last`.
+    /// An archive that ends at `end` has no sessions. If the whole log survives, then inferring
+    /// them must lead to the keys of slot `last`.
     pub(crate) fn is_recovery_from_archive(&self, end: Slot, last: Slot) -> Check {
         let archived = self.stores.state(end);
         let (records, leases) = contents(archived);
         let mut loader = ArchiveLoader::new(MemoryStorage::default(), &leases);
         records.iter().for_each(|(key, record)| loader.push(key, record));
         let (rights, quota) = (archived.authorizer().rights().clone(), archived.authorizer().quota_usage());
-        // An archive also lacks the owners of leases, a quota's usage, and which sessions were refused.
+        // An archive also lacks leases' owners, a quota's usage, and which sessions were refused.
         let has_refused = (1..=last.0)
             .any(|slot| self.stores.state(Slot(slot)).session_count() >= archived.limits().sessions);
         if quota.is_some() || !rights.users.is_empty() || has_refused {
