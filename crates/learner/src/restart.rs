@@ -35,6 +35,6 @@ pub(crate) fn freshness<S: Storage>(state: &State<S>, history: &History) -> Fres
     let mut freshness = Freshness::default();
     freshness.cluster = state.cluster;
     (freshness.applied, freshness.revision) = (state.machine.applied(), state.machine.revision());
-    freshness.time_us = history.end_position().time_us;
+    freshness.time_us = state.machine.time_us().unwrap_or(history.end_position().time_us);
     freshness
 }

@@ -252,9 +252,11 @@ impl<T> Writes<T> {
         let mut propose = |writes: &mut Self, batch: &mut BatchBuilder, calls: Vec<CallId>, timeouts: u32| {
             let timeout = writes.backoff(timeouts, to, random);
             let is_large = batch.len() >= LARGE_PROPOSAL_BYTES;
+            // A large proposal gets a microsecond more for each byte. Otherwise it could be sent
+            // again before the first report of its transfer has come.
+            let due = now + timeout + Duration::from_micros(if is_large { batch.len() as u64 } else { 0 });
             let tag = writes.send(to.node, batch.finish().0, effects);
-            let proposal =
-                Proposal { to: to.node, sent_at: now, timeout, due: now + timeout, is_large, calls };
+            let proposal = Proposal { to: to.node, sent_at: now, timeout, due, is_large, calls };
             writes.in_flight.insert(tag, proposal);
         };
         let mut batch = BatchBuilder::default();
