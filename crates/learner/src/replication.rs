@@ -157,9 +157,11 @@ impl Replication {
         if has_advanced {
             self.log.on_fetched(bytes, slots);
         }
-        let is_awaited = is_awaited || has_advanced && self.catch_up.accept_late_reply(source, next);
+        let has_transfer = state.has_transfer(source);
+        let is_awaited =
+            is_awaited || has_advanced && has_transfer && self.catch_up.accept_late_reply(source, next);
         if is_awaited {
-            self.catch_up.update_pipeline(source, (slots, bytes), state.has_transfer(source));
+            self.catch_up.update_pipeline(source, (slots, bytes), has_transfer);
         }
         match (is_awaited, has_advanced) {
             (true, _) if self.catch_up.is_pipelining() => self.fetch_ahead(receiver, state, effects),

@@ -28,6 +28,9 @@ pub(super) const POLL: Slot = Slot::ZERO;
 const WINDOW: usize = 3;
 /// The timeout of a Fetch doubles at most this often.
 const MAX_DOUBLINGS: u32 = 3;
+/// For a longer gap, the timeout begins four times as long: the source must read a large reply from
+/// its disk, and a second copy would be costly.
+const LONG_GAP_SLOTS: u64 = 8;
 
 /// The pipelined Fetches to one source.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,13 +95,12 @@ impl CatchUp {
     /// `next` is missing: sets the timer, if it isn't set.
     pub(super) fn ensure_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
         if self.timer_slot.is_none() {
-            self.set_timer(next, config, effects);
+            self.set_timer(next, 0, config, effects);
         }
     }
 
-    fn set_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
+    fn set_timer(&mut self, next: Slot, doublings: u32, config: &Config, effects: &mut Out) {
         self.timer_slot = Some(next);
-        let doublings = if self.in_flight.is_some() { self.timeouts.doublings } else { 0 };
         effects.set_timer(Timer::CatchUp, Delay::exactly(config.tuning.times.catch_up_ms << doublings));
     }
 
@@ -108,7 +110,14 @@ impl CatchUp {
         let Some(source) = self.pick_source(gap.first, &state.connected) else { return };
         debug!(%source, slots = %gap, "fetches what it missed");
         send_fetch(source, Fetch { first: gap.first, last: gap.last }, effects);
-        self.set_timer(gap.first, &state.config, effects);
+        self.set_timeout(gap, &state.config, effects);
+    }
+
+    /// Sets the timer for a Fetch of the first slots of `gap`.
+    fn set_timeout(&mut self, gap: SlotRange, config: &Config, effects: &mut Out) {
+        let is_long = gap.last.0 - gap.first.0 >= LONG_GAP_SLOTS;
+        let doublings = (self.timeouts.doublings + if is_long { 2 } else { 0 }).min(MAX_DOUBLINGS);
+        self.set_timer(gap.first, doublings, config, effects);
     }
 
     /// Asks all connected sources how far they have come.
@@ -155,7 +164,7 @@ impl CatchUp {
         ranges.push_back(range);
         let bytes = (range.last.0 - first.0 + 1) * *slot_bytes;
         self.in_flight.get_or_insert((*source, first));
-        self.set_timer(gap.first, config, effects);
+        self.set_timeout(gap, config, effects);
         Some(bytes)
     }
 
@@ -170,8 +179,8 @@ impl CatchUp {
         waits
     }
 
-    /// A late reply has brought the slots below `next`. Returns whether it takes the place of the
-    /// awaited one. The catch-up then goes on with its `source`, whose link is free.
+    /// A transfer has brought a late reply, with the slots below `next`. Returns whether it takes
+    /// the place of the awaited one. The catch-up then goes on with its `source`.
     pub(super) fn accept_late_reply(&mut self, source: NodeId, next: Slot) -> bool {
         let is_superseded = self.in_flight.is_some_and(|(asked, first)| asked != source && first < next);
         if !is_superseded || self.timeouts.overdue != Some(source) {

@@ -135,10 +135,11 @@ impl Healing {
         }
     }
 
-    /// Takes fetched values in, if they are awaited. They are chosen (S6), so the late reply of an
-    /// acceptor that was asked earlier counts too.
+    /// Takes fetched values in, if they are awaited. They are chosen (S6), so the late reply of a
+    /// holder that was asked earlier counts too.
     pub fn on_fetched(&mut self, from: AcceptorId, fetched: Fetched) {
-        let is_useful = |source| source == from || !fetched.values.is_empty();
+        let is_useful =
+            |source| source == from || self.held_of(from) >= fetched.first && !fetched.values.is_empty();
         if self.pending_fetch.is_none_or(|(first, source, _)| first != fetched.first || !is_useful(source)) {
             return;
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use synod_protocol::Value;
 use synod_protocol::command::BatchBuilder;
-use synod_protocol::message::{AttachState, ReadOutcome, ReadReply};
+use synod_protocol::message::{AttachState, QueryReply, QueryResult, RangePage, ReadOutcome, ReadReply};
 use synod_protocol::random::Random;
 
 use super::machine::Machine;
@@ -107,6 +107,13 @@ impl World {
                     let reply = ReadReply { id: read.id, as_of: self.machine.as_of(), outcome };
                     self.deliver(to, ToClient::ReadReplies([reply].into_iter().collect()));
                 }
+            }
+            // Learners with higher ids seem slower, so surveys move the client.
+            Message::Learner(ToLearner::Look(query)) if query.is_read_barrier() => {
+                let NodeId::Learner(learner) = to else { panic!("{to} got {query:?}") };
+                let page = RangePage { revision: Revision::ZERO, count: 0, found: Vec::new(), next: None };
+                let reply = QueryReply { id: query.id, slot: Slot::ZERO, sight: QueryResult::Part(page) };
+                self.inbox.push((self.now + ms(20 * u64::from(learner.0)), to, ToClient::Seen(reply)));
             }
             other => panic!("clients don't send {other:?}"),
         }
