@@ -228,7 +228,7 @@ impl ProgressTracker {
 
     // Liveness.
 
-    /// The acceptor is reading a transfer, behind which the heartbeats wait. That counts as a reply.
+    /// The acceptor is reading a transfer, behind which heartbeats wait. That counts as a reply.
     pub(crate) fn on_transfer(&mut self, acceptor: AcceptorId) {
         if let Some(progress) = self.acceptors.get_mut(&acceptor) {
             progress.replied_this_period = true;

@@ -352,7 +352,11 @@ impl<T: Tracer> World<T> {
     /// Ten election timeouts: within them, commands must be chosen after the faults (I15).
     pub(crate) fn timeout_us(&self) -> Us {
         // At least 150 ms: shorter timeouts don't make connections come back faster.
-        self.plan.times().election_timeout_ms.max(150) * 10 * 1000
+        let elections_us = self.plan.times().election_timeout_ms.max(150) * 10 * 1000;
+        // On links that stay narrow, a value crosses four of them, and may wait behind another.
+        let narrow = self.plan.hosts.bandwidth.filter(|bandwidth| bandwidth.is_lasting);
+        elections_us
+            + narrow.map_or(0, |it| 8 * self.plan.cluster.limits.value_bytes * 1_000_000 / it.bytes_per_s)
     }
 
     /// How long the learner that is furthest takes to learn the rest of the log, if the others are

@@ -74,8 +74,8 @@ impl Relay {
         }
     }
 
-    /// One tick, which sends a learner's `request` to its peers if it is cut off. Returns whether it
-    /// must poll.
+    /// One tick, which sends a learner's `request` to its peers if it is cut off. Returns whether
+    /// it must poll.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
         request: impl Fn(bool) -> Control,
