@@ -117,7 +117,7 @@ fn s4_s11_floors_rise_while_leaders_change_and_acceptors_crash() {
 #[test]
 fn s4_s5_a_leader_hands_over_to_a_preferred_proposer() {
     let needed = [Chosen, ChosenAfterLeaderChange, HandedOver, HeldValueProposed];
-    check("handover", worlds::handover(), 0, &needed);
+    check("handover", worlds::handover(), 5_182, &needed);
 }
 
 #[test]
