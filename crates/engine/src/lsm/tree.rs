@@ -30,8 +30,8 @@ const MAX_OPEN_FILES: u64 = 400;
 const MAX_COMPACTIONS: usize = 4;
 /// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
 const MAX_L0_RUNS: usize = 100;
-/// Level 0 is merged within itself while it is smaller than the tree, and than a full table, by this
-/// factor.
+/// Level 0 is merged within itself while it is smaller than the tree, and than a full table, by
+/// this factor.
 const SMALL_L0_DIVISOR: u64 = 64;
 /// Leveled compaction moves level 0 down once it has this many tables.
 const L0_TABLES: usize = 4;

@@ -1,4 +1,5 @@
-//! The noisy neighbour at a gateway. It has a source address of its own, and discards the responses.
+//! The noisy neighbour at a gateway. It has a source address of its own, and discards the
+//! responses.
 
 use std::iter::{once, repeat_n};
 
