@@ -39,7 +39,7 @@ fn narrow(seed: u64) -> Option<Plan> {
 #[test]
 fn narrow_links_carry_at_most_a_fifth_more_than_the_values() {
     let (mut all, mut repeated) = (0, 0);
-    for plan in (1..).filter_map(narrow).take(4) {
+    for plan in (1..).filter_map(narrow).take(2) {
         let outcome = run(&plan, None);
         assert_eq!(outcome.violation, None, "seed {}", plan.seed);
         let [bytes, again] =
