@@ -19,7 +19,7 @@ use super::calls::{Call, Change};
 use super::faults::{CALL, inject_faults, is_complete, last_call, prepare};
 use super::site::Site;
 use super::verdict::{Made, judge};
-use super::{AGAIN, EntryPoint, Heard, gateway, in_time, library};
+use super::{AGAIN, EntryPoint, Heard, gateway, in_time, library, until};
 
 /// What all callers share. Revisions are in etcd's numbering.
 #[derive(Default)]
@@ -29,6 +29,9 @@ struct Traffic {
     changes: RefCell<Vec<Change>>,
     /// The highest revision of a compaction that was requested.
     compacted: Cell<i64>,
+    /// How many events the watches have had, and how many watches were cancelled.
+    events: Cell<usize>,
+    cancelled: Cell<usize>,
 }
 
 /// One watch, and its responses, each with the highest compaction that may have preceded it.
@@ -58,6 +61,8 @@ async fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails()
         let watches = join_all(watchers.iter().map(|(at, seed)| traffic.watch(&gateways[*at], *seed)));
         let faults = async {
             inject_faults(&mut site, &answered.each_ref().map(|count| ("gateway", count)), &mut random).await;
+            let has_both = || traffic.events.get() > 0 && traffic.cancelled.get() > 0;
+            until("an event and a compacted watch", async || has_both().then_some(())).await;
             traffic.is_over.set(true);
         };
         let (calls, watches, ..) =
@@ -67,13 +72,10 @@ async fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails()
     let ((calls, watches), ()) = tokio::join!(work, record);
 
     let (changes, watches) = (traffic.changes.take(), Vec::from_iter(watches.into_iter().flatten()));
-    let responses = || watches.iter().flat_map(|watched| &watched.1).map(|(response, _)| response);
-    let events: usize = responses().map(|response| response.events.len()).sum();
-    let cancelled = responses().filter(|response| response.canceled).count();
+    let (events, cancelled) = (traffic.events.get(), traffic.cancelled.get());
     println!("{} calls, {} watches with {events} events; {cancelled} compacted", calls.len(), watches.len());
     judge(calls, &changes).unwrap_or_else(|why| panic!("{why}"));
     watches.into_iter().for_each(|watched| watched.check(&changes));
-    assert!(events > 0 && cancelled > 0);
 }
 
 impl Traffic {
@@ -139,6 +141,10 @@ impl Traffic {
                 Some(())
             };
             let _or_ended = timeout_at(tokio::time::Instant::now() + length, listen).await;
+            for (response, _) in &responses {
+                self.events.update(|count| count + response.events.len());
+                self.cancelled.update(|count| count + usize::from(response.canceled));
+            }
             all.push(Watched(create, responses));
             sleep(AGAIN).await;
         }
