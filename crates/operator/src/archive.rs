@@ -33,7 +33,7 @@ use crate::source::{DISCOVERY_TIMEOUT, Source};
 use crate::waiter::Waiter;
 use files::Files;
 use history_stream::HistoryStream;
-pub use recovery::{RecoveryWindow, recover_to, verify};
+pub use recovery::{RecoveryWindow, recover_to, salvage, verify};
 
 /// Time between two polls for new changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

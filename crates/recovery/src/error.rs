@@ -34,6 +34,12 @@ pub enum RecoveryError {
         "{0} and {1} have different states at slot {2}; nothing was changed; find out which one is right, and leave the other out"
     )]
     Diverged(String, String, Slot),
+    /// Two survivors disagree about what was chosen in a slot.
+    #[error(
+        "{0} and {1} disagree about what was chosen in slot {2}: a majority was rolled back, and the cluster went on with a second \
+         history; nothing was changed; name the survivors of one history only, and use --save on each to compare them"
+    )]
+    Forked(String, String, Slot),
     /// The running cluster has lost nothing that it needs.
     #[error(
         "the running cluster has a quorum of acceptors and a learner with its keys, so it needs no recovery; nothing was changed; \

@@ -13,7 +13,7 @@ use synod_protocol::command::{Command, Operation, commands};
 use synod_protocol::txn::{Action, FlatTxn};
 use synod_protocol::{ClusterId, Revision, Slot, Value, wire};
 
-use crate::survivors::Survivors;
+use crate::survivors::{Earlier, Survivors};
 use crate::votes::{Choice, known_positions};
 
 /// The lines of a list of commands that are shown unless all are wanted.
@@ -49,7 +49,7 @@ pub(crate) struct Findings {
     pub(crate) survivors: String,
     /// The name and the slot of the base.
     pub(crate) base: (String, Slot),
-    /// Whether the base may belong to another cluster than the votes.
+    /// Whether the base may belong to another cluster than the other survivors.
     pub(crate) is_unidentified: bool,
     /// Whether the base lacks its sessions.
     pub(crate) is_archive: bool,
@@ -211,7 +211,7 @@ pub(crate) fn saved_heading(checksum: u64) -> String {
 }
 
 /// The old cluster and the lines about the result, if a recovery has saved this backup.
-pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<ClusterId>, String)> {
+pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<ClusterId>, Earlier)> {
     let text = std::fs::read_to_string(report_path(backup)).ok()?;
     let lines = text.strip_prefix(&saved_heading(checksum))?.lines();
     let cluster =
@@ -219,5 +219,8 @@ pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<Cluster
     let result = lines.skip_while(|line| !RESULT_LABELS.iter().any(|label| line.starts_with(label)));
     // The lists of commands are indented, and may be long.
     let result = result.filter(|line| !line.starts_with(' '));
-    Some((cluster.map(ClusterId), result.flat_map(|line| [line, "\n"]).collect()))
+    let text: String = result.flat_map(|line| [line, "\n"]).collect();
+    // The first point in these lines is the certain one.
+    let certain = text.split_once("(slot ").and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
+    Some((cluster.map(ClusterId), Earlier { text, certain: Slot(certain.unwrap_or(0)) }))
 }

@@ -9,10 +9,9 @@ use std::time::UNIX_EPOCH;
 use synod_engine::checkpoint_files::{self, CheckpointError};
 use synod_engine::lsm;
 use synod_journal::directory::read_only::ReadOnly;
-use synod_operator::archive::recover_to;
+use synod_operator::archive::salvage;
 use synod_operator::backup;
 use synod_protocol::Slot;
-use synod_store::history::RecoveryTarget;
 
 use crate::error::RecoveryError;
 use crate::survivors::{Candidate, Source, Survivors};
@@ -20,6 +19,9 @@ use crate::{findings, journal};
 
 /// The files by which a learner marks a state that may be wrong (S7).
 const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
+
+/// How many levels of subdirectories are searched for survivors.
+const SEARCH_DEPTH: u32 = 3;
 
 /// What a directory holds, by the names in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,14 +49,7 @@ pub(crate) fn read_states(
             continue;
         }
         let (inside, before) = (entries(path).map_err(failed)?, found.len());
-        match kind_of(&inside) {
-            Some(kind) => found.push((path.clone(), Some(kind))),
-            None => found.extend(
-                inside
-                    .into_iter()
-                    .filter_map(|inner| Some((inner.clone(), Some(kind_of(&entries(&inner).ok()?)?)))),
-            ),
-        }
+        search(survivors, (path, &inside), SEARCH_DEPTH, &mut found);
         if found.len() == before {
             survivors.skip(&path.display().to_string(), "has no journal, no checkpoint and no archive");
         }
@@ -79,6 +74,33 @@ pub(crate) fn read_states(
     Ok(journals)
 }
 
+/// Finds the survivors in and below a directory with these entries, and notes what it passes over.
+fn search(
+    survivors: &mut Survivors,
+    (directory, inside): (&Path, &[PathBuf]),
+    depth: u32,
+    found: &mut Vec<(PathBuf, Option<Kind>)>,
+) {
+    let kind = kind_of(inside);
+    found.extend(kind.map(|kind| (directory.into(), Some(kind))));
+    // Only an archive's files may lie beside other survivors.
+    if matches!(kind, Some(Kind::Journal | Kind::Checkpoints | Kind::Store)) {
+        return;
+    }
+    for path in inside {
+        let name = path.display().to_string();
+        // An archive's receipts have the names of its files.
+        if path.is_dir() && depth > 0 && !(kind.is_some() && path.ends_with("carried")) {
+            match entries(path) {
+                Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
+                Err(error) => survivors.skip(&name, error),
+            }
+        } else if kind.is_none() && name.ends_with(".backup") {
+            survivors.skip(&name, "a backup is used only if it is named itself");
+        }
+    }
+}
+
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
@@ -93,7 +115,8 @@ fn kind_of(entries: &[PathBuf]) -> Option<Kind> {
             ("segment", true) => Some(Kind::Journal),
             ("checkpoint", true) => Some(Kind::Checkpoints),
             ("store", true) => Some(Kind::Store),
-            _ if first.len() == 8 && rest.ends_with(".backup") => {
+            // A backup that is named by its date begins with eight digits too, but has no slot.
+            _ if first.len() == 8 && rest.find('-') == Some(16) && rest.ends_with(".backup") => {
                 u32::from_str_radix(first, 16).ok().map(Kind::Archive)
             }
             _ => None,
@@ -111,8 +134,9 @@ fn written_us(path: &Path) -> u64 {
 }
 
 fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
-    let verified = match ReadOnly::open(path).map(|disk| checkpoint_files::verify(disk, survivors.limits)) {
-        Ok(Ok(verified)) => verified,
+    let read = ReadOnly::open(path).map(|disk| checkpoint_files::read(disk, survivors.limits));
+    let (time_us, verified) = match read {
+        Ok(Ok((machine, verified))) => (machine.time_us(), verified),
         Ok(Err(CheckpointError::OtherLimits)) => return Err(RecoveryError::OtherLimits(name.into())),
         Ok(Err(error)) => return Ok(Err(error.to_string())),
         Err(error) => return Ok(Err(error.to_string())),
@@ -124,11 +148,8 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     survivors.identify(name, cluster)?;
     let state =
         Candidate::new(format!("{learner} in {name}"), Source::Checkpoints(path.into()), verified.applied);
-    survivors.states.push(Candidate {
-        hash: Some(verified.chain),
-        time_us: written_us(&path.join(file)),
-        ..state
-    });
+    let state = Candidate { hash: Some(verified.chain), time_us: written_us(&path.join(file)), ..state };
+    survivors.states.push(state.dated(time_us));
     Ok(Ok(()))
 }
 
@@ -150,10 +171,10 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         Err(error) => return Ok(Err(error.to_string())),
     };
     survivors.identify(name, owner.cluster)?;
-    let (slot, hash) = (machine.applied(), Some(machine.state_hash()));
+    let (slot, hash, date) = (machine.applied(), Some(machine.state_hash()), machine.time_us());
     let state =
         Candidate::new(format!("{} in {name}", owner.learner), Source::Store(Box::new(machine)), slot);
-    survivors.states.push(Candidate { hash, time_us, ..state });
+    survivors.states.push(Candidate { hash, time_us, ..state }.dated(date));
     Ok(Ok(()))
 }
 
@@ -193,18 +214,20 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
 /// An archive has two states: its newest base, which is exact, and its end, which lacks the
 /// sessions.
 fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32) -> Result<(), String> {
-    let (file, replay) = recover_to(path, RecoveryTarget::Latest).map_err(|error| error.to_string())?;
+    let on_flaw = |flaw| survivors.skip(&format!("a part of {name}"), flaw);
+    let (file, replay) = salvage(path, on_flaw).map_err(|error| error.to_string())?;
     let base = backup::verify(&file).map_err(|error| error.to_string())?.summary.applied;
     let (end, time_us) = (replay.reached.spot.0.previous(), replay.reached.time_us);
     survivors.archives.push((name.into(), digits));
     let same_file = file.try_clone().map_err(|error| error.to_string())?;
     let state =
         Candidate::new(format!("the last base of the archive {name}"), Source::Backup(same_file), base);
-    survivors.states.push(Candidate { time_us: if end > base { 0 } else { time_us }, ..state });
+    let date = Some(time_us).filter(|time_us| *time_us > 0);
+    survivors.states.push(state.dated(date.filter(|_| end <= base)));
     if end > base {
         let state =
             Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);
-        survivors.states.push(Candidate { time_us, ..state });
+        survivors.states.push(state.dated(date));
     }
     Ok(())
 }
@@ -235,4 +258,30 @@ pub(crate) fn read_journals(
         survivors.add_votes(format!("{} in {name}", head.acceptor), votes);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::cluster::Limits;
+
+    use super::*;
+
+    #[test]
+    fn a_search_finds_nested_survivors_beside_a_dated_backup_and_names_that() {
+        let mut survivors = Survivors::new(Limits::default()).unwrap();
+        let root = survivors.scratch.path().to_owned();
+        let base = "0000000a-0000000000000009-5-1.backup";
+        let (archived, receipt) = (format!("far/{base}"), format!("far/carried/{base}"));
+        for file in ["20261226-0300.backup", "host/a1/segment-01", &archived, &receipt] {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), []).unwrap();
+        }
+        let mut found = Vec::new();
+        search(&mut survivors, (&root, &entries(&root).unwrap()), SEARCH_DEPTH, &mut found);
+        assert!(
+            found
+                == [(root.join("far"), Some(Kind::Archive(10))), (root.join("host/a1"), Some(Kind::Journal))]
+        );
+        assert!(matches!(&survivors.unused[..], [line] if line.contains("20261226-0300.backup")));
+    }
 }

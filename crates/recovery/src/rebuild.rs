@@ -28,6 +28,8 @@ use crate::votes::{AcceptorVotes, choose, has_quorum};
 const MAX_IN_MEMORY_BYTES: Cap<u64> = Cap::size(256 << 20, 1..=2_000);
 /// The size of the chunks of the result, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
+/// Microseconds by which a later slot may have an earlier time, since leaders' clocks differ.
+const CLOCK_TOLERANCE_US: u64 = 5_000_000;
 
 /// Why a base wasn't used.
 type Unusable = Box<dyn std::error::Error + Send + Sync>;
@@ -46,17 +48,20 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         states.push(Candidate::new("the first slot".into(), Source::Empty, Slot::ZERO));
     }
     let applied = states.iter().filter(|state| state.hash.is_some()).map(|state| state.slot).max();
-    // The best base leads furthest with certainty. Slots after an archive's end aren't certain.
-    states.sort_by_cached_key(|state| {
-        let is_exact = !matches!(state.source, Source::Archive(..));
-        let certain = if is_exact { choose(state.slot, &survivors.acceptors).certain } else { state.slot };
-        (certain, is_exact, state.is_identified, state.slot)
-    });
+    let dates = Vec::from_iter(states.iter().filter(|it| it.is_dated).map(|it| (it.slot, it.time_us)));
+    let has_identified = states.iter().any(|state| state.is_identified) || !survivors.acceptors.is_empty();
+    states.sort_by_cached_key(|state| rank(state, &survivors.acceptors));
     while let Some(mut base) = states.pop() {
+        if certain_only && base.certain_slot() < base.slot {
+            let why = "it has uncertain writes; for --certain-only, name the survivors that it was made from";
+            survivors.skip(&base.name, why);
+            continue;
+        }
         let is_archive = matches!(base.source, Source::Archive(..));
         let source = std::mem::replace(&mut base.source, Source::Empty);
         let loaded = load(source, base.slot, survivors.limits, survivors.scratch.path()).await;
-        let plan = Plan { base: &base, acceptors: &survivors.acceptors, is_archive, certain_only };
+        let (acceptors, acceptor_names) = (&survivors.acceptors, &survivors.acceptor_names);
+        let plan = Plan { base: &base, acceptors, acceptor_names, dates: &dates, is_archive, certain_only };
         let result = match loaded {
             Ok(Loaded::Memory(machine)) => plan.run(*machine)?,
             Ok(Loaded::Disk(machine)) => plan.run(*machine)?,
@@ -65,6 +70,7 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         match result {
             Ok((mut findings, file, checksum)) => {
                 findings.choice.chosen = findings.choice.chosen.max(applied.unwrap_or_default());
+                findings.is_unidentified &= has_identified;
                 findings.survivors = found + &findings::list_unused(&survivors);
                 return Ok(Rescue::new(survivors.cluster_id(), findings, file, checksum));
             }
@@ -74,6 +80,15 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     let gap = findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors));
     let text = found + &findings::list_unused(&survivors) + &gap.unwrap_or_default();
     Err(RecoveryError::NoState(text.trim_end().into()))
+}
+
+/// The best base leads furthest with certainty, and then furthest at all. Slots after an archive's
+/// end, or after the result of an earlier recovery, aren't certain.
+fn rank(state: &Candidate, acceptors: &[AcceptorVotes]) -> impl Ord + use<> {
+    let is_exact = !matches!(state.source, Source::Archive(..)) && state.earlier.is_none();
+    let choice = choose(state.slot, acceptors);
+    let certain = if is_exact { choice.certain } else { state.certain_slot() };
+    (certain, state.slot.plus(choice.values.len() as u64), is_exact, state.is_identified, state.slot)
 }
 
 async fn load(source: Source, slot: Slot, limits: Limits, scratch: &Path) -> Result<Loaded, Unusable> {
@@ -136,6 +151,9 @@ fn read<S: Storage>(
 struct Plan<'a> {
     base: &'a Candidate,
     acceptors: &'a [AcceptorVotes],
+    acceptor_names: &'a [String],
+    /// Slots of the old cluster, each with a time at which it had no later one.
+    dates: &'a [(Slot, u64)],
     /// Whether the base lacks its sessions.
     is_archive: bool,
     certain_only: bool,
@@ -150,9 +168,23 @@ impl Plan<'_> {
     ) -> Result<Result<(Findings, File, u64), Unusable>, RecoveryError> {
         let base = machine.applied();
         if !self.base.is_identified && self.is_foreign(&machine) {
-            return Ok(Err("it doesn't fit the acceptors' votes, so it is another cluster's".into()));
+            return Ok(Err(
+                "it doesn't fit the acceptors' votes, so it is another cluster's, or they were rolled back"
+                    .into(),
+            ));
+        }
+        if !self.base.is_identified && self.is_older(&machine) {
+            let why = "it has a later slot than another survivor, but an earlier time, so it is another cluster's, or a clock was wrong";
+            return Ok(Err(why.into()));
+        }
+        let is_certain = self.base.certain_slot() >= base;
+        if is_certain && let Some(acceptor) = self.contradiction(&machine) {
+            return Err(RecoveryError::Forked(self.base.name.clone(), acceptor.into(), base));
         }
         let mut choice = choose(base, self.acceptors);
+        // A quorum that lacks the base's slot was rolled back. An uncertain slot of the base may
+        // stand where another value was chosen.
+        choice.is_complete &= self.is_voted(base) && is_certain;
         let mut sessions = self.is_archive.then(|| AssumedSessions::new(base));
         if let Some(sessions) = &mut sessions {
             let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
@@ -192,9 +224,9 @@ impl Plan<'_> {
         let findings = Findings {
             survivors: String::new(),
             base: (self.base.name.clone(), base),
-            is_unidentified: !self.base.is_identified && !self.acceptors.is_empty(),
+            is_unidentified: !self.base.is_identified,
             is_archive: self.is_archive,
-            earlier: self.base.earlier.clone(),
+            earlier: self.base.earlier.as_ref().map(|earlier| earlier.text.clone()),
             certain,
             last,
             keys: machine.storage().len(),
@@ -209,11 +241,41 @@ impl Plan<'_> {
         votes.filter(|vote| vote.is_held).map(|vote| &vote.value).next()
     }
 
+    /// Whether any acceptor has come as far as `slot`.
+    fn is_voted(&self, slot: Slot) -> bool {
+        self.acceptors.iter().any(|it| it.held >= slot || it.votes.range(slot..).next().is_some())
+    }
+
+    /// An acceptor that holds another value for the state's last slot than the state has applied.
+    /// The time in microseconds stands for the value.
+    fn contradiction<S: Storage>(&self, machine: &StateMachine<S>) -> Option<&str> {
+        let applied = machine.time_us()?;
+        let differs = |acceptor: &AcceptorVotes| {
+            let held = acceptor.votes.get(&machine.applied()).filter(|vote| vote.is_held);
+            held.and_then(|vote| time_of(&vote.value)).is_some_and(|time_us| time_us != applied)
+        };
+        self.acceptors.iter().position(differs).map(|index| self.acceptor_names[index].as_str())
+    }
+
+    /// Whether the state is older than an earlier slot of the cluster. So is a backup from before a
+    /// restore, since the restored cluster has begun at the first slot again.
+    fn is_older<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
+        let Some(own_us) = machine.time_us() else { return false };
+        let votes = self.acceptors.iter().filter_map(|acceptor| {
+            let mut earlier = acceptor.votes.range(..machine.applied()).rev();
+            earlier.find_map(|(slot, vote)| Some((*slot, time_of(&vote.value)?)))
+        });
+        // If the acceptors hold the state's own slot, that is better evidence than any clock.
+        self.held(machine.applied()).and_then(time_of).is_none()
+            && votes.chain(self.dates.iter().copied()).any(|(slot, time_us)| {
+                slot < machine.applied() && time_us > own_us.saturating_add(CLOCK_TOLERANCE_US)
+            })
+    }
+
     /// Whether the votes prove that a backup is another cluster's: it has a slot that a quorum
-    /// never voted on, or a session was used at a slot that has no command of that session.
+    /// never voted on or that has another value, or a session was used at a slot that has no
+    /// command of that session.
     fn is_foreign<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
-        let has_slot =
-            |it: &AcceptorVotes| it.held >= machine.applied() || it.votes.contains_key(&machine.applied());
         let is_absent = |(session, slot): (SessionId, Slot)| {
             let is_own = |(_, command)| match command {
                 Command::Call(call) => call.session == session,
@@ -224,7 +286,8 @@ impl Plan<'_> {
                 !commands(value.bytes()).flatten().filter_map(Command::unsigned).any(is_own)
             })
         };
-        (has_quorum(self.acceptors) && !self.acceptors.iter().any(has_slot))
+        (has_quorum(self.acceptors) && !self.is_voted(machine.applied()))
+            || self.contradiction(machine).is_some()
             || machine.renewals().any(is_absent)
     }
 }
@@ -245,3 +308,6 @@ fn write<S: Storage>(machine: &StateMachine<S>) -> io::Result<(File, u64)> {
     let (out, _, checksum) = writer.finish()?;
     Ok((out.into_inner()?, checksum))
 }
+
+#[cfg(test)]
+mod tests;

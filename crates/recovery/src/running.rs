@@ -85,8 +85,8 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
                 process.cluster.map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
                 let state =
                     Candidate::new(name, Source::Running(Box::new(only(id, address, file))), status.applied);
-                let time_us = process.freshness.map_or(0, |freshness| freshness.time_us);
-                survivors.states.push(Candidate { hash: Some(status.chain), time_us, ..state });
+                let time_us = process.freshness.map(|freshness| freshness.time_us).filter(|it| *it > 0);
+                survivors.states.push(Candidate { hash: Some(status.chain), ..state }.dated(time_us));
             }
             (NodeId::Acceptor(id), Status::Acceptor(status)) => {
                 let Some(cluster) = process.cluster else { continue };

@@ -12,7 +12,7 @@ use synod_store::history::Replay;
 use tempfile::TempDir;
 
 use crate::error::RecoveryError;
-use crate::votes::AcceptorVotes;
+use crate::votes::{AcceptorVotes, find_dispute};
 
 /// Where a state comes from.
 pub(crate) enum Source {
@@ -41,16 +41,47 @@ pub(crate) struct Candidate {
     /// The time of its slot in microseconds since 1970, or else when its file was written; 0 if
     /// unknown.
     pub(crate) time_us: u64,
+    /// Whether `time_us` says when the cluster had this state, and not when a file was written.
+    pub(crate) is_dated: bool,
     /// Whether it is known to belong to the old cluster. A backup doesn't name its cluster.
     pub(crate) is_identified: bool,
     /// The findings of the earlier recovery that saved it.
-    pub(crate) earlier: Option<String>,
+    pub(crate) earlier: Option<Earlier>,
+}
+
+/// The findings of an earlier recovery.
+#[derive(Clone, Debug)]
+pub(crate) struct Earlier {
+    /// The lines of its report that describe the result.
+    pub(crate) text: String,
+    /// The last slot that was certain.
+    pub(crate) certain: Slot,
 }
 
 impl Candidate {
     /// A state of the old cluster, of which no more is known.
     pub(crate) fn new(name: String, source: Source, slot: Slot) -> Candidate {
-        Candidate { name, source, slot, hash: None, time_us: 0, is_identified: true, earlier: None }
+        Candidate {
+            name,
+            source,
+            slot,
+            hash: None,
+            time_us: 0,
+            is_dated: false,
+            is_identified: true,
+            earlier: None,
+        }
+    }
+
+    /// Sets the time at which the cluster had this state, if it is known.
+    pub(crate) fn dated(self, time_us: Option<u64>) -> Candidate {
+        Candidate { time_us: time_us.unwrap_or(self.time_us), is_dated: time_us.is_some(), ..self }
+    }
+
+    /// The slot up to which the state is certain: an earlier recovery may have applied uncertain
+    /// votes.
+    pub(crate) fn certain_slot(&self) -> Slot {
+        self.earlier.as_ref().map_or(self.slot, |earlier| earlier.certain)
     }
 }
 
@@ -113,12 +144,18 @@ impl Survivors {
         self.states.iter().map(needed).min().unwrap_or_default()
     }
 
-    /// Checks that the archives belong to the old cluster, and that the learners agree (S7).
+    /// Checks that the archives belong to the old cluster, and that the learners agree (S7), and
+    /// the acceptors (S12).
     pub(crate) fn check(&self) -> Result<(), RecoveryError> {
-        if let Some((cluster, first)) = &self.cluster
-            && let Some((name, _)) = self.archives.iter().find(|(_, digits)| *digits != cluster.0 as u32)
+        let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), cluster.0 as u32));
+        if let Some((first, own)) = named.or_else(|| self.archives.first().cloned())
+            && let Some((name, _)) = self.archives.iter().find(|(_, digits)| *digits != own)
         {
-            return Err(RecoveryError::TwoClusters(first.clone(), name.clone()));
+            return Err(RecoveryError::TwoClusters(first, name.clone()));
+        }
+        if let Some((pair, slot)) = find_dispute(&self.acceptors) {
+            let [one, other] = pair.map(|index| self.acceptor_names[index].clone());
+            return Err(RecoveryError::Forked(one, other, slot));
         }
         for one in &self.states {
             let differs = |other: &&Candidate| {

@@ -99,6 +99,18 @@ pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
     rosters.is_phase1(&Vec::from_iter(voters))
 }
 
+/// The lowest slot for which two acceptors hold different values, with their indices.
+pub(crate) fn find_dispute(acceptors: &[AcceptorVotes]) -> Option<([usize; 2], Slot)> {
+    let mut first: BTreeMap<Slot, (usize, &Value)> = BTreeMap::new();
+    let votes =
+        acceptors.iter().enumerate().flat_map(|(index, it)| it.votes.iter().map(move |vote| (index, vote)));
+    let disputes = votes.filter(|(_, (_, vote))| vote.is_held).filter_map(|(index, (slot, vote))| {
+        let (other, value) = *first.entry(*slot).or_insert((index, &vote.value));
+        (*value != vote.value).then_some(([other, index], *slot))
+    });
+    disputes.min_by_key(|(_, slot)| *slot)
+}
+
 /// Chooses the values of the slots after `base`, from the votes of acceptors of one cluster.
 pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
     // 1. Of several votes for a slot, a held one is the chosen value. Otherwise the one at the
@@ -141,4 +153,4 @@ pub fn choose(base: Slot, acceptors: &[AcceptorVotes]) -> Choice {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

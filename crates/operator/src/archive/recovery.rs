@@ -55,6 +55,26 @@ pub fn recover_to(directory: &Path, until: RecoveryTarget) -> Result<(File, Repl
     }
 }
 
+/// Returns the last sound base, and the changes after it up to the first damage or gap. `on_flaw`
+/// gets the reason for each part that is left out.
+pub fn salvage(
+    directory: &Path,
+    mut on_flaw: impl FnMut(ArchiveError),
+) -> Result<(File, Replay), ArchiveError> {
+    let files = Files::list(directory, None)?;
+    for (base, path) in files.bases.iter().rev() {
+        let verified = File::open(path).map_err(backup::ReadError::Open).and_then(backup::verify);
+        if let Err(error) = verified {
+            on_flaw(ArchiveError::Base(path.clone(), error));
+            continue;
+        }
+        let mut replay = begin_replay(*base, path, RecoveryTarget::Latest)?;
+        follow(&files, &mut replay).unwrap_or_else(on_flaw);
+        return Ok((File::open(path).map_err(failed(path))?, replay));
+    }
+    Err(ArchiveError::NoBase)
+}
+
 /// Looks for a time in all changes from `base` on.
 fn scan(files: &Files, base: HistoryPosition, time_us: u64) -> Timeline {
     let mut timeline = Timeline::new(time_us);
@@ -73,12 +93,7 @@ fn replay_from(
     until: RecoveryTarget,
     last_slot: Option<Slot>,
 ) -> Result<(File, Replay), ArchiveError> {
-    let unusable = |error| ArchiveError::Base(path.clone(), error);
-    let mut reader = Reader::open(path).map_err(unusable)?;
-    while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
-    let replay =
-        Replay::new(HistoryPosition { time_us: 0, ..*base }, reader.leases(), reader.rights().clone(), until);
-    let mut replay = last_slot.into_iter().fold(replay, Replay::up_to_slot);
+    let mut replay = last_slot.into_iter().fold(begin_replay(*base, path, until)?, Replay::up_to_slot);
     let followed = follow(files, &mut replay);
     // Corruption after the recovery target does no harm.
     if until == RecoveryTarget::Latest || !replay.has_reached_target()? {
@@ -88,6 +103,13 @@ fn replay_from(
         return Err(ArchiveError::TooLate(replay.reached));
     }
     Ok((File::open(path).map_err(failed(path))?, replay))
+}
+
+fn begin_replay(base: HistoryPosition, path: &Path, until: RecoveryTarget) -> Result<Replay, ArchiveError> {
+    let unusable = |error| ArchiveError::Base(path.into(), error);
+    let mut reader = Reader::open(path).map_err(unusable)?;
+    while reader.records().map_err(unusable)?.is_some_and(|records| records.is_empty()) {}
+    Ok(Replay::new(HistoryPosition { time_us: 0, ..base }, reader.leases(), reader.rights().clone(), until))
 }
 
 fn follow(files: &Files, replay: &mut Replay) -> Result<(), ArchiveError> {

@@ -21,7 +21,7 @@ fn value(text: &'static str) -> Value {
 }
 
 /// One of three acceptors, with votes by slot, round and value.
-fn acceptor(id: u16, held: u64, votes: &[(u64, u64, &'static str)]) -> AcceptorVotes {
+pub(crate) fn acceptor(id: u16, held: u64, votes: &[(u64, u64, &'static str)]) -> AcceptorVotes {
     let vote = |&(slot, round, text): &(u64, u64, &'static str)| {
         (Slot(slot), Vote { ballot: ballot(round), value: value(text), is_held: slot <= held })
     };
@@ -63,6 +63,8 @@ fn s12_a_slot_with_two_held_values_is_not_certain() {
         acceptor(2, 2, &[(1, 1, "same"), (2, 3, "other")]),
     ];
     assert_eq!(choose(Slot::ZERO, &all).certain, Slot(1));
+    assert_eq!(find_dispute(&all), Some(([0, 1], Slot(2))));
+    assert_eq!(find_dispute(&[all[0].clone(), acceptor(2, 1, &[(2, 3, "not chosen")])]), None);
 }
 
 #[test]
