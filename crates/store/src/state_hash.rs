@@ -6,10 +6,13 @@
 //! and no later release changes the hash of a log. The hash detects bugs and corruption, not
 //! forgery.
 
+use std::hash::Hasher;
+
 use synod_protocol::command::{KeyMetadata, Opened, Reply, SessionId};
 use synod_protocol::rights::Rights;
 use synod_protocol::{LeaseId, Revision, Slot, wire};
-use xxhash_rust::xxh3::Xxh3Default;
+use twox_hash::XxHash3_64;
+use twox_hash::xxhash3_64::{DEFAULT_SECRET_LENGTH, RawHasher, SecretBuffer};
 
 use crate::outcome_codec;
 use crate::storage::RecordRef;
@@ -36,7 +39,8 @@ pub(crate) mod kind {
 
 /// The hash of one slot, while the slot is applied.
 pub(crate) struct SlotHasher {
-    hash: Xxh3Default,
+    /// What has left the buffer. A slot that fits the buffer is hashed in one call, at its end.
+    flushed: Option<RawHasher<&'static [u8; DEFAULT_SECRET_LENGTH]>>,
     buffer: [u8; BUFFER_BYTES],
     length: usize,
 }
@@ -45,7 +49,7 @@ impl SlotHasher {
     /// Begins the hash of `slot`, after the hash `previous`. `commands` is the chosen batch.
     #[inline]
     pub(crate) fn begin(previous: u64, slot: Slot, commands: &[u8]) -> SlotHasher {
-        let mut slot_hash = SlotHasher { hash: Xxh3Default::new(), buffer: [0; BUFFER_BYTES], length: 0 };
+        let mut slot_hash = SlotHasher { flushed: None, buffer: [0; BUFFER_BYTES], length: 0 };
         slot_hash.number(previous);
         slot_hash.number(slot.0);
         slot_hash.bytes(commands);
@@ -128,8 +132,10 @@ impl SlotHasher {
 
     /// The state hash at the end of the slot.
     pub(crate) fn end(&mut self) -> u64 {
-        self.hash.update(&self.buffer[..std::mem::take(&mut self.length)]);
-        self.hash.digest()
+        let buffered = &self.buffer[..std::mem::take(&mut self.length)];
+        let Some(hash) = &mut self.flushed else { return XxHash3_64::oneshot(buffered) };
+        hash.write(buffered);
+        hash.finish()
     }
 
     #[inline(always)]
@@ -142,8 +148,9 @@ impl SlotHasher {
     }
 
     fn flush(&mut self, bytes: &[u8]) {
-        self.hash.update(&self.buffer[..std::mem::take(&mut self.length)]);
-        self.hash.update(bytes);
+        let hash = self.flushed.get_or_insert_with(|| RawHasher::new(SecretBuffer::default()));
+        hash.write(&self.buffer[..std::mem::take(&mut self.length)]);
+        hash.write(bytes);
     }
 
     /// Hashes several parts, of 64 bytes at most in all.

@@ -91,7 +91,9 @@ pub async fn run(bin_dir: &Path, dir: &Path, profiles: &Path) -> Result<Vec<Coun
         for (role, profile) in
             ROLES.into_iter().zip(found).filter(|(role, _)| (call, *role) != ("get", "proposer"))
         {
-            write_file(&profiles.join(format!("{call}-{at_once}-{role}")), &profile)?;
+            // `callgrind_annotate` misreads a call that began before the previous dump.
+            let readable = profile.replace("\ncalls=0 ", "\ncalls=1 ");
+            write_file(&profiles.join(format!("{call}-{at_once}-{role}")), &readable)?;
             let (instructions, allocations) = callgrind::totals(&profile)?;
             let (instructions, allocations) = (per_request(instructions), per_request(allocations));
             counts.push(Count { call: call.into(), at_once, role: role.into(), instructions, allocations });

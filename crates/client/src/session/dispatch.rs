@@ -112,10 +112,13 @@ impl<T> Session<T> {
             ToClient::Replies(replies) => self.on_replies(from, &replies, now),
             ToClient::Counting(reply) => self.on_counting(&reply, now),
             ToClient::ReadReplies(replies) => {
+                let mut has_progress = false;
                 for reply in replies.iter() {
-                    if self.reads.on_reply(from, reply, now, &mut self.random, &mut self.effects) {
-                        self.router.on_read_reply(from, now);
-                    }
+                    has_progress |=
+                        self.reads.on_reply(from, reply, now, &mut self.random, &mut self.effects);
+                }
+                if has_progress {
+                    self.router.on_read_reply(from, now);
                 }
             }
             ToClient::Seen(reply) => self.on_query_reply(from, reply, now),
@@ -203,14 +206,16 @@ impl<T> Session<T> {
     }
 
     fn on_replies(&mut self, from: NodeId, replies: &[Reply], now: Duration) {
-        let mut is_session_gone = false;
+        let (mut has_progress, mut is_session_gone) = (false, false);
         for reply in replies {
             let Some(id) = self.awaiting_call(reply.session, reply.sequence) else {
                 ignore_stale_reply(from, reply);
                 continue;
             };
-            self.lifecycle.confirm_open(now);
-            self.router.on_write_reply(from, now);
+            if !std::mem::replace(&mut has_progress, true) {
+                self.lifecycle.confirm_open(now);
+                self.router.on_write_reply(from, now);
+            }
             match self.writes.on_reply(id, reply, now, &mut self.effects) {
                 FollowUp::None => {}
                 FollowUp::Fence => self.lifecycle.fence_unknown_writes(now),

@@ -300,6 +300,7 @@ impl Arena {
     }
 }
 
+#[inline]
 fn full(blocks: &CowArray<Option<Block>>, number: u32) -> &Buffer {
     blocks.get(number as usize).as_ref().expect("a cell addresses an existing block")
 }

@@ -88,6 +88,7 @@ impl<'a> PackedRecord<'a> {
         self.short(0)
     }
 
+    #[inline]
     fn key_length(self) -> usize {
         self.short(4) as usize
     }
@@ -101,6 +102,7 @@ impl<'a> PackedRecord<'a> {
         KEY + self.rest.len()
     }
 
+    #[inline]
     pub(super) fn stamp(self) -> KeyMetadata {
         KeyMetadata {
             created: Revision(self.long(STAMP)),
