@@ -144,11 +144,12 @@ pub(crate) fn run() -> ExitCode {
     }
     let matches = Arguments::with_examples().get_matches();
     let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    // Some commands need no cluster, and so no cluster file.
+    if let Some(ended) = arguments.command.as_ref().and_then(|command| command.run_offline(false).transpose())
+    {
+        return report_exit(ended).into();
+    }
     let command = match arguments.command.take() {
-        // Needs no cluster, and so no cluster file.
-        Some(ref command) if let Some(ended) = command.run_offline(false).transpose() => {
-            return report_exit(ended).into();
-        }
         Some(Command::Tool(tool)) => return report_exit(tool.run()).into(),
         None if !(has_script() || stdin().is_terminal() && stdout().is_terminal()) => {
             // Clap prints what is missing, and exits.

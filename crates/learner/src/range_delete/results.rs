@@ -134,14 +134,14 @@ impl DeleteResults {
         {
             None => QueryResult::Elsewhere { oldest: state.machine.revision() },
             Some((results, _)) if self.is_incomplete(results.revision) => busy(state),
-            Some(_) if let Err(rejection) = admission.admit(client, Request::RangeDeleteResults, state) => {
-                rejection.into_result(state)
-            }
-            Some((results, bytes)) => {
-                admission.charge_reply(client, *bytes);
-                let TxnResults { session, sequence, revision, steps } = results.clone();
-                return effects.send(client, ToClient::Done { session, sequence, revision, steps });
-            }
+            Some((results, bytes)) => match admission.admit(client, Request::RangeDeleteResults, state) {
+                Err(rejection) => rejection.into_result(state),
+                Ok(()) => {
+                    admission.charge_reply(client, *bytes);
+                    let TxnResults { session, sequence, revision, steps } = results.clone();
+                    return effects.send(client, ToClient::Done { session, sequence, revision, steps });
+                }
+            },
         };
         send_result(client, query.id, result, state, effects);
     }

@@ -139,10 +139,10 @@ impl<S: Storage> RangeQueries<S> {
         QueryContext { admission, history, lease_expiry, state }: QueryContext<'_, S>,
         effects: &mut Out,
     ) {
+        if let Err(rejection) = admission.admit(client, Request::RangeQuery(query), state) {
+            return send_result(client, query.id, rejection.into_result(state), state, effects);
+        }
         let result = match query.want {
-            _ if let Err(rejection) = admission.admit(client, Request::RangeQuery(query), state) => {
-                rejection.into_result(state)
-            }
             QueryKind::Rights => QueryResult::Rights(admission.visible_rights(client, state).into()),
             QueryKind::Gateways => QueryResult::Part(self.gateways.register(client, &query.keys.first)),
             // The results of a range delete are served only to a linearizable query.

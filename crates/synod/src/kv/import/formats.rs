@@ -152,7 +152,8 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             Source::Etcd => decode(key, "key", key.as_bytes(), source)?,
         };
         let value = match (source, field("value", "Value")) {
-            (Source::Synod, _) if let Some(coded) = object["value_base64"].as_str() => {
+            (Source::Synod, _) if object["value_base64"].is_string() => {
+                let coded = object["value_base64"].as_str().unwrap_or_default();
                 BASE64_STANDARD.decode(coded).context("`value_base64` isn't base64")?
             }
             (Source::Synod, Value::String(value)) => value.clone().into(),
