@@ -219,8 +219,8 @@ impl<T> Session<T> {
         if self.lifecycle.is_absent() && self.writes.has_ready() {
             self.lifecycle.begin_opening(now);
         }
-        if self.router.is_survey_due(now) {
-            self.survey(now);
+        if self.router.is_latency_probe_due(now) {
+            self.latency_probe(now);
         }
         self.select_learner(now);
         self.send_proposals(now);
@@ -242,7 +242,7 @@ impl<T> Session<T> {
             needs_links.then(|| self.router.next_link_change(now)).flatten(),
             needs_links.then(|| self.router.next_keepalive()).flatten(),
             self.learner_deadline(),
-            self.router.next_survey_step(),
+            self.router.next_latency_probe_step(),
         ];
         let conditional = conditional.into_iter().flatten().filter(|time| *time > now).min();
         let wakes =
@@ -356,9 +356,10 @@ impl<T> Session<T> {
 
     /// Looks for a quicker learner, and moves there.
     #[cold]
-    fn survey(&mut self, now: Duration) {
+    fn latency_probe(&mut self, now: Duration) {
         let is_active = self.writes.has_user_calls() || self.is_reading();
-        if let Some(failover) = self.router.survey(is_active, now, &mut self.random, &mut self.effects) {
+        if let Some(failover) = self.router.latency_probe(is_active, now, &mut self.random, &mut self.effects)
+        {
             self.fail_over(failover, now);
         }
     }

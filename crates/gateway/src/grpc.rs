@@ -88,7 +88,7 @@ impl RequestReader {
     pub(crate) async fn unary<Q: Message + Default>(mut self) -> Result<Q, Status> {
         match (self.next_frame().await?, self.next_frame().await?) {
             (Some(frame), None) => {
-                self.limiter.throttle(frame.len()).await;
+                self.limiter.take_turn(frame.len()).await;
                 self.decode(frame).await
             }
             _ => Err(Status::internal("this call takes exactly one message")),

@@ -130,11 +130,11 @@ mod tests {
     #[tokio::test]
     async fn a8_a_modest_caller_overtakes_a_backlog_that_needs_no_timer() {
         let [noisy, same, modest] = callers();
-        let has_turn = |limiter: &CallerLimiter, bytes| limiter.throttle(bytes).now_or_never().is_some();
+        let has_turn = |limiter: &CallerLimiter, bytes| limiter.take_turn(bytes).now_or_never().is_some();
         assert!((0..9).all(|_| has_turn(&noisy, 1 << 30)), "A8: a lone caller waits");
         assert!(has_turn(&modest, 0) && has_turn(&noisy, 1 << 30));
         assert!(!has_turn(&same, 0) && has_turn(&modest, 0), "A8: only the noisy address waits");
-        let mut backlog = Box::pin(futures::future::join_all((0..9).map(|_| noisy.throttle(1 << 30))));
+        let mut backlog = Box::pin(futures::future::join_all((0..9).map(|_| noisy.take_turn(1 << 30))));
         let mut passes = 0;
         while backlog.as_mut().now_or_never().is_none() {
             assert!(has_turn(&modest, 0) && passes < 99, "A8: after {passes} passes");
@@ -153,7 +153,7 @@ mod tests {
             lists.len()
         };
         assert_eq!([at_once(&noisy, 1 << 30), at_once(&noisy, 1 << 30)], [30, 30]);
-        modest.throttle(0).await;
+        modest.take_turn(0).await;
         assert_eq!(
             [at_once(&noisy, 1 << 30), at_once(&modest, 999), at_once(&modest, 999)],
             [2, 30, 30],

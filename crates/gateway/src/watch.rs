@@ -158,7 +158,7 @@ impl WatchSession {
         // The keys are stored three times: in the request, the range and the query to the learner.
         let bytes = SMALL_MESSAGE_BYTES + 3 * (create.key.len() + create.range_end.len());
         // Schedule before any refusal, or repeated refused requests would escape fair scheduling.
-        self.ctx.limiter.throttle(bytes).await;
+        self.ctx.limiter.take_turn(bytes).await;
         let mut reservation = self.ctx.limiter.empty_reservation();
         if !reservation.grow_for_watch(bytes) {
             return self.refuse(cancel_reason_of(synod_client::Refusal::MEMORY_QUOTA_EXCEEDED.into())).await;

@@ -97,6 +97,15 @@ pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<
     File::open(directory)?.sync_all()
 }
 
+/// Removes a file from a directory, durably.
+///
+/// # Errors
+/// The operating system's error. The file may then come back after a loss of power.
+pub fn remove_file(directory: &Path, name: &str) -> io::Result<()> {
+    fs::remove_file(directory.join(name))?;
+    File::open(directory)?.sync_all()
+}
+
 /// Creates the missing part of the path and syncs the parent of each folder that was created.
 fn create_durably(path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Directory { directory: path.into(), source: Arc::new(source) };

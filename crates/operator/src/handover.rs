@@ -68,7 +68,7 @@ pub async fn move_leader(
     let (deadline, mut first) = (Instant::now() + timeout, None);
     let mut failure = MoveError::NoLeader(timeout);
     loop {
-        let is_last_look = Instant::now() >= deadline;
+        let is_last_poll = Instant::now() >= deadline;
         if let Some((leader, mut connection)) = find_leader(cluster).await {
             let before = *first.get_or_insert(leader);
             if to.map_or(leader != before, |to| leader == to) {
@@ -77,7 +77,7 @@ pub async fn move_leader(
                 return Err(MoveError::Alone(leader));
             } else if !connection.has_control() {
                 return Err(MoveError::OlderRelease(leader));
-            } else if is_last_look && matches!(failure, MoveError::Kept(..)) {
+            } else if is_last_poll && matches!(failure, MoveError::Kept(..)) {
                 return Err(failure);
             }
             let request = Control::MoveLeader(to);
@@ -93,7 +93,7 @@ pub async fn move_leader(
                 _ => "it hasn't handed over in time",
             };
             failure = MoveError::Kept(leader, why);
-        } else if is_last_look {
+        } else if is_last_poll {
             return Err(MoveError::NoLeader(timeout));
         }
         sleep(POLL_INTERVAL).await;

@@ -205,7 +205,7 @@ impl Handover {
     }
 
     /// Whether this leader is handing over.
-    pub(crate) fn is_giving(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         matches!(self.step, Step::Offering { .. } | Step::Redirecting(_))
     }
 

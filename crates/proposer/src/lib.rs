@@ -590,7 +590,7 @@ impl Role for Proposer {
     }
 
     fn delays_stop(&self) -> bool {
-        self.handover.is_giving()
+        self.handover.is_handing_over()
     }
 
     fn usable_members(&self) -> Option<Vec<NodeId>> {

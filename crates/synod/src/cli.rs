@@ -173,7 +173,7 @@ pub(crate) fn run() -> ExitCode {
             return if is_unreachable { Exit::NoQuorum } else { Exit::Usage }.into();
         }
     };
-    if arguments.endpoints.is_some() && command.as_ref().is_some_and(Command::is_brief) {
+    if arguments.endpoints.is_some() && command.as_ref().is_some_and(Command::is_short_lived) {
         // Finding the cluster is a part of the call.
         invocation.deadline =
             invocation.deadline.saturating_sub(began.elapsed()).max(Duration::from_millis(1));
@@ -245,7 +245,7 @@ impl Command {
 
     /// Whether the command makes one call or a few, so that its deadline bounds its whole time.
     /// The others keep the whole deadline for each of their calls.
-    fn is_brief(&self) -> bool {
+    fn is_short_lived(&self) -> bool {
         match self {
             Command::Lease(lease) => !lease.keeps(),
             Command::Put(_) | Command::Get(_) | Command::Delete(_) | Command::List(_) | Command::Log(_) => {

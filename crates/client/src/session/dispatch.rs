@@ -242,7 +242,7 @@ impl<T> Session<T> {
     }
 
     fn on_query_reply(&mut self, from: NodeId, reply: QueryReply, now: Duration) {
-        if self.router.on_survey_reply(from, &reply, now) {
+        if self.router.on_latency_probe_reply(from, &reply, now) {
             return;
         }
         self.router.on_read_reply(from, now);

@@ -2,17 +2,17 @@
 //!
 //! Proposals go to the presumed leader (`leader`), or through a learner if the leader can't be
 //! reached. Reads and queries go to the attached learner (`attached_learner`), which also sends the
-//! replies to writes. `links` tracks the connections to both, and `survey` looks for a quicker
-//! learner.
+//! replies to writes. `links` tracks the connections to both, and `latency_probe` looks for a
+//! quicker learner.
 //!
 //! Safety doesn't depend on the router: a proposer that doesn't lead refuses proposals, and all
 //! learners give the same reply to a write. The router knows nothing about calls. When it changes
 //! peers, it returns a [`Failover`] that says what must be sent again.
 
 mod attached_learner;
+mod latency_probe;
 mod leader;
 mod links;
-mod survey;
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ use synod_protocol::{Cluster, LearnerId, NodeId, ProposerId, wire};
 use super::effect::{Effect, Effects};
 use crate::outcome::Failure;
 use attached_learner::{AttachedLearner, Attachment};
+use latency_probe::{Action, LatencyProbe};
 use leader::{LeaderTracker, Route};
 use links::{Availability, Links};
-use survey::{Action, Survey};
 
 /// The most sequence numbers in one `Attach`, so that it fits a frame. The other writes get their
 /// replies when they are retried.
@@ -52,7 +52,7 @@ pub(super) struct Router {
     links: Links,
     leader: LeaderTracker,
     learner: AttachedLearner,
-    survey: Survey,
+    latency_probe: LatencyProbe,
 }
 
 /// The learners that serve clients, observers included.
@@ -72,7 +72,7 @@ impl Router {
             links: Links::new(&cluster.tuning),
             leader: LeaderTracker::new(proposers_of(cluster), start),
             learner: AttachedLearner::new(learners_of(cluster), start),
-            survey: Survey::new(),
+            latency_probe: LatencyProbe::new(),
         }
     }
 
@@ -86,8 +86,8 @@ impl Router {
         effects.push(Effect::HangUp(node));
     }
 
-    /// Takes a new connection into use, unless it leads to a second learner that no survey needs.
-    /// A learner first learns whose permissions apply.
+    /// Takes a new connection into use, unless it leads to a second learner that no latency probe
+    /// needs. A learner first learns whose permissions apply.
     pub(super) fn on_link_up<T>(
         &mut self,
         node: NodeId,
@@ -97,7 +97,7 @@ impl Router {
     ) {
         let NodeId::Learner(learner) = node else { return self.links.on_up(node) };
         let is_second = self.connected_learner().is_some_and(|attached| attached != learner);
-        if is_second && !self.survey.is_rival(learner) {
+        if is_second && !self.latency_probe.is_rival(learner) {
             return self.hang_up(node, effects);
         }
         self.links.on_up(node);
@@ -107,7 +107,7 @@ impl Router {
         if !is_second {
             // The time that it took to connect doesn't count against the learner.
             self.learner.restart_timeout(now);
-            self.survey.on_attached(now);
+            self.latency_probe.on_attached(now);
         }
     }
 
@@ -171,7 +171,7 @@ impl Router {
     pub(super) fn on_transfer(&mut self, node: NodeId, now: Duration) {
         let round_trip = self.links.on_transfer(node, now);
         if self.learner.is(node) {
-            self.survey.on_transfer(round_trip);
+            self.latency_probe.on_transfer(round_trip);
         }
     }
 
@@ -410,25 +410,25 @@ impl Router {
 /// The search for a quicker learner.
 impl Router {
     #[inline]
-    pub(super) fn is_survey_due(&self, now: Duration) -> bool {
-        self.survey.is_due(now)
+    pub(super) fn is_latency_probe_due(&self, now: Duration) -> bool {
+        self.latency_probe.is_due(now)
     }
 
-    /// When the survey that is running has work next.
+    /// When the latency probe that is running has work next.
     #[inline]
-    pub(super) fn next_survey_step(&self) -> Option<Duration> {
-        self.survey.next_wake()
+    pub(super) fn next_latency_probe_step(&self) -> Option<Duration> {
+        self.latency_probe.next_wake()
     }
 
-    /// Whether the connection to `node` serves only a survey.
+    /// Whether the connection to `node` serves only a latency probe.
     pub(super) fn is_rival(&self, node: NodeId) -> bool {
-        matches!(node, NodeId::Learner(id) if self.survey.rivals().any(|rival| rival == id))
+        matches!(node, NodeId::Learner(id) if self.latency_probe.rivals().any(|rival| rival == id))
             && self.connected_learner().is_some_and(|attached| NodeId::from(attached) != node)
     }
 
-    /// Takes the next step of a survey, or begins one if the client `is_active`. Returns what must
-    /// be sent again if the client has moved.
-    pub(super) fn survey<T>(
+    /// Takes the next step of a latency probe, or begins one if the client `is_active`. Returns
+    /// what must be sent again if the client has moved.
+    pub(super) fn latency_probe<T>(
         &mut self,
         is_active: bool,
         now: Duration,
@@ -436,28 +436,31 @@ impl Router {
         effects: &mut Effects<T>,
     ) -> Option<Failover> {
         let attached = self.connected_learner();
-        match self.survey.poll((attached, self.learner.all()), is_active, now, random)? {
+        match self.latency_probe.poll((attached, self.learner.all()), is_active, now, random)? {
             Action::Probe(id) => {
-                for learner in
-                    self.survey.probe_rivals(|rival| self.links.is_up(rival)).into_iter().chain(attached)
+                for learner in self
+                    .latency_probe
+                    .probe_rivals(|rival| self.links.is_up(rival))
+                    .into_iter()
+                    .chain(attached)
                 {
                     effects.send_to_learner(learner, ToLearner::Look(RangeQuery::read_barrier(id)));
                 }
                 None
             }
             Action::Dial => {
-                for rival in Vec::from_iter(self.survey.rivals()) {
+                for rival in Vec::from_iter(self.latency_probe.rivals()) {
                     if self.links.availability(rival, now) == Availability::Dialable {
                         self.dial(rival.into(), now, effects);
                     }
                 }
                 None
             }
-            Action::End(winner) => self.end_survey(winner, now, effects),
+            Action::End(winner) => self.end_latency_probe(winner, now, effects),
         }
     }
 
-    fn end_survey<T>(
+    fn end_latency_probe<T>(
         &mut self,
         winner: Option<LearnerId>,
         now: Duration,
@@ -476,7 +479,7 @@ impl Router {
                 resend_queries: true,
             });
         }
-        for rival in Vec::from_iter(self.survey.rivals().map(NodeId::from)) {
+        for rival in Vec::from_iter(self.latency_probe.rivals().map(NodeId::from)) {
             if self.links.is_up(rival) && !self.learner.is(rival) {
                 self.hang_up(rival, effects);
             }
@@ -484,11 +487,11 @@ impl Router {
         failover
     }
 
-    /// Takes the reply if it is to a survey's barrier, and returns whether it was.
-    pub(super) fn on_survey_reply(&mut self, from: NodeId, reply: &QueryReply, now: Duration) -> bool {
-        let is_barrier = Survey::is_barrier(reply.id);
+    /// Takes the reply if it is to a latency probe's barrier, and returns whether it was.
+    pub(super) fn on_latency_probe_reply(&mut self, from: NodeId, reply: &QueryReply, now: Duration) -> bool {
+        let is_barrier = LatencyProbe::is_barrier(reply.id);
         if let (true, NodeId::Learner(from), QueryResult::Part(_)) = (is_barrier, from, &reply.sight) {
-            self.survey.on_reply(from, reply.id, now);
+            self.latency_probe.on_reply(from, reply.id, now);
         }
         is_barrier
     }

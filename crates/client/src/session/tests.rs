@@ -2,6 +2,7 @@
 //! repeats and reorders messages.
 
 mod congestion;
+mod latency_probe;
 #[path = "../../tests/support/machine.rs"]
 mod machine;
 mod narrow_links;
@@ -9,7 +10,6 @@ mod outcomes;
 mod queries;
 mod random;
 mod routing;
-mod survey;
 mod timeouts;
 
 use std::collections::BTreeSet;

@@ -199,7 +199,7 @@ impl CallContext {
             let Some(rest) = rest else { return Ok(reservation.attach_to_response(grpc::unary(&first)?)) };
             let second_pass = rest.second_pass().stream();
             let trailing_bytes = rest.stream().try_fold(0, |sum, page| async move {
-                self.limiter.throttle(PAGE_BYTES.get()).await;
+                self.limiter.take_turn(PAGE_BYTES.get()).await;
                 Ok(sum + page.encoded_len())
             });
             let first = grpc::encode_frame(&first, trailing_bytes.await?)?;

@@ -173,7 +173,7 @@ impl CallContext {
                 Some(Prefetched::Refused(..)) | None => 0,
             };
             reservation.grow(bytes).await?;
-            self.limiter.throttle(bytes).await;
+            self.limiter.take_turn(bytes).await;
         }
         Ok((prefetched, guards))
     }

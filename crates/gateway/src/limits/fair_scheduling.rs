@@ -132,7 +132,7 @@ impl CallerLimiter {
     }
 
     /// Waits for the caller's turn, and charges a call, or the next part of one, of `bytes`.
-    pub(crate) async fn throttle(&self, bytes: usize) {
+    pub(crate) async fn take_turn(&self, bytes: usize) {
         let turn = self.with_worker(|worker| match worker.on_call(self.account) {
             true => worker.charge_or_queue(self.account, CALL_BYTES + bytes as u64),
             false => None,

@@ -148,7 +148,7 @@ impl Reservation {
         Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
     }
 
-    /// Keeps the reservation until the response is written. Its large frames are throttled.
+    /// Keeps the reservation until the response is written. Its large frames take turns.
     pub(crate) fn attach_to_response(self, response: Response<Body>) -> Response<Body> {
         let reservation = Arc::new(self);
         response.map(|body| {
@@ -158,7 +158,7 @@ impl Reservation {
                     if bytes <= SMALL_MESSAGE_BYTES {
                         return Ok(frame);
                     }
-                    reservation.limiter.throttle(bytes).await;
+                    reservation.limiter.take_turn(bytes).await;
                     Ok(frame.map_data(|bytes| {
                         Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
                     }))

@@ -294,7 +294,7 @@ impl Watcher {
                 }
             }
         }
-        self.ctx.limiter.throttle(REFETCH_COST_BYTES).await;
+        self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
         Ok(Some((reservation, overdraft)))
     }
 

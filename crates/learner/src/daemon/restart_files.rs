@@ -5,10 +5,10 @@
 //! with everything saved. A learner works without either file, so a failure to write one is only
 //! logged.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use synod_journal::directory::replace_file;
+use synod_journal::directory::{remove_file, replace_file};
 use synod_learner::{Learner, Restart};
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::Members;
@@ -32,8 +32,7 @@ impl RestartFiles {
         let (mut restart, mark) = (Restart::default(), directory.join(STOPPED_CLEANLY));
         // The mark must be gone for good before the learner applies another slot.
         restart.was_clean = fs::read(&mark).is_ok_and(|text| {
-            let removed = fs::remove_file(&mark).and_then(|()| File::open(directory)?.sync_all());
-            removed.is_ok() && text == mark_text(learner).as_bytes()
+            remove_file(directory, STOPPED_CLEANLY).is_ok() && text == mark_text(learner).as_bytes()
         });
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
         let roster_number = restart.members.as_ref().map_or(1, |members| members.rosters.now.number);

@@ -43,7 +43,7 @@ fn filled() -> Driver {
 }
 
 fn fetch(driver: &mut Driver, client: u64, fetch: SnapshotFetch) -> Option<SnapshotChunk> {
-    let client = ClientId(client.into());
+    let client = ClientId(client);
     match to_client(&driver.receive(client, ToLearner::SnapshotFetch(fetch)), client).pop() {
         Some(ToClient::SnapshotChunk(chunk)) => Some(chunk),
         _ => None,

@@ -108,7 +108,7 @@ impl World {
                     self.deliver(to, ToClient::ReadReplies([reply].into_iter().collect()));
                 }
             }
-            // Learners with higher ids seem slower, so surveys move the client.
+            // Learners with higher ids seem slower, so latency probes move the client.
             Message::Learner(ToLearner::Look(query)) if query.is_read_barrier() => {
                 let NodeId::Learner(learner) = to else { panic!("{to} got {query:?}") };
                 let page = RangePage { revision: Revision::ZERO, count: 0, found: Vec::new(), next: None };

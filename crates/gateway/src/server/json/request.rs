@@ -67,7 +67,7 @@ pub(super) async fn read(
         }
     }
     admission?;
-    ctx.limiter.throttle(bytes).await;
+    ctx.limiter.take_turn(bytes).await;
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip") {
         (json, reservation) = decompress(&json, MAX_BYTES, &ctx.limiter, Some(ctx)).await?;
         // The transcoded messages are a second copy.

@@ -1,4 +1,4 @@
-//! Surveys: how a client finds a learner that is clearly quicker than the attached one.
+//! Latency probes: how a client finds a learner that is clearly quicker than the attached one.
 //!
 //! A learner that is short of CPU or far away still answers, so it never times out. A client that
 //! makes calls therefore times a read barrier at its learner every few seconds. If that takes long
@@ -6,17 +6,17 @@
 //! same barrier in several rounds. A learner that is quicker in nearly all rounds takes over. A
 //! barrier is a whole linearizable read, so a learner that is near but behind never wins.
 //!
-//! Surveys back off while they find nothing. They also back off while each leads to a move, since
-//! it is then the client's own load that slows its learner. This is a pure state machine.
+//! Latency probes back off while they find nothing. They also back off while each leads to a move,
+//! since it is then the client's own load that slows its learner. This is a pure state machine.
 
 use std::time::Duration;
 
 use synod_protocol::random::Random;
 use synod_protocol::{Backoff, LearnerId};
 
-/// The time between two surveys, while they find no quicker learner.
+/// The time between two latency probes, while they find no quicker learner.
 const INTERVAL: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
-/// The time between two surveys, while each finds one.
+/// The time between two latency probes, while each finds one.
 const HOLD_DOWN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(256));
 /// The range of the random pause before a round, so that rounds don't fall in step with a learner
 /// that runs in bursts.
@@ -32,7 +32,7 @@ const LOSSES: u8 = 1;
 /// The ids of barriers begin here, far above those of queries.
 const FIRST_ID: u64 = 1 << 63;
 
-/// What the router must do for a survey.
+/// What the router must do for a latency probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Send the barrier with this id to the attached learner, and to the connected rivals.
@@ -64,10 +64,10 @@ struct Round {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Survey {
-    /// When [`Survey::poll`] has work next.
+pub(super) struct LatencyProbe {
+    /// When [`Latency probe::poll`] has work next.
     due: Duration,
-    /// The attached learner, while a survey runs.
+    /// The attached learner, while a latency probe runs.
     incumbent: Option<LearnerId>,
     /// Empty in the first round, which times only the attached learner.
     rivals: Vec<Rival>,
@@ -76,14 +76,14 @@ pub(super) struct Survey {
     rounds: u8,
     /// The id of the latest barrier.
     id: u64,
-    /// Surveys in a row that found nothing, and that led to a move.
+    /// Latency probes in a row that found nothing, and that led to a move.
     misses: u32,
     moves: u32,
 }
 
-impl Survey {
-    pub(super) fn new() -> Survey {
-        Survey {
+impl LatencyProbe {
+    pub(super) fn new() -> LatencyProbe {
+        LatencyProbe {
             due: Duration::ZERO,
             incumbent: None,
             rivals: Vec::new(),
@@ -100,7 +100,7 @@ impl Survey {
         now >= self.due
     }
 
-    /// When to poll next even if no call is made. An idle client begins no survey.
+    /// When to poll next even if no call is made. An idle client begins no latency probe.
     #[inline]
     pub(super) fn next_wake(&self) -> Option<Duration> {
         self.incumbent.map(|_| self.due)
@@ -110,16 +110,16 @@ impl Survey {
         self.rivals.iter().map(|rival| rival.learner)
     }
 
-    /// A connection to the attached learner is up. It has won the race of dials, so the next survey
-    /// can wait.
+    /// A connection to the attached learner is up. It has won the race of dials, so the next
+    /// latency probe can wait.
     pub(super) fn on_attached(&mut self, now: Duration) {
         if self.incumbent.is_none() {
             (self.misses, self.due) = (0, now + HOLD_DOWN.delay(self.moves));
         }
     }
 
-    /// Does what is due. `attached` is the connected learner. A survey begins only while the client
-    /// `is_active`.
+    /// Does what is due. `attached` is the connected learner. A latency probe begins only while the
+    /// client `is_active`.
     pub(super) fn poll(
         &mut self,
         (attached, learners): (Option<LearnerId>, &[LearnerId]),
@@ -199,13 +199,13 @@ impl Survey {
         Some(self.end(winner, delay, now))
     }
 
-    /// The rivals stay listed until the next survey, so that the router can hang up on them.
+    /// The rivals stay listed until the next latency probe, so that the router can hang up on them.
     fn end(&mut self, winner: Option<LearnerId>, delay: Duration, now: Duration) -> Action {
         (self.incumbent, self.round, self.due) = (None, None, now + delay);
         Action::End(winner)
     }
 
-    /// Whether a survey is running, and compares `learner` with the attached one.
+    /// Whether a latency probe is running, and compares `learner` with the attached one.
     pub(super) fn is_rival(&self, learner: LearnerId) -> bool {
         self.incumbent.is_some() && self.rivals().any(|rival| rival == learner)
     }
@@ -216,7 +216,7 @@ impl Survey {
         self.rivals.iter().filter(|rival| rival.is_probed).map(|rival| rival.learner).collect()
     }
 
-    /// Whether this is the id of a survey's barrier.
+    /// Whether this is the id of a latency probe's barrier.
     pub(super) fn is_barrier(id: u64) -> bool {
         id >= FIRST_ID
     }

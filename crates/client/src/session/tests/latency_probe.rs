@@ -1,4 +1,4 @@
-//! Surveys: a client moves to a learner that is clearly quicker, and to no other.
+//! Latency probes: a client moves to a learner that is clearly quicker, and to no other.
 
 use synod_protocol::LearnerId;
 use synod_protocol::message::{QueryReply, QueryResult, RangePage, RangeQuery};
