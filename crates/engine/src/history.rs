@@ -9,7 +9,7 @@
 //! compacted. Either way it takes at most an eighth of the disk, unless an archive needs more.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
-//! memory while they can't be written, and a slow writer [slows the learner](backpressure). A
+//! memory while they can't be written, and a slow writer slows the learner. A
 //! corrupt page is never served: the history then begins after its segment (D9). The caller
 //! provides threads and clocks.
 

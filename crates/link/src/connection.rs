@@ -2,7 +2,7 @@
 //!
 //! tokio-util's `LengthDelimitedCodec` reads frames. It checks their length before it allocates: at
 //! most 4 KiB before the hello, then more, depending on the peer. While frames arrive slowly, the
-//! reader reports the progress of a [transfer](synod_protocol::transport::transfer).
+//! reader reports the progress of a [transfer](synod_protocol::transport#transfers).
 
 use std::io;
 use std::time::Instant;
@@ -10,8 +10,8 @@ use std::time::Instant;
 use futures::StreamExt;
 use synod_protocol::Control;
 use synod_protocol::trace::events::TraceMessage;
+use synod_protocol::transport::PROGRESS_INTERVAL;
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::transport::transfer::PROGRESS_INTERVAL;
 use synod_protocol::wire::{self, Payload, Release, WireError};
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};

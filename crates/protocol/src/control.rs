@@ -77,7 +77,7 @@ pub enum Control {
     /// The reply to [`Control::MoveLeader`].
     LeaderMoved(MoveReply),
     /// The sender is in the middle of reading what the receiver has sent: a
-    /// [transfer](crate::transport::transfer) is under way.
+    /// [transfer](crate::transport#transfers) is under way.
     Receiving,
     /// A daemon's replies to a client may be late, because it waits for a transfer between servers.
     /// It is sent with a pong.

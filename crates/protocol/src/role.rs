@@ -116,7 +116,7 @@ pub trait Role {
     /// A connection with `peer` is up, or has ended.
     fn on_link(&mut self, peer: NodeId, up: bool, effects: &mut Effects<Self::Record, Self::Timer>);
 
-    /// A [transfer](crate::transport::transfer) to or from `peer` has made progress, or has ended.
+    /// A [transfer](crate::transport#transfers) to or from `peer` has made progress, or has ended.
     /// While it is under way, the peer is alive, and replies are late but not lost.
     fn on_transfer(
         &mut self,

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use synod_protocol::message::Message;
-use synod_protocol::transport::transfer::{LINGER, PROGRESS_INTERVAL};
+use synod_protocol::transport::{LINGER, PROGRESS_INTERVAL};
 use synod_protocol::{Control, NodeId, wire};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
-use synod_protocol::transport::transfer::LINGER;
+use synod_protocol::transport::LINGER;
 use synod_protocol::{Cluster, NodeId};
 use tracing::{debug, trace, warn};
 
@@ -27,7 +27,7 @@ impl<T> Session<T> {
         self.router.on_keepalive_reply(node, now);
     }
 
-    /// Reports that a [transfer](synod_protocol::transport::transfer) to or from `node` has made
+    /// Reports that a [transfer](synod_protocol::transport#transfers) to or from `node` has made
     /// progress. Whatever shares its connection is late but not lost, and isn't sent again.
     pub fn on_transfer(&mut self, node: NodeId, now: Duration) {
         self.router.on_transfer(node, now);

@@ -2,7 +2,7 @@
 //!
 //! Each learner starts with a different source. If a source has nothing or doesn't reply in time,
 //! the next one is asked, with exponential backoff. One Fetch is in flight at a time, unless its
-//! reply arrives as a [transfer](synod_protocol::transport::transfer). Then there is no timeout,
+//! reply arrives as a [transfer](synod_protocol::transport#transfers). Then there is no timeout,
 //! and Fetches are pipelined, so that the narrow link doesn't idle for a round trip after each.
 //!
 //! This module also detects that log truncation has removed the next slot everywhere (S11). The log

@@ -9,7 +9,7 @@
 //! is durable before the next checkpoint, so a crash changes nothing. If a peer doesn't reply, the
 //! next peer with a snapshot of the same slot is asked; if there is none, the transfer starts over.
 //! If no learner can help, that is logged once, with what to do. While chunks arrive as a
-//! [transfer](synod_protocol::transport::transfer), none times out, and two are in flight.
+//! [transfer](synod_protocol::transport#transfers), none times out, and two are in flight.
 //!
 //! The disk engine writes the new state as it arrives. If the disk is full, the receiver stops
 //! asking until there is space (I14). A peer that isn't asked for a while drops its snapshot, and

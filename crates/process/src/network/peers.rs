@@ -2,15 +2,15 @@
 //!
 //! Listed nodes are pinged regularly ([`Keepalive`]), and the role's timeouts follow the measured
 //! round trips. Guests (clients, and observers outside the file) send pings themselves.
-//! [Transfers](synod_protocol::transport::transfer) are tracked for both.
+//! [Transfers](synod_protocol::transport#transfers) are tracked for both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use synod_protocol::transport::LINGER;
 use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction};
 use synod_protocol::transport::timeouts::RoundTrips;
-use synod_protocol::transport::transfer::LINGER;
 use synod_protocol::{Cluster, NodeId, Roster};
 
 use crate::host::ConnectionId;

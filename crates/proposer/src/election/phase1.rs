@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{Promise, ToAcceptor};
 use synod_protocol::role::Delay;
+use synod_protocol::transport::LINGER;
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::transport::transfer::LINGER;
 use synod_protocol::{AcceptorId, Ballot, Rosters, Slot, Voter};
 
 use super::safe_value::{Inheritance, Report, inherit};

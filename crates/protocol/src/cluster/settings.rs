@@ -1,5 +1,5 @@
 //! The table `[settings]` of the cluster file: the extensible counterpart of
-//! [`Cluster`](super::Cluster) and [`Tuning`](crate::tuning::Tuning), whose fields are frozen.
+//! [`Cluster`](super::Cluster) and [`Tuning`], whose fields are frozen.
 //!
 //! To add a setting, add a field to [`Settings`] with its default, and its range to
 //! [`Settings::check`]. Daemons find the values in `Setup::settings`.

@@ -4,12 +4,12 @@
 //! that depends on a peer pings it regularly ([`crate::wire::PING`]). The peer's host replies at
 //! once, without involving its role. The pongs measure the round trip, from which all timeouts
 //! derive ([`super::timeouts`]). A peer that doesn't reply in time is *silent*: its connection is
-//! closed and dialed again. A [transfer](super::transfer) delays pongs, so its progress counts as a
-//! sign of life too. The caller passes the time, counted from any fixed moment.
+//! closed and dialed again. A [transfer](crate::transport#transfers) delays pongs, so its progress
+//! counts as a sign of life too. The caller passes the time, counted from any fixed moment.
 
 use std::time::Duration;
 
-use super::transfer::LINGER;
+use super::LINGER;
 use crate::backoff::Backoff;
 use crate::ids::NodeId;
 

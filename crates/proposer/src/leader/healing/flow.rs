@@ -1,5 +1,5 @@
 //! Flow control for the healing of an acceptor to which a
-//! [transfer](synod_protocol::transport::transfer) is under way.
+//! [transfer](synod_protocol::transport#transfers) is under way.
 //!
 //! On a narrow link, an acceptor that lags may simply not have read its slots yet. So only slots
 //! that are known to be lost are healed: those that it lacked while the link was quiet, and those
