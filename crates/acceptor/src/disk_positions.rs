@@ -12,7 +12,7 @@
 //! acceptors record that position only at exactly that promise. So a candidate's Phase 1 finds only
 //! positions that the disk had reached before it promised the candidate's ballot.
 
-use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
+use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions, POSITION_STEP};
 use synod_protocol::transport::handshake::NEW_DISK_ADVICE;
 use synod_protocol::{Ballot, ClusterVersion, ProposerId};
 use tracing::{debug, error};
@@ -36,6 +36,14 @@ impl OwnPosition {
     pub(crate) fn on_cluster_version(&mut self, version: ClusterVersion, head: &Head) {
         if version >= ClusterVersion::V3 {
             self.exact.get_or_insert(head.position);
+        }
+    }
+
+    /// Exact positions exist only from cluster version 3 on. So one in `reported` proves that
+    /// version to an acceptor that crashed before it had recorded it.
+    pub(crate) fn on_reported(&mut self, reported: &DiskPositions, head: &Head) {
+        if self.exact.is_none() && reported.all().any(|disk| !disk.position.is_multiple_of(POSITION_STEP)) {
+            self.exact = Some(head.position);
         }
     }
 

@@ -172,7 +172,7 @@ impl Replication {
             }
             // The source has nothing new. The timer will ask the next one.
             (true, false) => {
-                self.catch_up.rotate();
+                self.catch_up.skip_source(&state.config, effects);
                 if slots == 0
                     && first == next
                     && let Some(floor) = self.catch_up.on_missing(source, floor, next, &state.connected)

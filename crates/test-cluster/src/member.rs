@@ -12,8 +12,8 @@ use synod_acceptor::{Acceptor, Durable, Record};
 use synod_daemon::{Failure, Maintenance, random_u64, serve};
 use synod_learner::Learner;
 use synod_proposer::Proposer;
-use synod_protocol::role::{Never, NothingToPersist, Persist};
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
+use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use synod_store::MemoryStorage;
 use tokio::sync::oneshot;
 
@@ -45,8 +45,10 @@ impl Member {
             NodeId::Acceptor(id) => {
                 let votes =
                     self.votes.get_or_insert_with(|| Votes(Arc::new(Durable::empty(id).into()))).clone();
-                let acceptor =
+                let mut acceptor =
                     Acceptor::new(synod_acceptor::Config::new(id, &cluster), votes.durable().clone());
+                // A real acceptor reads the version from its directory.
+                acceptor.on_cluster_version(ClusterVersion::NEWEST);
                 self.spawn(move |port| serve(node, cluster, port, acceptor, votes));
             }
             NodeId::Proposer(id) => {

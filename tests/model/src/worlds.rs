@@ -80,7 +80,7 @@ fn s4_promises_in_chunks_above_a_held_prefix() {
 #[ignore = "takes minutes; scripts/check.sh runs it"]
 fn s6_s8_held_prefixes_healing_and_fetch() {
     let needed = [Chosen, ChosenAfterLeaderChange, HeldPrefixAdvanced, SlotHealed, ValueFetched];
-    check("healing", worlds::healing(), 1_095_301, &needed);
+    check("healing", worlds::healing(), 1_535_693, &needed);
 }
 
 #[test]

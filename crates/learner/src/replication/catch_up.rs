@@ -266,8 +266,17 @@ impl CatchUp {
         awaited
     }
 
+    /// The source has replied without new slots. No reply is awaited any more, so the next source
+    /// is asked after the shortest timeout.
+    pub(super) fn skip_source(&mut self, config: &Config, effects: &mut Out) {
+        self.rotate();
+        if let Some(next) = self.timer_slot {
+            self.set_timer(next, 0, config, effects);
+        }
+    }
+
     /// Moves on to the next source.
-    pub(super) fn rotate(&mut self) {
+    fn rotate(&mut self) {
         self.position = (self.position + 1) % self.sources.len().max(1);
         self.pipeline = None;
     }

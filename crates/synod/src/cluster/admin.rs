@@ -205,11 +205,10 @@ impl Admin {
         }
         match self.step {
             Step::Form => {
-                // Every step reports every acceptor's state, and most states pass in a moment.
+                // Every step reports every acceptor's state, also if it hasn't changed.
                 let mut printed = std::collections::BTreeSet::new();
                 let report = |acceptor, line: &str| {
-                    let is_passing = ["empty: ", "prepared, "].iter().any(|state| line.starts_with(state));
-                    if !is_passing && printed.insert((acceptor, line.to_string())) {
+                    if printed.insert((acceptor, line.to_string())) {
                         eprintln!("{acceptor}: {line}");
                     }
                 };
