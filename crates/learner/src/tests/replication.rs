@@ -162,6 +162,16 @@ fn catch_up_rotates_over_linked_acceptors_and_peers_on_silence_and_on_empty_answ
 }
 
 #[test]
+fn only_a_reply_that_is_still_awaited_gets_the_long_timeout_of_a_long_gap() {
+    let (mut driver, shortest) = (Driver::new(), Delay::exactly(Timeouts::default().catch_up_ms));
+    driver.receive(ProposerId(2), chosen(5, 2, 30, 31, &[]));
+    let (source, _) = fetch_sent(&driver.fire(Timer::CatchUp)).unwrap();
+    assert_ne!(driver.timers[&Timer::CatchUp], shortest);
+    driver.receive(source, fetched(1, &[], 0));
+    assert_eq!(driver.timers[&Timer::CatchUp], shortest);
+}
+
+#[test]
 fn catch_up_goes_on_when_somebody_is_linked_again() {
     let mut driver = Driver::new();
     let nodes: Vec<NodeId> = driver.learner.state.connected.iter().copied().collect();

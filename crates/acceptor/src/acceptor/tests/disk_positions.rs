@@ -82,6 +82,19 @@ fn s12_a_rolled_back_disk_stops_and_says_what_to_do() {
 }
 
 #[test]
+fn s12_an_exact_position_is_no_rollback_to_an_acceptor_that_forgot_the_cluster_version() {
+    for lost_records in [0, 1] {
+        let mut world = World::open();
+        world.one(P1, accept(1, 1, 0, &[(1, "v")]));
+        world.restart();
+        let mut reported = DiskPositions::default();
+        reported.record(DiskPosition { id: DiskId(11), position: world.durable.len() as u64 + lost_records });
+        let halt = world.batch([(P1, reached(1, reported))]).halt;
+        assert_eq!(halt.is_some(), lost_records > 0, "{halt:?}");
+    }
+}
+
+#[test]
 fn s12_when_members_change_the_positions_of_those_who_stay_are_kept() {
     let mut world = World::open();
     world.one(P1, prepare(3, 1, 0));
