@@ -5,13 +5,18 @@ use synod_tests::command;
 
 use crate::readmes::{by_hand, run};
 
-/// A second cluster, and a terminal for lines that go on until somebody ends them.
+/// A second cluster, a stopped one, and a terminal for lines that go on until somebody ends them.
 const BEFORE: &str = r#"
 set -a -o pipefail
 SYNOD_DEADLINE_MS=30s
 synod-supervisor up --dev --data-dir new >new.log &
 until grep -q ^ready new.log; do kill -0 $!; sleep 0.1; done
 cp new/cluster.toml new.toml
+synod-supervisor up --dev --data-dir old >old.log &
+until grep -q ^ready old.log; do kill -0 $!; sleep 0.1; done
+cp old/cluster.toml old.toml
+synod put --cluster old.toml greeting hello
+kill $!; wait $!
 synod put app/colour green
 on_a_terminal() {
     LINE=$1 TERM=xterm script -qec 'timeout --foreground 0.7 bash -c "exec $LINE"' /dev/null || [ $? = 124 ]

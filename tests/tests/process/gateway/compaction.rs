@@ -84,7 +84,7 @@ async fn d9_a_list_under_way_outlasts_a_compaction_but_lets_no_other_begin() {
 async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
     use std::io::{Read, Write};
 
-    let tuning = "[tuning]\nsegment_bytes = 1048576\nsnapshot_keep_ms = 2000";
+    let tuning = "[tuning]\nsegment_bytes = 1048576\nsnapshot_keep_ms = 5000";
     let mut daemons = Daemons::prepare("stalled-snapshot", (1, 1, 1), tuning);
     daemons.start_all();
     daemons.form().await;
@@ -98,7 +98,8 @@ async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
     download.read_exact(&mut [0; 10_000]).unwrap();
     client.put("k9", "later").await.unwrap();
     client.compact(client.put("k9", "still later").await.unwrap().value).await.unwrap();
-    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    // A snapshot that nobody reads is dropped within twice `snapshot_keep_ms`.
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
     let mut rest = Vec::new();
     download.read_to_end(&mut rest).unwrap();
     let end = String::from_utf8_lossy(&rest[rest.len() - 300..]);
