@@ -16,7 +16,7 @@ use synod_gateway::etcd_client::EtcdClient;
 use tokio::time::{sleep, timeout_at};
 
 use super::calls::{Call, Change};
-use super::faults::{CALL, inject_faults, is_complete, last_call, prepare};
+use super::faults::{CALL, FULL_LOAD, inject_faults, is_complete, last_call, prepare};
 use super::site::Site;
 use super::verdict::{Made, judge};
 use super::{AGAIN, EntryPoint, Heard, gateway, in_time, library, until};
@@ -39,6 +39,7 @@ struct Watched(WatchCreateRequest, Vec<(WatchResponse, i64)>);
 
 #[tokio::test]
 async fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails() {
+    let _alone = FULL_LOAD.lock().await;
     // No small caps: they would make every range a long one, which a compaction may overtake.
     let mut random = StdRng::seed_from_u64(synod_tests::seed());
     let mut site = Site::open(prepare("compacting", &mut random)).await;

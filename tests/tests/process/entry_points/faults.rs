@@ -24,6 +24,8 @@ use super::{AGAIN, End, EntryPoint, Heard, LINES, in_time, times, until};
 
 /// Shorter than some faults, so that calls end in all ways.
 pub(super) const CALL: Duration = Duration::from_millis(1_500);
+/// Held by a test whose callers never pause. Two of them at once would starve each other's calls.
+pub(super) static FULL_LOAD: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// The value of the last change, whose key everybody watches.
 const LAST: &str = "last";
 
@@ -50,6 +52,7 @@ enum Fault {
 
 #[tokio::test]
 async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
+    let _alone = FULL_LOAD.lock().await;
     let _caps = synod_tests::small_caps();
     let mut random = StdRng::seed_from_u64(synod_tests::seed());
     let mut daemons = prepare("entry-points", &mut random);
