@@ -256,7 +256,8 @@ impl Acceptor {
 
     fn on_positions(&mut self, from: ProposerId, ballot: Ballot, reported: DiskPositions, effects: &mut Out) {
         self.position.on_reported(&reported, self.durable.head());
-        match disk_positions::check(self.durable.head(), self.disk(), from, ballot, &reported) {
+        let own = self.position.for_check(self.durable.head());
+        match disk_positions::check(self.durable.head(), own, from, ballot, &reported) {
             Err(why) => {
                 if let Some(positions) = self.position.evidence(self.durable.head(), &reported)
                     && !self.free_space.is_disk_full()

@@ -65,6 +65,11 @@ impl OwnPosition {
         DiskPosition { position: rounded.position.max(self.exact.unwrap_or(0)), ..rounded }
     }
 
+    /// The position that `check` compares with what others know. Rounding matters only in reports.
+    pub(crate) fn for_check(self, head: &Head) -> DiskPosition {
+        self.exact.map_or(DiskPosition { position: head.position, ..head.disk() }, |_| self.of(head))
+    }
+
     /// The record by which a disk that `reported` has shown to be rolled back remembers that: an
     /// entry for itself among the positions of the others.
     pub(crate) fn evidence(self, head: &Head, reported: &DiskPositions) -> Option<DiskPositions> {
