@@ -79,6 +79,7 @@ impl<'a> PackedRecord<'a> {
         u32::from_le_bytes([self.head[at], self.head[at + 1], self.head[at + 2], self.head[at + 3]])
     }
 
+    #[inline(always)]
     fn long(self, at: usize) -> u64 {
         u64::from(self.short(at)) | u64::from(self.short(at + 4)) << 32
     }
