@@ -65,7 +65,7 @@ struct Round {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LatencyProbe {
-    /// When [`Latency probe::poll`] has work next.
+    /// When [`LatencyProbe::poll`] has work next.
     due: Duration,
     /// The attached learner, while a latency probe runs.
     incumbent: Option<LearnerId>,
