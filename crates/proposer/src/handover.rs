@@ -82,8 +82,8 @@ enum Step {
     Idle,
     /// The leader waits for `to` to be ready. If it isn't, the `others` are asked in their order.
     Offering { to: ProposerId, others: Vec<ProposerId>, delay_ms: u64 },
-    /// The leader waits for the ballot of this successor.
-    Redirecting(ProposerId),
+    /// The leader waits for the ballot of `to`. If it doesn't come, the `others` are asked.
+    Redirecting { to: ProposerId, others: Vec<ProposerId> },
     /// The successor holds these proposals, of so many bytes, until it leads.
     Holding(Vec<(NodeId, Propose)>, u64),
 }
@@ -104,6 +104,7 @@ pub(crate) struct Handover {
 impl Handover {
     pub(crate) fn on_placement(&mut self, placement: &Placement) {
         (self.placement, self.reported) = (placement.clone(), self.reported.map(|it| (it.0, REPORT_TICKS)));
+        self.succession.on_placement();
     }
 
     pub(crate) fn on_pace(&mut self, pace: Pace) {
@@ -122,9 +123,17 @@ impl Handover {
         }
     }
 
-    /// The other proposers that could take over, best first.
-    pub(crate) fn candidates(&self, times: Timeouts) -> Vec<ProposerId> {
-        self.succession.ranking(times)
+    /// The other proposers that reach as many members as this leader does.
+    pub(crate) fn standbys(&self, now: &Situation) -> impl Iterator<Item = ProposerId> {
+        self.succession.reaching(now.peers.unwrap_or(0))
+    }
+
+    /// All other proposers: first those that could take over, best first, then those that haven't
+    /// said so.
+    fn successors(&self, now: &Situation) -> Vec<ProposerId> {
+        let known = self.succession.ranking(now.times);
+        let unknown = now.rosters.now.proposers().filter(|id| *id != now.id && !known.contains(id));
+        known.iter().copied().chain(unknown).collect()
     }
 
     /// Sets the timer of the next tick. Its length is random, because a fixed one could keep step
@@ -148,7 +157,7 @@ impl Handover {
             Reason::Slow => warn!(%to, delay_ms = own.delay_ms, "is slow: gives way to a quicker proposer"),
             Reason::Priority => info!(%to, "gives way to a healthy proposer with a higher priority"),
         }
-        self.succession.on_gave_way();
+        self.succession.on_gave_way(reason);
         self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, now, effects);
     }
 
@@ -184,9 +193,7 @@ impl Handover {
         } else if to == Some(now.id) {
             MoveReply::Moved(now.id)
         } else {
-            let known = self.candidates(now.times);
-            let unknown = now.rosters.now.proposers().filter(|id| *id != now.id && !known.contains(id));
-            let all = known.iter().copied().chain(unknown).filter(|id| to.is_none_or(|to| to == *id));
+            let all = self.successors(now).into_iter().filter(|id| to.is_none_or(|to| to == *id));
             self.requester = Some(from);
             return self.offer(all.collect(), 0, now, effects);
         };
@@ -198,15 +205,34 @@ impl Handover {
         self.is_stopping = true;
         if !now.leads {
             self.refuse_held(now.other_leader(), effects);
-            self.report(now, effects);
-        } else if self.step == Step::Idle {
-            self.offer(self.candidates(now.times), 0, now, effects);
+            return self.report(now, effects);
+        }
+        // A new leader hasn't heard from the candidates yet.
+        let successors = if self.succession.is_new_leader() {
+            self.successors(now)
+        } else {
+            self.succession.ranking(now.times)
+        };
+        match &mut self.step {
+            Step::Offering { to, others, .. } | Step::Redirecting { to, others } => {
+                *others = successors.into_iter().filter(|id| id != to).collect();
+            }
+            Step::Idle => self.offer(successors, 0, now, effects),
+            Step::Holding(..) => {}
         }
     }
 
     /// Whether this leader is handing over.
     pub(crate) fn is_handing_over(&self) -> bool {
-        matches!(self.step, Step::Offering { .. } | Step::Redirecting(_))
+        self.successor().is_some()
+    }
+
+    /// The proposer to which this leader is handing over.
+    fn successor(&self) -> Option<ProposerId> {
+        match self.step {
+            Step::Offering { to, .. } | Step::Redirecting { to, .. } => Some(to),
+            Step::Idle | Step::Holding(..) => None,
+        }
     }
 
     /// Offers the lead to the first of `successors`, or gives up if there is none.
@@ -229,7 +255,7 @@ impl Handover {
     fn on_successor_failed(&mut self, now: &Situation, effects: &mut Out) {
         let (to, others, delay_ms) = match std::mem::take(&mut self.step) {
             Step::Offering { to, others, delay_ms } => (to, others, delay_ms),
-            Step::Redirecting(to) => (to, Vec::new(), 0),
+            Step::Redirecting { to, others } => (to, others, 0),
             Step::Idle | Step::Holding(..) => return,
         };
         warn!(%to, "the successor doesn't take over");
@@ -252,18 +278,16 @@ impl Handover {
         now: &Situation,
         effects: &mut Out,
     ) -> Action {
-        let offered =
-            if let Step::Offering { to, delay_ms, .. } = self.step { Some((to, delay_ms)) } else { None };
-        let offered = offered.filter(|(to, _)| *to == from);
+        let is_successor = self.successor() == Some(from);
         // A note about any other ballot is stale, or a copy of one that has taken effect.
         let is_from_leader = |ballot: Ballot| ballot == now.ballot && now.other_leader() == Some(from);
         let can_lead = now.peers.is_some() && !self.is_stopping;
-        match (note, offered) {
+        match (note, &mut self.step) {
             (HandoverNote::Candidate(fitness), _) if now.leads && now.rosters.now.contains(from) => {
                 self.succession.on_candidate(from, fitness);
             }
-            (HandoverNote::Withdraw, Some(_)) => self.on_successor_failed(now, effects),
-            (HandoverNote::Withdraw, None) => self.succession.forget(from),
+            (HandoverNote::Withdraw, _) if is_successor => self.on_successor_failed(now, effects),
+            (HandoverNote::Withdraw, _) => self.succession.forget(from),
             (HandoverNote::Offer(ballot), _) if is_from_leader(ballot) && !now.leads => {
                 let reply = if can_lead { HandoverNote::Ready(ballot) } else { HandoverNote::Withdraw };
                 effects.send_control(via, Control::Relay(from, reply));
@@ -271,11 +295,14 @@ impl Handover {
                     self.hold(now, effects);
                 }
             }
-            (HandoverNote::Ready(ballot), Some((to, delay_ms))) if ballot == now.ballot => {
+            (HandoverNote::Ready(ballot), Step::Offering { others, delay_ms, .. })
+                if is_successor && ballot == now.ballot =>
+            {
+                let (to, others, delay_ms) = (from, std::mem::take(others), *delay_ms);
                 info!(%ballot, %to, "hands over");
                 now.send(to, HandoverNote::TakeOver { ballot, delay_ms }, effects);
                 self.await_successor(to, now, effects);
-                self.step = Step::Redirecting(to);
+                self.step = Step::Redirecting { to, others };
                 return Action::Redirect(to);
             }
             (HandoverNote::TakeOver { ballot, delay_ms }, _)
@@ -320,7 +347,7 @@ impl Handover {
         effects: &mut Out,
     ) -> bool {
         match &mut self.step {
-            Step::Redirecting(to) => {
+            Step::Redirecting { to, .. } => {
                 refuse(from, propose.tag, ProposeRefusal::NotLeader { leader: Some(*to) }, effects);
             }
             Step::Holding(held, bytes)
@@ -354,7 +381,7 @@ impl Handover {
         self.refuse_held(leader, effects);
         self.succession.on_step_down();
         let outcome = match self.step {
-            Step::Redirecting(to) if leader == Some(to) => MoveReply::Moved(to),
+            Step::Redirecting { to, .. } if leader == Some(to) => MoveReply::Moved(to),
             _ => MoveReply::NotLeading,
         };
         self.finish(outcome, effects);

@@ -595,8 +595,8 @@ impl Role for Proposer {
 
     fn usable_members(&self) -> Option<Vec<NodeId>> {
         let Phase::Leading(leader) = &self.phase else { return None };
-        let proposers =
-            self.handover.candidates(self.config.tuning.times).into_iter().chain([self.config.id]);
+        let situation = self.situation();
+        let proposers = self.handover.standbys(&situation).chain([self.config.id]);
         Some(
             [leader.usable_members(&self.reports, &self.subscribers), proposers.map(NodeId::from).collect()]
                 .concat(),

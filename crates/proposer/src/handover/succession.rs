@@ -6,10 +6,11 @@
 //! priority and has been healthy for a while. Three rules keep leaders from flapping:
 //!
 //! * Delays are compared with each other, so a load that slows all proposers moves nothing.
-//! * If the successor of a slow leader is slow too, the work was the cause. It then keeps the lead,
-//!   unless it becomes twice as slow.
-//! * Each handover of this kind doubles the wait for the next one, as in BGP's route flap damping
-//!   (RFC 2439). The leader keeps that count, since a candidate that crashes would forget it.
+//! * If the successor of a slow leader is slow from the start, the work was the cause. It then
+//!   keeps the lead, unless it becomes twice as slow.
+//! * Each handover doubles the wait for the next one with the same reason, as in BGP's route flap
+//!   damping (RFC 2439). The leader keeps that count, since a candidate that crashes would forget
+//!   it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,7 +27,9 @@ const EXPIRY_TICKS: u64 = 15;
 const SLOW_TICKS: u64 = 20;
 /// How long a candidate with a higher priority must have been healthy.
 const HEALTHY_TICKS: u64 = 50;
-/// How long the successor of a slow leader must be quick to show that the work wasn't the cause.
+/// How long the candidates may need to report to a new leader, or to report a new priority.
+const NEWS_TICKS: u64 = 10;
+/// How long the successor of a slow leader must be quick before a higher priority counts again.
 const RELIEF_TICKS: u64 = 100;
 /// The waits double up to this many times.
 const MAX_DOUBLINGS: u32 = 7;
@@ -64,6 +67,27 @@ pub(super) enum Reason {
     Priority,
 }
 
+/// How often the wait before a handover has doubled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Damping {
+    doublings: u32,
+    /// Ticks since `doublings` last changed.
+    calm_ticks: u64,
+}
+
+impl Damping {
+    fn on_tick(&mut self) {
+        self.calm_ticks += 1;
+        if self.calm_ticks >= CALM_TICKS.max((8 * HEALTHY_TICKS) << self.doublings.saturating_sub(1)) {
+            *self = Damping { doublings: self.doublings.saturating_sub(1), calm_ticks: 0 };
+        }
+    }
+
+    fn on_handover(&mut self) {
+        *self = Damping { doublings: MAX_DOUBLINGS.min(self.doublings + 1), calm_ticks: 0 };
+    }
+}
+
 /// A proposer's own delay, and as leader its view of the candidates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Succession {
@@ -77,9 +101,12 @@ pub(super) struct Succession {
     inherited_delay_ms: u64,
     /// Rises while this leader has less than half that delay, and falls faster otherwise.
     relief_ticks: u64,
-    doublings: u32,
-    /// Ticks since `doublings` last changed.
-    calm_ticks: u64,
+    /// Whether it has been that quick for [`SLOW_TICKS`], so that a later delay has another cause.
+    was_quick: bool,
+    /// Ticks as leader, up to [`NEWS_TICKS`].
+    led_ticks: u64,
+    slow_damping: Damping,
+    priority_damping: Damping,
 }
 
 impl Succession {
@@ -98,10 +125,27 @@ impl Succession {
         }
         // A write waits for the leader twice: as a proposal, and as votes.
         self.delays.push_back(2 * self.pace.lag_ms + if self.bulk_ticks > 0 { 0 } else { network_ms });
-        self.calm_ticks += 1;
-        if self.calm_ticks >= CALM_TICKS.max((8 * HEALTHY_TICKS) << self.doublings.saturating_sub(1)) {
-            (self.doublings, self.calm_ticks) = (self.doublings.saturating_sub(1), 0);
+        self.slow_damping.on_tick();
+        self.priority_damping.on_tick();
+    }
+
+    /// An operator has changed the placement. That is no flap, so it needn't wait for earlier ones.
+    /// But the candidates' reports may still have their old priorities.
+    pub(super) fn on_placement(&mut self) {
+        self.priority_damping = Damping::default();
+        for candidate in self.candidates.values_mut() {
+            candidate.healthy_ticks = candidate.healthy_ticks.min(HEALTHY_TICKS - NEWS_TICKS);
         }
+    }
+
+    /// Whether this leader may not have heard from all candidates yet.
+    pub(super) fn is_new_leader(&self) -> bool {
+        self.led_ticks < NEWS_TICKS
+    }
+
+    /// The candidates that reach at least so many peers.
+    pub(super) fn reaching(&self, peers: u32) -> impl Iterator<Item = ProposerId> {
+        self.candidates.iter().filter(move |(_, it)| it.fitness.peers >= peers).map(|(id, _)| *id)
     }
 
     /// The fitness of this proposer, which has this priority and reaches so many peers.
@@ -124,11 +168,12 @@ impl Succession {
 
     /// This proposer takes over from a leader that had this delay.
     pub(super) fn inherit(&mut self, delay_ms: u64) {
-        (self.inherited_delay_ms, self.relief_ticks) = (delay_ms, 0);
+        (self.inherited_delay_ms, self.relief_ticks, self.was_quick) = (delay_ms, 0, false);
     }
 
     pub(super) fn on_step_down(&mut self) {
         self.candidates.clear();
+        self.led_ticks = 0;
         self.inherit(0);
     }
 
@@ -153,6 +198,8 @@ impl Succession {
         let is_relieved = 2 * own.delay_ms < self.inherited_delay_ms;
         self.relief_ticks =
             if is_relieved { self.relief_ticks + 1 } else { self.relief_ticks.saturating_sub(4) };
+        self.was_quick |= self.relief_ticks >= SLOW_TICKS;
+        self.led_ticks = NEWS_TICKS.min(self.led_ticks + 1);
         // A starved leader has fewer ticks. The cap keeps one long pause from counting as many.
         let elapsed_ticks = 1 + ((self.pace.lag_ms + tick_ms(times) / 2) / tick_ms(times).max(1)).min(2);
         if self.relief_ticks >= RELIEF_TICKS {
@@ -162,7 +209,7 @@ impl Succession {
         for candidate in self.candidates.values_mut() {
             let other = candidate.fitness;
             let is_quicker = is_far_slower(own.delay_ms, other.delay_ms, times)
-                && own.delay_ms / 2 > self.inherited_delay_ms
+                && (self.was_quick || own.delay_ms / 2 > self.inherited_delay_ms)
                 && total_ms(&own) > total_ms(&other).saturating_add(margin_ms);
             let is_healthy =
                 other.peers >= own.peers && other.delay_ms <= 2 * own.delay_ms + 2 * margin_ms / 3;
@@ -173,18 +220,21 @@ impl Succession {
         self.ranking(times).into_iter().find_map(|id| {
             let Candidate { fitness, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
             let is_preferred = fitness.priority > own.priority && self.inherited_delay_ms == 0;
-            if quicker_ticks >= SLOW_TICKS << self.doublings {
+            if quicker_ticks >= SLOW_TICKS << self.slow_damping.doublings {
                 Some((id, Reason::Slow))
             } else {
-                (is_preferred && healthy_ticks >= HEALTHY_TICKS << self.doublings)
+                (is_preferred && healthy_ticks >= HEALTHY_TICKS << self.priority_damping.doublings)
                     .then_some((id, Reason::Priority))
             }
         })
     }
 
     /// The leader has followed the advice of [`Succession::review`].
-    pub(super) fn on_gave_way(&mut self) {
-        (self.doublings, self.calm_ticks) = (MAX_DOUBLINGS.min(self.doublings + 1), 0);
+    pub(super) fn on_gave_way(&mut self, reason: Reason) {
+        match reason {
+            Reason::Slow => self.slow_damping.on_handover(),
+            Reason::Priority => self.priority_damping.on_handover(),
+        }
     }
 }
 

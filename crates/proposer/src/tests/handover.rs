@@ -124,6 +124,34 @@ fn a_leader_that_stops_asks_the_best_candidate_first_and_serves_again_if_none_ta
 }
 
 #[test]
+fn a_leader_that_stops_finds_a_successor_if_it_is_new_or_the_first_one_stops_too() {
+    let (mut world, ballot) = leader();
+    assert_eq!(world.run(Proposer::on_stop).1, [(P2, HandoverNote::Offer(ballot))]);
+    world.note(P2, HandoverNote::Ready(ballot));
+    assert_eq!(world.note(P2, HandoverNote::Withdraw).1, [(P3, HandoverNote::Offer(ballot))]);
+
+    let (mut world, ballot) = leader();
+    world.request(Some(P2));
+    world.run(Proposer::on_stop);
+    assert_eq!(world.fire(TIMEOUT).1, [(P3, HandoverNote::Offer(ballot))]);
+
+    let (mut world, _) = leader();
+    (0..10).for_each(|_| drop(world.fire(TICK)));
+    world.run(Proposer::on_stop);
+    assert!(!world.proposer.delays_stop(), "the others have had time to report");
+}
+
+#[test]
+fn only_a_proposer_with_the_links_of_the_leader_counts_for_the_loss_of_a_site() {
+    let ((mut world, _), mut half_connected) = (leader(), fitness(0, 0));
+    half_connected.peers -= 1;
+    world.note(P2, HandoverNote::Candidate(half_connected));
+    world.note(P3, HandoverNote::Candidate(fitness(0, 0)));
+    let usable = world.proposer.usable_members().unwrap();
+    assert_eq!([P2, P3].map(|id| usable.contains(&id.into())), [false, true]);
+}
+
+#[test]
 fn a_successor_holds_proposals_through_phase_1_and_campaigns_once() {
     let mut world = three_proposers().following();
     assert_eq!(world.note(P2, HandoverNote::Offer(THEIRS)).1, [(P2, HandoverNote::Ready(THEIRS))]);
@@ -164,6 +192,29 @@ fn a_higher_priority_gets_the_lead_only_while_healthy_and_waits_longer_each_time
 }
 
 #[test]
+fn returns_to_a_higher_priority_delay_neither_an_operator_nor_a_slow_leader() {
+    let (mut world, _) = leader();
+    (0..3).for_each(|_| _ = world.ticks_until_offer(0, |_| fitness(1, 0)));
+    assert!(world.ticks_until_offer(45, |_| fitness(0, 0)).is_some_and(|ticks| ticks < 30));
+    world.proposer.on_placement(&Placement::default());
+    assert_eq!(world.ticks_until_offer(0, |_| fitness(1, 0)), Some(50));
+}
+
+#[test]
+fn a_leader_whose_priority_falls_waits_for_the_new_priorities_of_the_others() {
+    let (mut world, _) = leader();
+    world
+        .proposer
+        .on_placement(&[(ProposerId(1).into(), Location::new(None, Some(1)))].into_iter().collect());
+    for _ in 0..100 {
+        world.note(P2, HandoverNote::Candidate(fitness(1, 0)));
+        world.fire(TICK);
+    }
+    world.proposer.on_placement(&Placement::default());
+    assert_eq!(world.ticks_until_offer(0, |tick| fitness(u32::from(tick < 5), 0)), None);
+}
+
+#[test]
 fn a_slow_leader_gives_way_unless_all_are_slow_or_its_own_traffic_fills_the_link() {
     let with_round_trip = |round_trip_ms| {
         let (mut world, _) = leader();
@@ -194,6 +245,9 @@ fn the_successor_of_a_slow_leader_keeps_the_lead_if_it_is_slow_too() {
     };
     assert_eq!(successor().ticks_until_offer(45, |_| fitness(1, 0)), None);
     assert_eq!(successor().ticks_until_offer(0, |_| fitness(1, 0)), Some(100));
+    let mut quick_at_first = successor();
+    (0..20).for_each(|_| drop(quick_at_first.fire(TICK)));
+    assert!(quick_at_first.ticks_until_offer(45, |_| fitness(0, 0)).is_some());
 }
 
 #[test]
