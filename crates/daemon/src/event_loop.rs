@@ -399,7 +399,12 @@ where
             }
             Chore::Tick(tick) => {
                 let synced = &self.recorder.counts().synced;
-                self.monitor.measure(now, tick.due.elapsed(), synced, self.watchdog.take_probe());
+                self.monitor.measure(
+                    now,
+                    (tick.due.elapsed(), tick.overslept),
+                    synced,
+                    self.watchdog.take_probe(),
+                );
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
             }

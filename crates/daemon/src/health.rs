@@ -26,6 +26,9 @@ const LAG_TICKS: u32 = 16;
 const SLOW_LAG: Duration = Duration::from_millis(15);
 /// No tick counts as later than this, so that one pause doesn't make a process slow.
 const MAX_LAG: Duration = Duration::from_millis(100);
+/// A process that waits for a CPU does so during its syncs too. So a sync of up to this many times
+/// its mean wait doesn't show a slow disk.
+const WAITS_PER_SYNC: u32 = 4;
 /// A peer is slow if its round trip is this much above twice the usual one.
 const SLOW_TRIP: Duration = Duration::from_millis(50);
 /// No longer round trip counts as usual, even if the link has never been quicker.
@@ -42,17 +45,19 @@ pub(crate) struct HealthMonitor {
     counted_syncs: DurationHistogram,
     /// How late the latest ticks were handled, without the time that the disk explains.
     lags: VecDeque<Duration>,
+    /// How long the watchdog waited for a CPU to send each of those ticks.
+    cpu_waits: VecDeque<Duration>,
     /// The symptoms that the log has named, by kind and peer, and when each was last seen.
     logged: BTreeMap<(&'static str, Option<NodeId>), Duration>,
 }
 
 impl HealthMonitor {
-    /// Takes the measurements of one tick: its `lag`, the role's syncs since its start, and the
-    /// duration of a probe of the disk.
+    /// Takes the measurements of one tick: its `lag` and the watchdog's part of that, the role's
+    /// syncs since its start, and the duration of a probe of the disk.
     pub(crate) fn measure(
         &mut self,
         now: Duration,
-        lag: Duration,
+        (lag, cpu_wait): (Duration, Duration),
         synced: &DurationHistogram,
         probe: Option<Duration>,
     ) {
@@ -63,8 +68,10 @@ impl HealthMonitor {
         self.syncs.extend(mean.or(probe).map(|took| (now, took)));
         // A tick waits for the sync that is under way, and for that of its own batch.
         let longest = Duration::from_micros(new.quantile_us(1.0).unwrap_or(0));
-        self.lags.push_front(lag.saturating_sub(2 * longest));
+        self.lags.push_front(lag.saturating_sub(2 * longest).max(cpu_wait));
         self.lags.truncate(LAG_TICKS as usize);
+        self.cpu_waits.push_front(cpu_wait);
+        self.cpu_waits.truncate(LAG_TICKS as usize);
     }
 
     /// The slowest of the recent syncs.
@@ -72,13 +79,14 @@ impl HealthMonitor {
         self.syncs.iter().map(|(_, took)| *took).max()
     }
 
-    /// What is slow in this process itself. A slow disk explains a lag.
+    /// What is slow in this process itself. A slow disk explains a lag, but no wait for a CPU.
     fn own_symptom(&self) -> Option<Symptom> {
         let mut syncs: Vec<Duration> = self.syncs.iter().map(|(_, took)| *took).collect();
         syncs.sort_unstable();
         let median = syncs.get(syncs.len() / 2).filter(|took| syncs.len() >= 3 && **took >= SLOW_SYNC);
         let latest = self.syncs.back().map(|(_, took)| took).filter(|took| **took >= VERY_SLOW_SYNC);
-        if let Some(took) = latest.or(median) {
+        let explained = self.cpu_waits.iter().sum::<Duration>() * WAITS_PER_SYNC / LAG_TICKS;
+        if let Some(took) = latest.or(median).filter(|took| **took > explained) {
             return Some(Symptom::SlowDisk { sync_ms: took.as_millis() as u64 });
         }
         let capped = self.lags.iter().map(|lag| MAX_LAG.min(*lag)).sum::<Duration>() / LAG_TICKS;
@@ -133,13 +141,22 @@ mod tests {
 
     /// The kind of symptom after each run of ticks, which has a count, a lag and a sync.
     fn kinds(runs: &[(u32, u64, Option<u64>)]) -> Vec<&'static str> {
+        kinds_with_cpu_wait(0, runs)
+    }
+
+    fn kinds_with_cpu_wait(wait_ms: u64, runs: &[(u32, u64, Option<u64>)]) -> Vec<&'static str> {
         let (mut monitor, mut now, mut synced) =
             (HealthMonitor::default(), Duration::ZERO, DurationHistogram::default());
         let run = |&(ticks, lag_ms, sync_ms): &(u32, u64, Option<u64>)| {
             for _ in 0..ticks {
                 now += Duration::from_millis(250 + lag_ms);
                 sync_ms.iter().for_each(|ms| synced.record(ms * 1_000));
-                monitor.measure(now, Duration::from_millis(lag_ms), &synced, None);
+                monitor.measure(
+                    now,
+                    (Duration::from_millis(lag_ms), Duration::from_millis(wait_ms)),
+                    &synced,
+                    None,
+                );
             }
             monitor.own_symptom().map_or("", |symptom| symptom.kind())
         };
@@ -152,6 +169,14 @@ mod tests {
         assert_eq!(kinds(&[quick, (12, 150, Some(100)), quick]), ["", "disk", ""]);
         assert_eq!(kinds(&[quick, (1, 4_000, Some(2_000)), idle]), ["", "disk", ""]);
         assert_eq!(kinds(&[quick, (12, 45, Some(2)), quick]), ["", "process", ""]);
+    }
+
+    #[test]
+    fn the_disk_of_a_starved_process_is_blamed_only_for_what_its_waits_do_not_explain() {
+        assert_eq!(
+            kinds_with_cpu_wait(90, &[(24, 90, Some(200)), (24, 900, Some(900))]),
+            ["process", "disk"]
+        );
     }
 
     #[test]

@@ -208,10 +208,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
                 NodeId::Acceptor(acceptor),
                 Some(State::Acceptor { formation: "open", full: false, lacks, .. }),
             ) => *lacks <= CAUGHT_UP_SLOTS && !unreached.contains(&acceptor),
-            (NodeId::Proposer(_), Some(_)) => {
-                let unreached = reports.get(&node).map_or(0, |report| unreached_acceptors(report).len());
-                unreached + status.acceptors.needed <= status.acceptors.count
-            }
+            (NodeId::Proposer(_), Some(_)) => true,
             _ => status.learners.holders.contains(&id),
         }
     };

@@ -26,6 +26,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Tick {
     /// When the loop would have handled it without any delay.
     pub(crate) due: Instant,
+    /// How late the watchdog itself has woken up. No disk explains that.
+    pub(crate) overslept: Duration,
     _handled: Sender<()>,
 }
 
@@ -82,7 +84,7 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
         let pause = TICK.mul_f64(0.5 + rand::random::<f64>());
         let (due, (handled, outcome)) = (Instant::now() + pause, mpsc::channel());
         thread::sleep(pause);
-        send(Tick { due, _handled: handled });
+        send(Tick { due, overslept: due.elapsed(), _handled: handled });
         let mut ticks = 0;
         while outcome.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) && alive.strong_count() > 0 {
             ticks += 1;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
-use synod_protocol::{AcceptorId, Cluster, HealthReport, NodeId, Symptom};
+use synod_protocol::{AcceptorId, Cluster, HealthReport, NodeId, Site, Symptom};
 
 use crate::placement::{SiteTolerance, combine};
 
@@ -23,6 +23,9 @@ pub struct Finding {
     /// The other end of a link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
+    /// The sites at the ends of a link, in alphabetical order, if they are known and differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub between: Option<[Site; 2]>,
     /// The finding as a phrase for people.
     pub text: String,
 }
@@ -57,10 +60,16 @@ impl Diagnosis {
         silent: &[NodeId],
         usable: impl Fn(NodeId) -> bool,
     ) -> Diagnosis {
+        let placement = combine(cluster, reports);
+        let between = |node, peer| {
+            let (one, other) = (placement.site(node)?, placement.site(peer)?);
+            (one != other).then(|| [one.min(other).clone(), one.max(other).clone()])
+        };
         let finding = |kind, node: NodeId, peer: Option<NodeId>, text| Finding {
             kind,
             node: node.to_string(),
             peer: peer.map(|peer| peer.to_string()),
+            between: peer.and_then(|peer| between(node, peer)),
             text,
         };
         let is_sound =
@@ -91,7 +100,11 @@ impl Diagnosis {
             finding("silent", node, None, text)
         }));
         let syncs = reports.iter().filter_map(|(node, report)| Some((node.to_string(), report.sync_us?)));
-        let sites = SiteTolerance::new(cluster, &combine(cluster, reports), usable);
+        let reaches = |node, peer| {
+            reports.get(&node).is_none_or(|it| !it.symptoms.contains(&Symptom::Unreachable(peer)))
+        };
+        let sites = SiteTolerance::new(cluster, &placement, &usable);
+        let sites = sites.map(|sites| sites.with_links((cluster, &placement), usable, reaches));
         Diagnosis { sites, slow, recent_sync_us: syncs.collect() }
     }
 
@@ -110,17 +123,62 @@ impl Diagnosis {
 impl Display for Diagnosis {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.sites.iter().try_for_each(|sites| writeln!(f, "sites      {sites}"))?;
-        self.slow.iter().try_for_each(|Finding { kind, text, .. }| {
-            writeln!(f, "{:<10} {text}", if *kind == "unreachable" { "cut" } else { "slow" })
+        // The links between two sites fail together, so they share a line.
+        let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
+        for it in &self.slow {
+            let is_alike = |first: &Finding| first.kind == it.kind && first.between == it.between;
+            match lines
+                .iter_mut()
+                .find(|(first, _)| it.between.is_some() && is_alike(first))
+                .zip(it.peer.as_ref())
+            {
+                Some(((_, others), peer)) => others.push(format!("{}-{peer}", it.node)),
+                None => lines.push((it, Vec::new())),
+            }
+        }
+        lines.iter().try_for_each(|(Finding { kind, text, between, .. }, others)| {
+            write!(f, "{:<10} {text}", if *kind == "unreachable" { "cut" } else { "slow" })?;
+            match between.as_ref().filter(|_| !others.is_empty()) {
+                Some([one, other]) => writeln!(f, "; also between {one} and {other}: {}", others.join(", ")),
+                None => writeln!(f),
+            }
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use synod_protocol::{LearnerId, ProposerId};
+    use synod_protocol::{LearnerId, Location, ProposerId};
 
     use super::*;
+
+    /// The lines for three sites with one member of each role, if these links are cut.
+    fn lines_with_cuts(cuts: &[(NodeId, NodeId)]) -> String {
+        let cluster = Cluster::example((3, 3, 3), "");
+        let report = |(node, _): (NodeId, _)| {
+            let (mut report, site) = (HealthReport::default(), format!("s{}", &node.to_string()[1..]));
+            report.placement = [(node, Location::new(site.try_into().ok(), None))].into_iter().collect();
+            report.symptoms =
+                cuts.iter().filter(|it| it.0 == node).map(|it| Symptom::Unreachable(it.1)).collect();
+            (node, report)
+        };
+        Diagnosis::new(&cluster, &cluster.nodes().map(report).collect(), &[], |_| true).to_string()
+    }
+
+    #[test]
+    fn a_site_may_be_lost_only_if_the_others_reach_each_other() {
+        let [a2, a3] = [2, 3].map(|id| NodeId::from(AcceptorId(id)));
+        let [p2, p3] = [2, 3].map(|id| NodeId::from(ProposerId(id)));
+        let [l2, l3] = [2, 3].map(|id| NodeId::from(LearnerId(id)));
+        assert!(lines_with_cuts(&[(p2, a3), (l3, a2)]).contains("any one of s1, s2, s3 may be lost"));
+        assert!(lines_with_cuts(&[(l2, a3), (l3, a2)]).contains("not s1"));
+        assert!(lines_with_cuts(&[(p2, a3), (l3, a2), (l2, p3)]).contains("not s1"));
+        assert_eq!(
+            lines_with_cuts(&[(p2, a3), (p3, a2)]),
+            "sites      any one of s2, s3 may be lost; not s1: links between the other members are cut\n\
+             cut        link p2-a3: both run, but don't reach each other; also between s2 and s3: p3-a2\n"
+        );
+    }
 
     #[test]
     fn the_cause_is_named_once_and_its_echoes_are_not() {
