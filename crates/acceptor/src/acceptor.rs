@@ -9,7 +9,7 @@ use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
     Accept, Accepted, AcceptorStatus, FormStep, Promise, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
 };
-use synod_protocol::role::{Delay, Effects, ProtocolViolation, Role};
+use synod_protocol::role::{Delay, Effects, NamedTimer, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::NodeIdentity;
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
@@ -33,6 +33,9 @@ pub enum Timer {
 }
 
 type Out = Effects<Record, Timer>;
+
+/// Fires after the batch in which votes didn't fit, when the vote log has preallocated space.
+const PREALLOCATED: NamedTimer = NamedTimer::new("preallocated");
 
 /// An acceptor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -140,9 +143,20 @@ impl Acceptor {
         // Votes that this ballot has already are reported again, not recorded again.
         let (durable, free_space) = (&self.durable, &mut self.free_space);
         let has_voted = |slot| durable.vote(slot).is_some_and(|vote| vote.ballot >= ballot);
+        let mut unfit = Vec::new();
         entries.retain(|entry| {
-            entry.slot >= durable.head().floor && (has_voted(entry.slot) || free_space.reserve(&entry.value))
+            if entry.slot < durable.head().floor {
+                return false;
+            }
+            let fits = has_voted(entry.slot) || free_space.reserve(&entry.value);
+            if !fits {
+                unfit.push(entry.clone());
+            }
+            fits
         });
+        if !unfit.is_empty() && free_space.defer(Accept { ballot, chosen, floor, entries: unfit }) {
+            effects.set_named_timer(PREALLOCATED, Delay::exactly(1));
+        }
         entries.iter().for_each(|entry| SlotRange::push(&mut slots, entry.slot));
         entries.retain(|entry| !has_voted(entry.slot));
         let held = self.durable.held_after(ballot, chosen, &entries);
@@ -455,6 +469,12 @@ impl Role for Acceptor {
         }
     }
 
+    fn on_named_timer(&mut self, _preallocated: NamedTimer, effects: &mut Out) {
+        for accept in self.free_space.take_deferred() {
+            self.on_accept(accept.ballot.proposer, accept, effects);
+        }
+    }
+
     fn on_times(&mut self, times: Timeouts) {
         self.config.election_timeout_ms = times.election_timeout_ms;
     }
@@ -465,6 +485,8 @@ impl Role for Acceptor {
         if !up && peer == NodeId::Proposer(self.durable.head().promised.proposer) {
             self.leader_silent = true;
             effects.cancel_timer(Timer::LeaderSilent);
+            // Its deferred Accepts would pass for a sign of life.
+            self.free_space.take_deferred();
         }
     }
 

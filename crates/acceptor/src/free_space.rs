@@ -3,16 +3,22 @@
 //!
 //! A vote that doesn't fit isn't cast: every vote that is cast is sure to fit the journal, so
 //! memory never runs ahead of the disk (S3). While the disk has space, the vote log then
-//! preallocates more, and the leader's retry succeeds. On a full disk, the acceptor reports that it
-//! is full. Every reply to a leader has the free space, so that learners write checkpoints in time
-//! and old votes can go. Only votes are limited. Promises and floors have a reserve of their own:
-//! with them another leader can take over, and old votes are dropped. [`crate::VoteLog`] sets the
-//! free space after each batch.
+//! preallocates more, and the Accept is handled again, as if the network had delayed it. The
+//! leader's own retry would come late if the election timeout is long. On a full disk, the acceptor
+//! reports that it is full.
+//!
+//! Every reply to a leader has the free space, so that learners write checkpoints in time and old
+//! votes can go. Only votes are limited. Promises and floors have a reserve of their own: with them
+//! another leader can take over, and old votes are dropped. [`crate::VoteLog`] sets the free space
+//! after each batch.
 
 use synod_protocol::Value;
+use synod_protocol::message::Accept;
 
 /// Maximum bytes that a vote takes on disk beside its value.
 const VOTE_BYTES: u64 = 128;
+/// Bytes of votes waiting for space, from which further ones are left to the leader's retry.
+const MAX_DEFERRED_BYTES: u64 = 16 << 20;
 
 /// Free space for votes on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -39,6 +45,9 @@ pub(crate) struct FreeSpace {
     full: bool,
     /// Bytes of the largest vote that didn't fit, though the disk may have space for it.
     wanted_bytes: u64,
+    /// The Accepts whose votes wait for preallocation, and the size of those votes.
+    deferred: Vec<Accept>,
+    deferred_bytes: u64,
 }
 
 impl FreeSpace {
@@ -70,6 +79,24 @@ impl FreeSpace {
     /// Bytes of the largest vote that didn't fit since the last call; 0 if all did.
     pub(crate) fn take_wanted_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.wanted_bytes)
+    }
+
+    /// Keeps the votes that didn't fit, if the disk may have space for them. Returns whether they
+    /// are the first that wait.
+    pub(crate) fn defer(&mut self, accept: Accept) -> bool {
+        if self.is_disk_full() || self.deferred_bytes >= MAX_DEFERRED_BYTES {
+            return false;
+        }
+        self.deferred_bytes +=
+            accept.entries.iter().map(|it| it.value.len() as u64 + VOTE_BYTES).sum::<u64>();
+        self.deferred.push(accept);
+        self.deferred.len() == 1
+    }
+
+    /// The Accepts that have waited, in the order of their arrival.
+    pub(crate) fn take_deferred(&mut self) -> Vec<Accept> {
+        self.deferred_bytes = 0;
+        std::mem::take(&mut self.deferred)
     }
 
     /// Reserves space for a vote. If the vote doesn't fit, it is refused, and so are all later

@@ -49,8 +49,8 @@ fn extreme(key: &'static str, is_greatest: bool) -> (&'static str, i64) {
 /// Uses the largest keys and values, while an acceptor is away and a learner restarts.
 async fn works(mut values: Vec<(&'static str, i64)>) {
     println!("{values:?}");
-    // Small segments are quick to prepare, but large values then need resends.
-    if values.iter().all(|(key, _)| !["segment_bytes", "election_timeout_ms"].contains(key)) {
+    // Small segments are quick to prepare.
+    if values.iter().all(|(key, _)| *key != "segment_bytes") {
         values.push(("segment_bytes", 1 << 20));
     }
     let mut daemons = Daemons::prepare("extremes", (3, 1, 2), &tables(&values));

@@ -153,6 +153,25 @@ fn s2_without_space_nothing_is_voted_on_and_all_else_goes_on() {
 }
 
 #[test]
+fn votes_that_do_not_fit_are_cast_after_preallocation_without_a_retry() {
+    let free = |bytes| Space::Free { bytes, more_bytes: 1 << 20 };
+    for is_overtaken in [false, true] {
+        let mut world = voted();
+        world.acceptor.set_free_space(free(200));
+        let reported = full_answer(world.one(P1, accept(1, 1, 2, &[(5, "e"), (6, "f"), (7, "g")])));
+        assert_eq!(format!("{:?}", reported.slots), "[5]");
+        if is_overtaken {
+            world.one(P2, prepare(5, 2, 0));
+        }
+        for slot in [6, 7] {
+            world.acceptor.set_free_space(free(200));
+            world.acceptor.on_named_timer(PREALLOCATED, &mut Effects::default());
+            assert_eq!(world.acceptor.durable.vote(Slot(slot)).is_some(), !is_overtaken, "S1: {slot}");
+        }
+    }
+}
+
+#[test]
 fn i14_what_is_left_to_the_disk_is_the_lowest_and_the_same_vote() {
     let mut world = voted();
     let before = world.acceptor.durable.clone();
