@@ -118,7 +118,7 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
         eprintln!("the line has a {quote} that isn't closed; a {quote} in a word stands in other quotes");
         return Err(Exit::Usage);
     }
-    if let Err(error) = words.iter().try_for_each(|(at, _)| utf8::check_quotes(&line[*at..])) {
+    if let Err(error) = words.iter().try_for_each(|(at, _)| utf8::check_quotes(&line[*at..], &['"', '\''])) {
         return Err(report_exit(Err(error.into())));
     }
     let words: Vec<String> = words.into_iter().map(|(_, word)| word).collect();
@@ -132,12 +132,15 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
         Ok((command, has_deadline.then(|| Duration::from_millis(deadline_flag.deadline_ms))))
     });
     parsed.map_err(|error| {
-        let long = Vec::from_iter(words.iter().filter(|word| text::excerpt(word) != **word));
+        // Of `--flag=value`, an error may quote either half.
+        let halves = words.iter().filter_map(|word| word.split_once('=')).flat_map(<[&str; 2]>::from);
+        let quoted = words.iter().map(String::as_str).chain(halves);
+        let long = Vec::from_iter(quoted.filter(|word| text::excerpt(word) != *word));
         if long.is_empty() || !error.use_stderr() {
             // If the terminal is gone, the next line can't be read either.
             let _printed = error.print();
         } else {
-            let shorten = |message: String, word: &&String| message.replace(*word, &text::excerpt(word));
+            let shorten = |message: String, word: &&str| message.replace(*word, &text::excerpt(word));
             eprintln!("{}", long.iter().fold(error.to_string(), shorten).trim_end());
         }
         if error.use_stderr() { Exit::Usage } else { Exit::Ok }

@@ -27,10 +27,10 @@ pub(crate) fn decode(bytes: &[u8], first: usize) -> Result<&str, Usage> {
 }
 
 /// Splits text at LF, CRLF and CR. A CR in quotes is part of its word: `is_in_quotes` says whether
-/// the beginning of a line ends in them.
+/// the beginning of a line ends in them. Joined files may have a byte order mark on any line.
 pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str> {
     let mut lines = Vec::new();
-    for line in text.split('\n').map(|line| line.trim_end_matches('\r')) {
+    for line in text.split('\n').map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')) {
         let mut start = 0;
         for (end, _) in line.match_indices('\r') {
             if !is_in_quotes(&line[start..end]) {
@@ -44,16 +44,42 @@ pub(crate) fn lines(text: &str, is_in_quotes: impl Fn(&str) -> bool) -> Vec<&str
 }
 
 /// Refuses a word that would lose quotes which belong to it, or keep quotes which don't. `typed` is
-/// the line from the word's first character on.
-pub(crate) fn check_quotes(typed: &str) -> Result<(), Usage> {
-    if typed.starts_with(['\u{201c}', '\u{201e}', '\u{2018}']) {
-        let advice = "use \"straight quotes\"; if the mark belongs to the word, put those around it";
-        return Err(Usage(format!("a word begins with a typographic quotation mark: {advice}")));
+/// the line from the word's first character on, and `quotes` are the marks that enclose words.
+pub(crate) fn check_quotes(typed: &str, quotes: &[char]) -> Result<(), Usage> {
+    // A mark that no other closes is text, as in 'tis.
+    let is_enclosed = |opening: &[char], closing: &[char]| {
+        typed
+            .strip_prefix(opening)
+            .is_some_and(|rest| rest.split_whitespace().any(|it| it.ends_with(closing)))
+    };
+    if is_enclosed(&['\u{201c}', '\u{201e}', '\u{2018}'], &['\u{201d}', '\u{201c}', '\u{2019}', '"']) {
+        let advice = "use \"straight quotes\"; if the marks belong to the word, put those around it";
+        return Err(Usage(format!("a word stands in typographic quotation marks: {advice}")));
     }
-    let inner = typed.trim_start_matches(['{', '[']);
-    if inner.len() < typed.len() && inner.starts_with('"') {
+    if !quotes.contains(&'\'') && is_enclosed(&['\''], &['\'']) {
+        let advice = "if the ' belongs to it, put those around it";
+        return Err(Usage(format!("only \"double quotes\" enclose a word; {advice}")));
+    }
+    let word = typed.split(char::is_whitespace).next().unwrap_or_default();
+    if word.starts_with(['{', '['])
+        && let Some((before, quoted)) = word.find(quotes).map(|at| word.split_at(at))
+        && before.ends_with(['{', '[', ',', ':'])
+        && !quoted.starts_with("'\"")
+    {
         let advice = r#"write it like "{\"a\":1}""#;
         return Err(Usage(format!("a word looks like JSON, and would lose its quotes: {advice}")));
     }
     Ok(())
+}
+
+#[test]
+fn only_quotes_that_would_be_misread_are_refused() {
+    let is_refused = |typed| [&['"', '\''][..], &['"']].map(|quotes| check_quotes(typed, quotes).is_err());
+    for typed in ["\u{2018}tis", "'tis it's", "'90s-'00s", "[a] \"b\"", r#"{\"a\":1}"#, r#"{'"a"':1}"#] {
+        assert_eq!(is_refused(typed), [false, false], "{typed}");
+    }
+    for typed in ["\u{201c}a b\u{201d}", "\u{201e}a\u{201c}", r#"[1,"x"]"#, r#"{a:"x"}"#, r#"[{"a": 1}]"#] {
+        assert_eq!(is_refused(typed), [true, true], "{typed}");
+    }
+    assert_eq!(["{'a':1}", "'a b'"].map(is_refused), [[true, false], [false, true]]);
 }

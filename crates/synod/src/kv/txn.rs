@@ -155,10 +155,7 @@ fn check_quotes(line: &str) -> anyhow::Result<()> {
     let (mut is_quoted, mut is_escaped, mut is_first) = (false, false, true);
     for (at, character) in line.char_indices() {
         if is_first {
-            utf8::check_quotes(&line[at..])?;
-            if character == '\'' && line[at + 1..].contains('\'') {
-                bail!("only \"double quotes\" enclose a word; if the ' belongs to it, put those around it");
-            }
+            utf8::check_quotes(&line[at..], &['"'])?;
         }
         is_quoted ^= character == '"' && !is_escaped;
         is_first = character.is_ascii_whitespace() && !is_quoted && !is_escaped;
@@ -243,7 +240,7 @@ mod tests {
         let puts =
             Txn::new().then(Action::put("it's", "x\r 'y' \u{201c}")).then(Action::put("b", "{\"c\":1}"));
         let lines = ["# 5\"", "then put it's \"x\r 'y' \u{201c}\" # 'z'", r#"then put b "{\"c\":1}""#];
-        for end in ["\n", "\r\n", "\r"] {
+        for end in ["\n", "\r\n", "\r", "\n\u{feff}"] {
             assert_eq!(parse(&lines.join(end)).unwrap(), puts, "{end:?}");
         }
     }

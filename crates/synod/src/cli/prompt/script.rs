@@ -82,7 +82,7 @@ fn input() -> Receiver<io::Result<Vec<u8>>> {
         let is_in_quotes = |line: &str| words::split(words::without_comment(line)).open.is_some();
         BufReader::new(utf8::reader(io::stdin().lock())).split(b'\n').try_for_each(|line| {
             match line.as_deref().map(str::from_utf8) {
-                Ok(Ok(text)) => utf8::lines(text.trim_start_matches('\u{feff}'), is_in_quotes)
+                Ok(Ok(text)) => utf8::lines(text, is_in_quotes)
                     .into_iter()
                     .try_for_each(|line| sender.blocking_send(Ok(line.into()))),
                 Ok(Err(_)) | Err(_) => sender.blocking_send(line),

@@ -78,8 +78,9 @@ struct Doubts {
     /// Objects that don't show who wrote them, and those of them that may be etcd's.
     unmarked: usize,
     encoded: usize,
-    /// Whether one of the latter has base64's padding, which plain words lack.
-    has_padding: bool,
+    /// Whether one of the latter has base64's padding, or decodes to readable text. Plain words
+    /// hardly ever do.
+    is_evident: bool,
 }
 
 impl Doubts {
@@ -90,7 +91,12 @@ impl Doubts {
         self.unmarked += 1;
         if BASE64_STANDARD.decode(key).is_ok_and(is_text) && BASE64_STANDARD.decode(value).is_ok() {
             self.encoded += 1;
-            self.has_padding |= key.ends_with('=') || value.ends_with('=');
+            let is_readable = |coded: &&str| {
+                let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
+                !coded.is_empty() && BASE64_STANDARD.decode(coded).is_ok_and(|it| it.iter().all(is_printable))
+            };
+            self.is_evident |=
+                key.ends_with('=') || value.ends_with('=') || [key, value].iter().all(is_readable);
         }
     }
 
@@ -100,7 +106,7 @@ impl Doubts {
             "no key has a value, as after `etcdctl get --keys-only`; if all values are empty, add --from etcd"
         );
         ensure!(
-            !self.has_padding || self.encoded < self.unmarked,
+            !self.is_evident || self.encoded < self.unmarked,
             "all keys and values look like base64, as in etcd's exports: add --from etcd to decode them, or \
              --from synod to store them as they are"
         );
@@ -184,14 +190,23 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
     fields.iter().any(|field| object.get(field).is_some())
 }
 
-/// The program whose own fields the object has.
+/// The program whose own fields the object has. Users add fields of their own to Synod's objects,
+/// so its marks win, and the others count only if they are numbers.
 fn writer(object: &Value) -> Option<Source> {
-    let marks: [(Source, &[&str]); 3] = [
-        (Source::Etcd, &["create_revision", "mod_revision", "createRevision", "modRevision"]),
-        (Source::Consul, &["flags", "Flags"]),
-        (Source::Synod, &["created", "modified", "value_base64"]),
-    ];
-    marks.into_iter().find(|(_, fields)| has_any(object, fields)).map(|(source, _)| source)
+    // etcd's JSON API writes its numbers in quotes.
+    let is_revision = |field: &str| {
+        object[field].is_number() || object[field].as_str().is_some_and(|text| text.parse::<u64>().is_ok())
+    };
+    if has_any(object, &["created", "modified", "value_base64"]) {
+        Some(Source::Synod)
+    } else if ["create_revision", "mod_revision", "createRevision", "modRevision"]
+        .into_iter()
+        .any(is_revision)
+    {
+        Some(Source::Etcd)
+    } else {
+        (object["flags"].is_number() || object["Flags"].is_number()).then_some(Source::Consul)
+    }
 }
 
 fn decode(coded: &str, field: &str, key: &[u8], source: Source) -> anyhow::Result<Vec<u8>> {
@@ -240,6 +255,9 @@ mod tests {
             ),
             (r#"{"key":"YQ==","mod_revision":"2","value":"ODA="}"#, "a=80"),
             (r#"{"header":{"revision":1}}"#, ""),
+            (r#"{"key":"a","value":"abcd","created":1,"flags":0,"mod_revision":2}"#, "a=abcd"),
+            (r#"{"key":"a","value":"abcd","flags":["x"],"mod_revision":"new"}"#, "a=abcd"),
+            (r#"{"key":"user","value":"root"}"#, "user=root"),
         ] {
             assert_eq!(outcome(input, None), expected);
         }
@@ -252,6 +270,7 @@ mod tests {
     fn what_might_be_misread_or_lost_is_named() {
         for (input, words) in [
             (r#"{"key":"YQ==","value":"ODA="}"#, "look like base64"),
+            (r#"{"key":"Zm9v","value":"YmFy"}"#, "look like base64"),
             (r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
             (r#"{"header":{},"count":3}"#, "no `kvs`"),
             (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
