@@ -29,6 +29,8 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The metadata with which a client asks to fail at once while there is no leader.
 pub(crate) static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+/// The same in a JSON request.
+pub(crate) static JSON_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
 /// What a service needs to handle a call: the caller's client and limits, and the gateway's shared
 /// state. There is one for each user on a thread, and one for the anonymous calls of each

@@ -21,6 +21,11 @@ impl EtcdError {
         self.0.message() == other.0.message()
     }
 
+    /// Whether the cluster hasn't answered.
+    pub(crate) fn is_outage(&self) -> bool {
+        self.is(&EtcdError::no_leader()) || self.is(&EtcdError::timed_out())
+    }
+
     pub(crate) fn invalid(text: &str) -> EtcdError {
         EtcdError::new(Code::InvalidArgument, text)
     }

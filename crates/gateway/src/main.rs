@@ -2,7 +2,7 @@
 
 mod like_etcd;
 
-use std::net::{TcpListener, ToSocketAddrs};
+use std::net::{ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
@@ -103,7 +103,10 @@ fn main() -> ExitCode {
 fn default_address(gateways: &[String]) -> &str {
     let is_own = |address: &&String| {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
-        resolved.any(|address| TcpListener::bind((address.ip(), 0)).is_ok())
+        // With `ip_nonlocal_bind`, any address can be bound, but only the host's own can connect.
+        // Connecting a UDP socket sends nothing.
+        let connect = |socket: UdpSocket| socket.connect(socket.local_addr()?);
+        resolved.any(|address| UdpSocket::bind((address.ip(), 0)).and_then(connect).is_ok())
     };
     gateways.iter().find(is_own).or(gateways.first()).map_or(DEFAULT_ADDRESS, String::as_str)
 }

@@ -11,6 +11,9 @@ pub(crate) use synod_console::host_check::host;
 /// How long a call to the cluster may take. etcd gives up after 7 seconds too.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
+/// Time between two attempts of a stream that waits through an outage.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
 /// etcd's default for `--max-txn-ops`.
 const DEFAULT_MAX_TXN_OPS: usize = 128;
 

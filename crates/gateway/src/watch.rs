@@ -16,7 +16,6 @@ mod watcher;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -38,11 +37,10 @@ use crate::convert::key_range;
 use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::settings::RETRY_PAUSE;
 
 /// Maximum number of requests that are handled as one batch.
 const REQUEST_BATCH: Cap<usize> = Cap::size(1_024, 1..=3);
-/// Time between two attempts to read the newest revision.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The watch id in a response about no watch, or about all.
 const NO_WATCH_ID: i64 = -1;
 

@@ -1,8 +1,8 @@
 //! Range reads in another order than by key, in bounded memory: a multi-pass top-k selection.
 //!
 //! Learners return keys only in key order. So each pass scans the whole range at one revision, and
-//! keeps in a heap as many of the first unsent entries as fit. If their values don't fit, it keeps
-//! only the keys, and fetches each value when its page is sent.
+//! keeps in a heap as many of the first unsent entries as fit. If their values don't fit, or only a
+//! few of many are wanted, it keeps only the keys, and fetches each value when its page is sent.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -125,6 +125,17 @@ impl SortedPager {
                 while (bytes > PASS_BYTES.get() && best.len() > 1) || best.len() > self.remaining {
                     self.next = best.pop().inspect(|worst| bytes -= memory_bytes(&worst.0));
                 }
+            }
+            if self.summary.header.is_none()
+                && self.remaining <= MAX_FETCHED_KEYS.get()
+                && !self.start.request().keys_only
+                && order.target() != SortTarget::Value
+            {
+                self.lacks_values = true;
+                self.start.omit_values();
+                let mut rest = pager.cursor().clone();
+                rest.omit_values();
+                pager = rest.pager();
             }
         }
         self.start.pin_revision_of(pager.cursor());

@@ -71,11 +71,13 @@ impl CallContext {
                 Err(error) if error.is(&EtcdError::busy()) => {}
                 // Clients would repeat a call that has timed out, and write again each time.
                 Err(error) if error.is(&too_large()) => {
-                    return Err(EtcdError(Status::failed_precondition(format!(
-                        "the transaction has taken effect at revision {}, but its results are too large for \
-                         held_bytes: don't repeat it, and read the keys outside a transaction",
-                        etcd_revision(revision)
-                    ))));
+                    return Err(has_taken_effect(revision, "are too large for held_bytes"));
+                }
+                Err(error) if error.is(&EtcdError::compacted()) => {
+                    return Err(has_taken_effect(
+                        revision,
+                        "need the revision before it, which is compacted",
+                    ));
                 }
                 outcome => return outcome.map_err(|_| EtcdError::timed_out()),
             }
@@ -100,6 +102,15 @@ impl CallContext {
             Err(_) => Ok(None),
         }
     }
+}
+
+/// The error of a transaction that has written, and whose results can't be given for this reason.
+fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
+    EtcdError(Status::failed_precondition(format!(
+        "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
+         the keys outside a transaction",
+        etcd_revision(revision)
+    )))
 }
 
 fn too_large() -> EtcdError {

@@ -10,6 +10,7 @@ use std::io::Read;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde_json::Value;
+use serde_saphyr::DuplicateKeyPolicy;
 use synod_gateway::settings::url;
 use synod_operator::text::excerpt;
 
@@ -28,6 +29,8 @@ const TLS_TUNING: [&str; 3] = ["cipher-suites", "tls-min-version", "tls-max-vers
 /// The flags by which etcd finds its cluster without `--initial-cluster`, or serves another one.
 const MEMBERSHIP: [&str; 5] =
     ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints", "proxy"];
+/// The supported flags that decide on membership. Another spelling of one isn't ignored.
+const MEMBER_LISTS: [&str; 3] = ["initial-cluster", "initial-cluster-state", "force-new-cluster"];
 
 /// Settings by the names of their flags, without the dashes.
 #[derive(Debug, Default, PartialEq)]
@@ -67,8 +70,14 @@ impl Flags {
         for (name, value) in
             flags.0.iter().filter(|(name, _)| !SUPPORTED.split(' ').any(|known| known == *name))
         {
+            // In its file, etcd takes a name in any case.
+            let usual = name.to_lowercase().replace('_', "-");
             ensure!(
-                !MEMBERSHIP.contains(&name.as_str()) || value == "off" || is_off(value),
+                !MEMBER_LISTS.contains(&usual.as_str()) || is_off(value),
+                "--{name} is spelled --{usual}"
+            );
+            ensure!(
+                !MEMBERSHIP.contains(&usual.as_str()) || value == "off" || is_off(value),
                 "--{name} can't be obeyed here, and without it this member would be a cluster of its own: \
                  leave it out, and name all members with --initial-cluster"
             );
@@ -86,8 +95,10 @@ impl Flags {
     /// Reads YAML, or JSON.
     fn parse_file(text: &str) -> Result<Flags> {
         let mut flags = Flags::default();
+        // As in etcd, a line that a script has appended overrides an earlier one.
+        let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
         let all: Option<BTreeMap<String, Value>> =
-            serde_saphyr::from_str(text).map_err(|error| anyhow!("{error}"))?;
+            serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
         for (name, value) in all.unwrap_or_default() {
             match (name.strip_suffix("-transport-security"), value) {
                 (Some(side @ ("client" | "peer")), Value::Object(inner)) => {
@@ -98,6 +109,14 @@ impl Flags {
                             if has_side { format!("{side}-{cert}{name}") } else { name },
                             as_flag(&value),
                         );
+                    }
+                }
+                // Files that programs write have this table even if it asks for nothing.
+                (None, Value::Object(inner)) if name.eq_ignore_ascii_case("discovery-config") => {
+                    for (name, value) in inner {
+                        let name =
+                            format!("discovery-{}", name.to_lowercase().trim_start_matches("discovery-"));
+                        flags.0.extend(MEMBERSHIP.contains(&name.as_str()).then(|| (name, as_flag(&value))));
                     }
                 }
                 (_, value) => _ = flags.0.insert(name, as_flag(&value)),
@@ -195,6 +214,12 @@ pub(super) mod tests {
         assert_eq!(Flags::parse_file(file).unwrap(), flags);
         assert_eq!(Flags::parse_file("# nothing\n").unwrap(), Flags::default());
         assert!(Flags::parse_file("name = 7").is_err());
+        assert_eq!(Flags::parse_file("name: a\nname: b").unwrap().get("name"), Some("b"));
+        let discovery = "discovery-config: {discovery-token: t, endpoints: [e], dial-timeout: 1, secure: {}}";
+        let found = Flags::parse_file(discovery).unwrap();
+        assert!(found.0.keys().eq(["discovery-endpoints", "discovery-token"]), "{found:?}");
+        let idle = "discovery-config: {discovery-token: '', endpoints: null, dial-timeout: 1}";
+        assert_eq!(Flags::parse_file(idle).unwrap(), Flags::default());
     }
 
     #[test]
@@ -205,6 +230,8 @@ pub(super) mod tests {
             "--discovery-token t",
             "--discovery-endpoints localhost:1",
             "--proxy readonly",
+            "--Discovery-SRV example.org",
+            "--initial_cluster a=http://localhost:1",
         ] {
             assert!(read(line).unwrap_err().to_string().contains("--initial-cluster"), "{line}");
         }

@@ -5,6 +5,7 @@
 //! the whole cluster without any discovery. Members that differ only in their loopback address get
 //! three addresses that are derived from it.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -196,7 +197,7 @@ fn listen_address(raw_url: &str) -> String {
 pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<ListenConfig>> {
     let is_allowed =
         flags.is_on("insecure") || std::env::var("SYNOD_INSECURE").is_ok_and(|set| set == "true");
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (flag, default) in [
         ("listen-client-urls", "http://localhost:2379"),
         ("listen-client-http-urls", ""),
@@ -204,6 +205,10 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     ] {
         for raw_url in flags.urls(flag, default)? {
             let (address, only_health) = (listen_address(&raw_url), flag == "listen-metrics-urls");
+            // One socket serves a URL that is listed twice.
+            if port(&address) != "0" && !seen.insert((flag, address.clone(), is_https(&raw_url))) {
+                continue;
+            }
             let is_local = is_loopback(&address) || socket_path(&address).is_some();
             ensure!(
                 is_https(&raw_url) || is_local || only_health || is_allowed,
@@ -265,8 +270,10 @@ mod tests {
     #[test]
     fn etcds_flags_make_a_cluster() {
         let line = "--name m2 --initial-cluster m1=http://localhost:2380,m2=http://127.0.0.1:22380 \
-                    --listen-client-urls=http://127.0.0.1:22379 -force-new-cluster --client-cert-auth=false";
+                    --listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 \
+                    -force-new-cluster --client-cert-auth=false";
         let (id, cluster, ports) = plan(line).unwrap();
+        assert_eq!(ports.len(), 1);
         assert_eq!((id, cluster.acceptors.len(), &ports[0].address[..]), (2, 2, "127.0.0.1:22379"));
         assert_eq!(cluster.learners[&synod_protocol::LearnerId(2)], "127.0.0.3:22380");
         let (id, cluster, _) = plan("--initial-cluster default=https://etcd:2380").unwrap();

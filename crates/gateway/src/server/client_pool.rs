@@ -16,10 +16,11 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::authentication::Logins;
 use crate::authentication::identity::Authenticator;
-use crate::context::CallContext;
+use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
 use crate::error::EtcdError;
 use crate::limits::Caller;
 use crate::membership::Membership;
+use crate::settings::RETRY_PAUSE;
 
 /// The number of cached user contexts at which the unused ones are dropped.
 const MAX_CACHED_USERS: Cap<usize> = Cap::size(256, 1..=2);
@@ -84,7 +85,14 @@ impl ClientPool {
         if ["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end)) {
             return Ok(Arc::clone(anonymous));
         }
-        let (actor, login) = self.authenticator.identify(cert_actor, request.headers()).await?;
+        let (actor, login) = loop {
+            match self.authenticator.identify(cert_actor, request.headers()).await {
+                Err(error) if error.is_outage() && waits_through_outages(request) => {
+                    Box::pin(tokio::time::sleep(RETRY_PAUSE)).await;
+                }
+                identified => break identified?,
+            }
+        };
         if let Some(login) = login {
             request.extensions_mut().insert(login);
         }
@@ -129,4 +137,13 @@ impl ClientPool {
             );
         }
     }
+}
+
+/// Whether this is a watch that requires no leader. Go's client would never resume it after the
+/// error "no leader".
+fn waits_through_outages<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    let is_set = |name| request.headers().get(name).is_some_and(|value| value == "true");
+    (path == "/etcdserverpb.Watch/Watch" || path.ends_with("/watch"))
+        && ![&HAS_LEADER, &JSON_HAS_LEADER].into_iter().any(is_set)
 }

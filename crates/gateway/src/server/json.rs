@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 
 use crate::api::DESCRIPTORS;
 use crate::api::etcdserverpb::RangeResponse;
-use crate::context::{CallContext, HAS_LEADER};
+use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
 use crate::error::EtcdError;
 use crate::grpc::{self, RequestReader};
 use crate::limits::CallerLimiter;
@@ -114,7 +114,7 @@ async fn transcode_call(
         service.methods().find(|method| method.name() == name).expect("the descriptors have this name");
     let (mut head, body) = request.into_parts();
     let body = request::read(&ctx, &head.headers, body, &method.input()).await?;
-    if let Some(needs) = head.headers.remove("grpc-metadata-hasleader") {
+    if let Some(needs) = head.headers.remove(&JSON_HAS_LEADER) {
         head.headers.insert(&HAS_LEADER, needs);
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");

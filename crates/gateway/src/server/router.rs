@@ -18,6 +18,7 @@ use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::maintenance::snapshot;
 use crate::server::health;
+use crate::settings::RETRY_PAUSE;
 use crate::watch;
 
 /// The default of etcd's `--max-request-bytes`.
@@ -55,7 +56,8 @@ fn is_one_of(uri: &Uri, calls: &[&str]) -> bool {
 }
 
 /// Responds with a long-lived stream. With `leader_required`, the stream fails when the cluster has
-/// no leader. With a `login`, the token is confirmed before each response.
+/// no leader. With a `login`, the token is confirmed before each response, which waits through an
+/// outage unless a leader is required.
 fn streaming_response<A: Message + 'static>(
     leader_required: Option<Arc<CallContext>>,
     login: Option<Login>,
@@ -70,8 +72,13 @@ fn streaming_response<A: Message + 'static>(
             Some(ctx) => ctx.membership.poller().while_has_leader(responses.try_next()).await?,
             None => responses.try_next().await?,
         };
-        if let Some(login) = &mut login {
-            login.confirm().await?;
+        while let Some(login) = &mut login
+            && let Err(error) = login.confirm().await
+        {
+            if leader_required.is_some() || !error.is_outage() {
+                return Err(error.into());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(next.map(|next| (next, (leader_required, login, responses))))
     }))

@@ -105,3 +105,33 @@ async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
     let end = String::from_utf8_lossy(&rest[rest.len() - 300..]);
     assert!(rest.len() > 32_000_000 && !end.contains("error"), "{} bytes, and then {end}", rest.len());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_over_large_values_fetches_few_and_never_hides_that_it_has_written() {
+    let mut daemons = Daemons::prepare("gateway-large-txn", (1, 1, 1), "[tuning]\nhistory_bytes = 1\n");
+    daemons.start_all();
+    daemons.form().await;
+    let client = client(&daemons);
+    for number in 10..30 {
+        client.put(format!("k{number}"), vec![b'v'; 1 << 20]).await.unwrap();
+    }
+    let gateway = Gateway::start(&daemons.file);
+    let newest =
+        json!({"key": "k", "range_end": "l", "limit": 1, "sort_target": "MOD", "sort_order": "DESCEND"});
+    let answer = gateway.ask("kv/txn", json!({"success": [{"request_range": newest}]}));
+    let found = &answer["responses"][0]["response_range"];
+    assert_eq!((&found["kvs"][0]["key"], &found["count"]), (&json!("k29"), &json!("20")));
+    assert_eq!(found["kvs"][0]["value"].as_str().unwrap().len(), 1 << 20);
+    let metrics = ureq::get(format!("http://{}/metrics", gateway.address())).call().unwrap();
+    let metrics = metrics.into_body().read_to_string().unwrap();
+    let received =
+        metrics.lines().find_map(|line| line.strip_prefix("etcd_network_peer_received_bytes_total "));
+    assert!(received.unwrap().parse::<u64>().unwrap() < 10 << 20, "{received:?}");
+
+    // The delete pushes the revision before it out of the history, sooner or later.
+    let count = json!({"request_range": {"key": "k", "range_end": "l", "count_only": true}});
+    let delete = json!({"request_delete_range": {"key": "k", "range_end": "l"}});
+    let answer = gateway.ask("kv/txn", json!({"success": [count, delete]}));
+    let is_counted = answer["responses"][0]["response_range"]["count"] == "20";
+    assert!(is_counted || answer.to_string().contains("has taken effect"), "{answer}");
+}

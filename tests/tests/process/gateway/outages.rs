@@ -111,9 +111,12 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     assert_eq!(gateway.ask("maintenance/status", json!({}))["errors"], json!(["etcdserver: no leader"]));
     let mut new = gateway.open("watch", create);
     assert_eq!(new.next().unwrap()["result"], json!({"header": {"revision": "1"}, "created": true}));
-    // Without any learner, a resumed watch waits.
+    // A resumed watch waits if its token can't be checked, and if there is no learner.
+    let resume = json!({"create_request": {"key": "a", "start_revision": 1}});
+    let (address, same) = (gateway.address().to_string(), resume.clone());
+    let with_token = std::thread::spawn(move || address.open_as("unknown", "watch", same));
     daemons.kill(LearnerId(1));
-    let mut resumed = gateway.open("watch", json!({"create_request": {"key": "a", "start_revision": 1}}));
+    let mut resumed = gateway.open("watch", resume);
     silent.set_read_timeout(Some(DEADLINE)).unwrap();
     assert_eq!(silent.read(&mut [0]).unwrap(), 0, "a connection that says nothing is closed");
 
@@ -123,7 +126,9 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     assert!(idle.read_to_end(&mut Vec::new()).is_err(), "a client that has made no call yet stays");
     gateway.ask("kv/put", json!({"key": "a"}));
     assert_eq!(resumed.next().unwrap()["result"]["created"], true);
-    for mut watch in [patient, new, resumed] {
+    let mut with_token = with_token.join().unwrap();
+    assert_eq!(with_token.next().unwrap()["result"]["created"], true);
+    for mut watch in [patient, new, resumed, with_token] {
         assert_eq!(watch.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
     }
 }
