@@ -31,6 +31,8 @@ pub(crate) use relay::{RELAY_TIMER, Relay};
 pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
+    /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows them at once.
+    awaits_apply: bool,
 }
 
 /// A reply to a Fetch whose values are being learned. [`Replication::begin_fetched`] makes it, and
@@ -56,7 +58,7 @@ impl Replication {
     /// Every slot up to `applied` is applied.
     pub(crate) fn new(applied: Slot, tuning: &Tuning) -> Replication {
         let log = Log::new(applied.next(), tuning.learner_buffer_bytes, tuning.learner_tail_bytes);
-        Replication { log, catch_up: CatchUp::default() }
+        Replication { log, catch_up: CatchUp::default(), awaits_apply: false }
     }
 
     #[inline]
@@ -163,7 +165,9 @@ impl Replication {
         if is_awaited {
             self.catch_up.update_pipeline(source, (slots, bytes), has_transfer);
         }
-        match (is_awaited, has_advanced) {
+        let is_stalled = is_awaited && slots > 0 && self.log.peek().is_some();
+        self.awaits_apply |= is_stalled;
+        match (is_awaited, has_advanced || is_stalled) {
             (true, _) if self.catch_up.is_pipelining() => self.fetch_ahead(receiver, state, effects),
             (true, true) => {
                 if !receiver.pause_after(bytes, &state.config.tuning, effects) {
@@ -253,9 +257,13 @@ impl Replication {
         effects: &mut Out,
     ) {
         if self.log.gap().is_some() {
+            if std::mem::take(&mut self.awaits_apply) && self.catch_up.is_idle() && !receiver.is_paused() {
+                self.fetch_gap(receiver, state, effects);
+            }
             self.catch_up.ensure_timer(self.log.next(), &state.config, effects);
         } else if !receiver.is_fetching() {
             receiver.on_caught_up();
+            self.awaits_apply = self.awaits_apply && self.log.peek().is_some();
             self.log.on_fetched(0, 0);
         }
     }

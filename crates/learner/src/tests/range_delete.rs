@@ -144,3 +144,24 @@ fn i14_while_memory_is_scarce_slots_are_applied_one_by_one() {
     }
     assert!(ticks > 20, "all came at once");
 }
+
+#[test]
+fn i15_a_catch_up_goes_on_as_soon_as_a_stall_ends() {
+    let fetches = |sent: Sent| {
+        Vec::from_iter(sent.into_iter().filter_map(|(to, message)| match message {
+            Message::Acceptor(ToAcceptor::Fetch(fetch)) => Some((to, fetch.first.0)),
+            _ => None,
+        }))
+    };
+    let mut driver = emptied();
+    driver.receive(ProposerId(2), chosen(5, 2, 1_000, 1_001, &[]));
+    let [(source, 5)] = fetches(driver.fire(Timer::CatchUp))[..] else { panic!("slot 5 is missing") };
+    let slot = batch(&[put(SESSION, 1 << 40, b"refused", &[0; 30_000])]);
+    assert_eq!(fetches(driver.receive(source, fetched(5, &vec![slot; 400], 1_000))), []);
+    assert_eq!(driver.learner.stall(), Some(Stall::TombstoneCollection));
+    let mut sent = Vec::new();
+    while driver.applied() < 404 {
+        sent.extend(fetches(driver.fire(Timer::Removed)));
+    }
+    assert_eq!(sent, [(source, 405)], "no timeout lies between two fetches");
+}
