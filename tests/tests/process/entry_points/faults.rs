@@ -20,10 +20,14 @@ use super::calls::{Call, Change, RIGHTS, Span, Unanswered, span};
 use super::library::{change, tickets};
 use super::site::{HOSTS, Site, signal};
 use super::verdict::{Made, judge};
-use super::{AGAIN, End, EntryPoint, Heard, LINES, in_time, times, until};
+use super::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, times, until};
 
 /// Shorter than some faults, so that calls end in all ways.
 pub(super) const CALL: Duration = Duration::from_millis(1_500);
+/// The deadline after `MISSES` attempts in a row have had no answer. On a busy machine a new process
+/// may need longer than `CALL` for its handshakes alone, and no test asserts a speed.
+const LONG_CALL: Duration = Duration::from_secs(20);
+const MISSES: u32 = 2;
 /// Held by a test whose callers never pause. Two of them at once would starve each other's calls.
 pub(super) static FULL_LOAD: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// The value of the last change, whose key everybody watches.
@@ -32,6 +36,8 @@ const LAST: &str = "last";
 /// What has happened at one entry point.
 struct Visitor<'a> {
     entry_point: &'a dyn EntryPoint,
+    /// The same entry point with the deadline `LONG_CALL`.
+    fallback: &'a dyn EntryPoint,
     is_user: bool,
     seed: u64,
     is_over: &'a Cell<bool>,
@@ -59,14 +65,15 @@ async fn i9_d18_a7_all_entry_points_show_one_history_whatever_fails() {
     daemons.encrypt();
     let mut site = Site::open(daemons).await;
     let (hosts, operator) = ([site.host(0, CALL).await, site.host(1, CALL).await], site.operator.clone());
+    let fallbacks = [site.host(0, LONG_CALL).await, site.host(1, LONG_CALL).await];
     let is_over = &Cell::new(false);
-    let entry_points = hosts
-        .iter()
-        .zip([false, true])
-        .flat_map(|(host, is_user)| host.entry_points().map(|entry_point| (entry_point, is_user)));
-    let visitors = Vec::from_iter(entry_points.map(|(entry_point, is_user)| {
+    let entry_points =
+        hosts.iter().zip(&fallbacks).zip([false, true]).flat_map(|((host, fallback), is_user)| {
+            host.entry_points().into_iter().zip(fallback.entry_points()).map(move |pair| (pair, is_user))
+        });
+    let visitors = Vec::from_iter(entry_points.map(|((entry_point, fallback), is_user)| {
         let (answered, cursors) = Default::default();
-        Visitor { entry_point, is_user, seed: random.random(), is_over, answered, cursors }
+        Visitor { entry_point, fallback, is_user, seed: random.random(), is_over, answered, cursors }
     }));
 
     let work = async {
@@ -188,13 +195,42 @@ impl Visitor<'_> {
         if self.entry_point.name() == "command" { 8 } else { 1 }
     }
 
+    /// The entry point for an attempt that follows so many without an answer.
+    fn after(&self, misses: u32) -> &dyn EntryPoint {
+        if misses < MISSES { self.entry_point } else { self.fallback }
+    }
+
+    /// Waits for the first place in a queue. Faults may break it again and again, and all other
+    /// visitors come first, so the time counts from the last fault.
+    async fn wait_for_turn(&self, line: Line) -> Hold {
+        let attempts = async {
+            for misses in 0.. {
+                match self.after(misses).hold(line, "line", 3).await {
+                    Some(hold) => return hold,
+                    None => sleep(AGAIN).await,
+                }
+            }
+            unreachable!()
+        };
+        let too_late = async {
+            while !self.is_over.get() {
+                sleep(AGAIN).await;
+            }
+            in_time("a turn", std::future::pending()).await
+        };
+        tokio::select! { hold = attempts => hold, hold = too_late => hold }
+    }
+
     async fn call(&self) -> Vec<Made> {
+        let mut misses = 0;
         let (mut random, mut calls, mut known) = (StdRng::seed_from_u64(self.seed), Vec::new(), 0);
         while !self.is_over.get() {
             let call = Call::draw(&mut random, &format!("{:x}-{}", self.seed, calls.len()), known);
             let (entry_point, began) = (self.entry_point.name(), Instant::now());
-            let answer = in_time("a call to end", self.entry_point.call(&call)).await;
+            let answer = in_time("a call to end", self.after(misses).call(&call)).await;
+            misses += 1;
             if matches!(answer, Ok(_) | Err(Unanswered::Denied)) {
+                misses = 0;
                 assert_eq!(
                     answer.is_ok(),
                     !self.is_user || call.is_for_users(),
@@ -215,7 +251,7 @@ impl Visitor<'_> {
         let mut random = StdRng::seed_from_u64(self.seed);
         while !self.is_over.get() {
             let line = *LINES.choose(&mut random).unwrap();
-            let hold = until("a turn", async || self.entry_point.hold(line, "line", 3).await).await;
+            let hold = self.wait_for_turn(line).await;
             let (all, entry_point) = (tickets(operator, "line").await, self.entry_point.name());
             assert!(
                 all.iter().all(|token| *token >= hold.token),
@@ -271,7 +307,7 @@ impl Visitor<'_> {
             assert_eq!(heard, *right, "D18: a {entry_point} misses a change, or repeats one");
         }
         let first = async |keys, after| {
-            self.entry_point
+            self.fallback
                 .watch(keys, after)
                 .filter(|heard| std::future::ready(matches!(heard, Heard::Change(_))))
                 .next()
