@@ -107,7 +107,7 @@ impl<S: Storage> Learner<S> {
     /// Sets how this learner survives crashes, and what it knows from before. Call it before the
     /// start.
     pub fn resume(&mut self, restart: Restart) {
-        self.checkpoints.set_interval(restart.checkpoint_interval_ms);
+        self.checkpoints.enable_timer(&self.state.config.tuning);
         self.state.remembered = restart.members;
         if !restart.was_clean {
             self.quorum_reads.await_catch_up();

@@ -11,23 +11,15 @@ use synod_store::history::History;
 
 use crate::state::State;
 
-/// The argument of [`Learner::resume`](crate::Learner::resume).
-#[derive(Clone, Debug)]
+/// The argument of [`Learner::resume`](crate::Learner::resume). The default is the restart after a
+/// crash.
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Restart {
     /// Whether the last incarnation stopped while it [was saved](crate::Learner::is_saved).
     pub was_clean: bool,
     /// The members that the last incarnation knew.
     pub members: Option<Members>,
-    /// Milliseconds after which changes get a checkpoint, however few they are.
-    pub checkpoint_interval_ms: u64,
-}
-
-impl Default for Restart {
-    /// The restart after a crash.
-    fn default() -> Restart {
-        Restart { was_clean: false, members: None, checkpoint_interval_ms: 10_000 }
-    }
 }
 
 /// How new the applied state is.
