@@ -407,6 +407,9 @@ where
                 );
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
+                if self.monitor.is_suspicious() {
+                    tick.repeat_soon();
+                }
             }
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),

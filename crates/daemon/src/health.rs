@@ -61,8 +61,11 @@ impl HealthMonitor {
         synced: &DurationHistogram,
         probe: Option<Duration>,
     ) {
-        let new = synced.since(&self.counted_syncs);
-        self.counted_syncs.clone_from(synced);
+        let mut new = DurationHistogram::default();
+        if *synced != self.counted_syncs {
+            new = synced.since(&self.counted_syncs);
+            self.counted_syncs.clone_from(synced);
+        }
         let mean = new.sum_us().checked_div(new.count()).map(Duration::from_micros);
         self.syncs.retain(|(at, _)| now < *at + WINDOW);
         self.syncs.extend(mean.or(probe).map(|took| (now, took)));
@@ -72,6 +75,13 @@ impl HealthMonitor {
         self.lags.truncate(LAG_TICKS as usize);
         self.cpu_waits.push_front(cpu_wait);
         self.cpu_waits.truncate(LAG_TICKS as usize);
+    }
+
+    /// Whether a symptom is present, or may be about to appear.
+    pub(crate) fn is_suspicious(&self) -> bool {
+        !self.logged.is_empty()
+            || self.lags.iter().take(LAG_TICKS as usize / 2).any(|lag| *lag >= SLOW_LAG)
+            || self.slowest_sync() >= Some(SLOW_SYNC)
     }
 
     /// The slowest of the recent syncs.
@@ -177,6 +187,20 @@ mod tests {
             kinds_with_cpu_wait(90, &[(24, 90, Some(200)), (24, 900, Some(900))]),
             ["process", "disk"]
         );
+    }
+
+    #[test]
+    fn the_first_slow_measurement_makes_ticks_frequent_for_a_while() {
+        let (ms, synced) = (Duration::from_millis, DurationHistogram::default());
+        for (lag, sync) in [(ms(40), None), (ms(1), Some(ms(100)))] {
+            let mut monitor = HealthMonitor::default();
+            let suspicious = Vec::from_iter((0..40).filter(|&tick| {
+                let (lag, sync) = if tick == 5 { (lag, sync) } else { (ms(1), Some(ms(2))) };
+                monitor.measure(ms(250 * tick), (lag, ms(0)), &synced, sync);
+                monitor.is_suspicious()
+            }));
+            assert!(suspicious.starts_with(&[5, 6, 7, 8]) && !suspicious.contains(&39), "{suspicious:?}");
+        }
     }
 
     #[test]

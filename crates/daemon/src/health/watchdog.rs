@@ -1,8 +1,9 @@
 //! The threads that measure a daemon from outside its event loop.
 //!
-//! One sends the loop a tick a few times a second. How late it is handled shows whether the process
-//! gets enough CPU. If it isn't handled at all, the loop can't log, so this thread does. The other
-//! thread probes a learner's disk, which the role syncs too seldom to judge.
+//! One sends the loop a tick every second, and more often while something looks slow. How late it
+//! is handled shows whether the process gets enough CPU. If it isn't handled at all, the loop can't
+//! log, so this thread does. The other thread probes a learner's disk, which the role syncs too
+//! seldom to judge.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -14,8 +15,9 @@ use std::time::{Duration, Instant};
 use synod_protocol::NodeId;
 use tracing::{Span, warn};
 
-/// The mean time between two ticks.
+/// The mean time between two ticks while something looks slow, and while nothing does.
 const TICK: Duration = Duration::from_millis(250);
+const CALM_TICK: Duration = Duration::from_secs(1);
 /// After this many ticks' time without a step, the loop counts as blocked. Counting them, and not
 /// the time, tells a blocked loop from a process that was stopped as a whole.
 const BLOCKED_TICKS: u32 = 8;
@@ -28,7 +30,14 @@ pub(crate) struct Tick {
     pub(crate) due: Instant,
     /// How late the watchdog itself has woken up. No disk explains that.
     pub(crate) overslept: Duration,
-    _handled: Sender<()>,
+    handled: Sender<()>,
+}
+
+impl Tick {
+    /// Asks for the next tick to come soon.
+    pub(crate) fn repeat_soon(self) {
+        let _watchdog_may_have_ended = self.handled.send(());
+    }
 }
 
 #[derive(Debug, Default)]
@@ -78,15 +87,20 @@ impl Watchdog {
 }
 
 fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
-    let mut was_blocked = false;
+    let (mut was_blocked, mut interval) = (false, CALM_TICK);
     while alive.strong_count() > 0 {
         // A fixed pause could keep step with a CPU quota, and never be late.
-        let pause = TICK.mul_f64(0.5 + rand::random::<f64>());
+        let pause = interval.mul_f64(0.5 + rand::random::<f64>());
         let (due, (handled, outcome)) = (Instant::now() + pause, mpsc::channel());
         thread::sleep(pause);
-        send(Tick { due, overslept: due.elapsed(), _handled: handled });
+        send(Tick { due, overslept: due.elapsed(), handled });
         let mut ticks = 0;
-        while outcome.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) && alive.strong_count() > 0 {
+        while alive.strong_count() > 0 {
+            let outcome = outcome.recv_timeout(TICK);
+            if outcome != Err(RecvTimeoutError::Timeout) {
+                interval = if outcome.is_ok() { TICK } else { CALM_TICK };
+                break;
+            }
             ticks += 1;
             if ticks == BLOCKED_TICKS && !was_blocked {
                 let cause = match node {
