@@ -16,7 +16,7 @@ pub enum RecoveryError {
     File(PathBuf, io::Error),
     /// Temporary files can't be written.
     #[error(
-        "can't write temporary files: {0}; nothing was changed; set TMPDIR to a directory with space for two backups"
+        "can't write temporary files: {0}; nothing was changed; set TMPDIR to a directory with more free space"
     )]
     Scratch(io::Error),
     /// Two survivors belong to different clusters.
@@ -40,6 +40,18 @@ pub enum RecoveryError {
          history; nothing was changed; name the survivors of one history only, and use --save on each to compare them"
     )]
     Forked(String, String, Slot),
+    /// An older state and a newer one belong to different histories.
+    #[error(
+        "{0} and {1} belong to different histories: a majority was rolled back and went on, or a learner's state is wrong; nothing \
+         was changed; name the survivors of one history only, and use --save on each to compare them"
+    )]
+    TwoHistories(String, String),
+    /// A backup that may be another cluster's would take the place of this cluster's survivors.
+    #[error(
+        "{0} leads further than the other survivors, but doesn't name its cluster, and nothing ties it to them; nothing was changed; \
+         leave it out, or, if it is this cluster's, leave out the survivors that are older, and stop those that run"
+    )]
+    Untied(String),
     /// The running cluster has lost nothing that it needs.
     #[error(
         "the running cluster has a quorum of acceptors and a learner with its keys, so it needs no recovery; nothing was changed; \

@@ -2,7 +2,8 @@
 //! never acknowledged, and what may be missing.
 //!
 //! A saved backup has its report beside it, in a file whose first line names the backup's checksum
-//! and the old cluster. So a recovery in two steps knows as much as one in a single step.
+//! and the old cluster. So a recovery in two steps knows as much as one in a single step. The
+//! backup itself is marked as rescued, so that nothing in it counts as certain without that file.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use jiff::tz::TimeZone;
 use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, commands};
 use synod_protocol::txn::{Action, FlatTxn};
-use synod_protocol::{ClusterId, Revision, Slot, Value, wire};
+use synod_protocol::{AcceptorId, ClusterId, Revision, Slot, Value, wire};
 
 use crate::survivors::{Earlier, Survivors};
 use crate::votes::{Choice, known_positions};
@@ -20,6 +21,8 @@ use crate::votes::{Choice, known_positions};
 const SHOWN_COMMANDS: usize = 10;
 /// The labels of the lines that describe the result, and not the survivors.
 const RESULT_LABELS: [&str; 2] = ["certain ", "earlier "];
+/// The words before the certain point.
+const CERTAIN_UP_TO: &str = "everything up to ";
 
 /// A position in the old cluster's history.
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +52,12 @@ pub(crate) struct Findings {
     pub(crate) survivors: String,
     /// The name and the slot of the base.
     pub(crate) base: (String, Slot),
-    /// Whether the base may belong to another cluster than the other survivors.
+    /// Whether the base doesn't name its cluster, and nothing else has survived.
     pub(crate) is_unidentified: bool,
+    /// Why not even the base is certain.
+    pub(crate) doubt: Option<&'static str>,
+    /// The running acceptors, each with its floor.
+    pub(crate) floors: Vec<(AcceptorId, Slot)>,
     /// Whether the base lacks its sessions.
     pub(crate) is_archive: bool,
     /// The findings of the earlier recovery that saved the base.
@@ -90,15 +97,32 @@ pub(crate) fn list(survivors: &Survivors) -> String {
 
 /// A line for each survivor that can't be used.
 pub(crate) fn list_unused(survivors: &Survivors) -> String {
-    survivors.unused.iter().map(|why| line("not used", why)).collect()
+    survivors.unused.iter().map(|why| describe_unused(why)).collect()
 }
 
-/// The line about the chosen slots after `last` whose values no survivor has, if there are any.
-pub(crate) fn describe_gap(last: Slot, choice: &Choice) -> Option<String> {
+pub(crate) fn describe_unused(why: &str) -> String {
+    line("not used", why)
+}
+
+/// The line about an older state that no votes link with the base.
+pub(crate) fn describe_unlinked(name: &str) -> String {
+    line("unlinked", format!("{name}: no votes lead from it to the base, so only their keys were compared"))
+}
+
+/// The lines about the chosen slots after `last` whose values no survivor has, if there are any.
+/// `floors` are those of the running acceptors.
+pub(crate) fn describe_gap(last: Slot, choice: &Choice, floors: &[(AcceptorId, Slot)]) -> Option<String> {
     let end = choice.stranded.first().map_or(choice.chosen, |(slot, _)| choice.chosen.min(slot.previous()));
     (end > last).then(|| {
         let gap = slots(last.next(), end);
-        line("gap", format!("no survivor has what was chosen in {gap}: a newer backup, archive or learner would close the gap"))
+        let text = line("gap", format!("no survivor has what was chosen in {gap}: a newer backup, archive or learner would close the gap"));
+        let running = floors.iter().filter(|(_, floor)| *floor > last.next());
+        let running = Vec::from_iter(running.map(|(id, floor)| format!("{id} from slot {floor} on")));
+        if running.is_empty() {
+            return text;
+        }
+        let advice = "Their journals may reach further back: stop them, and run this again with their data directories.";
+        text + &line("", format!("Running acceptors send their votes only from their floor: {}. {advice}", running.join(", ")))
     })
 }
 
@@ -108,18 +132,24 @@ impl Findings {
         let Findings { base: (name, base), choice, certain, last, .. } = self;
         let mut text = self.survivors.clone() + &line("base", name);
         if self.is_unidentified {
-            text += &line("", "A backup doesn't name its cluster: make sure that it is this cluster's.");
+            text += &line("", "This backup doesn't name its cluster: make sure that it is the right one.");
         }
         let keys = line("result", format!("{} keys at {last}", self.keys));
         match &self.earlier {
             Some(earlier) if choice.values.is_empty() && choice.chosen <= *base => return text + earlier,
             Some(earlier) => text += &earlier.lines().map(|old| line("earlier", old)).collect::<String>(),
-            None => text += &line("certain", format!("everything up to {certain}")),
+            None => {
+                let all = format!("{CERTAIN_UP_TO}{certain}");
+                text += &line("certain", self.doubt.map_or(all, |why| format!("nothing: {why}")));
+            }
         }
         let voted = base.plus(choice.values.len() as u64);
         let uncertain = (base.0 + 1..).map(Slot).zip(&choice.values).filter(|(slot, _)| *slot > certain.slot);
-        text += &if voted == certain.slot {
-            line("uncertain", "nothing")
+        text += &if self.doubt.is_some() {
+            line("uncertain", format!("the base, and all else up to {last}"))
+                + &list_commands(uncertain, is_full)
+        } else if voted == certain.slot {
+            line("uncertain", if self.earlier.is_some() { "nothing more" } else { "nothing" })
         } else {
             let how = if last.slot == voted { "applied" } else { "left out" };
             let why = match self.is_archive {
@@ -131,7 +161,7 @@ impl Findings {
             line("uncertain", format!("{}, {how}: {why}", slots(certain.slot.next(), voted)))
                 + &list_commands(uncertain, is_full)
         };
-        text += &describe_gap(voted, choice).unwrap_or_default();
+        text += &describe_gap(voted, choice, &self.floors).unwrap_or_default();
         if let Some(((first, _), (end, _))) = choice.stranded.first().zip(choice.stranded.last()) {
             text +=
                 &line("left out", format!("the votes in {}, since they follow a gap", slots(*first, *end)));
@@ -220,7 +250,10 @@ pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<Cluster
     // The lists of commands are indented, and may be long.
     let result = result.filter(|line| !line.starts_with(' '));
     let text: String = result.flat_map(|line| [line, "\n"]).collect();
-    // The first point in these lines is the certain one.
-    let certain = text.split_once("(slot ").and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
+    let point = text.split_once(CERTAIN_UP_TO).and_then(|(_, point)| point.split_once("(slot "));
+    let certain = point.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
+    // The last line of a report that isn't cut short is the result.
+    let text = Some(text).filter(|text| text.lines().last().is_some_and(|last| last.starts_with("result ")));
+    let certain = certain.filter(|_| text.is_some());
     Some((cluster.map(ClusterId), Earlier { text, certain: Slot(certain.unwrap_or(0)) }))
 }

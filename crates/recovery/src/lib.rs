@@ -9,10 +9,13 @@
 //! |---|---|
 //! | `votes` | which values follow the base, and which of them are certain; pure |
 //! | `journal`, `paths`, `running` | read the survivors: journals, other files, running processes |
-//! | `survivors`, `rebuild` | pick the base, and apply the votes to it |
+//! | `base`, `ancestry` | which state is the best base, and whether two are of one history; pure |
+//! | `survivors`, `rebuild` | check the survivors, load the base, and apply the votes to it |
 //! | `findings` | the report for the operator |
 //! | `rescue` | saves the result, or restores it into a new cluster |
 
+mod ancestry;
+mod base;
 mod error;
 mod findings;
 mod journal;
@@ -27,6 +30,8 @@ use std::path::PathBuf;
 
 use synod_protocol::Cluster;
 
+pub use ancestry::{Ancestry, compare_states};
+pub use base::{Base, choose_base};
 pub use error::RecoveryError;
 pub use journal::read_journal;
 pub use rescue::{REVISION_BUMP, Rescue};

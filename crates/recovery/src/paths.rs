@@ -14,7 +14,7 @@ use synod_operator::backup;
 use synod_protocol::Slot;
 
 use crate::error::RecoveryError;
-use crate::survivors::{Candidate, Source, Survivors};
+use crate::survivors::{Candidate, Earlier, Source, Survivors};
 use crate::{findings, journal};
 
 /// The files by which a learner marks a state that may be wrong (S7).
@@ -197,7 +197,13 @@ fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
 
 fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let file = File::open(path).map_err(|error| RecoveryError::File(path.into(), error))?;
-    let verified = match backup::verify(&file) {
+    let verify = || {
+        let mut reader = backup::Reader::new(&file)?;
+        while reader.records()?.is_some() {}
+        let origin = reader.origin();
+        reader.finish().map(|verified| (verified, origin))
+    };
+    let (verified, origin) = match verify() {
         Ok(verified) => verified,
         Err(error) => return Ok(Err(error.to_string())),
     };
@@ -206,8 +212,10 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         survivors.identify(name, cluster)?;
     }
     let state = Candidate::new(format!("the backup {name}"), Source::Backup(file), verified.summary.applied);
-    let is_identified = cluster.flatten().is_some();
-    survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });
+    let earlier = earlier.or(origin.is_rescued.then_some(Earlier { text: None, certain: Slot::ZERO }));
+    let (digits, time_us) = (origin.cluster, written_us(path));
+    let is_identified = cluster.flatten().is_some() || digits.is_some();
+    survivors.states.push(Candidate { time_us, is_identified, digits, earlier, ..state });
     Ok(Ok(()))
 }
 

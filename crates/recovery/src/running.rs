@@ -100,7 +100,10 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
     for (id, name, file, own_floor) in acceptors {
         floor = floor.max(own_floor);
         match fetch_votes(file, id, survivors.votes_needed_after()).await {
-            Ok(Some(votes)) => survivors.add_votes(name, votes),
+            Ok(Some(votes)) => {
+                survivors.add_votes(name, votes);
+                survivors.floors.push((id, own_floor));
+            }
             Ok(None) => survivors.skip(&name, "runs an older release: stop it, and name its data directory"),
             Err(error) => survivors.skip(&name, error),
         }

@@ -6,11 +6,12 @@ use std::path::PathBuf;
 
 use synod_engine::DiskStorage;
 use synod_protocol::cluster::Limits;
-use synod_protocol::{Cluster, ClusterId, Slot};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, Slot};
 use synod_store::StateMachine;
 use synod_store::history::Replay;
 use tempfile::TempDir;
 
+use crate::base::Base;
 use crate::error::RecoveryError;
 use crate::votes::{AcceptorVotes, find_dispute};
 
@@ -36,6 +37,8 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     pub(crate) source: Source,
     pub(crate) slot: Slot,
+    /// Whether it is the end of an archive, which lacks the sessions.
+    pub(crate) is_archive: bool,
     /// The state hash, if the state is a learner's.
     pub(crate) hash: Option<u64>,
     /// The time of its slot in microseconds since 1970, or else when its file was written; 0 if
@@ -43,8 +46,10 @@ pub(crate) struct Candidate {
     pub(crate) time_us: u64,
     /// Whether `time_us` says when the cluster had this state, and not when a file was written.
     pub(crate) is_dated: bool,
-    /// Whether it is known to belong to the old cluster. A backup doesn't name its cluster.
+    /// Whether its cluster is known. A backup from below cluster version 3 doesn't name one.
     pub(crate) is_identified: bool,
+    /// The digits of the cluster that a backup names.
+    pub(crate) digits: Option<u32>,
     /// The findings of the earlier recovery that saved it.
     pub(crate) earlier: Option<Earlier>,
 }
@@ -52,9 +57,9 @@ pub(crate) struct Candidate {
 /// The findings of an earlier recovery.
 #[derive(Clone, Debug)]
 pub(crate) struct Earlier {
-    /// The lines of its report that describe the result.
-    pub(crate) text: String,
-    /// The last slot that was certain.
+    /// The lines of its report that describe the result, unless the report is lost.
+    pub(crate) text: Option<String>,
+    /// The last slot that is known to be certain.
     pub(crate) certain: Slot,
 }
 
@@ -63,12 +68,14 @@ impl Candidate {
     pub(crate) fn new(name: String, source: Source, slot: Slot) -> Candidate {
         Candidate {
             name,
+            is_archive: matches!(source, Source::Archive(..)),
             source,
             slot,
             hash: None,
             time_us: 0,
             is_dated: false,
             is_identified: true,
+            digits: None,
             earlier: None,
         }
     }
@@ -83,6 +90,16 @@ impl Candidate {
     pub(crate) fn certain_slot(&self) -> Slot {
         self.earlier.as_ref().map_or(self.slot, |earlier| earlier.certain)
     }
+
+    /// Whether learners have had this very state, with its sessions and its state hash.
+    pub(crate) fn is_exact(&self) -> bool {
+        !self.is_archive && self.earlier.is_none()
+    }
+
+    pub(crate) fn as_base(&self) -> Base {
+        let max_certain = (!self.is_exact()).then(|| self.certain_slot());
+        Base { slot: self.slot, max_certain, is_identified: self.is_identified }
+    }
 }
 
 pub(crate) struct Survivors {
@@ -93,6 +110,8 @@ pub(crate) struct Survivors {
     pub(crate) acceptors: Vec<AcceptorVotes>,
     /// The name of each of `acceptors`.
     pub(crate) acceptor_names: Vec<String>,
+    /// The running acceptors, each with its floor: they send no vote below it.
+    pub(crate) floors: Vec<(AcceptorId, Slot)>,
     /// The archives, each with the digits of its cluster that its files' names have.
     pub(crate) archives: Vec<(String, u32)>,
     /// What isn't used, each with the reason.
@@ -111,6 +130,7 @@ impl Survivors {
             states: Vec::new(),
             acceptors: Vec::new(),
             acceptor_names: Vec::new(),
+            floors: Vec::new(),
             archives: Vec::new(),
             unused: Vec::new(),
             scratch: scratch.map_err(RecoveryError::Scratch)?,
@@ -144,15 +164,27 @@ impl Survivors {
         self.states.iter().map(needed).min().unwrap_or_default()
     }
 
-    /// Checks that the archives belong to the old cluster, and that the learners agree (S7), and
-    /// the acceptors (S12).
-    pub(crate) fn check(&self) -> Result<(), RecoveryError> {
+    /// Checks that the archives belong to the old cluster, and leaves out the backups of others.
+    /// If there are only backups, they must name one cluster. Returns its digits, if any are known.
+    pub(crate) fn check_cluster(&mut self) -> Result<Option<u32>, RecoveryError> {
         let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), cluster.0 as u32));
-        if let Some((first, own)) = named.or_else(|| self.archives.first().cloned())
-            && let Some((name, _)) = self.archives.iter().find(|(_, digits)| *digits != own)
-        {
-            return Err(RecoveryError::TwoClusters(first, name.clone()));
+        let mut named = Vec::from_iter(named.into_iter().chain(self.archives.iter().cloned()));
+        if named.is_empty() {
+            named.extend(self.states.iter().filter_map(|state| Some((state.name.clone(), state.digits?))));
         }
+        let Some((first, own)) = named.first().cloned() else { return Ok(None) };
+        if let Some((name, _)) = named.into_iter().find(|(_, digits)| *digits != own) {
+            return Err(RecoveryError::TwoClusters(first, name));
+        }
+        let is_foreign = |state: &mut Candidate| state.digits.is_some_and(|digits| digits != own);
+        for state in Vec::from_iter(self.states.extract_if(.., is_foreign)) {
+            self.skip(&state.name, format!("it belongs to another cluster than {first}"));
+        }
+        Ok(Some(own))
+    }
+
+    /// Checks that the learners at one slot agree (S7), and the acceptors (S12).
+    pub(crate) fn check_history(&self) -> Result<(), RecoveryError> {
         if let Some((pair, slot)) = find_dispute(&self.acceptors) {
             let [one, other] = pair.map(|index| self.acceptor_names[index].clone());
             return Err(RecoveryError::Forked(one, other, slot));

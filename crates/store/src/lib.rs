@@ -50,7 +50,7 @@ pub use observer::{ApplyObserver, TxnResults};
 pub use range_delete::{FilteredSnapshot, RangeDeleteStorage};
 pub use snapshot::{
     BackupError, BackupReader, BackupWriter, Chunk, Cursor, DeltaBase, SnapshotDelta, SnapshotError,
-    SnapshotLoader, SnapshotReader, SnapshotSummary, StateSnapshot,
+    SnapshotLoader, SnapshotOrigin, SnapshotReader, SnapshotSummary, StateSnapshot,
 };
 pub use state_machine::{ApplyResult, StateMachine};
 pub use storage::{KeylessSnapshot, Record, RecordRef, Snapshot, Storage};

@@ -89,12 +89,23 @@ pub struct Chunk {
     pub next: Option<Cursor>,
 }
 
+/// Where a snapshot comes from. That is no replicated state: only disaster recovery looks at it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct SnapshotOrigin {
+    /// The low 32 bits of its cluster's id, which also begin the names of an archive's files.
+    pub cluster: Option<u32>,
+    /// Whether a disaster recovery has put it together, so that no learner may ever have had it.
+    pub is_rescued: bool,
+}
+
 /// The whole state at one slot.
 #[derive(Clone, Debug)]
 pub struct StateSnapshot<T> {
     limits: u128,
     parts: Parts,
     keys: T,
+    origin: SnapshotOrigin,
 }
 
 impl<S: Storage> StateMachine<S> {
@@ -104,7 +115,8 @@ impl<S: Storage> StateMachine<S> {
     /// If a range tombstone has not been collected yet.
     pub fn snapshot(&self) -> StateSnapshot<S::Snapshot> {
         let keys = self.storage().snapshot().unfiltered().clone();
-        StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys }
+        let origin = SnapshotOrigin::default();
+        StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys, origin }
     }
 
     /// Takes the snapshot for a checkpoint. Call [`StateMachine::checkpoint_done`] once the
@@ -155,7 +167,21 @@ impl<T: Snapshot> StateSnapshot<T> {
     /// [`SnapshotLoader::with_stored_keys`] builds the state again.
     pub fn without_keys(&self) -> StateSnapshot<KeylessSnapshot> {
         let keys = KeylessSnapshot(self.keys.len());
-        StateSnapshot { limits: self.limits, parts: self.parts.clone(), keys }
+        StateSnapshot { limits: self.limits, parts: self.parts.clone(), keys, origin: self.origin }
+    }
+
+    /// The snapshot with its [cluster](SnapshotOrigin::cluster).
+    #[must_use]
+    pub fn of_cluster(mut self, cluster: Option<u32>) -> StateSnapshot<T> {
+        self.origin.cluster = cluster;
+        self
+    }
+
+    /// The snapshot, marked as [rescued](SnapshotOrigin::is_rescued).
+    #[must_use]
+    pub fn rescued(mut self) -> StateSnapshot<T> {
+        self.origin.is_rescued = true;
+        self
     }
 
     /// The snapshot as the first release writes it: without the lease-owner table.
@@ -244,7 +270,7 @@ impl<T: Snapshot> StateSnapshot<T> {
                 Section::Header => Section::Sessions(None),
                 Section::Sessions(after) => {
                     self.fill_sessions(older, encoder, after)?;
-                    encoder.header_extensions(self.parts.apply_state);
+                    encoder.header_extensions(self.parts.apply_state, self.origin);
                     Section::Leases(None)
                 }
                 Section::Leases(after) => {

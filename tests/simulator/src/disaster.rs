@@ -1,16 +1,16 @@
 //! Disasters (I25): at drawn moments, any set of acceptors and learners is lost, and the rest is
 //! given to the code of `synod admin recover`.
 //!
-//! The survivors are copies of the disks after a power loss, so the run itself goes on. The base is
-//! the newest surviving learner's state, or else a backup of any earlier slot, or else nothing.
-//! Disasters have their own stream of choices.
+//! The survivors are copies of the disks after a power loss, so the run itself goes on. Beside
+//! the learners' states, there may be a backup, an archive and the result of an earlier recovery,
+//! each of any earlier slot. Disasters have their own stream of choices.
 
 use synod_engine::checkpoint_files;
 use synod_protocol::{NodeId, Slot};
-use synod_recovery::{choose, read_journal};
+use synod_recovery::{choose, choose_base, read_journal};
 
 use crate::coverage::Happening;
-use crate::ledger::Survivor;
+use crate::ledger::{SurvivingState, Survivor};
 use crate::node::Running;
 use crate::plan::{Us, stream};
 use crate::random::Random;
@@ -66,15 +66,26 @@ fn strike<T: Tracer>(world: &mut World<T>, random: &mut Random) -> Check {
             _ => {}
         }
     }
-    let backup =
-        if random.happens(700) { Slot(random.between(0, world.ledger.prefix().0)) } else { Slot::ZERO };
-    let base = learners.iter().copied().max().unwrap_or(backup);
+    let mut states = draw_files(world.ledger.prefix(), random);
+    states.extend(learners.into_iter().map(SurvivingState::Exact));
+    states.push(SurvivingState::Exact(Slot::ZERO));
     let (survivors, votes): (Vec<_>, Vec<_>) = acceptors
         .into_iter()
-        .filter_map(|(survivor, disk)| Some((survivor, read_journal(disk, base)?)))
+        .filter_map(|(survivor, disk)| Some((survivor, read_journal(disk, Slot::ZERO)?)))
         .unzip();
-    let choice = choose(base, &votes);
-    world.story.note(world.now, || format!("a disaster would leave slot {base} and {survivors:?}"));
+    // The best states may turn out to be damaged, so that the next one is taken.
+    let state = loop {
+        let bases = Vec::from_iter(states.iter().map(|state| state.as_base()));
+        let best = choose_base(&bases, &votes).expect("the empty state is always there");
+        if states[best].slot() == Slot::ZERO || !random.happens(200) {
+            break states[best];
+        }
+        states.remove(best);
+    };
+    let (base, choice) = (state.slot(), choose(state.slot(), &votes));
+    world
+        .story
+        .note(world.now, || format!("a disaster would leave {state:?} of {states:?}, and {survivors:?}"));
     world.see(Happening::Disaster);
     let has_uncertain = base.plus(choice.values.len() as u64) > choice.certain;
     world.coverage.add(Happening::DisasterInChange, u64::from(is_changing(world)));
@@ -82,9 +93,27 @@ fn strike<T: Tracer>(world: &mut World<T>, random: &mut Random) -> Check {
     world.coverage.add(Happening::DisasterUncertain, u64::from(has_uncertain));
     world.coverage.add(Happening::DisasterStranded, u64::from(!choice.stranded.is_empty()));
     world.ledger.is_recovery(base, &survivors, &choice)?;
-    if learners.is_empty() && choice.certain > base {
-        world.see(Happening::DisasterFromArchive);
-        world.ledger.is_recovery_from_archive(base, choice.certain)?;
+    world.ledger.is_best_base(state, &states, &survivors, &choice)?;
+    world.ledger.is_one_history(state, &states, &votes)?;
+    for state in states {
+        let SurvivingState::Archive(end) = state else { continue };
+        let certain = choose(end, &votes).certain;
+        if certain > end {
+            world.see(Happening::DisasterFromArchive);
+            world.ledger.is_recovery_from_archive(end, certain)?;
+        }
     }
     Ok(())
+}
+
+/// The backups and archives that the operator has, of slots up to `last`.
+fn draw_files(last: Slot, random: &mut Random) -> Vec<SurvivingState> {
+    let [backup, archive, rescued] = [(); 3].map(|()| Slot(random.between(0, last.0)));
+    let certain = Slot(random.between(0, rescued.0));
+    let all = [
+        (600, SurvivingState::Exact(backup)),
+        (600, SurvivingState::Archive(archive)),
+        (300, SurvivingState::Rescued { slot: rescued, certain }),
+    ];
+    all.into_iter().filter(|(share, _)| random.happens(*share)).map(|(_, state)| state).collect()
 }

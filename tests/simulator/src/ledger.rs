@@ -36,7 +36,7 @@ use crate::violation::{Check, Violation, check};
 use leases::Held;
 pub(crate) use members::is_quorum;
 use pins::Pins;
-pub(crate) use recovery::Survivor;
+pub(crate) use recovery::{SurvivingState, Survivor};
 use rights::Rights;
 use stores::Stores;
 

@@ -187,6 +187,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     says(&synod(&daemons, "admin recover", 1).await, &["no survivor has the keys", "chosen in slots 1 to"]);
     let gap = synod(&daemons, "admin recover early.backup --save gap.backup", 0).await;
     says(&gap, &["no survivor has what was chosen", "put after", "3 keys at revision 3 "]);
+    says(&gap, &["only from their floor: a1 from slot", "stop them"]);
     says(&synod(&daemons, "admin recover early.backup --save gap.backup", 1).await, &["it exists"]);
     let whole = synod(&daemons, "admin recover early.backup late.backup --save whole.backup", 0).await;
     says(&whole, &[&format!("everything up to revision {last} "), "nothing: a quorum"]);
@@ -194,6 +195,35 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     let report = runbook(&mut daemons, "archive").await;
     says(&report, &[&format!("everything up to revision {archived} "), "delete key-0", "put after"]);
     assert!(all(client(&daemons).list(KeyRange::all())).await == keys);
+
+    // The new cluster's backup and archive are not mixed with what is left of the old one.
+    let first = daemons.folder.join("first");
+    fs::rename(daemons.folder.join("archive"), &first).unwrap();
+    synod(&daemons, "backup new.backup", 0).await;
+    crate::archives::archiver(&daemons, &[]).await.kill().await.unwrap();
+    daemons.kill_all();
+    for files in ["first archive", "old archive", "late.backup new.backup"] {
+        says(&synod(&daemons, &format!("admin recover {files}"), 1).await, &["different clusters"]);
+    }
+    let mixed = synod(&daemons, "admin recover new.backup early.backup old --save mixed.backup", 0).await;
+    says(&mixed, &["new.backup: it belongs to another cluster", "base       the backup early.backup"]);
+    fs::remove_file(daemons.folder.join("rescue.backup.report")).unwrap();
+    says(&synod(&daemons, "admin recover rescue.backup", 1).await, &["certain    nothing: a recovery"]);
+
+    // A damaged newest base gives way to the one before, and damaged changes end the archive.
+    let with =
+        |kind: &str| contents(&first).into_iter().rfind(|(path, _)| path.extension() == Some(kind.as_ref()));
+    let ((base, bytes), (open, changes)) = (with("backup").unwrap(), with("open").unwrap());
+    let cluster = &base.file_name().unwrap().to_str().unwrap()[..8];
+    fs::write(
+        first.join(format!("{cluster}-0000000000099999-{archived}-1.backup")),
+        &bytes[..bytes.len() - 1],
+    )
+    .unwrap();
+    fs::remove_file(&open).unwrap();
+    fs::write(open.with_extension("changes"), [&changes[..], b"damage"].concat()).unwrap();
+    let damaged = synod(&daemons, "admin recover first --save damaged.backup", 0).await;
+    says(&damaged, &["the backup is cut", "is damaged", &format!("everything up to revision {archived} ")]);
 }
 
 #[tokio::test]

@@ -301,7 +301,11 @@ impl<S: Storage> SnapshotSender<S> {
             effects.set_timer(Timer::Give, Delay::exactly(state.config.tuning.snapshot_keep_ms));
         }
         info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
-        self.served.push(ServedSnapshot { snapshot: state.machine.snapshot(), usage: Usage::default() });
+        // A transfer may go on at another learner, which below version 3 may be of a release that
+        // doesn't name the cluster.
+        let cluster = state.machine.cluster_version().and(state.cluster);
+        let snapshot = state.machine.snapshot().of_cluster(cluster.map(|id| id.0 as u32));
+        self.served.push(ServedSnapshot { snapshot, usage: Usage::default() });
         Some(self.served.len() - 1)
     }
 

@@ -10,7 +10,9 @@ use synod_protocol::command::Record;
 use synod_protocol::rights::Rights;
 use synod_protocol::{LeaseId, wire};
 use synod_store::history::Replay;
-use synod_store::{BackupError, BackupReader, SnapshotError, SnapshotReader, SnapshotSummary};
+use synod_store::{
+    BackupError, BackupReader, SnapshotError, SnapshotOrigin, SnapshotReader, SnapshotSummary,
+};
 
 /// Why a backup can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -110,6 +112,11 @@ impl<R: Read> Reader<R> {
     /// The storage quota in bytes. It is known before the first record is returned.
     pub fn total_bytes(&self) -> Option<u64> {
         self.contents.quota_bytes()
+    }
+
+    /// Where the backup comes from. It is known before the first record is returned.
+    pub fn origin(&self) -> SnapshotOrigin {
+        self.contents.origin()
     }
 
     /// Users and roles. They come before the first record.

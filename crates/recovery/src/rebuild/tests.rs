@@ -1,75 +1,228 @@
-//! Bases that don't fit the votes: from another cluster, another history, or an earlier recovery.
+//! Survivors that don't fit each other: from another cluster, another history, or an earlier
+//! recovery.
 
-use synod_protocol::command::BatchVersion;
+use std::fs;
+use std::path::PathBuf;
+
+use synod_protocol::ClusterId;
+use synod_protocol::command::{BatchBuilder, BatchVersion, Call, Operation};
+use tempfile::TempDir;
 
 use super::*;
-use crate::survivors::Earlier;
+use crate::paths;
 use crate::votes::tests::acceptor;
 
-/// A value without commands, from this second.
-fn value(second: u64) -> Value {
-    let header = BatchHeader { time_us: second * 1_000_000, rules: BatchVersion::NEWEST };
-    header.prepend_to(&[], &mut Default::default())
+/// The id of the cluster that is recovered.
+const OWN: u32 = 7;
+
+/// The values of a cluster's slots.
+struct Log(Vec<Value>);
+
+/// A log with a put in each slot, of a key and at a second, which is also its value. The first slot
+/// opens a session with `nonce`.
+fn log_at(rules: BatchVersion, nonce: u128, puts: &[(&str, u64)]) -> Log {
+    let value = |(sequence, (key, second)): (u64, &(&str, u64))| {
+        let (mut batch, value) = (BatchBuilder::default(), second.to_le_bytes());
+        if sequence == 1 {
+            batch.push(&Command::Open { nonce });
+        }
+        let (session, operation) = (
+            SessionId { slot: Slot(1), position: 0 },
+            Operation::Put { key: key.as_bytes(), value: &value[..] },
+        );
+        batch.push(&Command::Call(Call { session, sequence, lowest: 1, operation }));
+        BatchHeader { time_us: second * 1_000_000, rules }
+            .prepend_to(&[batch.finish().0], &mut Default::default())
+    };
+    Log((1..).zip(puts).map(value).collect())
 }
 
-/// An acceptor that holds a log with values from these seconds.
-fn holder(id: u16, log: &[u64]) -> AcceptorVotes {
-    let slots = Vec::from_iter((1..=log.len() as u64).map(|slot| (slot, 1, "")));
-    let mut acceptor = acceptor(id, log.len() as u64, &slots);
-    acceptor.votes.values_mut().zip(log).for_each(|(vote, second)| vote.value = value(*second));
-    acceptor
+fn log(puts: &[(&str, u64)]) -> Log {
+    log_at(BatchVersion::NEWEST, 1, puts)
 }
 
-fn state(slot: u64) -> Candidate {
-    Candidate::new("the base".into(), Source::Empty, Slot(slot))
-}
-
-/// The report on a base that has applied `log`, or why there is none.
-fn report(base: &Candidate, log: &[u64], acceptors: &[AcceptorVotes], dates: &[(Slot, u64)]) -> String {
-    let mut machine = StateMachine::new(Limits::default(), MemoryStorage::default());
-    for (slot, second) in (1..).map(Slot).zip(log) {
-        machine.apply(slot, &value(*second));
+impl Log {
+    fn state(&self, slot: u64) -> StateMachine<MemoryStorage> {
+        let mut machine = StateMachine::new(Limits::default(), MemoryStorage::default());
+        (1..=slot).zip(&self.0).for_each(|(slot, value)| drop(machine.apply(Slot(slot), value)));
+        machine
     }
-    let acceptor_names = &["a1".into(), "a2".into()];
-    match (Plan { base, acceptors, acceptor_names, dates, is_archive: false, certain_only: false })
-        .run(machine)
-    {
-        Ok(Ok((findings, ..))) => findings.text(false),
-        Ok(Err(why)) => why.to_string(),
-        Err(error) => error.to_string(),
+}
+
+/// The survivors of a test.
+struct Scene {
+    survivors: Survivors,
+    folder: TempDir,
+}
+
+impl Scene {
+    fn new() -> Scene {
+        Scene { survivors: Survivors::new(Limits::default()).unwrap(), folder: tempfile::tempdir().unwrap() }
+    }
+
+    fn named(mut self) -> Scene {
+        self.survivors.identify("a member", ClusterId(OWN.into())).unwrap();
+        self
+    }
+
+    /// An acceptor that holds the log from slot `first` to `last`.
+    fn acceptor(mut self, log: &Log, first: u64, last: u64) -> Scene {
+        let id = self.survivors.acceptors.len() as u16 + 1;
+        let mut votes = acceptor(id, last, &Vec::from_iter((first..=last).map(|slot| (slot, 1, ""))));
+        votes.votes.iter_mut().for_each(|(slot, vote)| vote.value = log.0[slot.0 as usize - 1].clone());
+        self.survivors.add_votes(format!("a{id}"), votes);
+        self.named()
+    }
+
+    fn quorum(self, log: &Log, first: u64, last: u64) -> Scene {
+        self.acceptor(log, first, last).acceptor(log, first, last)
+    }
+
+    fn write(&self, log: &Log, slot: u64, digits: Option<u32>) -> PathBuf {
+        let path = self.folder.path().join(format!("{}.backup", self.survivors.states.len()));
+        let mut writer = BackupWriter::new(File::create(&path).unwrap()).unwrap();
+        writer
+            .chunk(&log.state(slot).snapshot().of_cluster(digits).chunk(&Cursor::start(), u64::MAX).bytes)
+            .unwrap();
+        writer.finish().unwrap();
+        path
+    }
+
+    fn learner(mut self, log: &Log, slot: u64) -> Scene {
+        let (file, machine) = (File::open(self.write(log, slot, None)).unwrap(), log.state(slot));
+        let state =
+            Candidate::new(format!("l{}", self.survivors.states.len() + 1), Source::Backup(file), Slot(slot));
+        self.survivors
+            .states
+            .push(Candidate { hash: Some(machine.state_hash()), ..state }.dated(machine.time_us()));
+        self.named()
+    }
+
+    fn file(mut self, path: PathBuf) -> Scene {
+        paths::read_states(&mut self.survivors, &[path]).unwrap();
+        self
+    }
+
+    fn backup(self, log: &Log, slot: u64, digits: Option<u32>) -> Scene {
+        let path = self.write(log, slot, digits);
+        self.file(path)
+    }
+
+    /// Checks that the report or the error has all of `parts`.
+    async fn says(self, parts: &[&str]) {
+        self.says_with(false, parts).await;
+    }
+
+    async fn says_with(self, certain_only: bool, parts: &[&str]) {
+        let text =
+            rebuild(self.survivors, certain_only).await.map_or_else(|it| it.to_string(), |it| it.report());
+        parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in:\n{text}"));
     }
 }
 
-#[track_caller]
-fn says(text: &str, part: &str) {
-    assert!(text.contains(part), "no {part:?} in:\n{text}");
+const PUTS: [(&str, u64); 4] = [("a", 10), ("b", 20), ("c", 30), ("d", 40)];
+
+#[tokio::test]
+async fn s12_a_rolled_back_quorum_proves_nothing_and_its_votes_are_not_mixed_with_another_history() {
+    let (own, fork) = (log(&PUTS), log(&[("a", 10), ("x", 25)]));
+    Scene::new().learner(&own, 2).quorum(&own, 1, 3).says(&["nothing: a quorum"]).await;
+    Scene::new().learner(&own, 2).quorum(&own, 1, 1).says(&["perhaps writes after"]).await;
+    Scene::new()
+        .learner(&fork, 2)
+        .quorum(&own, 1, 3)
+        .says(&["disagree about what was chosen in slot 2"])
+        .await;
 }
 
-#[test]
-fn s12_a_rolled_back_quorum_proves_nothing_and_two_histories_are_not_mixed() {
-    let quorum = |log| [holder(1, log), holder(2, log)];
-    says(&report(&state(2), &[10, 20], &quorum(&[10, 20, 30]), &[]), "nothing: a quorum");
-    says(&report(&state(2), &[10, 20], &quorum(&[10]), &[]), "perhaps writes after");
-    says(
-        &report(&state(2), &[10, 25], &quorum(&[10, 20, 30]), &[]),
-        "disagree about what was chosen in slot 2",
-    );
+#[tokio::test]
+async fn s12_states_at_different_slots_are_compared_by_their_hashes_or_else_their_keys() {
+    // Below cluster version 3, no time gives a fork away.
+    let log = |puts: &[(&str, u64)]| log_at(BatchVersion::V2, 1, puts);
+    let (own, forked) = (log(&PUTS), ["l1 and l2 belong to different histories"]);
+    let pair = |older: &Log| Scene::new().learner(older, 2).learner(&own, 4);
+    pair(&own).says(&["unlinked   l1", "everything up to revision 4 "]).await;
+    let linked = rebuild(pair(&own).acceptor(&own, 3, 4).survivors, false).await;
+    assert!(linked.is_ok_and(|it| !it.report().contains("unlinked")));
+    for second in [("x", 25), ("b", 25), ("a", 25)] {
+        pair(&log(&[("a", 10), second])).says(&forked).await;
+    }
+    // The newer state has overwritten the key in which they differ.
+    let [older, newer] = [25, 20].map(|second| log(&[("a", 10), ("a", second), ("a", 30)]));
+    let pair = || Scene::new().learner(&older, 2).learner(&newer, 3);
+    pair().says(&["unlinked   l1"]).await;
+    pair().acceptor(&newer, 3, 3).says(&forked).await;
+    Scene::new().backup(&older, 2, Some(OWN)).learner(&own, 4).says(&["different histories"]).await;
 }
 
-#[test]
-fn a_backup_from_before_a_restore_is_not_used() {
-    let backup = Candidate { is_identified: false, ..state(2) };
-    says(&report(&backup, &[10, 20], &[holder(1, &[10])], &[]), "everything up to");
-    says(&report(&backup, &[10, 20], &[holder(1, &[90])], &[]), "another cluster's");
-    says(&report(&backup, &[10, 20], &[holder(1, &[90, 91])], &[]), "another cluster's");
-    says(&report(&backup, &[10, 20], &[], &[(Slot(1), 90_000_000)]), "another cluster's");
+#[tokio::test]
+async fn a_backup_that_names_its_cluster_is_used_only_for_that() {
+    let (own, other) = (log(&PUTS), log_at(BatchVersion::NEWEST, 2, &PUTS));
+    let scene = || Scene::new().learner(&own, 2);
+    scene().backup(&own, 4, Some(OWN)).says(&["everything up to revision 4 "]).await;
+    scene().backup(&other, 4, Some(8)).says(&["another cluster", "base       l1", "up to revision 2 "]).await;
+    Scene::new().backup(&own, 2, Some(OWN)).backup(&other, 4, Some(8)).says(&["different clusters"]).await;
 }
 
-#[test]
-fn the_uncertain_slots_of_an_earlier_recovery_give_way_to_chosen_ones() {
-    let saved = Candidate { earlier: Some(Earlier { text: String::new(), certain: Slot(1) }), ..state(2) };
-    let quorum = [holder(1, &[10, 20, 30]), holder(2, &[10, 20, 30])];
-    assert!(rank(&state(1), &quorum) > rank(&saved, &quorum));
-    assert!(rank(&state(1), &[]) < rank(&saved, &[]));
-    says(&report(&saved, &[10, 25], &quorum, &[]), "perhaps writes after");
+#[tokio::test]
+async fn a_backup_that_names_no_cluster_neither_wins_nor_is_certain_unless_a_vote_ties_it() {
+    let [own, other] = [1, 2].map(|nonce| log_at(BatchVersion::V2, nonce, &PUTS));
+    let with = |scene: Scene| scene.backup(&other, 3, None);
+    with(Scene::new().learner(&own, 2)).says(&["nothing ties it to them"]).await;
+    with(Scene::new().acceptor(&own, 1, 2)).says(&["nothing ties it to them"]).await;
+    with(Scene::new().learner(&own, 3)).says(&["base       l1"]).await;
+    with(Scene::new().quorum(&own, 4, 4))
+        .says(&["certain    nothing: the backup", "perhaps writes after"])
+        .await;
+    with(Scene::new().quorum(&own, 4, 4))
+        .says_with(true, &["no survivor has the keys", "nothing ties it"])
+        .await;
+    with(Scene::new().backup(&own, 2, None)).says(&["certain    nothing: the backup"]).await;
+    with(Scene::new()).says(&["make sure", "everything up to revision 3 "]).await;
+    with(Scene::new().acceptor(&other, 1, 2)).says(&["everything up to revision 3 "]).await;
+}
+
+#[tokio::test]
+async fn a_backup_that_contradicts_the_votes_or_their_times_is_not_used() {
+    let (old, restored) = (log(&PUTS), log_at(BatchVersion::NEWEST, 2, &[("a", 90), ("b", 91), ("c", 92)]));
+    let scene = || Scene::new().backup(&old, 3, None);
+    scene().acceptor(&restored, 1, 1).says(&["an earlier time", "base       the first slot"]).await;
+    scene().learner(&restored, 1).says(&["an earlier time", "base       l2"]).await;
+    scene().acceptor(&restored, 2, 3).says(&["doesn't fit the acceptors' votes"]).await;
+}
+
+#[tokio::test]
+async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
+    let (own, perhaps) = (log(&PUTS), log(&[("a", 10), ("x", 25)]));
+    let mut first = Scene::new().learner(&perhaps, 1).acceptor(&perhaps, 2, 2);
+    let votes = &mut first.survivors.acceptors[0];
+    votes.held = Slot(1);
+    votes.votes.values_mut().for_each(|vote| vote.is_held = false);
+    let path = first.folder.path().join("rescue.backup");
+    let report = rebuild(first.survivors, false).await.unwrap().save(&path).unwrap();
+    let saved = || Scene::new().file(path.clone());
+    saved().says(&["everything up to revision 1 ", "2 keys"]).await;
+    saved().learner(&own, 1).says(&["2 keys"]).await;
+    saved()
+        .learner(&own, 1)
+        .quorum(&own, 2, 3)
+        .says(&["base       l2", "everything up to revision 3 "])
+        .await;
+    saved().quorum(&own, 2, 3).says(&["perhaps writes after"]).await;
+
+    let (text, unknown) =
+        (fs::read_to_string(&report).unwrap(), ["certain    nothing: a recovery", "2 keys"]);
+    fs::write(&report, text.split_once("uncertain").unwrap().0).unwrap();
+    saved().says(&unknown).await;
+    fs::remove_file(&report).unwrap();
+    saved().says(&unknown).await;
+    saved().says_with(true, &["no survivor has the keys", "FILE.report"]).await;
+    saved().learner(&own, 1).says(&["base       l2", "it reaches further"]).await;
+}
+
+#[tokio::test]
+async fn a_base_that_can_not_be_loaded_gives_way_to_the_next() {
+    let own = log(&PUTS);
+    let scene = Scene::new().learner(&own, 3).learner(&own, 1).acceptor(&own, 2, 4);
+    fs::write(scene.folder.path().join("0.backup"), "damaged").unwrap();
+    scene.says(&["not used   l1", "base       l2", "everything up to revision 4 "]).await;
 }

@@ -13,6 +13,7 @@ use synod_protocol::rights::Rights;
 use synod_protocol::{ClusterVersion, LeaseId, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::SnapshotOrigin;
 use crate::apply_state::{ApplyState, MAX_TIME_US, RestoreState};
 use crate::lease::Lease;
 use crate::outcome_codec;
@@ -31,6 +32,9 @@ const OWNER_SLOT: u64 = 3 << 62;
 const VERSION_SLOT: u64 = 2 << 62;
 /// This one follows it if the cluster began with a restore.
 const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
+/// These two carry the [`SnapshotOrigin`].
+const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
+const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
 /// Then comes the state's time, as an offset from this slot.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
@@ -82,6 +86,10 @@ pub(crate) enum Item<'a> {
     ClusterVersion(ClusterVersion),
     /// The cluster began with a restore.
     Restored,
+    /// The low bits of the cluster's id.
+    Cluster(u32),
+    /// A disaster recovery has written the snapshot.
+    Rescued,
     /// The state's time, in microseconds since 1970.
     Time(u64),
     /// The owner of the preceding lease, as an index into the
@@ -153,13 +161,15 @@ impl Encoder {
         self.item(kind::QUOTA, |encoder| encoder.encoded(quota))
     }
 
-    /// Writes the parts of `state` that the header lacks. They follow the sessions in their chunk,
-    /// even if that is full.
-    pub(crate) fn header_extensions(&mut self, state: ApplyState) {
+    /// Writes the origin, and the parts of `state` that the header lacks. They follow the sessions
+    /// in their chunk, even if that is full.
+    pub(crate) fn header_extensions(&mut self, state: ApplyState, origin: SnapshotOrigin) {
         let version = state.version.map(|version| (VERSION_SLOT, version.number()));
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
+        let cluster = origin.cluster.map(|digits| (CLUSTER_SLOT, digits));
+        let rescued = origin.is_rescued.then_some((RESCUED_SLOT, 0));
         let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
-        for (slot, position) in [version, restored, time].into_iter().flatten() {
+        for (slot, position) in [version, restored, cluster, rescued, time].into_iter().flatten() {
             self.first = true;
             self.session_ended(SessionId { slot: Slot(slot), position });
         }

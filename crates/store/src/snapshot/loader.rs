@@ -14,6 +14,7 @@ use synod_protocol::command::{SessionId, check_lengths};
 use synod_protocol::wire;
 use synod_protocol::{ClusterVersion, LeaseId, Slot};
 
+use super::SnapshotOrigin;
 use super::format::{self, Base, Decoder, Header, Item};
 use crate::apply_state::{ApplyState, is_valid_metadata};
 use crate::auth::Authorizer;
@@ -99,6 +100,7 @@ pub struct SnapshotLoader<S> {
     /// The possible lease owners, and the number of leases whose owner item has arrived.
     owner_candidates: Vec<Option<String>>,
     owners: u64,
+    origin: SnapshotOrigin,
     storage: S,
     stage: Stage,
     last_key: Option<Vec<u8>>,
@@ -127,6 +129,7 @@ impl<S: Storage> SnapshotLoader<S> {
             authorizer: Authorizer::default(),
             owner_candidates: Vec::new(),
             owners: 0,
+            origin: SnapshotOrigin::default(),
             storage,
             stage: Stage::Header,
             last_key: None,
@@ -157,6 +160,11 @@ impl<S: Storage> SnapshotLoader<S> {
     /// Every user and role that has come so far.
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.authorizer
+    }
+
+    /// Where the snapshot comes from; known once the first key has come.
+    pub(crate) fn origin(&self) -> SnapshotOrigin {
+        self.origin
     }
 
     /// The storage in which the state is built.
@@ -237,6 +245,8 @@ impl<S: Storage> SnapshotLoader<S> {
             Item::Lease(id, lease) => self.lease(id, lease),
             Item::ClusterVersion(version) => self.cluster_version(version),
             Item::Restored => self.extend_header(|state| state.is_restored = true),
+            Item::Cluster(digits) => self.extend_origin(|origin| origin.cluster = Some(digits)),
+            Item::Rescued => self.extend_origin(|origin| origin.is_rescued = true),
             Item::Time(time_us) => self.extend_header(|state| state.time_us = time_us),
             Item::Owner(index) => self.owner(index),
             Item::Quota(quota) => {
@@ -293,6 +303,11 @@ impl<S: Storage> SnapshotLoader<S> {
         };
         extend(&mut header.apply_state);
         self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
+    }
+
+    fn extend_origin(&mut self, extend: impl FnOnce(&mut SnapshotOrigin)) -> Result<(), SnapshotError> {
+        extend(&mut self.origin);
+        self.check(matches!(self.stage, Stage::Sessions(..)), "an origin in the wrong place")
     }
 
     fn session_in_order(&mut self, id: SessionId) -> Result<(), SnapshotError> {

@@ -10,6 +10,7 @@ use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::rights::Rights;
 use synod_protocol::{LeaseId, Revision, Slot};
 
+use super::SnapshotOrigin;
 use super::loader::{SnapshotError, SnapshotLoader};
 use crate::storage::{KeylessSnapshot, RecordRef, Storage};
 
@@ -65,6 +66,11 @@ impl SnapshotReader {
     /// come.
     pub fn time_us(&self) -> Option<u64> {
         self.0.apply_state().time()
+    }
+
+    /// Where the snapshot comes from; known once the first key has come.
+    pub fn origin(&self) -> SnapshotOrigin {
+        self.0.origin()
     }
 
     /// The slot of the state. `None` before the first chunk.

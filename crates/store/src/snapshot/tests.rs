@@ -76,3 +76,14 @@ fn cursors_survive_encoding_and_are_ordered_as_their_positions() {
     assert!(cursors.is_sorted_by(|one, next| one < next));
     assert!((0..).zip(&cursors).all(|(items, cursor)| cursor.items() == items));
 }
+
+#[test]
+fn golden_bytes_of_an_origin_which_older_releases_take_for_ended_sessions() {
+    let chunk = machine().snapshot().of_cluster(Some(0xabcd)).rescued().chunk(&Cursor::start(), u64::MAX);
+    let hex: String = chunk.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert!(hex.contains(concat!("030200000000000080cdab0000", "03030000000000008000000000")), "{hex}");
+    let mut reader = SnapshotReader::new();
+    reader.read_chunk(&chunk.bytes).unwrap();
+    assert_eq!(reader.origin(), SnapshotOrigin { cluster: Some(0xabcd), is_rescued: true });
+    assert_eq!(reader.finish().unwrap().chain, machine().state_hash());
+}

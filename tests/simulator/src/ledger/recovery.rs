@@ -1,11 +1,12 @@
 //! I25: a recovery is certain only of what was chosen, applies the later votes up to the first gap,
-//! reports the rest, and calls nothing complete that lacks a chosen slot.
+//! reports the rest, and calls nothing complete that lacks a chosen slot. No other surviving state
+//! would have been a better base, and none is taken for one of another history.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::command::Record;
 use synod_protocol::{AcceptorId, Ballot, Slot};
-use synod_recovery::Choice;
+use synod_recovery::{AcceptorVotes, Ancestry, Base, Choice, compare_states};
 use synod_store::{ArchiveLoader, AssumedSessions, Cursor, MemoryStorage, SnapshotReader, StateMachine};
 
 use super::Ledger;
@@ -19,7 +20,78 @@ pub(crate) struct Survivor {
     pub(crate) is_sound: bool,
 }
 
+/// A state that has survived a disaster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SurvivingState {
+    /// A learner's, or a backup.
+    Exact(Slot),
+    /// The end of an archive.
+    Archive(Slot),
+    /// The result of an earlier recovery.
+    Rescued { slot: Slot, certain: Slot },
+}
+
+impl SurvivingState {
+    pub(crate) fn slot(self) -> Slot {
+        let (Self::Exact(slot) | Self::Archive(slot) | Self::Rescued { slot, .. }) = self;
+        slot
+    }
+
+    pub(crate) fn as_base(self) -> Base {
+        match self {
+            Self::Exact(slot) => Base::exact(slot),
+            Self::Archive(slot) => Base::inexact(slot, slot),
+            Self::Rescued { slot, certain } => Base::inexact(slot, certain),
+        }
+    }
+
+    /// Up to where a recovery from it is certain, if the votes after it are up to `voted`.
+    fn certain(self, voted: Slot) -> Slot {
+        match self {
+            Self::Exact(slot) => slot.max(voted),
+            Self::Archive(certain) | Self::Rescued { certain, .. } => certain,
+        }
+    }
+}
+
 impl Ledger {
+    /// With any other of `states`, and the held prefix of any acceptor that reaches back to it,
+    /// no more would be certain; and if as much, then that state is no newer than the result.
+    pub(crate) fn is_best_base(
+        &self,
+        base: SurvivingState,
+        states: &[SurvivingState],
+        survivors: &[Survivor],
+        choice: &Choice,
+    ) -> Check {
+        let result = (base.certain(choice.certain), base.slot().plus(choice.values.len() as u64));
+        states.iter().try_for_each(|other| {
+            let sound = survivors.iter().filter(|it| it.is_sound).filter_map(|it| self.durable(it.id));
+            let heads = sound.map(|durable| durable.head()).filter(|head| head.floor <= other.slot().next());
+            let held = heads.map(|head| head.held).max().unwrap_or_default();
+            let possible = (other.certain(held), other.slot().max(held));
+            check(result >= possible, "I25", || {
+                format!("a recovery from {base:?} is certain and ends at {result:?}, but from {other:?} at {possible:?}")
+            })
+        })
+    }
+
+    /// The older states are not taken for those of another history.
+    pub(crate) fn is_one_history(
+        &self,
+        base: SurvivingState,
+        states: &[SurvivingState],
+        votes: &[AcceptorVotes],
+    ) -> Check {
+        let (newer, slots) = (base.slot(), states.iter().map(|state| state.slot()));
+        slots.filter(|slot| (Slot::FIRST..newer).contains(slot)).try_for_each(|older| {
+            let ancestry = compare_states(self.stores.state(older).clone(), self.stores.state(newer), votes);
+            check(ancestry != Ancestry::Refuted, "I25", || {
+                format!("a recovery takes the states of slots {older} and {newer} for two histories")
+            })
+        })
+    }
+
     pub(crate) fn is_recovery(&self, base: Slot, survivors: &[Survivor], choice: &Choice) -> Check {
         let last = base.plus(choice.values.len() as u64);
         let applied = (base.0 + 1..).map(Slot).zip(&choice.values);

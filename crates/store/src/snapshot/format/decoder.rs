@@ -8,7 +8,10 @@ use synod_protocol::command::{KeyMetadata, SessionId};
 use synod_protocol::rights::Actor;
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 
-use super::{Base, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESTORED_SLOT, TIME_SLOT, VERSION_SLOT, kind};
+use super::{
+    Base, CLUSTER_SLOT, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESCUED_SLOT, RESTORED_SLOT, TIME_SLOT,
+    VERSION_SLOT, kind,
+};
 use crate::apply_state::{ApplyState, RestoreState};
 use crate::lease::Lease;
 use crate::outcome_codec;
@@ -50,6 +53,8 @@ impl<'a> Decoder<'a> {
                 id if id.slot.0 >= OWNER_SLOT => Item::Owner(id.position),
                 id if id.slot.0 == VERSION_SLOT => Item::ClusterVersion(ClusterVersion::new(id.position)?),
                 id if id.slot.0 == RESTORED_SLOT => Item::Restored,
+                id if id.slot.0 == CLUSTER_SLOT => Item::Cluster(id.position),
+                id if id.slot.0 == RESCUED_SLOT => Item::Rescued,
                 id if id.slot.0 >= TIME_SLOT => Item::Time(id.slot.0 - TIME_SLOT),
                 id => Item::SessionEnded(id),
             },
