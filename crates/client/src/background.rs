@@ -99,6 +99,10 @@ impl Drop for ShutdownGuard {
 }
 
 impl Background {
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
     /// Spawns a new client's driver and its lease renewal task in the current runtime.
     pub(crate) fn spawn(
         cluster: Cluster,

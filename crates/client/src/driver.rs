@@ -21,7 +21,7 @@ use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::wire::CAP_CLIENT;
-use synod_protocol::{ClientId, Cluster, ClusterId, Control, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterId, Control, LearnerId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -197,6 +197,7 @@ impl Driver {
             Request::StartWatch(reply_to, keys) => self.session.start_watch(reply_to, keys),
             Request::Settle(reply_to, deadline) => self.session.settle(reply_to, now + deadline),
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
+            Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
             Request::CancelDroppedWatches => self.has_dropped_watches = true,
             Request::WatchProgress(keys) => _ = self.progress_requests.insert(keys),
             Request::Close(reply_to, deadline) => self.session.close(reply_to, now + deadline),
@@ -277,6 +278,15 @@ impl Driver {
         self.cluster = Arc::new(self.configured.with_rosters(&rosters, None));
         let now = self.now();
         self.session.on_members(&self.cluster, now);
+    }
+
+    #[cold]
+    fn attach_to(&mut self, cluster: Cluster, learner: LearnerId, now: Duration) {
+        if cluster.members > self.cluster.members {
+            self.cluster = Arc::new(cluster);
+            self.session.on_members(&self.cluster, now);
+        }
+        self.session.attach_to(learner, now);
     }
 
     fn on_down(&mut self, node: NodeId, why: String, now: Duration) {

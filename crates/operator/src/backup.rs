@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::chunk_fetcher::Rejected;
 pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
-use crate::source::Source;
+use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
 pub use reader::{ReadError, Reader, Verified, verify};
 use snapshot_transfer::{ChunkReply, SnapshotTransfer};
@@ -131,8 +131,6 @@ pub(crate) struct Download<R> {
     min_slot: Slot,
     /// Whether any learner has answered a request for a chunk, or may still do so.
     has_contact: bool,
-    /// The last [`Source::catch_up_mark`].
-    catch_up_mark: u64,
     report: R,
 }
 
@@ -146,7 +144,7 @@ enum Attempt {
 impl<R: FnMut(&str)> Download<R> {
     pub(crate) fn new(source: Source, min_slot: Slot, report: R) -> Download<R> {
         let (source, waiter) = (source.with_observers(), Waiter::new());
-        Download { source, waiter, min_slot, has_contact: false, catch_up_mark: 0, report }
+        Download { source, waiter, min_slot, has_contact: false, report }
     }
 
     /// Makes the backup, and reports its progress at this interval.
@@ -281,8 +279,7 @@ impl<R: FnMut(&str)> Download<R> {
     async fn wait(&mut self, replies: Rejected<SnapshotTransfer>) -> Result<(), BackUpError> {
         let reason = self.describe(&replies);
         let is_deferred = replies.keys().any(|learner| self.source.has_deferred(*learner));
-        let mark = self.source.catch_up_mark(self.min_slot);
-        if std::mem::replace(&mut self.catch_up_mark, mark) != mark || is_deferred {
+        if self.source.is_catching_up(self.min_slot) || is_deferred {
             self.waiter.extend();
         }
         self.has_contact |=
@@ -301,7 +298,7 @@ impl<R: FnMut(&str)> Download<R> {
             (_, Some(obstacle)) => format!("{learner}: {obstacle}"),
             (Ok(ChunkReply::NoSnapshot(Slot::ZERO)), None) => format!("{learner} has applied no slot"),
             (Ok(ChunkReply::NoSnapshot(applied)), None) if *applied < self.min_slot => {
-                format!("{learner} has applied slot {applied}, and slot {} is needed", self.min_slot)
+                describe_lag(*learner, *applied, self.min_slot)
             }
             (Ok(ChunkReply::NoSnapshot(_)), None) => format!("{learner} doesn't have this snapshot"),
             (Ok(ChunkReply::Chunk(_) | ChunkReply::Damaged), None) => {

@@ -6,6 +6,9 @@
 //! bytes in flight follow the replies' latency, as in TCP Vegas: enough to fill a narrow link, but
 //! too few to queue up before it.
 //!
+//! The replies come from the learner that `source` picks, as for a backup: at the start, and
+//! again whenever the restore waits.
+//!
 //! If a restore is interrupted, run it again with the same file. The calls name the backup by its
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster takes no other writes, and no backup can be made. If the cluster refuses
@@ -25,12 +28,13 @@ use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::{Rights, RightsChange, Secret};
-use synod_protocol::{LeaseId, Revision};
+use synod_protocol::{LeaseId, Revision, Slot};
 use synod_store::history::Replay;
 use tokio::time::{Instant, timeout};
 
 use crate::backup::{ReadError, Reader, Verified};
 pub use crate::compat::restore_aliases::*;
+use crate::source::Source;
 use crate::waiter::{STALL_TIMEOUT, Waiter};
 
 /// The maximum number of calls in flight.
@@ -118,6 +122,10 @@ pub struct RestoreOptions {
 
 /// The progress of a restore.
 struct Progress<R> {
+    client: Client,
+    source: Source,
+    /// In a wait, the last slot that was chosen at its start. Learners below it lag.
+    awaited: Option<Slot>,
     waiter: Waiter,
     reported_at: Instant,
     keys: u64,
@@ -181,8 +189,7 @@ pub async fn restore_with(
     let changed = |error: ReadError| RestoreError::Changed(error.to_string());
     file.rewind().map_err(RestoreError::Pipe)?;
     let mut reader = Reader::new(&file).map_err(changed)?.with_replay(options.replay);
-    let mut progress =
-        Progress { waiter: Waiter::new(), reported_at: Instant::now(), keys: 0, bytes: 0, report };
+    let mut progress = Progress::begin(client, report).await;
     prepare(client, total_bytes.is_some(), &mut progress).await?;
     if !options.without_leases {
         grant(client, checksum, &leases, &mut progress).await?;
@@ -323,6 +330,7 @@ async fn send(
                 }
                 Err(error) => error.to_string(),
             };
+            let reason = progress.relocate(reason).await;
             progress.waiter.explain(&reason, &mut progress.report);
             continue;
         };
@@ -394,7 +402,26 @@ async fn end(
 }
 
 impl<R: FnMut(&str)> Progress<R> {
+    async fn begin(client: &Client, report: R) -> Progress<R> {
+        let mut source = Source::new(client.cluster(), None).with_observers();
+        source.attach(client, Slot::FIRST).await;
+        let (client, waiter, reported_at) = (client.clone(), Waiter::new(), Instant::now());
+        Progress { client, source, awaited: None, waiter, reported_at, keys: 0, bytes: 0, report }
+    }
+
+    /// The restore waits for this reason: picks its learner anew, and waits longer if one is
+    /// catching up. Returns the reason, with what is wrong with the learners.
+    async fn relocate(&mut self, reason: String) -> String {
+        self.source.attach(&self.client, self.awaited.unwrap_or(self.source.chosen_slot())).await;
+        let awaited = *self.awaited.get_or_insert(self.source.chosen_slot());
+        if self.source.is_catching_up(awaited) {
+            self.waiter.extend();
+        }
+        Vec::from_iter(std::iter::once(reason).chain(self.source.troubles(awaited))).join("; ")
+    }
+
     fn on_reply(&mut self) {
+        self.awaited = None;
         self.waiter.on_progress(&mut self.report);
     }
 
@@ -412,10 +439,11 @@ impl<R: FnMut(&str)> Progress<R> {
     /// stalled.
     async fn wait_before_retry(&mut self, error: CallError) -> Result<(), RestoreError> {
         let error = self.check_retryable(error)?;
+        let reason = self.relocate(error.to_string()).await;
         if self.waiter.has_expired() {
             return Err(RestoreError::NoAnswer(error));
         }
-        self.waiter.pause(&error.to_string(), &mut self.report).await;
+        self.waiter.pause(&reason, &mut self.report).await;
         Ok(())
     }
 

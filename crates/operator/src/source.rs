@@ -1,13 +1,15 @@
-//! The source of a backup or an archive: finds the cluster's current learners, and fetches from the
-//! best one.
+//! The learner of a backup, an archive or a restore: finds the cluster's current learners, and
+//! picks the best one. Backups and archives fetch their chunks from it, and restores their replies.
 //!
 //! The cluster file may be out of date, and learners may be down, lag or join. So the members are
 //! discovered, and each learner is asked for its status: at the start, and again whenever no
 //! learner has satisfied a request. The nearest learner that has caught up is tried first.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use synod_client::Client;
 use synod_protocol::message::{LearnerStatus, Status};
 use synod_protocol::{Cluster, ClusterId, LearnerId, Slot};
 use tokio::time::Instant;
@@ -36,6 +38,8 @@ pub(crate) struct Source {
     avoided: Option<LearnerId>,
     /// Whether the learners must be located before the next request.
     is_outdated: bool,
+    /// The sum of the lagging learners' progress, when it was last looked at.
+    catch_up_mark: u64,
     fetcher: ChunkFetcher,
 }
 
@@ -50,6 +54,7 @@ impl Source {
             statuses: BTreeMap::new(),
             avoided: None,
             is_outdated: true,
+            catch_up_mark: 0,
             fetcher: ChunkFetcher::new(Vec::new(), cluster_id, CHUNK_TIMEOUT),
         }
     }
@@ -82,8 +87,11 @@ impl Source {
                 Ok((Status::Learner(status), at)) => (Some(status), Some(at)),
                 Ok((Status::Acceptor(_) | Status::Proposer(_), _)) | Err(_) => (None, None),
             };
-            let is_ready = status.as_ref().is_some_and(|it| !it.in_doubt && it.applied >= min_slot);
-            ranked.push(((status.is_none(), !is_ready, self.avoided == Some(learner), answered_at), learner));
+            let reached = status.as_ref().filter(|it| !it.in_doubt).map(|it| it.applied.min(min_slot));
+            ranked.push((
+                (status.is_none(), Reverse(reached), self.avoided == Some(learner), answered_at),
+                learner,
+            ));
             self.statuses.insert(learner, status);
         }
         ranked.sort_unstable();
@@ -104,6 +112,15 @@ impl Source {
         let fetched = self.fetcher.fetch_from_any(&self.cluster, request, accept).await;
         self.is_outdated = fetched.is_err();
         fetched
+    }
+
+    /// Locates the learners, and moves the session of `client` to the best one, if that answers.
+    /// Cancel-safe.
+    pub(crate) async fn attach(&mut self, client: &Client, min_slot: Slot) {
+        self.locate(min_slot).await;
+        if self.newest_slot().is_some() {
+            client.attach_to(&self.cluster, self.learner());
+        }
     }
 
     /// Sends a request to each learner that was located. Returns whether all have replied.
@@ -141,15 +158,31 @@ impl Source {
         self.statuses.values().flatten().filter(|status| !status.in_doubt).map(|status| status.applied).max()
     }
 
+    /// The last slot that any learner knows to be chosen.
+    pub(crate) fn chosen_slot(&self) -> Slot {
+        self.statuses.values().flatten().map(|it| it.known.max(it.applied)).max().unwrap_or_default()
+    }
+
     /// The learners that gave no status, or whose state is in doubt.
     pub(crate) fn unusable(&self) -> impl Iterator<Item = LearnerId> {
         self.statuses.iter().filter(|(_, it)| it.as_ref().is_none_or(|it| it.in_doubt)).map(|(id, _)| *id)
     }
 
-    /// A number that changes while any learner below `min_slot` is catching up.
-    pub(crate) fn catch_up_mark(&self, min_slot: Slot) -> u64 {
+    /// Whether any learner below `min_slot` has made progress since this was last asked.
+    pub(crate) fn is_catching_up(&mut self, min_slot: Slot) -> bool {
         let lagging = self.statuses.values().flatten().filter(|status| status.applied < min_slot);
-        lagging.map(|it| it.applied.0 + it.transfer.as_ref().map_or(0, |transfer| transfer.bytes)).sum()
+        let mark =
+            lagging.map(|it| it.applied.0 + it.transfer.as_ref().map_or(0, |transfer| transfer.bytes)).sum();
+        std::mem::replace(&mut self.catch_up_mark, mark) != mark
+    }
+
+    /// A sentence for each learner whose status shows why it can't serve `min_slot`.
+    pub(crate) fn troubles(&self, min_slot: Slot) -> impl Iterator<Item = String> {
+        self.statuses.iter().filter_map(move |(learner, status)| match (status, self.obstacle(*learner)) {
+            (_, Some(obstacle)) => Some(format!("{learner}: {obstacle}")),
+            (None, None) => Some(format!("{learner} doesn't answer")),
+            (Some(it), None) => (it.applied < min_slot).then(|| describe_lag(*learner, it.applied, min_slot)),
+        })
     }
 
     /// Whether `learner` has said that it will serve the last request later.
@@ -165,4 +198,8 @@ impl Source {
             Some(_) | None => None,
         })
     }
+}
+
+pub(crate) fn describe_lag(learner: LearnerId, applied: Slot, min_slot: Slot) -> String {
+    format!("{learner} has applied slot {applied}, and slot {min_slot} is needed")
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_protocol::command::{Operation, Outcome};
 use synod_protocol::message::{Consistency, KeyRange, LeaseInfo, RangeQuery};
+use synod_protocol::{Cluster, LearnerId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::backpressure::WriteCredit;
@@ -39,6 +40,7 @@ pub(super) enum Request {
     /// Make the watches of these keys return soon, even if nothing has changed.
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
+    AttachTo(Box<Cluster>, LearnerId),
     Close(ReplySender, Duration),
 }
 
@@ -184,6 +186,11 @@ impl DriverHandle {
     /// See [`Client::wait_for_counts`](crate::Client::wait_for_counts).
     pub(crate) fn wait_for_counts(&self, longer: Duration) {
         let _closed = self.requests.send(Request::WaitForCounts(longer.min(FOREVER)));
+    }
+
+    /// See [`Client::attach_to`](crate::Client::attach_to).
+    pub(crate) fn attach_to(&self, cluster: Cluster, learner: LearnerId) {
+        let _closed = self.requests.send(Request::AttachTo(Box::new(cluster), learner));
     }
 
     /// Waits for the calls in flight, and ends the session in the cluster.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
 use synod_protocol::transport::LINGER;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{Cluster, LearnerId, NodeId};
 use tracing::{debug, trace, warn};
 
 use super::Session;
@@ -87,6 +87,13 @@ impl<T> Session<T> {
     /// Reports a reconfiguration: the members of `cluster` replace those that the client knew.
     pub fn on_members(&mut self, cluster: &Cluster, now: Duration) {
         if let Some(failover) = self.router.reconfigure(cluster, now, &mut self.random, &mut self.effects) {
+            self.fail_over(failover, now);
+        }
+    }
+
+    /// Moves to `learner`, if that is a member.
+    pub(crate) fn attach_to(&mut self, learner: LearnerId, now: Duration) {
+        if let Some(failover) = self.router.move_to(learner, now, &mut self.effects) {
             self.fail_over(failover, now);
         }
     }

@@ -325,6 +325,24 @@ impl Router {
         Failover { disconnected, resend_reads: true, resend_queries: previous.is_some() }
     }
 
+    /// Leaves the attached learner for `learner`, if that is another member.
+    pub(super) fn move_to<T>(
+        &mut self,
+        learner: LearnerId,
+        now: Duration,
+        effects: &mut Effects<T>,
+    ) -> Option<Failover> {
+        if self.learner.is(learner.into()) || !self.learner.all().contains(&learner) {
+            return None;
+        }
+        let disconnected = self.connected_learner().map(NodeId::from);
+        if let Some(node) = disconnected {
+            self.hang_up(node, effects);
+        }
+        self.learner.move_to(learner, now);
+        Some(Failover { disconnected, resend_reads: true, resend_queries: true })
+    }
+
     /// Records whether the client waits for a learner. Only then does the learner's timeout run.
     pub(super) fn set_awaiting_reply(&mut self, is_awaiting: bool, now: Duration) {
         self.learner.set_awaiting_reply(is_awaiting, now);

@@ -195,6 +195,7 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     daemons.stop(AcceptorId(1)).await;
     let restore = spawn(&daemons, &format!("{line} --deadline-ms=1s"), "restore.log");
     says(&daemons, "restore.log", "waits, and tries again").await;
+    says(&daemons, "restore.log", "l1 doesn't answer").await;
     daemons.start(AcceptorId(1));
     let (add, remove) = (vec![daemons.start_new(L[3])], vec![L[1].into()]);
     daemons.change(&Edit { add, remove, ..Edit::default() }).await;

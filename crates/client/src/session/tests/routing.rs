@@ -244,6 +244,20 @@ fn a_learner_that_is_gone_is_replaced_at_once() {
 }
 
 #[test]
+fn a_session_that_is_moved_to_a_learner_gets_its_pending_replies_there() {
+    let mut harness = Harness::open();
+    harness.put(1, "a");
+    harness.step();
+    let other = (1..).map(LearnerId).find(|id| NodeId::from(*id) != harness.learner()).unwrap();
+    for learner in [other, other, LearnerId(99)] {
+        harness.session.attach_to(learner, harness.now);
+        harness.step();
+    }
+    let pending = Attach::Session { session: SESSION, pending: vec![2] };
+    assert_eq!(harness.attachments(), vec![(other.into(), pending)]);
+}
+
+#[test]
 fn a_busy_learner_is_asked_again_later() {
     let mut harness = Harness::new();
     harness.get(1);
