@@ -282,7 +282,7 @@ impl Driver {
 
     #[cold]
     fn attach_to(&mut self, cluster: Cluster, learner: LearnerId, now: Duration) {
-        if cluster.members > self.cluster.members {
+        if cluster.members >= self.cluster.members {
             self.cluster = Arc::new(cluster);
             self.session.on_members(&self.cluster, now);
         }

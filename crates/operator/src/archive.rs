@@ -134,6 +134,7 @@ pub async fn run(
     report: &dyn Fn(&str),
 ) -> Result<(), ArchiveError> {
     let (_lock, number) = files::lock(&settings.directory)?;
+    crate::backup::attach(client).await;
     // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
     client.compact(Revision::ZERO).await?;
     let membership = membership::discover(file, DISCOVERY_TIMEOUT)

@@ -102,6 +102,12 @@ pub enum BackUpError {
     Restoring,
 }
 
+/// Finds the current members of the client's cluster, and moves the client to the learner from
+/// which a backup would come. A client alone finds them only through a proposer or a learner.
+pub async fn attach(client: &Client) {
+    Source::new(client.cluster(), None).with_observers().attach(client, Slot::FIRST).await;
+}
+
 /// Returns a slot at or after every write acknowledged so far, for [`back_up`].
 pub async fn linearizable_slot(client: &Client) -> Result<Slot, CallError> {
     let slot = client.record("", Consistency::Linearizable).await?.slot;

@@ -189,7 +189,9 @@ pub(crate) fn read(
 
 /// Returns a slot at or after every write acknowledged so far, by a linearizable read.
 async fn linearizable_slot(invocation: &Invocation) -> anyhow::Result<Slot> {
-    let answer = backup::linearizable_slot(&invocation.client()).await;
+    let client = invocation.client();
+    backup::attach(&client).await;
+    let answer = backup::linearizable_slot(&client).await;
     let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
     answer.context(hint)
 }

@@ -14,7 +14,7 @@ use synod::backup::{self, Reader, Target};
 use synod::membership::Edit;
 use synod_client::txn::{Action, Txn};
 use synod_client::{AcceptorId, Client, KeyRange, KeyValue, LearnerId};
-use synod_protocol::Slot;
+use synod_protocol::{ProposerId, Slot};
 use synod_tests::{Daemons, command};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -203,10 +203,17 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     assert!(all(new.list(KeyRange::all())).await == right, "I23");
 
     // An earlier run has set the backup's own limit, which its keys exceed.
-    let daemons = formed("combined-limit", (1, 1, 1), TUNING).await;
+    let mut daemons = formed("combined-limit", (1, 1, 1), TUNING).await;
     client(&daemons).limit_total_bytes(1_000).await.unwrap();
+    // Of the cluster file's members, only the acceptor is left.
+    let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(L[2])];
+    daemons.change(&Edit { add, ..Edit::default() }).await;
+    daemons.kill(ProposerId(1));
+    daemons.kill(L[1]);
     let said = ended(&synod(&daemons, &["restore", over_limit.to_str().unwrap()]).await, 0);
     assert!(said.contains("the restored size limit is 1000"), "{said}");
+    succeeds(&daemons, spawn(&daemons, "backup -", "backup.log"), "backup.log").await;
+    crate::archives::archiver(&daemons, &[]).await;
 }
 
 /// Forwards connections to `to`, and counts the bytes that come back. The first large reply
