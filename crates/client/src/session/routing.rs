@@ -316,7 +316,7 @@ impl Router {
 
     /// Leaves the attached learner for the next one.
     pub(super) fn switch_learner<T>(&mut self, now: Duration, effects: &mut Effects<T>) -> Failover {
-        let previous = self.learner.abandon(now);
+        let previous = self.learner.abandon(&self.links, now);
         let disconnected = previous.map(NodeId::from).filter(|node| self.links.is_up(*node));
         if let Some(node) = disconnected {
             self.hang_up(node, effects);

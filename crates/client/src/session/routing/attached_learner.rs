@@ -166,8 +166,12 @@ impl AttachedLearner {
     }
 
     /// Gives up on the attached learner. Returns it, unless it is the only learner.
-    pub(super) fn abandon(&mut self, now: Duration) -> Option<LearnerId> {
+    ///
+    /// Learners whose dials hang are abandoned too. They may be cut off, and waiting for them would
+    /// keep the client from those that were only silent during an election.
+    pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
+        self.abandoned.extend(self.learners.iter().filter(|it| links.has_dialed_for(**it, MIN_TIMEOUT, now)));
         self.abandoned.extend(previous);
         self.timeouts += 1;
         self.waiting_since = Some(now);
@@ -185,7 +189,23 @@ impl AttachedLearner {
 
 #[cfg(test)]
 mod tests {
+    use synod_protocol::tuning::Tuning;
+
     use super::*;
+
+    #[test]
+    fn a_dial_that_hangs_does_not_keep_the_client_from_the_learners_that_it_has_left() {
+        let next_after_two_timeouts = |dialed_at| {
+            let mut learner = AttachedLearner::new([1, 2, 3].map(LearnerId).into(), 0);
+            let (mut links, now) = (Links::new(&Tuning::default()), 3 * MIN_TIMEOUT);
+            learner.abandon(&links, MIN_TIMEOUT);
+            links.on_dial(LearnerId(3).into(), dialed_at);
+            learner.abandon(&links, now);
+            learner.next_to_dial(&links, now)
+        };
+        assert_eq!(next_after_two_timeouts(MIN_TIMEOUT), Some(LearnerId(1)));
+        assert_eq!(next_after_two_timeouts(5 * MIN_TIMEOUT / 2), None, "a far learner gets its time");
+    }
 
     #[test]
     fn a_reconfiguration_keeps_the_attached_learner_while_it_is_a_member() {
@@ -202,7 +222,8 @@ mod tests {
         learner.set_awaiting_reply(true, Duration::ZERO);
         let timeout = |learner: &AttachedLearner| learner.deadline(|| Duration::ZERO);
         let first = timeout(&learner);
-        assert!(learner.abandon(Duration::ZERO).is_some() && learner.abandon(Duration::ZERO).is_some());
+        let links = Links::new(&Tuning::default());
+        (0..2).for_each(|_| assert!(learner.abandon(&links, Duration::ZERO).is_some()));
         assert_eq!(timeout(&learner), first.map(|first| 4 * first));
         learner.on_progress(Duration::ZERO);
         learner.set_awaiting_reply(true, Duration::ZERO);

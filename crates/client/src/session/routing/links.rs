@@ -141,6 +141,11 @@ impl Links {
         matches!(self.state(node.into()), State::Dialing { .. })
     }
 
+    /// Whether a dial to `node` has been under way for at least `time`.
+    pub(super) fn has_dialed_for(&self, node: impl Into<NodeId>, time: Duration, now: Duration) -> bool {
+        matches!(self.state(node.into()), State::Dialing { since } if since + time <= now)
+    }
+
     /// Whether a dial or a connection to `node` has failed since its last reply.
     pub(super) fn has_failed(&self, node: impl Into<NodeId>) -> bool {
         self.get(node.into()).is_some_and(|link| link.failures > 0)
