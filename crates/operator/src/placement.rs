@@ -5,12 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
+use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, Stream, StreamExt};
 use serde::Serialize;
 use synod_protocol::{Cluster, Control, HealthReport, Location, NodeId, Placement, PlacementEdits, Site};
+use tokio::time::{Instant, timeout_at};
 
-use crate::poller::StatusPoller;
-use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::rpc::{self, STATUS_TIMEOUT};
+
+/// Once a quorum of acceptors has answered, the other members get as long again, and this much.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// Why sites or priorities weren't changed.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +77,7 @@ impl SiteTolerance {
         usable: impl Fn(NodeId) -> bool,
         reaches: impl Fn(NodeId, NodeId) -> bool,
     ) -> SiteTolerance {
-        let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
+        let needed = quorum(cluster);
         for lost in std::mem::take(&mut self.may_lose) {
             let survives =
                 |node: &NodeId| usable(*node) && placement.site(*node).is_some_and(|it| *it != lost);
@@ -134,14 +139,41 @@ fn merged_edits(reports: &BTreeMap<NodeId, HealthReport>) -> PlacementEdits {
 
 /// Sends all members `edits`, if there are any, and returns the reports of those that answer.
 async fn exchange(cluster: &Cluster, edits: &PlacementEdits) -> BTreeMap<NodeId, HealthReport> {
-    let ask = |mut connection: Connection| async move {
+    let ask = |(node, _)| async move {
+        let mut connection = rpc::connect(cluster, node, STATUS_TIMEOUT).await.ok()?;
         if connection.has_control() && !edits.is_empty() {
             connection.push_control(&Control::Placement(edits.clone()));
         }
-        connection.health().await
+        Some((node, connection.health().await.ok()??))
     };
-    let replies = StatusPoller::members(cluster, STATUS_TIMEOUT).once(ask).await;
-    replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))).collect()
+    let replies: FuturesUnordered<_> = cluster.nodes().map(ask).collect();
+    collect_reports(replies, quorum(cluster)).await
+}
+
+fn quorum(cluster: &Cluster) -> usize {
+    cluster.quorums.phase1().max(cluster.quorums.phase2())
+}
+
+/// Collects reports. Once `needed` acceptors have durable edits, a site that is cut off delays the
+/// result only for a moment.
+async fn collect_reports(
+    mut replies: impl Stream<Item = Option<(NodeId, HealthReport)>> + Unpin,
+    needed: usize,
+) -> BTreeMap<NodeId, HealthReport> {
+    let (began, mut reports) = (Instant::now(), BTreeMap::new());
+    while count_acceptors(&reports, |report| report.are_edits_durable) < needed {
+        let Some(reply) = replies.next().await else { return reports };
+        reports.extend(reply);
+    }
+    let deadline = Instant::now() + began.elapsed() + GRACE;
+    while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
+        reports.extend(reply);
+    }
+    reports
+}
+
+fn count_acceptors(reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthReport) -> bool) -> usize {
+    reports.iter().filter(|(node, report)| matches!(node, NodeId::Acceptor(_)) && counts(report)).count()
 }
 
 /// The sites and priorities that the members of `cluster` report. `None` if none does.
@@ -178,20 +210,35 @@ pub async fn edit_placement(
     cluster: &Cluster,
     change: impl FnOnce(&mut PlacementEdits),
 ) -> Result<Placement, PlaceError> {
-    let needed = cluster.quorums.phase1().max(cluster.quorums.phase2());
-    let count = |reports: &BTreeMap<NodeId, HealthReport>, counts: fn(&HealthReport) -> bool| {
-        reports.iter().filter(|(node, report)| matches!(node, NodeId::Acceptor(_)) && counts(report)).count()
-    };
+    let needed = quorum(cluster);
     let before = exchange(cluster, &PlacementEdits::default()).await;
-    let answered = count(&before, |_| true);
+    let answered = count_acceptors(&before, |_| true);
     if answered < needed {
         return Err(PlaceError::NoQuorum(needed, answered));
     }
     let mut edits = merged_edits(&before);
     change(&mut edits);
     let after = exchange(cluster, &edits).await;
-    match count(&after, |report| report.are_edits_durable) {
+    match count_acceptors(&after, |report| report.are_edits_durable) {
         recorded if recorded < needed => Err(PlaceError::Unfinished(needed, recorded)),
         _ => Ok(combine(cluster, &after)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use synod_protocol::{AcceptorId, ProposerId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_member_that_never_answers_is_not_awaited_once_a_quorum_has() {
+        let mut report = HealthReport::default();
+        report.are_edits_durable = true;
+        let nodes = [AcceptorId(1).into(), AcceptorId(2).into(), ProposerId(1).into()];
+        let replies = stream::iter(nodes.map(|node| Some((node, report.clone())))).chain(stream::pending());
+        let reports = tokio::time::timeout(60 * GRACE, collect_reports(replies, 2)).await.unwrap();
+        assert_eq!(Vec::from_iter(reports.into_keys()), nodes);
     }
 }
