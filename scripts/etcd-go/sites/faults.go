@@ -19,7 +19,8 @@ var faults = []fault{
 		time.Sleep(length / 2)
 		return nil
 	}},
-	{name: "kill", title: "leader killed", strike: kill},
+	{name: "kill", title: "leader killed", strike: endWith(syscall.SIGKILL)},
+	{name: "stop", title: "leader stopped", strike: endWith(syscall.SIGTERM)},
 	{name: "starve", title: "leader starved of CPU", strike: starve},
 	{name: "slow-disk", title: "disk with 100 ms a sync", hasDisks: true, strike: slowDisk},
 	{name: "hung-disk", title: "disk that hangs", hasDisks: true, strike: hungDisk},
@@ -27,12 +28,14 @@ var faults = []fault{
 	{name: "restart", title: "rolling restart", strike: restart},
 }
 
-func kill(_ *cluster, leader *process, length time.Duration) error {
-	if err := leader.stop(syscall.SIGKILL); err != nil {
-		return err
+func endWith(signal syscall.Signal) func(*cluster, *process, time.Duration) error {
+	return func(_ *cluster, leader *process, length time.Duration) error {
+		if err := leader.stop(signal); err != nil {
+			return err
+		}
+		time.Sleep(length)
+		return leader.start()
 	}
-	time.Sleep(length)
-	return leader.start()
 }
 
 // Lets the leader run for 10 ms in every 200.
