@@ -13,6 +13,7 @@
 //! the quorum that answered the last one. After `thrifty_ms`, all are asked again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{RangeQuery, Reads, ToAcceptor, ToProposer};
@@ -66,6 +67,29 @@ struct Round {
     reads: Vec<PendingRead>,
     /// Each acceptor's reply: its disk, and the highest slot that it voted on.
     replies: BTreeMap<AcceptorId, (DiskPosition, Slot)>,
+    /// The positions that were known when the round began, and those in each acceptor's first reply.
+    /// Later ones don't count: while the cluster writes, they would overtake every reply that waits
+    /// for a distant acceptor's, and the round would never end (I15).
+    positions: Arc<DiskPositions>,
+}
+
+impl Round {
+    /// Whether a reply from this disk counts: it wasn't rolled back (S12). A disk also seems rolled
+    /// back if its reply is older than its position in another reply. It is then asked again.
+    fn counts(&self, disk: DiskPosition) -> bool {
+        self.positions.rolled_back_from(disk).is_none()
+    }
+
+    fn awaits(&self, acceptor: AcceptorId) -> bool {
+        self.replies.get(&acceptor).is_none_or(|(disk, _)| !self.counts(*disk))
+    }
+}
+
+/// Records the `reported` positions. Positions that rounds share are copied only if one is higher.
+fn merge(known: &mut Arc<DiskPositions>, reported: &DiskPositions) {
+    if !reported.is_empty() && !known.advances_in(reported).is_empty() {
+        Arc::make_mut(known).merge(reported);
+    }
 }
 
 /// An acceptor's reply to a round.
@@ -90,7 +114,7 @@ pub(crate) struct QuorumReads {
     /// Rounds that wait for replies, in the order in which they began.
     in_flight: VecDeque<Round>,
     /// The highest position of each disk that replies have reported (S12).
-    positions: DiskPositions,
+    positions: Arc<DiskPositions>,
     /// Reads whose round is over, by the slot that must be applied first.
     unsettled: BTreeMap<Slot, Vec<PendingRead>>,
     /// How many reads wait.
@@ -127,7 +151,7 @@ impl QuorumReads {
             arrived: Vec::new(),
             round: incarnation,
             in_flight: VecDeque::new(),
-            positions: DiskPositions::default(),
+            positions: Arc::default(),
             unsettled: BTreeMap::new(),
             count: 0,
             capacity,
@@ -208,7 +232,8 @@ impl QuorumReads {
         }
         self.round = self.round.wrapping_add(1);
         let reads = std::mem::take(&mut self.arrived);
-        self.in_flight.push_back(Round { number: self.round, reads, replies: BTreeMap::new() });
+        let positions = self.positions.clone();
+        self.in_flight.push_back(Round { number: self.round, reads, replies: BTreeMap::new(), positions });
         if !self.ask_quorum_only(state, effects) {
             ask_all(self.round, &state.rosters, effects);
         }
@@ -239,6 +264,7 @@ impl QuorumReads {
         for round in &mut self.in_flight {
             self.round = self.round.wrapping_add(1);
             (round.number, round.replies) = (self.round, BTreeMap::new());
+            round.positions = self.positions.clone();
             ask_all(round.number, &state.rosters, effects);
         }
         if self.timer_round.is_some() {
@@ -275,7 +301,7 @@ impl QuorumReads {
     /// Asks `acceptor` for the rounds in flight that it hasn't answered.
     pub(crate) fn resend_to(&self, acceptor: AcceptorId, rosters: &Rosters, effects: &mut Out) {
         let known = rosters.version();
-        for round in self.in_flight.iter().filter(|round| !round.replies.contains_key(&acceptor)) {
+        for round in self.in_flight.iter().filter(|round| round.awaits(acceptor)) {
             effects.send(acceptor, ToAcceptor::QuorumRead { round: round.number, known });
         }
     }
@@ -312,23 +338,24 @@ impl QuorumReads {
     }
 
     /// Counts a reply. Returns false if its round isn't in flight, if the acceptor was counted
-    /// before, or if its disk was rolled back (S12). A disk also seems rolled back if its reply is
-    /// older than its position in another acceptor's reply; then the acceptor is asked again.
+    /// before, or if its disk was rolled back (S12).
     fn count_reply(&mut self, reply: QuorumReply, rosters: &Rosters) -> bool {
         let QuorumReply { from, round, highest, disk, positions } = reply;
-        self.positions.merge(&positions);
-        let known = &self.positions;
+        merge(&mut self.positions, &positions);
         let Some(index) = self.in_flight.iter().position(|in_flight| in_flight.number == round) else {
             return false;
         };
         let current = &mut self.in_flight[index];
-        current.replies.retain(|_, (disk, _)| known.rolled_back_from(*disk).is_none());
-        let is_repeated = current.replies.get(&from).is_some_and(|(before, _)| before.id == disk.id);
-        if known.rolled_back_from(disk).is_some() || is_repeated {
-            return false;
+        match current.replies.get(&from).filter(|(before, _)| before.id == disk.id) {
+            Some((before, _)) if current.counts(*before) => return false,
+            Some(_) => {}
+            None if Arc::ptr_eq(&current.positions, &self.positions) => {}
+            None => merge(&mut current.positions, &positions),
         }
         current.replies.insert(from, (disk, highest));
-        let voters: Vec<Voter> = current.replies.iter().map(|(id, (disk, _))| (*id, disk.id)).collect();
+        let counted = current.replies.iter().filter(|(_, (disk, _))| current.counts(*disk));
+        let voters: Vec<Voter> = counted.map(|(id, (disk, _))| (*id, disk.id)).collect();
+        let is_counted = voters.contains(&(from, disk.id));
         if rosters.is_phase1(&voters) {
             let round = self.in_flight.remove(index).expect("it was found there");
             let slot = round.replies.values().map(|(_, highest)| *highest).max().unwrap_or_default();
@@ -340,7 +367,7 @@ impl QuorumReads {
                 self.unsettled.entry(slot).or_default().extend(round.reads);
             }
         }
-        true
+        is_counted
     }
 
     /// Takes out the reads whose slot is applied.

@@ -325,6 +325,29 @@ fn s12_a_reply_of_a_rolled_back_disk_is_not_counted_whenever_that_is_known() {
     assert!(driver.learner.positions().is_some_and(|known| !known.is_empty()));
 }
 
+/// The two near acceptors reply at once, and the third that is left only after further writes.
+#[test]
+fn i15_a_round_with_a_distant_acceptor_ends_while_positions_keep_rising() {
+    let received = |from: u16, round, records| {
+        let at = |id: u16| DiskPosition::new(DiskId(id.into()), records);
+        let mut positions = DiskPositions::default();
+        (1..=3).for_each(|id| _ = positions.record(at(id)));
+        ToLearner::QuorumReadReply { round, highest: Slot(0), disk: at(from), positions, news: None }
+    };
+    let mut driver = Driver::new();
+    let round = rounds(&driver.receive(C7, reads(&[1])))[0].1;
+    let (mut asked, mut records, mut answered) = (vec![1, 2, 3], 0, 0);
+    for _ in 0..2 {
+        for from in asked {
+            records += 100;
+            answered += answers(&driver.receive(AcceptorId(from), received(from, round, records)), C7).len();
+        }
+        let again = if answered == 0 { rounds(&driver.fire(Timer::Round)) } else { Vec::new() };
+        asked = Vec::from_iter((1..=3).filter(|id| again.contains(&(AcceptorId(*id).into(), round))));
+    }
+    assert_eq!(answered, 1, "those that seemed rolled back were asked once more");
+}
+
 #[test]
 fn m1_an_answer_of_a_disk_that_is_no_member_is_not_counted() {
     let (mut driver, _) = with_old();
