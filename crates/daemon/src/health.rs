@@ -115,7 +115,9 @@ impl HealthMonitor {
             if !network.is_connected(peer) || network.unanswered_for(now, peer) > SILENCE + 2 * trip {
                 return Some(Symptom::Unreachable(peer));
             }
-            let usual = network.shortest_round_trip(peer)?;
+            // One large message may take a while, but a long queue shows a link that is too narrow.
+            let queued = Some(network.queueing_delay(now, peer)).filter(|delay| *delay > SILENCE);
+            let (trip, usual) = (trip.max(queued.unwrap_or_default()), network.shortest_round_trip(peer)?);
             // A slow process reads every pong late.
             let is_slow = own.is_none() && trip > 2 * usual.min(MAX_USUAL_TRIP) + SLOW_TRIP;
             let (round_trip_ms, usual_ms) = (trip.as_millis() as u64, usual.as_millis() as u64);

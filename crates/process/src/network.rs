@@ -317,6 +317,11 @@ impl Network {
         self.peers.unanswered_for(now, node)
     }
 
+    /// How long pings to `node` wait behind transfers.
+    pub fn queueing_delay(&self, now: Duration, node: NodeId) -> Duration {
+        self.peers.queueing_delay(now, node)
+    }
+
     /// The round trip to a quorum of the connected acceptors when nothing is slow.
     pub(crate) fn shortest_quorum_trip_ms(&self) -> u64 {
         RoundTrips::of(self.node, self.membership.all(), |peer| self.shortest_round_trip(peer)).quorum_ms

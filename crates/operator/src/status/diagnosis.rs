@@ -12,6 +12,9 @@ use synod_protocol::{AcceptorId, Cluster, HealthReport, NodeId, Site, Symptom};
 
 use crate::placement::{SiteTolerance, combine};
 
+/// An acceptor that answers later than this is of no use: calls have this deadline by default.
+const MAX_ROUND_TRIP_MS: u64 = 5_000;
+
 /// Something that is slow, or a link that is cut.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -43,10 +46,11 @@ pub struct Diagnosis {
     pub recent_sync_us: BTreeMap<String, u64>,
 }
 
-/// The acceptors that the sender of `report` doesn't reach.
+/// The acceptors that the sender of `report` doesn't reach in time.
 pub(crate) fn unreached_acceptors(report: &HealthReport) -> Vec<AcceptorId> {
     let acceptor = |symptom: &Symptom| match symptom {
         Symptom::Unreachable(NodeId::Acceptor(id)) => Some(*id),
+        Symptom::SlowPeer { peer: NodeId::Acceptor(id), round_trip_ms: MAX_ROUND_TRIP_MS.., .. } => Some(*id),
         _ => None,
     };
     report.symptoms.iter().filter_map(acceptor).collect()
@@ -178,6 +182,15 @@ mod tests {
             "sites      any one of s2, s3 may be lost; not s1: links between the other members are cut\n\
              cut        link p2-a3: both run, but don't reach each other; also between s2 and s3: p3-a2\n"
         );
+    }
+
+    #[test]
+    fn an_acceptor_behind_a_long_queue_is_out_of_reach() {
+        let late =
+            |id, round_trip_ms| Symptom::SlowPeer { peer: AcceptorId(id).into(), round_trip_ms, usual_ms: 1 };
+        let mut report = HealthReport::default();
+        report.symptoms = vec![late(1, 300), late(2, 30_000)];
+        assert_eq!(unreached_acceptors(&report), [AcceptorId(2)]);
     }
 
     #[test]

@@ -35,6 +35,10 @@ pub(super) struct Peers {
     shortest_trips: BTreeMap<NodeId, Duration>,
     /// When each unanswered ping was sent.
     pinged_at: BTreeMap<NodeId, Duration>,
+    /// When each unanswered ping was sent that waits behind a transfer.
+    queued_at: BTreeMap<NodeId, Duration>,
+    /// How long the latest answered ping took, if it waited behind a transfer.
+    queued_trips: BTreeMap<NodeId, Duration>,
     /// The peers with a transfer under way, and when it ends unless it makes progress.
     transfers: BTreeMap<NodeId, Duration>,
     /// When the next keepalive is due, or a transfer ends.
@@ -83,7 +87,9 @@ impl Peers {
     pub(super) fn remove(&mut self, node: NodeId) -> bool {
         let Some(connection) = self.connections.remove(&node) else { return false };
         self.nodes.remove(&connection);
-        self.pinged_at.remove(&node);
+        for pings in [&mut self.pinged_at, &mut self.queued_at, &mut self.queued_trips] {
+            pings.remove(&node);
+        }
         true
     }
 
@@ -144,7 +150,7 @@ impl Peers {
     /// A transfer to or from `peer` has made progress.
     pub(super) fn on_transfer(&mut self, now: Duration, peer: NodeId) {
         self.transfers.insert(peer, now + LINGER);
-        self.pinged_at.remove(&peer);
+        self.queued_at.extend(self.pinged_at.remove_entry(&peer));
         self.poll_at = self.poll_at.min(now + LINGER);
         if let Some(keepalive) = self.keepalives.get_mut(&peer) {
             keepalive.on_transfer(now);
@@ -163,6 +169,10 @@ impl Peers {
 
     /// A pong has arrived. Returns whether the round trips may have changed.
     pub(super) fn on_pong(&mut self, now: Duration, connection: ConnectionId) -> bool {
+        if let Some(peer) = self.node_of(connection) {
+            self.queued_trips.remove(&peer);
+            self.queued_trips.extend(self.queued_at.remove(&peer).map(|at| (peer, now.saturating_sub(at))));
+        }
         if let Some((peer, pinged_at)) =
             self.node_of(connection).and_then(|it| self.pinged_at.remove_entry(&it))
         {
@@ -193,6 +203,12 @@ impl Peers {
         self.pinged_at.get(&node).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
+    /// How long pings to `node` wait behind transfers. Timeouts ignore that.
+    pub(super) fn queueing_delay(&self, now: Duration, node: NodeId) -> Duration {
+        let waiting = self.queued_at.get(&node).map(|at| now.saturating_sub(*at));
+        waiting.max(self.queued_trips.get(&node).copied()).unwrap_or_default()
+    }
+
     pub(super) fn round_trips(&self) -> RoundTrips {
         self.round_trips
     }
@@ -205,5 +221,26 @@ impl Peers {
     ) -> Option<RoundTrips> {
         let trips = RoundTrips::of(own, rosters, |peer| self.round_trip_time(peer));
         (std::mem::replace(&mut self.round_trips, trips) != trips).then_some(trips)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::{AcceptorId, ProposerId};
+
+    use super::*;
+
+    #[test]
+    fn a_ping_behind_a_transfer_shows_the_queue_until_one_is_answered_promptly() {
+        let (mut peers, a1, at) = (Peers::default(), NodeId::from(AcceptorId(1)), Duration::from_secs);
+        peers.monitor(at(0), ProposerId(1).into(), &Cluster::example((1, 1, 1), ""));
+        peers.insert(at(0), a1, ConnectionId::inbound(1));
+        peers.poll(at(0), drop, drop);
+        peers.on_transfer(at(1), a1);
+        assert_eq!((peers.queueing_delay(at(6), a1), peers.unanswered_for(at(6), a1)), (at(6), at(0)));
+        peers.on_pong(at(7), ConnectionId::inbound(1));
+        assert_eq!(peers.queueing_delay(at(8), a1), at(7));
+        peers.on_pong(at(9), ConnectionId::inbound(1));
+        assert_eq!(peers.queueing_delay(at(9), a1), at(0));
     }
 }
