@@ -131,6 +131,26 @@ async fn d18_a_watcher_gets_busy_instead_of_a_dropped_reply() {
 }
 
 #[tokio::test]
+async fn a_reply_above_the_limit_of_all_clients_arrives() {
+    let mut net = TestCluster::new(1, "peer_queue_bytes = 600000").await;
+    let reply_twice = |_, _: &ToAcceptor, effects: &mut ToyEffects| {
+        let stamp = KeyMetadata { created: Revision(1), modified: Revision(1), version: 1 };
+        for id in [7, 8] {
+            let outcome =
+                ReadOutcome::Value(Some(Record { stamp, value: vec![0; 4 << 20].into(), lease: None }));
+            let reply = ReadReply { id, as_of: AsOf { slot: Slot(1), revision: Revision(1) }, outcome };
+            effects.send(CLIENT, ToClient::ReadReplies([reply].into_iter().collect()));
+        }
+        Ok(())
+    };
+    let plan = FakeRoleConfig { on_message: Box::new(reply_twice), ..FakeRoleConfig::default() };
+    let _acceptor = net.run(A1, plan, Disk::default());
+    let mut client = net.call(net.hello_of(CLIENT, None), A1).await.unwrap();
+    send(&mut client, [status(1)]);
+    assert!(matches!(receive(&mut client).await, ToClient::ReadReplies(replies) if id_of(&replies) == 7));
+}
+
+#[tokio::test]
 async fn i14_slow_clients_have_a_limit_together() {
     let mut net = TestCluster::new(1, "peer_queue_bytes = 20000000").await;
     let plan = FakeRoleConfig { on_message: Box::new(flood), ..FakeRoleConfig::default() };

@@ -2,7 +2,8 @@
 //!
 //! Each peer may have `peer_queue_bytes` queued, and all clients together four times as much.
 //! Beyond the first limit, messages are dropped. Beyond the second, the client with the longest
-//! queue is disconnected.
+//! queue is disconnected, unless it is the only one: a single reply may be that large, and would
+//! never arrive.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ impl<M: Payload + Send + 'static> Transport<M> {
         self.slow_clients.extend(matches!(to, NodeId::Client(_)).then_some(to));
         self.slow_clients.retain(|node| queued(node) > max_bytes / SLOW_DIVISOR);
         let (queued_bytes, total_bytes) = (queued(&to), self.slow_clients.iter().map(queued).sum::<u64>());
-        let slowest =
-            self.slow_clients.iter().copied().max_by_key(queued).filter(|_| total_bytes / 4 > max_bytes);
+        let is_crowded = self.slow_clients.len() > 1 && total_bytes / 4 > max_bytes;
+        let slowest = self.slow_clients.iter().copied().max_by_key(queued).filter(|_| is_crowded);
         // A watcher takes silence for "nothing has changed". So it gets a small Busy reply, and
         // asks again. If even those pile up, it is disconnected.
         let busy = if queued_bytes > max_bytes { self.busy_reply_for(message) } else { None };
