@@ -27,7 +27,7 @@ fn log_at(rules: BatchVersion, nonce: u128, puts: &[(&str, u64)]) -> Log {
             batch.push(&Command::Open { nonce });
         }
         let (session, operation) = (
-            SessionId { slot: Slot(1), position: 0 },
+            SessionId { slot: Slot(1), position: 1 },
             Operation::Put { key: key.as_bytes(), value: &value[..] },
         );
         batch.push(&Command::Call(Call { session, sequence, lowest: 1, operation }));
