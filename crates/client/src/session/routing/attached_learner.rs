@@ -167,11 +167,15 @@ impl AttachedLearner {
 
     /// Gives up on the attached learner. Returns it, unless it is the only learner.
     ///
-    /// Learners whose dials hang are abandoned too. They may be cut off, and waiting for them would
-    /// keep the client from those that were only silent during an election.
+    /// Learners whose dials have hung all the while that it was connected are abandoned too. They
+    /// may be cut off, and waiting for them would keep the client from those that were only silent
+    /// during an election.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
-        self.abandoned.extend(self.learners.iter().filter(|it| links.has_dialed_for(**it, MIN_TIMEOUT, now)));
+        if previous.is_some_and(|previous| links.is_up(previous)) {
+            let hanging = self.learners.iter().filter(|it| links.has_dialed_for(**it, MIN_TIMEOUT, now));
+            self.abandoned.extend(hanging);
+        }
         self.abandoned.extend(previous);
         self.timeouts += 1;
         self.waiting_since = Some(now);
@@ -200,7 +204,9 @@ mod tests {
             let (mut links, now) = (Links::new(&Tuning::default()), 3 * MIN_TIMEOUT);
             learner.abandon(&links, MIN_TIMEOUT);
             links.on_dial(LearnerId(3).into(), dialed_at);
+            links.on_up(LearnerId(2).into());
             learner.abandon(&links, now);
+            links.on_hang_up(LearnerId(2).into());
             learner.next_to_dial(&links, now)
         };
         assert_eq!(next_after_two_timeouts(MIN_TIMEOUT), Some(LearnerId(1)));
