@@ -31,7 +31,7 @@ pub(crate) use relay::{RELAY_TIMER, Relay};
 pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
-    /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows them at once.
+    /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows at once.
     awaits_apply: bool,
 }
 

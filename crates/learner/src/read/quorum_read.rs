@@ -67,9 +67,9 @@ struct Round {
     reads: Vec<PendingRead>,
     /// Each acceptor's reply: its disk, and the highest slot that it voted on.
     replies: BTreeMap<AcceptorId, (DiskPosition, Slot)>,
-    /// The positions that were known when the round began, and those in each acceptor's first reply.
-    /// Later ones don't count: while the cluster writes, they would overtake every reply that waits
-    /// for a distant acceptor's, and the round would never end (I15).
+    /// The positions known when the round began, and those in each acceptor's first reply. Later
+    /// ones don't count: while the cluster writes, they would overtake every reply that waits for a
+    /// distant acceptor's, and the round would never end (I15).
     positions: Arc<DiskPositions>,
 }
 

@@ -24,7 +24,7 @@ use super::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, times, un
 
 /// Shorter than some faults, so that calls end in all ways.
 pub(super) const CALL: Duration = Duration::from_millis(1_500);
-/// The deadline after `MISSES` attempts in a row have had no answer. On a busy machine a new process
+/// The deadline after `MISSES` attempts in a row without an answer. On a busy machine a new process
 /// may need longer than `CALL` for its handshakes alone, and no test asserts a speed.
 const LONG_CALL: Duration = Duration::from_secs(20);
 const MISSES: u32 = 2;
