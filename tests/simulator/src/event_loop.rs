@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use synod_acceptor::Acceptor;
+use synod_acceptor::{Acceptor, VoteLogError};
 use synod_process::{Batch, HostEvent as Arrived, Process, StepOutput};
 use synod_proposer::Proposer;
 use synod_protocol::NodeId;
@@ -139,11 +139,46 @@ impl<T: Tracer> World<T> {
         let mut batch = Effects::default();
         inputs.drain(..).try_for_each(|input| self.take_in(index, process, input, &mut batch))?;
         process.role.end_of_batch(&mut batch);
+        let release = |process: &mut Process<_>, disk: &mut Recorder, clock: &dyn Fn() -> Duration| {
+            process.release(batch, disk, clock).map(Some)
+        };
+        let Some(has_written) = self.persist(index, process, votes, release)? else { return Ok(false) };
+        self.coverage.add(Happening::GroupSync, u64::from(has_written && messages > 1));
+        // A timer may cast votes that had to wait for space.
+        let (now, silent) = self.before_wake(index, process);
+        let woken =
+            self.persist(index, process, votes, |process, disk, clock| process.wake(now, disk, clock))?;
+        self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
+        let Some(has_written) = woken.map(|it| it || has_written) else { return Ok(false) };
+        if let Err(error) = process.maintain(self.clock(index), votes) {
+            return self.end_by_disk(index, &error.to_string()).map(|()| false);
+        }
+        if has_written {
+            self.audit(index, id)?;
+        }
+        self.set_alarm(index, process);
+        Ok(true)
+    }
+
+    /// Lets an acceptor `release` a batch, shows its records to the ledger, and carries out its
+    /// output. Returns whether there were records, or nothing if the process has ended.
+    fn persist(
+        &mut self,
+        index: usize,
+        process: &mut Process<Acceptor>,
+        votes: &mut Votes,
+        release: impl FnOnce(
+            &mut Process<Acceptor>,
+            &mut Recorder,
+            &dyn Fn() -> Duration,
+        ) -> Result<Option<StepOutput>, VoteLogError>,
+    ) -> Result<Option<bool>, Violation> {
         let node = &self.nodes[index];
-        let (busy_until, sync_us) = (Cell::new(self.now), self.plan.disks.sync_us);
+        let NodeId::Acceptor(id) = node.id else { unreachable!("only acceptors have records") };
+        let (busy_until, sync_us) = (Cell::new(self.now.max(node.busy_until)), self.plan.disks.sync_us);
         let mut recorder = Recorder::new(votes, node, sync_us, &busy_until);
-        let done = process
-            .release(batch, &mut recorder, || Duration::from_micros(node.clock.local(busy_until.get())));
+        let done =
+            release(process, &mut recorder, &|| Duration::from_micros(node.clock.local(busy_until.get())));
         let Recorder { records, error, has_failed_to_read, .. } = recorder;
         self.nodes[index].busy_until = busy_until.get() + self.disk_time(index);
         self.nodes[index].fails_to_read &= !has_failed_to_read;
@@ -152,31 +187,17 @@ impl<T: Tracer> World<T> {
             self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
             self.ledger.on_persisted(id, &records, &mut self.coverage)?;
             self.coverage.add(Happening::LeaseExpired, self.ledger.check_expired(self.now)?);
-            self.coverage.add(Happening::GroupSync, u64::from(messages > 1));
         }
         let error = error.or_else(|| done.as_ref().err().map(ToString::to_string));
         if let Ok(done) = done
-            && !self.carry_out(index, process, Some(done))?
+            && !self.carry_out(index, process, done)?
         {
-            return Ok(false);
+            return Ok(None);
         }
-        if let Some(error) = error {
-            return self.end_by_disk(index, &error).map(|()| false);
+        match error {
+            Some(error) => self.end_by_disk(index, &error).map(|()| None),
+            None => Ok(Some(!records.is_empty())),
         }
-        let wake =
-            |process: &mut Process<_>, now| process.wake(now, votes, || now).expect("timers write nothing");
-        let done = self.wake(index, process, wake);
-        if !self.carry_out(index, process, done)? {
-            return Ok(false);
-        }
-        if let Err(error) = process.maintain(self.clock(index), votes) {
-            return self.end_by_disk(index, &error.to_string()).map(|()| false);
-        }
-        if !records.is_empty() {
-            self.audit(index, id)?;
-        }
-        self.set_alarm(index, process);
-        Ok(true)
     }
 
     /// A role without records releases what it sends after each event. So the ledger sees messages
@@ -202,7 +223,9 @@ impl<T: Tracer> World<T> {
                 return Ok(false);
             }
         }
-        let Ok(done) = self.wake(index, process, |process, now| process.wake(now, disk, || now));
+        let (woken_at, silent) = self.before_wake(index, process);
+        let Ok(done) = process.wake(woken_at, disk, || woken_at);
+        self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
         if done.is_some() {
             inspect(self, index, &mut process.role)?;
         }
@@ -217,19 +240,12 @@ impl<T: Tracer> World<T> {
         self.ledger.on_leads(ballot, rosters, &mut self.coverage)
     }
 
-    /// Wakes a server, and records and counts the timers that were due.
-    fn wake<R: Role, D>(
-        &mut self,
-        index: usize,
-        process: &mut Process<R>,
-        wake: impl FnOnce(&mut Process<R>, Duration) -> D,
-    ) -> D {
-        let (now, silent) = (self.clock(index), process.network.complaints.silent);
+    /// Records the timers that are due. Returns the server's time, and its count of silent peers.
+    fn before_wake<R: Role>(&mut self, index: usize, process: &Process<R>) -> (Duration, u64) {
+        let now = self.clock(index);
         let due = process.timers.all().filter(|(at, _)| *at <= now).map(|(_, timer)| timer);
         self.story.timers(self.now, self.nodes[index].id, due);
-        let done = wake(process, now);
-        self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
-        done
+        (now, process.network.complaints.silent)
     }
 
     /// Like the daemon, keeps an alarm that rings early enough, and no sooner than in a moment.
