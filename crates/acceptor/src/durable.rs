@@ -12,6 +12,7 @@
 pub(crate) mod legacy;
 mod reconfig;
 
+use std::cell::LazyCell;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -214,9 +215,10 @@ impl Durable {
 
     /// The held prefix after votes for `entries` at `ballot`, whose leader states `chosen` (S6).
     pub fn held_after(&self, ballot: Ballot, chosen: Slot, entries: &[Entry]) -> Slot {
-        let fresh: BTreeSet<Slot> = entries.iter().map(|entry| entry.slot).collect();
+        // Usually the chosen slots have their votes already, and this set isn't needed.
+        let fresh = LazyCell::new(|| entries.iter().map(|entry| entry.slot).collect::<BTreeSet<Slot>>());
         let at_ballot =
-            |slot| fresh.contains(&slot) || self.votes.get(&slot).is_some_and(|vote| vote.ballot == ballot);
+            |slot| self.vote(slot).is_some_and(|vote| vote.ballot == ballot) || fresh.contains(&slot);
         let mut held = self.head.held;
         while held < chosen && at_ballot(held.next()) {
             held = held.next();
