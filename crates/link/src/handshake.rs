@@ -14,6 +14,7 @@ use crate::error::LinkError;
 use crate::outbox::Outbox;
 use crate::stream::{self, Incoming, Outgoing};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
+use rustix::net::sockopt;
 use synod_protocol::cluster::Protection;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::{
@@ -53,7 +54,9 @@ pub(crate) async fn greet_at(
     tls: Option<(rustls::Connection, Credentials)>,
     greeting: &Greeting,
 ) -> Result<PendingLink, LinkError> {
-    let mut other = PendingLink::new(open(cluster, crate::dns::connect(address).await?, tls).await?);
+    let stream = crate::dns::connect(address).await?;
+    set_send_timeout(&stream)?;
+    let mut other = PendingLink::new(open(cluster, stream, tls).await?);
     if let Greeting::AskRosters { .. } = greeting {
         other.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
     }
@@ -147,6 +150,7 @@ pub async fn accept_inbound(cluster: &Cluster, own: NodeId, stream: TcpStream) -
     let is_http = stream.peek(&mut first).await? == first.len() && first == *HTTP_PREFIX;
     let tls = if is_http { None } else { credentials(cluster, &holder(own))? };
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
+    set_send_timeout(&stream)?;
     let (incoming, outgoing) = open(cluster, stream, session).await?;
     if is_http || incoming.is_http() {
         return Ok(Inbound::Web(tokio::io::join(incoming, outgoing)));
@@ -303,7 +307,7 @@ async fn open(
         return Err(LinkError::OtherHost(other));
     }
     stream.set_nodelay(true)?;
-    set_tcp_timeouts(&stream)?;
+    set_tcp_keepalive(&stream)?;
     Ok(match tls {
         None => stream::plain(stream),
         Some(tls) => stream::encrypted(stream, tls).await?,
@@ -315,15 +319,22 @@ fn needs_encryption(is_loopback_only: bool, other: SocketAddr) -> bool {
     is_loopback_only && !other.ip().to_canonical().is_loopback()
 }
 
-fn set_tcp_timeouts(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt;
+fn set_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE.0)?;
     sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE.1)?;
     sockopt::set_tcp_keepcnt(stream, (DEAD_HOST_TIMEOUT.as_secs() - TCP_KEEPALIVE.0.as_secs()) as u32)?;
-    // TCP keepalive doesn't run while sent bytes are unacknowledged. This timeout does.
+    Ok(())
+}
+
+/// TCP keepalive doesn't run while sent bytes are unacknowledged. This timeout does. It also ends
+/// the connection of a living peer that reads nothing for so long. So a gateway's clients don't get
+/// it: they may pause a download.
+fn set_send_timeout(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, DEAD_HOST_TIMEOUT.as_millis() as u32)?;
+    #[cfg(not(target_os = "linux"))]
+    let _ = stream;
     Ok(())
 }
 

@@ -98,8 +98,9 @@ async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
     download.read_exact(&mut [0; 10_000]).unwrap();
     client.put("k9", "later").await.unwrap();
     client.compact(client.put("k9", "still later").await.unwrap().value).await.unwrap();
-    // A snapshot that nobody reads is dropped within twice `snapshot_keep_ms`.
-    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+    // A snapshot that nobody reads is dropped within twice `snapshot_keep_ms`. A link between
+    // Synod's own processes ends if it isn't read for 10 s.
+    tokio::time::sleep(std::time::Duration::from_secs(14)).await;
     let mut rest = Vec::new();
     download.read_to_end(&mut rest).unwrap();
     let end = String::from_utf8_lossy(&rest[rest.len() - 300..]);
