@@ -163,9 +163,13 @@ impl Ledger {
                 machine.apply(*slot, value);
             }
         }
-        check(contents(&machine) == contents(self.stores.state(last)), "I25", || {
+        let (found, right) = (contents(&machine), contents(self.stores.state(last)));
+        check(found == right, "I25", || {
+            let keys = found.0.iter().zip(&right.0).find(|(found, right)| found != right);
             format!(
-                "an archive up to slot {end} and the log up to {last} give other keys or leases than the log alone"
+                "an archive up to slot {end} and the log up to {last} give other keys or leases than the log \
+                 alone: {keys:?}, and the leases {:?} instead of {:?}",
+                found.1, right.1
             )
         })
     }
