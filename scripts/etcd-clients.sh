@@ -7,8 +7,8 @@
 #   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
-# Needs Debian, its packages etcd-client, python3-venv and postgresql, and for Kubernetes its server's programs, which conda-forge
-# has as kubernetes-server. What is fetched, and what the suites print, is kept in cargo's target directory.
+# Needs Debian, its packages etcd-client, protobuf-compiler, python3-venv and postgresql, and for Kubernetes its server's programs,
+# which conda-forge has as kubernetes-server. What is fetched, and what the suites print, is kept in cargo's target directory.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)

@@ -10,9 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{Command, Operation, Outcome, Record, SessionId, commands, decode_lease_ids};
+use synod_protocol::command::{
+    BatchVersion, Command, Operation, Outcome, Record, SessionId, commands, decode_lease_ids,
+};
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Revision, Slot, Value, wire};
+use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, Value, wire};
 
 use crate::apply_state::ApplyState;
 use crate::auth::Authorizer;
@@ -78,18 +80,23 @@ pub struct AssumedSessions {
     end: Slot,
     /// The sessions that were inferred. Some may have ended since.
     seen: BTreeSet<SessionId>,
+    /// From cluster version 3 on, the version holds for later slots, whatever their batches say.
+    version: Option<ClusterVersion>,
 }
 
 impl AssumedSessions {
     /// For an archive whose last slot is `end`.
     pub fn new(end: Slot) -> AssumedSessions {
-        AssumedSessions { end, seen: BTreeSet::new() }
+        AssumedSessions { end, seen: BTreeSet::new(), version: None }
     }
 
     /// Takes in a slot. Call it in slot order: for the slots up to the archive's end, and then for
     /// each later one before it is applied.
     pub fn infer<S: Storage>(&mut self, machine: &mut StateMachine<S>, slot: Slot, value: &Value) {
         let (window, is_archived) = (machine.limits().session_window, slot <= self.end);
+        let version = machine.version_of(value);
+        self.version = self.version.max(Some(version).filter(|version| *version >= ClusterVersion::V3));
+        let version = BatchVersion::from(self.version.unwrap_or(version));
         let (sessions, leases) = machine.sessions_and_leases();
         for (position, command) in (0..).zip(commands(value.bytes())) {
             let Some((actor, command)) = command.and_then(Command::unsigned) else { continue };
@@ -98,7 +105,10 @@ impl AssumedSessions {
                     let opened = sessions.open(nonce, SessionId { slot, position }, actor, u64::MAX);
                     self.seen.extend(opened.session);
                 }
-                Command::Call(call) if call.session.slot <= self.end => {
+                // A call that its batch's version lacks is skipped, so its retry is no duplicate.
+                Command::Call(call)
+                    if call.session.slot <= self.end && call.operation.is_supported_at(version) =>
+                {
                     if self.seen.insert(call.session) {
                         let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
                         let actor = actor.map(|actor| Arc::new(actor.owned()));
@@ -135,6 +145,35 @@ impl AssumedSessions {
                 | Command::Lapse { .. }
                 | Command::Signed { .. } => {}
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::command::{BatchBuilder, BatchHeader, Call};
+
+    use super::*;
+    use crate::MemoryStorage;
+
+    #[test]
+    fn a_retry_is_a_duplicate_only_if_the_archived_call_was_not_skipped() {
+        for (first, is_executed) in [(BatchVersion::V1, true), (BatchVersion::V2, false)] {
+            let limit = |rules| {
+                let (session, mut batch) =
+                    (SessionId { slot: Slot(1), position: 0 }, BatchBuilder::default());
+                let operation = Operation::Limit { total_bytes: 9 };
+                batch.push(&Command::Call(Call { session, sequence: 1, lowest: 1, operation }));
+                BatchHeader { time_us: 1, rules }.prepend_to(&[batch.finish().0], &mut Default::default())
+            };
+            let loader = ArchiveLoader::new(MemoryStorage::default(), &BTreeMap::new());
+            let mut machine =
+                loader.finish(Limits::default(), (Slot(2), Revision(0)), Rights::default(), None);
+            let mut sessions = AssumedSessions::new(Slot(2));
+            sessions.infer(&mut machine, Slot(2), &limit(first));
+            sessions.infer(&mut machine, Slot(3), &limit(BatchVersion::V2));
+            machine.apply(Slot(3), &limit(BatchVersion::V2));
+            assert_eq!(machine.authorizer().quota_usage().is_some(), is_executed, "{first:?}");
         }
     }
 }
