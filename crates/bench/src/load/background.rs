@@ -69,16 +69,17 @@ impl BackgroundLoad {
         lock(&self.stats)
     }
 
-    /// Puts per second, measured for `window`.
+    /// Puts per second, measured for `window`, or until a stall that fills it has ended.
     ///
     /// # Errors
-    /// If no put was answered.
+    /// If no put is answered for a minute.
     pub async fn rate(&self, window: Duration) -> Result<f64> {
         let (started_at, before) = (Instant::now(), self.stats().ok);
         sleep(window).await;
-        let rate = (self.stats().ok - before) as f64 / started_at.elapsed().as_secs_f64();
-        ensure!(rate > 0.0, "no put was answered in {window:?}{}", self.failure_suffix());
-        Ok(rate)
+        if self.stats().ok == before {
+            self.longest_gap(Duration::ZERO).await?;
+        }
+        Ok((self.stats().ok - before) as f64 / started_at.elapsed().as_secs_f64())
     }
 
     /// Puts answered so far.
