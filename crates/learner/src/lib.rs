@@ -554,7 +554,7 @@ impl<S: Storage> Role for Learner<S> {
                 self.quorum_reads.on_settle_timer(self.replication.log().known(), state, effects)
             }
             Timer::Sweep => {
-                self.session_expiry.on_tick(&mut self.forwarder, state, effects);
+                self.session_expiry.on_tick(self.relay.is_cut_off(), &mut self.forwarder, state, effects);
                 self.assert_invariants();
             }
             Timer::Lapse => self.lease_expiry.on_tick(&mut self.forwarder, state, effects),

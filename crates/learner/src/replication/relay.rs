@@ -43,7 +43,8 @@ impl Relay {
         effects.set_named_timer(RELAY_TIMER, Delay::exactly(ms));
     }
 
-    fn is_cut_off(&self) -> bool {
+    /// Whether the leader has been silent for a while.
+    pub(crate) fn is_cut_off(&self) -> bool {
         self.silent_ticks > SILENT_TICKS
     }
 

@@ -3,7 +3,8 @@
 //! Expiry needs no common clock: each learner counts the ticks of its own timer. If enough ticks in
 //! a row have seen the same last renewal, the learner proposes to expire the session. The command
 //! takes effect only if that renewal is still the last. A process that was paused counts one tick,
-//! however long the pause was, and a restarted process counts from zero.
+//! however long the pause was, and a restarted process counts from zero. Ticks without a leader
+//! don't count: nobody can renew then, and the writes that wait would end as unknown.
 
 use synod_protocol::Slot;
 use synod_protocol::command::{Command, SessionId};
@@ -33,11 +34,15 @@ impl SessionExpiry {
     /// Proposes to expire the idle sessions. Each tick proposes them again until they are gone.
     pub(crate) fn on_tick<S: Storage>(
         &mut self,
+        is_leader_silent: bool,
         forwarder: &mut Forwarder,
         state: &State<S>,
         effects: &mut Out,
     ) {
         SessionExpiry::set_timer(&state.config, effects);
+        if is_leader_silent {
+            return;
+        }
         let idle = self.count_tick(state.machine.renewals()).into_iter();
         let commands = idle.map(|(session, renewed)| Command::Expire { session, renewed });
         forwarder.propose(&commands.collect::<Vec<_>>(), state, effects);

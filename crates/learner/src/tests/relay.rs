@@ -78,3 +78,18 @@ fn a_peer_relays_the_stream_the_commands_and_their_refusals_until_the_leader_is_
     }
     assert_eq!(sent_to(&relay.choose(8, &[filler(8)]), L1), [], "nobody has asked for the stream");
 }
+
+#[test]
+fn time_without_a_leader_does_not_count_against_a_session() {
+    let mut driver = Driver::new();
+    driver.open(1);
+    for _ in 0..3 {
+        tick(&mut driver);
+    }
+    for _ in 0..10 {
+        assert_eq!(driver.fire(Timer::Sweep), []);
+    }
+    driver.choose(2, &[filler(2)]);
+    let proposes = [(); 5].map(|()| !driver.fire(Timer::Sweep).is_empty());
+    assert_eq!(proposes, [false, false, false, false, true]);
+}
