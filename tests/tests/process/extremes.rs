@@ -98,7 +98,10 @@ async fn works(mut values: Vec<(&'static str, i64)>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_works_with_all_tuning_at_its_least_and_the_largest_values() {
-    let tuning = keys().filter(|key| !LIMITS.contains(key) && !CLIENT_COUNTS.contains(key));
+    // A write that outlasts its session rightly ends as unknown. With the shortest time to live,
+    // this test would assert that the largest value is written within a second.
+    let is_included = |key: &&str| *key != "session_ttl_ms" && !CLIENT_COUNTS.contains(key);
+    let tuning = keys().filter(|key| !LIMITS.contains(key)).filter(is_included);
     works(tuning.map(|key| extreme(key, false)).chain(LIMITS.map(|key| extreme(key, true))).collect()).await;
 }
 
