@@ -174,14 +174,17 @@ impl Replication {
                     self.fetch_next(receiver, state, effects);
                 }
             }
-            // The source has nothing new. The timer will ask the next one.
+            // The source has nothing new. The timer will ask the next one, unless the slot was
+            // dropped: then waiting can't bring it.
             (true, false) => {
                 self.catch_up.skip_source(&state.config, effects);
-                if slots == 0
-                    && first == next
-                    && let Some(floor) = self.catch_up.on_missing(source, floor, next, &state.connected)
-                {
+                if slots > 0 || first != next {
+                    return;
+                }
+                if let Some(floor) = self.catch_up.on_missing(source, floor, next, &state.connected) {
                     receiver.begin(floor, self.log.known(), state, effects);
+                } else if self.catch_up.is_confirming_truncation(&state.connected) {
+                    self.fetch_gap(receiver, state, effects);
                 }
             }
             (false, true) => {}

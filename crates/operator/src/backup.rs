@@ -104,8 +104,26 @@ pub enum BackUpError {
 
 /// Finds the current members of the client's cluster, and moves the client to the learner from
 /// which a backup would come. A client alone finds them only through a proposer or a learner.
-pub async fn attach(client: &Client) {
-    Source::new(client.cluster(), None).with_observers().attach(client, Slot::FIRST).await;
+pub async fn attach(client: &Client) -> Located {
+    let mut source = Source::new(client.cluster(), None).with_observers();
+    source.attach(client, Slot::FIRST).await;
+    Located(source)
+}
+
+/// The learners that [`attach`] has found.
+#[derive(Debug)]
+pub struct Located(Source);
+
+impl Located {
+    /// Like [`back_up`], without the six round trips that it takes to find the learners.
+    pub async fn back_up(
+        self,
+        target: Target,
+        min_slot: Slot,
+        report: impl FnMut(&str),
+    ) -> Result<BackupInfo, BackUpError> {
+        Download::new(self.0, min_slot, report).run(target, PROGRESS_INTERVAL).await
+    }
 }
 
 /// Returns a slot at or after every write acknowledged so far, for [`back_up`].

@@ -122,9 +122,16 @@ pub(crate) async fn describe_age(invocation: &Invocation, slot: Slot) -> String 
 }
 
 async fn make(invocation: &Invocation, target: Target, stale: bool) -> anyhow::Result<BackupInfo> {
-    let min = if stale { Slot::ZERO } else { linearizable_slot(invocation).await? };
     let report = |line: &str| eprintln!("{line}");
-    Ok(backup::back_up(&invocation.cluster, target, min, report).await?)
+    if stale {
+        return Ok(backup::back_up(&invocation.cluster, target, Slot::ZERO, report).await?);
+    }
+    let client = invocation.client();
+    let learners = backup::attach(&client).await;
+    let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
+    let min_slot = backup::linearizable_slot(&client).await.context(hint)?;
+    drop(client);
+    Ok(learners.back_up(target, min_slot, report).await?)
 }
 
 /// What a file is called in messages.
@@ -185,15 +192,6 @@ pub(crate) fn read(
             .try_for_each(|(key, record)| on_item(KeyValue { key, record }))?;
     }
     Ok(reader.finish().with_context(name)?.summary.revision)
-}
-
-/// Returns a slot at or after every write acknowledged so far, by a linearizable read.
-async fn linearizable_slot(invocation: &Invocation) -> anyhow::Result<Slot> {
-    let client = invocation.client();
-    backup::attach(&client).await;
-    let answer = backup::linearizable_slot(&client).await;
-    let hint = "can't learn what was acknowledged so far, and no backup was made; `--stale` takes the newest state that a learner has";
-    answer.context(hint)
 }
 
 impl Restore {

@@ -218,6 +218,16 @@ impl CatchUp {
         self.floors.values().copied().filter(|floor| all && *floor > next).min()
     }
 
+    /// Whether an acceptor has dropped the next slot, and the next source hasn't been asked for it.
+    /// Without a peer there is no hurry, since nobody could send a snapshot.
+    pub(super) fn is_confirming_truncation(&self, connected: &BTreeSet<NodeId>) -> bool {
+        !self.floors.is_empty()
+            && connected.iter().any(|node| matches!(node, NodeId::Learner(_)))
+            && self
+                .next_position(connected)
+                .is_some_and(|next| !self.floors.contains_key(&self.sources[next]))
+    }
+
     /// The next slot has changed, so it is unknown again which sources lack it.
     pub(super) fn on_progress(&mut self) {
         self.floors.clear();
@@ -243,12 +253,17 @@ impl CatchUp {
         timer_slot == Some(next)
     }
 
+    /// The index of the next connected source.
+    fn next_position(&self, connected: &BTreeSet<NodeId>) -> Option<usize> {
+        let length = self.sources.len();
+        (self.position..self.position + length)
+            .map(|position| position % length)
+            .find(|position| connected.contains(&self.sources[*position]))
+    }
+
     /// Picks the next connected source, to be asked for the slots from `next` on.
     fn pick_source(&mut self, next: Slot, connected: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let length = self.sources.len();
-        self.position = (self.position..self.position + length)
-            .map(|position| position % length)
-            .find(|position| connected.contains(&self.sources[*position]))?;
+        self.position = self.next_position(connected)?;
         self.in_flight = Some((self.sources[self.position], next));
         self.in_flight.map(|(source, _)| source)
     }

@@ -36,23 +36,20 @@ fn behind_after(slots: u64, tune: fn(&mut Tuning)) -> (Driver, Sent) {
         driver.choose(slot, &[filler(slot)]);
     }
     driver.receive(ProposerId(2), chosen(5, 2, 42, 42, &[]));
-    let mut sent = Vec::new();
-    for _ in 0..10 {
-        if driver.learner.status().transfer.is_some() {
-            break;
-        }
-        let asked = driver.fire(Timer::CatchUp);
-        for (source, message) in asked {
-            let first = match message {
-                Message::Acceptor(ToAcceptor::Fetch(Fetch { first, .. }))
-                | Message::Learner(ToLearner::Fetch(Fetch { first, .. })) => first,
-                other => panic!("{other:?}"),
-            };
-            let lacking = Fetched { first, values: Vec::new(), held: Slot(42), floor: Slot(40) };
-            sent = driver.receive(source, ToLearner::Fetched(lacking));
-        }
+    let mut sent = (0..2).map(|_| driver.fire(Timer::CatchUp)).find(|sent| !sent.is_empty()).unwrap();
+    // Once an acceptor has dropped the slot, the other sources are asked without a timeout.
+    let mut asked = Vec::new();
+    while driver.learner.status().transfer.is_none() {
+        let (source, first) = match &sent[..] {
+            [(source, Message::Acceptor(ToAcceptor::Fetch(Fetch { first, .. })))]
+            | [(source, Message::Learner(ToLearner::Fetch(Fetch { first, .. })))] => (*source, *first),
+            other => panic!("after {asked:?}: {other:?}"),
+        };
+        assert!(!asked.contains(&source), "{source} is asked twice");
+        asked.push(source);
+        let lacking = Fetched { first, values: Vec::new(), held: Slot(42), floor: Slot(40) };
+        sent = driver.receive(source, ToLearner::Fetched(lacking));
     }
-    assert!(driver.learner.status().transfer.is_some(), "no source has the next slot");
     (driver, sent)
 }
 
