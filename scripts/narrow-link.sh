@@ -2,6 +2,7 @@
 # Measures how well healing, joins and a backup use a narrow link. It prints the share of the link
 # that carried values, and the bytes in both directions as a multiple of those values.
 #   scripts/narrow-link.sh 10 8                     a link of 10 Mbit/s, and 8 MB of values
+#   scripts/narrow-link.sh 10 8 70                  the same with a round trip of 70 ms, which needs Python
 #   BIN=target/debug scripts/narrow-link.sh 2 4     with programs that are built already
 # Needs Linux, `ip`, `tc` and curl, but no root: both ends of the link are networks of its own.
 set -euo pipefail
@@ -13,7 +14,8 @@ fail() {
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 if [ "${1:-}" != --inside ]; then
-    [[ $# = 2 && "$1 $2" =~ ^[1-9][0-9]*\ [1-9][0-9]*$ ]] || fail "give the link's Mbit/s and the values' MB, such as: 10 8"
+    [[ $* =~ ^[1-9][0-9]*(\ [1-9][0-9]*){1,2}$ && $# -gt 1 ]] ||
+        fail "give the link's Mbit/s, the values' MB, and optionally a round trip in ms, such as: 10 8 70"
     bin=$(realpath "${BIN:-$("$root/scripts/build.sh" release synod synod-{acceptor,proposer,learner})}")
     own=(unshare --net --pid --fork --kill-child --mount-proc)
     [ "$(id -u)" = 0 ] || own+=(--user --map-root-user)
@@ -39,7 +41,12 @@ unshare --net sleep infinity &
 holder=$!
 await test ! "/proc/$holder/ns/net" -ef /proc/self/ns/net
 there=(nsenter "--net=/proc/$holder/ns/net")
-ip link add near type veth peer name far netns $holder
+if [ $# = 4 ]; then
+    "$root/scripts/delay-link.py" near far "$4" &
+    await ip link set far netns $holder
+else
+    ip link add near type veth peer name far netns $holder
+fi
 connect="ip link set lo up && ip address add \$1/24 dev \$0 && ip link set \$0 up &&
     tc qdisc add dev \$0 root tbf rate ${mbit}mbit burst 32k latency 50ms"
 sh -c "$connect" near $near
@@ -111,12 +118,14 @@ head -c $((keys * 750)) /dev/urandom | base64 -w 1000 | awk '{ printf "{\"key\":
 printf '| transfer | %d Mbit/s, %d MB |\n|---|---|\n' "$mbit" "$3"
 slots=$(metric $near:7201 proposer_chosen_slot)
 measure "an acceptor is healed" heal "$slots"
+# Otherwise a learner could fetch the log on its own side of the link.
+stop $started
 measure "a learner joins from the log" join 8
 stop $started
 # A learner that stops writes a checkpoint, after which the acceptors drop the log.
 stop $learner
 start l1 synod-learner --id 1
-for acceptor in $near:7101 $near:7102 $far:7103; do
+for acceptor in $near:7101 $near:7102; do
     await reaches "$acceptor" acceptor_floor_slot "$slots"
 done
 measure "a learner joins from a snapshot" join 9
