@@ -2,9 +2,10 @@
 //! beside a noisy neighbour, and the servers' peak memory.
 //!
 //! The ordinary client alternates puts and gets, with one call in flight. Each kind of noisy load
-//! gets a new cluster. There the ordinary client runs alone, then the neighbour alone, then both;
-//! finally the ordinary one calls only rarely. With Synod's client they are two users; at a gateway
-//! they are two addresses.
+//! gets a new cluster. There the ordinary client runs alone. Then the neighbour runs, while the
+//! ordinary client takes each [`Phase`] in turn, several times, so that a drift of the machine's
+//! speed affects all alike. With Synod's client they are two users; at a gateway they are two
+//! addresses.
 
 mod fixtures;
 mod gateway_client;
@@ -33,13 +34,27 @@ pub use workloads::NeighbourLoad;
 
 /// Warm-up time before the ordinary client is measured.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// The ordinary client's pause between calls in the last phase.
+/// A phase's window is divided into this many turns.
+const TURNS: u32 = 5;
+/// The ordinary client's pause between calls in [`Phase::Rare`].
 const LOW_RATE_INTERVAL: Duration = Duration::from_millis(40);
 /// The aims: the parts of its rate that the neighbour keeps beside a steady and a rare ordinary
 /// client, and the ordinary one's p99 in milliseconds.
 const MIN_KEPT_STEADY: f64 = 0.70;
 const MIN_KEPT_RARE: f64 = 0.85;
 const MAX_P99_MS: f64 = 20.0;
+
+/// What the ordinary client does while the neighbour runs.
+#[derive(Clone, Copy)]
+enum Phase {
+    Idle,
+    Steady,
+    Rare,
+    /// The control: steady calls to another cluster, which shares only the machine.
+    Elsewhere,
+}
+
+const PHASES: [Phase; 4] = [Phase::Idle, Phase::Steady, Phase::Rare, Phase::Elsewhere];
 
 /// Measures these kinds, or all, with data in `folder`, and prints a row for each.
 ///
@@ -53,16 +68,15 @@ pub async fn run(
     dir: &Path,
 ) -> Result<()> {
     println!(
-        "                       ordinary client: p99 ms           greedy client: ops/s       peak RSS, MiB"
+        "                       ordinary client: p99 ms           greedy client: ops/s                 peak RSS, MiB"
     );
     println!(
-        "neighbour              put alone beside get alone beside     alone   steady     rare proposer learner gateway  p50 beside: put    get  aims"
+        "neighbour              put alone beside get alone beside     alone   steady     rare elsewhere proposer learner gateway  p50 beside: put    get  aims"
     );
     for neighbour in if kinds.is_empty() { NeighbourLoad::value_variants() } else { kinds } {
-        remove_data_on_success(
-            measure(*neighbour, Synod::start(shape, bin_dir, dir).await?, window).await,
-            dir,
-        )?;
+        let synod = Synod::start(shape, bin_dir, &dir.join("shared")).await?;
+        let control = Synod::start(shape, bin_dir, &dir.join("control")).await?;
+        remove_data_on_success(measure(*neighbour, synod, control, window).await, dir)?;
     }
     Ok(())
 }
@@ -80,19 +94,23 @@ async fn prepare(operator: &Client) -> Result<()> {
             operator.change_rights(change).await?;
         }
     }
-    for number in 0..4 {
+    for number in 0..fixtures::LARGE_KEYS {
         operator.put(format!("{}{number}", fixtures::LARGE_PREFIX), vec![0; 1_000_000]).await?;
     }
     Ok(())
 }
 
-async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -> Result<()> {
-    prepare(&synod.client()).await?;
-    let (port, cluster) = (synod.start_gateway()?, synod.cluster.clone());
-    let (client, gateway) = (client_of("ordinary", &cluster), Connection::connect_when_ready(port).await?);
-    let ordinary = |window| ordinary(&client, neighbour.uses_gateway().then_some(&gateway), window);
-    ordinary(SETTLE_TIME).await?;
-    let alone = ordinary(window).await?;
+async fn measure(
+    neighbour: NeighbourLoad,
+    mut synod: Synod,
+    mut control: Synod,
+    window: Duration,
+) -> Result<()> {
+    let (_, elsewhere) = Ordinary::prepare(&mut control, neighbour).await?;
+    let ((port, ordinary), cluster) =
+        (Ordinary::prepare(&mut synod, neighbour).await?, synod.cluster.clone());
+    let [mut alone, mut shared, mut ignored]: [[Vec<Duration>; 2]; 3] = Default::default();
+    ordinary.run(window, Duration::ZERO, &mut alone).await?;
     let (calls, (stop, stopped)) = (Arc::new(AtomicU64::new(0)), oneshot::channel::<()>());
     let counted = Arc::clone(&calls);
     let thread = tokio::task::spawn_blocking(move || {
@@ -103,21 +121,26 @@ async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -
             }
         })
     });
-    let rate = || calls.swap(0, Ordering::Relaxed) as f64 / window.as_secs_f64();
     // The neighbour is faster until its watches exist and its queues are full.
     tokio::time::sleep(window / 2).await;
-    rate();
-    tokio::time::sleep(window).await;
-    let rate_alone = rate();
-    ordinary(SETTLE_TIME).await?;
-    rate();
-    let (shared, rate_shared) = (ordinary(window).await?, rate());
-    let started_at = Instant::now();
-    while started_at.elapsed() < window {
-        tokio::time::sleep(LOW_RATE_INTERVAL).await;
-        ordinary(Duration::ZERO).await?;
+    ordinary.run(SETTLE_TIME, Duration::ZERO, &mut ignored).await?;
+    let (turn, mut totals) = (window / TURNS, [(0, Duration::ZERO); PHASES.len()]);
+    for _ in 0..TURNS {
+        for (phase, (count, elapsed)) in PHASES.into_iter().zip(&mut totals) {
+            let (before, started_at) = (calls.load(Ordering::Relaxed), Instant::now());
+            match phase {
+                Phase::Idle => tokio::time::sleep(turn).await,
+                Phase::Steady => ordinary.run(turn, Duration::ZERO, &mut shared).await?,
+                Phase::Rare => ordinary.run(turn, LOW_RATE_INTERVAL, &mut ignored).await?,
+                Phase::Elsewhere => elsewhere.run(turn, Duration::ZERO, &mut ignored).await?,
+            }
+            *count += calls.load(Ordering::Relaxed) - before;
+            *elapsed += started_at.elapsed();
+        }
     }
-    let rate_at_low_load = rate() * window.div_duration_f64(started_at.elapsed());
+    let [rate_alone, rate_shared, rate_at_low_load, rate_elsewhere] =
+        totals.map(|(count, elapsed)| count as f64 / neighbour.counts_per_call() / elapsed.as_secs_f64());
+    let [alone, shared] = [alone, shared].map(|times| times.map(Latency::of));
     drop(stop);
     thread.await??;
     let peaks @ [proposer, learner, gateway] =
@@ -128,7 +151,7 @@ async fn measure(neighbour: NeighbourLoad, mut synod: Synod, window: Duration) -
     let name = neighbour.to_possible_value().unwrap_or_default();
     let [puts, gets] = [0, 1].map(|kind| format!("{:9.2} {:6.2}", alone[kind].p99_ms, shared[kind].p99_ms));
     println!(
-        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {proposer:8} {learner:7} {gateway:7} {:16.2} {:6.2}  {}",
+        "{:22} {puts} {gets} {rate_alone:9.0} {rate_shared:8.0} {rate_at_low_load:8.0} {rate_elsewhere:9.0} {proposer:8} {learner:7} {gateway:7} {:16.2} {:6.2}  {}",
         name.get_name(),
         shared[0].p50_ms,
         shared[1].p50_ms,
@@ -159,24 +182,54 @@ struct Latency {
     p99_ms: f64,
 }
 
-/// Runs the ordinary client for `window`. Returns the latency of its puts and of its gets.
-async fn ordinary(client: &Client, gateway: Option<&Connection>, window: Duration) -> Result<[Latency; 2]> {
-    let (end, mut times) = (Instant::now() + window, [Vec::new(), Vec::new()]);
-    while times[0].is_empty() || Instant::now() < end {
-        for (is_put, times) in [true, false].into_iter().zip(&mut times) {
-            let (key, started_at) = (Bytes::from_static(b"ordinary"), Instant::now());
-            match (gateway, is_put) {
-                (Some(gateway), true) => gateway.put(key, fixtures::VALUE.into()).await?,
-                (Some(gateway), false) => _ = gateway.get(key).await?,
-                (None, true) => _ = client.put(key, fixtures::VALUE).await?,
-                (None, false) => _ = client.get(key).await?,
-            }
-            times.push(started_at.elapsed());
-        }
-    }
-    Ok(times.map(|mut times| {
+impl Latency {
+    fn of(mut times: Vec<Duration>) -> Latency {
         times.sort_unstable();
         let [p50_ms, p99_ms] = [50, 99].map(|percent| times[times.len() * percent / 100].as_secs_f64() * 1e3);
         Latency { p50_ms, p99_ms }
-    }))
+    }
+}
+
+/// The ordinary client. It uses the gateway if the neighbour does.
+enum Ordinary {
+    Direct(Client),
+    Gateway(Connection),
+}
+
+impl Ordinary {
+    /// Prepares a cluster, and warms the client up. Returns it with the gateway's port.
+    async fn prepare(synod: &mut Synod, neighbour: NeighbourLoad) -> Result<(u16, Ordinary)> {
+        prepare(&synod.client()).await?;
+        let port = synod.start_gateway()?;
+        let gateway = Connection::connect_when_ready(port).await?;
+        let ordinary = match neighbour.uses_gateway() {
+            true => Ordinary::Gateway(gateway),
+            false => Ordinary::Direct(client_of("ordinary", &synod.cluster)),
+        };
+        ordinary.run(SETTLE_TIME, Duration::ZERO, &mut Default::default()).await?;
+        Ok((port, ordinary))
+    }
+
+    /// Makes a put and a get after each `pause`, for `window`. Appends their latencies to `times`.
+    async fn run(&self, window: Duration, pause: Duration, times: &mut [Vec<Duration>; 2]) -> Result<()> {
+        let end = Instant::now() + window;
+        loop {
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
+            for (is_put, times) in [true, false].into_iter().zip(&mut *times) {
+                let (key, started_at) = (Bytes::from_static(b"ordinary"), Instant::now());
+                match (self, is_put) {
+                    (Ordinary::Gateway(gateway), true) => gateway.put(key, fixtures::VALUE.into()).await?,
+                    (Ordinary::Gateway(gateway), false) => _ = gateway.get(key).await?,
+                    (Ordinary::Direct(client), true) => _ = client.put(key, fixtures::VALUE).await?,
+                    (Ordinary::Direct(client), false) => _ = client.get(key).await?,
+                }
+                times.push(started_at.elapsed());
+            }
+            if Instant::now() >= end {
+                return Ok(());
+            }
+        }
+    }
 }

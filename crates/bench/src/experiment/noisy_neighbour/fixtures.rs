@@ -3,7 +3,8 @@
 use synod_client::rights::Actor;
 use synod_client::{Client, Cluster, Options};
 
-/// The prefix of four keys with values of 1 MB.
+/// The number and the prefix of the keys with values of 1 MB.
+pub(super) const LARGE_KEYS: u32 = 4;
 pub(super) const LARGE_PREFIX: &str = "greedy/large/";
 pub(super) const KEY: &str = "greedy/key";
 pub(super) const VALUE: &[u8] = &[0; 256];

@@ -9,7 +9,7 @@ use synod_client::txn::{Action, DEEPEST, Step, Txn};
 use synod_client::{Client, Cluster, KeyRange};
 use tokio::task::JoinSet;
 
-use super::fixtures::{KEY, LARGE_PREFIX, VALUE, WATCHES, client_of};
+use super::fixtures::{KEY, LARGE_KEYS, LARGE_PREFIX, VALUE, WATCHES, client_of};
 use super::gateway_client::GatewayClient;
 
 /// The load of the noisy neighbour.
@@ -50,6 +50,11 @@ impl NeighbourLoad {
         )
     }
 
+    /// Lists that take turns all end at about the same time. So their pages are counted too.
+    pub(super) fn counts_per_call(self) -> f64 {
+        if self == NeighbourLoad::Answers { f64::from(LARGE_KEYS) } else { 1.0 }
+    }
+
     /// Runs the load until the future is dropped. Counts successful calls in `calls`.
     pub(super) async fn run(self, cluster: Cluster, port: u16, calls: Arc<AtomicU64>) -> Result<()> {
         let (client, gateway) = (client_of("greedy", &cluster), GatewayClient::connect(port).await?);
@@ -67,7 +72,7 @@ impl NeighbourLoad {
             tasks.spawn(async move {
                 let (cluster, client, gateway, calls) = &*shared;
                 loop {
-                    match self.call(number, cluster, client, gateway).await {
+                    match self.call(number, cluster, client, gateway, calls).await {
                         Ok(()) => _ = calls.fetch_add(1, Ordering::Relaxed),
                         Err(_) => tokio::task::yield_now().await,
                     }
@@ -84,6 +89,7 @@ impl NeighbourLoad {
         cluster: &Cluster,
         client: &Client,
         gateway: &GatewayClient,
+        calls: &AtomicU64,
     ) -> Result<()> {
         match self {
             NeighbourLoad::Watches if number > 0 => _ = client.watch(KeyRange::one(KEY)).next().await?,
@@ -93,7 +99,10 @@ impl NeighbourLoad {
             NeighbourLoad::Gets => _ = client.get(KEY).await?,
             NeighbourLoad::Answers => {
                 let mut list = client.list(KeyRange::prefix(LARGE_PREFIX));
-                while list.next().await?.is_some() {}
+                list.next().await?;
+                while list.next().await?.is_some() {
+                    calls.fetch_add(1, Ordering::Relaxed);
+                }
             }
             NeighbourLoad::Sessions => _ = client_of("greedy", cluster).put(KEY, Bytes::new()).await?,
             NeighbourLoad::Transactions => {
