@@ -36,11 +36,11 @@ impl World {
             learner.on_link(ProposerId(2).into(), true, effects);
             learner.on_message(ProposerId(2).into(), heartbeat, effects).unwrap();
         });
+        let mut asked = world.run(|learner, effects| learner.on_timer(Timer::CatchUp, effects));
         for source in [NodeId::from(AcceptorId(2)), LearnerId(2).into()] {
-            let asked = world.run(|learner, effects| learner.on_timer(Timer::CatchUp, effects));
             assert_eq!(sent_to(&asked, source).len(), 1, "{asked:?}");
             let lacking = Fetched { first: Slot(1), values: Vec::new(), held: Slot(41), floor: Slot(40) };
-            world.run(|learner, effects| {
+            asked = world.run(|learner, effects| {
                 learner.on_message(source, ToLearner::Fetched(lacking), effects).unwrap()
             });
         }
