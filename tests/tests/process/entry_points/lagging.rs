@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use synod_client::rights::Change;
 use synod_client::{KeyRange, LearnerId, LeaseId};
 use synod_gateway::api::etcdserverpb as api;
+use synod_protocol::message::Status;
 use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
 
@@ -170,6 +171,11 @@ async fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
     };
     let put = async || until("a put", async || ask("kv/put", json!({"key": "k"})).await).await;
     put().await;
+    // The reply may have come from l1. The stale read below needs the key at l2.
+    let has_key = async |daemons: &Daemons| {
+        matches!(daemons.status(l2).await, Some(Status::Learner(status)) if status.keys == 1).then_some(())
+    };
+    site.daemons.wait_for("the key at l2", has_key).await;
     site.hears(l2, Conditions::SILENT);
     let revision = put().await["header"]["revision"].take();
     // Only the learner that lags is left.
