@@ -3,7 +3,7 @@
 //!
 //! The ordinary client alternates puts and gets, with one call in flight. Each kind of noisy load
 //! gets a new cluster. There the ordinary client runs alone. Then the neighbour runs, while the
-//! ordinary client takes each [`Phase`] in turn, several times, so that a drift of the machine's
+//! ordinary client takes each phase in turn, several times, so that a drift of the machine's
 //! speed affects all alike. With Synod's client they are two users; at a gateway they are two
 //! addresses.
 
