@@ -28,8 +28,10 @@ impl ClusterVersion {
     pub const V2: ClusterVersion = ClusterVersion(2);
     /// The first version that is replicated state.
     pub const V3: ClusterVersion = ClusterVersion(3);
+    /// The version of release 0.1.2.
+    pub const V4: ClusterVersion = ClusterVersion(4);
     /// The newest version that this release supports. A new cluster begins with it.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V3;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V4;
 
     /// The version with this number, which may be newer than [`ClusterVersion::NEWEST`].
     pub fn new(number: u32) -> Option<ClusterVersion> {
@@ -99,8 +101,10 @@ impl BatchVersion {
     /// * Switching logins on again, or restoring users, ends all tokens.
     /// * The state has the time of its last slot, and records that a restore has ended.
     pub const V3: BatchVersion = BatchVersion(2);
+    /// Cluster version 4.
+    pub const V4: BatchVersion = BatchVersion(3);
     /// The newest cluster version that this release supports.
-    pub const NEWEST: BatchVersion = BatchVersion::V3;
+    pub const NEWEST: BatchVersion = BatchVersion::V4;
 }
 
 impl From<BatchVersion> for ClusterVersion {
