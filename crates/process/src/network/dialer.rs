@@ -6,6 +6,9 @@
 //! next. So a dead address costs little time. There is one hello at a time: two addresses may lead
 //! to one process, and its second connection would replace the first.
 //!
+//! A reply from the hello's own address cuts it short too. A host that loses power forgets the
+//! hellos that it has received, and nothing tells their senders.
+//!
 //! A peer's state is logged when it changes, not at each attempt. Upholds S12: no link is opened
 //! before the cluster is adopted, and none to an acceptor that isn't formed, belongs to another
 //! cluster, or has a disk that was rolled back.
@@ -23,7 +26,7 @@ use super::handshakes::{Purpose, Reply, failure_reason};
 use super::{Network, Notification};
 use crate::host::ConnectionId;
 
-/// Minimum time for a hello, if the node answers at another address.
+/// Minimum time for a hello, if the node answers another request.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The state of the outbound connection to one node.
@@ -185,10 +188,11 @@ impl Network {
                     Err(why) => self.fail(now, to, connection, DialError::Ordinary(why)),
                 }
             }
-            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if address != dial.address => {
-                dial.next_address = Some(address);
-                // Both addresses may lead to one slow process, so each further hello gets twice the
-                // time.
+            (State::Handshaking | State::BackingOff { .. }, Ok(took)) => {
+                if address != dial.address {
+                    dial.next_address = Some(address);
+                }
+                // The hello may only be slow, so each further one gets twice the time.
                 let timeout = Backoff::new(HEAD_START + 3 * took, hello_timeout).delay(dial.shortened_hellos);
                 dial.shortened_hellos += u32::from(self.handshakes.shorten_hello(to, timeout));
                 self.wake_by(now);

@@ -168,6 +168,20 @@ fn i15_a_silent_address_is_left_for_one_that_replies_also_after_failed_attempts(
 }
 
 #[test]
+fn i15_a_hello_that_a_power_cut_has_swallowed_is_repeated_once_its_acceptor_answers_again() {
+    let mut driver = Driver::new(P1, "file");
+    let swallowed = driver.next_greeting(hello).0;
+    let (request, address, _) = driver.next_greeting(|it| matches!(it, Greeting::AskRosters { .. }));
+    assert_eq!(address, "file:11");
+    let back_at = driver.now;
+    driver.reply(request, Greeting::Rosters(driver.network.members()));
+    let repeated = driver.next_greeting(hello).0;
+    assert!(repeated != swallowed && driver.now - back_at < Duration::from_millis(100), "{:?}", driver.now);
+    driver.hello_of_a1(repeated, 1);
+    assert!(driver.network.is_connected(A1));
+}
+
+#[test]
 fn i15_a_slow_process_at_two_addresses_gets_ever_more_time_for_its_hello() {
     let mut driver = Driver::new(P1, "roster");
     let timeouts = [(); 7].map(|()| {
