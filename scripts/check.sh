@@ -7,8 +7,10 @@
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
-# Programs written for this release must compile, and files that it lacks are linted.
-released=15f95a26
+# Programs written for the last release must compile. It passed the same check against the one before it, so this covers both.
+released=84b3bae0
+# Files that this commit lacks are linted.
+unlinted=15f95a26
 # Tools that this script installs outlive the clone, because some take minutes to compile. Those on PATH come first.
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/synod/tools
 PATH=$PATH:$tools/bin
@@ -65,10 +67,10 @@ deny() {
     cargo deny --locked check --hide-inclusion-graph --allow duplicate licenses bans sources
 }
 
-# Fails unless the history has the release. A shallow clone or a source archive hasn't.
-need_release() {
-    git cat-file -e "$released^{commit}" 2>/dev/null ||
-        fail "this step needs commit $released: run it in a clone with the whole history (git fetch --unshallow)"
+# Fails unless the history has this commit. A shallow clone or a source archive hasn't.
+need_commit() {
+    git cat-file -e "$1^{commit}" 2>/dev/null ||
+        fail "this step needs commit $1: run it in a clone with the whole history (git fetch --unshallow)"
 }
 
 # Installs a program of PyPI, in an environment of its own.
@@ -100,18 +102,18 @@ need() {
 }
 
 api() {
-    need_release
+    need_commit "$released"
     need cargo-semver-checks
     scripts/api.sh "$released"
 }
 
 lint() {
     local linters
-    need_release
-    linters=$(scripts/lint.sh "$released" --tools) || return
+    need_commit "$unlinted"
+    linters=$(scripts/lint.sh "$unlinted" --tools) || return
     # shellcheck disable=SC2086 # Each word is a tool.
     need $linters
-    scripts/lint.sh "$released"
+    scripts/lint.sh "$unlinted"
 }
 
 counted=(scripts/build.sh release synod-{acceptor,proposer,learner,rounds})

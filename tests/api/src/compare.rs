@@ -2,6 +2,9 @@
 //!
 //! A type that no path leads to is public all the same if a signature shows it. Such a type is
 //! paired with the type at the same place in today's signature.
+//!
+//! What is `#[doc(hidden)]` isn't offered, and counts as absent from both trees. So an item that is
+//! hidden from its birth may change, and a released one can't be hidden.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -10,6 +13,8 @@ use rustdoc_types::ItemEnum;
 use crate::members::{describe, has_constructor, is_exhaustive};
 use crate::render::{Names, Signature};
 use crate::tree::{Exports, Reference, Tree};
+
+const GONE: &str = "is gone, or has become #[doc(hidden)]";
 
 #[derive(Default)]
 pub(crate) struct Report {
@@ -38,7 +43,7 @@ pub(crate) fn compare(released: &Tree, current: &Tree) -> Report {
         pending: VecDeque::new(),
         report: Report::default(),
     };
-    let exports = current.exports();
+    let exports = offered(current);
     comparison.pair_paths(&exports);
     let mut compared = HashSet::new();
     while let Some((name, old, new)) = comparison.pending.pop_front() {
@@ -50,6 +55,10 @@ pub(crate) fn compare(released: &Tree, current: &Tree) -> Report {
     }
     comparison.check_new_items(&exports);
     Report { signatures: compared.len(), ..comparison.report }
+}
+
+fn offered(tree: &Tree) -> Exports {
+    tree.exports().into_iter().filter(|(_, export)| !export.is_hidden).collect()
 }
 
 impl Comparison<'_> {
@@ -64,7 +73,7 @@ impl Comparison<'_> {
     }
 
     fn pair_paths(&mut self, exports: &Exports) {
-        let mut released = Vec::from_iter(self.released.exports());
+        let mut released = Vec::from_iter(offered(self.released));
         // An item is named by its shortest path in the library that defines it.
         released.sort_by_cached_key(|((path, _), export)| {
             let definition = self.released.definition_path(export.item);
@@ -73,7 +82,7 @@ impl Comparison<'_> {
         for (key, old) in released {
             let path = &key.0;
             let Some(new) = exports.get(&key) else {
-                self.complain(path, "is gone".into());
+                self.complain(path, GONE.into());
                 continue;
             };
             if new.is_alias && !old.is_alias && has_constructor(self.released, old.item) {
@@ -97,7 +106,7 @@ impl Comparison<'_> {
     }
 
     fn compare_member(&mut self, member: &str, before: &Signature, after: Option<&Signature>) {
-        let Some(after) = after else { return self.complain(member, "is gone".into()) };
+        let Some(after) = after else { return self.complain(member, GONE.into()) };
         let added: Vec<_> = after.demands.difference(&before.demands).map(String::as_str).collect();
         if before.text != after.text {
             self.complain(member, format!("has changed\n    was: {}\n    is:  {}", before.text, after.text));

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use rustdoc_types::{Attribute, Id, Impl, Item, ItemEnum, StructKind, Trait, VariantKind, Visibility};
 
 use crate::render::{Names, Renderer, Signature};
-use crate::tree::{Reference, Tree};
+use crate::tree::{Reference, Tree, is_hidden};
 
 /// Signatures by the name of what they describe.
 pub(crate) type Signatures = BTreeMap<String, Signature>;
 
-/// Describes an item, which is called `name` in both trees.
+/// Describes an item, which is called `name` in both trees. Hidden members are left out, except
+/// from the lists that programs must match or implement whole.
 pub(crate) fn describe(tree: &Tree, names: &Names, origin: Reference, name: &str) -> Signatures {
     let mut members = Members { tree, names, origin, signatures: Signatures::new() };
     match tree.item(origin) {
@@ -82,6 +83,10 @@ impl<'a> Members<'a> {
         ids.iter().filter_map(|id| self.tree.item(self.origin.with(*id))).collect()
     }
 
+    fn offered_items(&self, ids: &[Id]) -> Vec<&'a Item> {
+        self.items(ids).into_iter().filter(|item| !is_hidden(item)).collect()
+    }
+
     fn item(&mut self, name: String, item: &Item, mut renderer: Renderer<'a>) {
         let text = match &item.inner {
             ItemEnum::Struct(inner) => {
@@ -139,7 +144,9 @@ impl<'a> Members<'a> {
             if part.visibility == Visibility::Public || !matches!(item.inner, ItemEnum::Struct(_)) {
                 let separator = if matches!(part.inner, ItemEnum::Variant(_)) { "::" } else { "." };
                 let part_name = format!("{name}{separator}{}", name_of(part));
-                self.item(part_name, part, renderer.clone().without_demands());
+                if !is_hidden(part) {
+                    self.item(part_name, part, renderer.clone().without_demands());
+                }
                 all.push(name_of(part));
             }
         }
@@ -158,6 +165,9 @@ impl<'a> Members<'a> {
                 _ => false,
             };
             required.demands.extend((!has_default).then(|| name_of(item).to_string()));
+            if has_default && is_hidden(item) {
+                continue;
+            }
             let member = format!("{name}::{}", name_of(item));
             self.item(member.clone(), item, renderer.clone().without_demands());
             // Programs both call and implement it, so its bounds may neither grow nor shrink.
@@ -173,7 +183,7 @@ impl<'a> Members<'a> {
     }
 
     fn impls(&mut self, ids: &[Id]) {
-        for item in self.items(ids) {
+        for item in self.offered_items(ids) {
             // cargo-semver-checks compares auto traits. Blanket impls follow from the others.
             if let ItemEnum::Impl(block @ Impl { is_synthetic: false, blanket_impl: None, .. }) = &item.inner
             {
@@ -192,7 +202,7 @@ impl<'a> Members<'a> {
             return;
         }
         renderer.demand_bounds(&block.generics);
-        for item in self.items(&block.items) {
+        for item in self.offered_items(&block.items) {
             let name = match (&trait_, &item.inner) {
                 (None, _) if item.visibility == Visibility::Public => format!("{type_}::{}", name_of(item)),
                 (Some(trait_), ItemEnum::AssocType { .. }) => {

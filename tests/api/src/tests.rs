@@ -11,7 +11,14 @@ type Case = (&'static str, &'static str, &'static str);
 #[rustfmt::skip]
 const BREAKING: &[Case] = &[
     ("removed", "pub fn f() {}", ""),
-    ("removed_hidden", "#[doc(hidden)] pub fn f() {}", ""),
+    ("hidden_later", "pub fn f() {}", "#[doc(hidden)] pub fn f() {}"),
+    ("method_hidden_later", "pub struct S; impl S { pub fn f() {} }", "pub struct S; #[doc(hidden)] impl S { pub fn f() {} }"),
+    ("export_hidden_later", "pub struct S;", "mod m { pub struct S; } #[doc(hidden)] pub use m::S;"),
+    ("hidden_variant", "pub enum E { A }", "pub enum E { A, #[doc(hidden)] B }"),
+    ("hidden_field", "pub struct S { pub a: u8 }", "pub struct S { pub a: u8, #[doc(hidden)] pub b: u8 }"),
+    ("hidden_required", "pub trait T {}", "pub trait T { #[doc(hidden)] fn f(&self); }"),
+    ("hidden_but_shown", "#[doc(hidden)] pub struct S(pub u8); pub fn f(_: S) {}", "#[doc(hidden)] pub struct S(pub i8); pub fn f(_: S) {}"),
+    ("unhidden_open_struct", "#[doc(hidden)] pub struct S(pub u8);", "pub struct S(pub u8);"),
     ("private_method", "pub struct S; impl S { pub fn f() {} }", "pub struct S; impl S { fn f() {} }"),
     ("argument", "pub fn f(_: u32) {}", "pub fn f(_: u64) {}"),
     ("result", "pub fn f() -> Option<u8> { None }", "pub fn f() -> Option<i8> { None }"),
@@ -69,6 +76,10 @@ const COMPATIBLE: &[Case] = &[
     ("provided", "pub trait T {}", "pub trait T { fn f(&self) {} }"),
     ("private_impl", "pub struct S; struct P; impl From<P> for S { fn from(_: P) -> S { S } }", "pub struct S;"),
     ("moved_in_other_crate", "pub fn f(_: base::Base) {}", "pub fn f(_: base::Renamed) {}"),
+    ("born_hidden", "", "#[doc(hidden)] pub enum E { A } #[doc(hidden)] pub mod a { pub struct S; } mod b { pub struct T; pub struct U; } #[doc(hidden)] pub use b::{T, *};"),
+    ("hidden_removed", "#[doc(hidden)] pub fn f() {} #[doc(hidden)] pub mod m { pub fn g() {} } mod n { pub fn h() {} } #[doc(hidden)] pub use n::h;", ""),
+    ("hidden_members", "pub struct S { #[doc(hidden)] pub a: u8, b: u8 } impl S { #[doc(hidden)] pub fn f() {} } #[doc(hidden)] impl S { pub fn g() {} }", "pub struct S { b: u8 }"),
+    ("hidden_provided", "pub trait T { #[doc(hidden)] fn f(&self) {} }", "pub trait T {}"),
     ("extensible", "", "#[non_exhaustive] pub enum E { A } pub struct S { pub a: u8, b: u8 }"),
 ];
 

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use rustdoc_types::{
-    Crate, FORMAT_VERSION, GenericArg, GenericArgs, GenericParamDefKind, Id, Item, ItemEnum, ItemKind, Type,
-    TypeAlias, Visibility,
+    Attribute, Crate, FORMAT_VERSION, GenericArg, GenericArgs, GenericParamDefKind, Id, Item, ItemEnum,
+    ItemKind, Type, TypeAlias, Visibility,
 };
 
 /// An id in the JSON of one library. It may stand for an item of another crate.
@@ -38,6 +38,19 @@ pub(crate) struct Export {
     pub(crate) item: Reference,
     /// Whether a type alias lies on the way. An alias can't be called as a constructor.
     pub(crate) is_alias: bool,
+    /// Whether anything on the way is `#[doc(hidden)]`.
+    pub(crate) is_hidden: bool,
+}
+
+impl Export {
+    fn hidden_if(self, is_hidden: bool) -> Export {
+        Export { is_hidden: self.is_hidden || is_hidden, ..self }
+    }
+}
+
+/// Whether the item is `#[doc(hidden)]`, and so not offered to programs.
+pub(crate) fn is_hidden(item: &Item) -> bool {
+    item.attrs.iter().any(|attribute| matches!(attribute, Attribute::Other(text) if text == "#[doc(hidden)]"))
 }
 
 pub(crate) type Exports = BTreeMap<(String, Namespace), Export>;
@@ -97,7 +110,8 @@ impl Tree {
     pub(crate) fn exports(&self) -> Exports {
         let mut exports = Exports::new();
         for (library, json) in self.libraries.iter().enumerate() {
-            let root = Export { item: Reference { library, id: json.root }, is_alias: false };
+            let root =
+                Export { item: Reference { library, id: json.root }, is_alias: false, is_hidden: false };
             self.export((self.definition_path(root.item), Namespace::Type), root, &[], &mut exports);
         }
         exports
@@ -108,6 +122,7 @@ impl Tree {
         if !outer.contains(&export.item) {
             let outer = [outer, &[export.item]].concat();
             for ((name, namespace), child) in self.children(export.item, &[]) {
+                let child = child.hidden_if(export.is_hidden);
                 self.export((format!("{}::{name}", path.0), namespace), child, &outer, exports);
             }
         }
@@ -130,12 +145,12 @@ impl Tree {
                 (ItemEnum::Use(import), _) => {
                     let Some(target) = import.id.map(|id| self.resolve(module.with(id))) else { continue };
                     if import.is_glob {
-                        globbed.extend(self.children(target, &[importers, &[module]].concat()));
+                        let children = self.children(target, &[importers, &[module]].concat()).into_iter();
+                        globbed
+                            .extend(children.map(|(name, child)| (name, child.hidden_if(is_hidden(item)))));
                     } else {
-                        named.insert(
-                            (import.name.clone(), self.namespace(target)),
-                            self.behind_aliases(target),
-                        );
+                        let export = self.behind_aliases(target).hidden_if(is_hidden(item));
+                        named.insert((import.name.clone(), self.namespace(target)), export);
                     }
                 }
                 (_, Some(name)) => {
@@ -159,13 +174,14 @@ impl Tree {
     }
 
     fn behind_aliases(&self, item: Reference) -> Export {
+        let is_hidden = self.item(item).is_some_and(is_hidden);
         if let Some(ItemEnum::TypeAlias(alias)) = self.item(item).map(|item| &item.inner)
             && let Some(target) = renamed_type(alias).map(|id| self.resolve(item.with(id)))
             && self.item(target).is_some()
         {
-            return Export { is_alias: true, ..self.behind_aliases(target) };
+            return Export { is_alias: true, is_hidden, ..self.behind_aliases(target) };
         }
-        Export { item, is_alias: false }
+        Export { item, is_alias: false, is_hidden }
     }
 }
 
