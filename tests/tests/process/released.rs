@@ -4,17 +4,19 @@
 //! program, the data of three acceptors and two learners, a backup, and what must be found in them.
 //! `log.tar.xz` is a lone acceptor's whole log; `chain.txt` has its last slot, and the hash chain
 //! that the release's learner had there. A release with `at-20.json`, its keys at revision 20, has
-//! the history and an archive in its data.
+//! the history and an archive in its data. `like-etcd.tar.xz` is a directory of `--like-etcd`.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::json;
 use synod_protocol::message::Status;
 use synod_protocol::{Cluster, LearnerId};
-use synod_tests::{Daemons, compile, new_folder};
+use synod_tests::{Block, Daemons, compile, new_folder};
 
 use crate::command::synod;
+use crate::gateway::servers::{Gateway, Server};
 
 const LIST: &[&str] = &["list", "--output", "json"];
 
@@ -166,4 +168,27 @@ async fn archives_of_earlier_releases_are_restored_to_their_end_and_to_a_revisio
         archives += 1;
     }
     assert!(archives > 0);
+}
+
+#[test]
+fn directories_of_like_etcd_of_earlier_releases_keep_their_keys() {
+    let archives = releases().into_iter().map(|release| release.join("like-etcd.tar.xz"));
+    let archives: Vec<_> = archives.filter(|archive| archive.exists()).collect();
+    assert!(!archives.is_empty());
+    for archive in archives {
+        let folder = new_folder("released-like-etcd");
+        assert!(Command::new("tar").arg("xJf").arg(archive).current_dir(&folder).status().unwrap().success());
+        let ports = Block::claim();
+        let urls: Vec<String> = ports.addresses().map(|address| format!("http://{address}")).collect();
+        let data = folder.join("like-etcd");
+        let data = data.to_str().unwrap();
+        let flags = ["--data-dir", data, "--listen-client-urls", &urls[0], "--listen-peer-urls", &urls[1]];
+        let member = Gateway::like_etcd(&flags);
+        assert_eq!(member.ask("kv/range", json!({"key": "a"}))["kvs"][0]["value"], "kept");
+        member.ask("kv/put", json!({"key": "after", "value": "it"}));
+        assert_eq!(member.ask("kv/range", json!({"key": "after"}))["kvs"][0]["value"], "it");
+        drop(member);
+        // Its processes may still be writing there as they end.
+        let _removed = std::fs::remove_dir_all(folder);
+    }
 }

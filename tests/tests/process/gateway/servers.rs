@@ -153,7 +153,7 @@ impl Gateway {
     }
 
     /// A cluster that takes etcd's place, with etcd's flags.
-    pub(super) fn like_etcd(flags: &[&str]) -> Gateway {
+    pub(crate) fn like_etcd(flags: &[&str]) -> Gateway {
         let mut command = command("synod-gateway");
         let mut process = command.arg("--like-etcd").args(flags).stdout(Stdio::piped()).spawn().unwrap();
         let address = invited(&mut process);
