@@ -242,19 +242,29 @@ pub async fn form_successor(
     Err(FormError::Unsettled)
 }
 
-/// Gives prepared acceptors their first cluster version, unless one of them runs an older release.
+/// Gives prepared acceptors their first cluster version: `wanted`, or the newest one that all of
+/// them support. If one runs a release without cluster versions, they get none.
 async fn set_version(
     cluster: &Cluster,
-    version: ClusterVersion,
+    wanted: ClusterVersion,
     report: &mut impl FnMut(AcceptorId, &str),
 ) -> Result<(), FormError> {
+    const OLDER: &str = "runs an older release: the cluster begins at that release's cluster version";
     let poller = StatusPoller::new(cluster, cluster.acceptors.keys().copied(), RPC_TIMEOUT);
+    let ask = |mut connection: Connection| async { Ok((connection.versions().await?, connection)) };
+    let mut version = wanted;
     let mut all = Vec::new();
-    for (id, connection) in poller.once(|connection| async { Ok(connection) }).await {
-        match connection {
-            Ok(connection) if connection.has_control() => all.push((id, connection)),
-            Ok(_) => {
-                report(id, "runs an older release: the cluster begins at that release's cluster version");
+    for (id, answer) in poller.once(ask).await {
+        match answer {
+            Ok((Some(versions), connection)) => {
+                if versions.supported < version {
+                    report(id, OLDER);
+                    version = versions.supported;
+                }
+                all.push((id, connection));
+            }
+            Ok((None, _)) => {
+                report(id, OLDER);
                 return Ok(());
             }
             Err(error) => return collect_states(vec![(id, Err(error))], report).map(drop),

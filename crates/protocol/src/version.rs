@@ -49,7 +49,8 @@ impl ClusterVersion {
         match (self.0, peer) {
             (_, NodeId::Client(_)) | (..=1, _) | (2, NodeId::Acceptor(_)) => 13,
             (2, NodeId::Proposer(_) | NodeId::Learner(_)) => 14,
-            (3.., _) => 15,
+            (3, _) => 15,
+            (4.., _) => 16,
         }
     }
 
@@ -68,6 +69,7 @@ impl ClusterVersion {
                 "refusal of older releases",
                 "switching logins on ends old tokens",
             ],
+            4 => &["refusal of release 0.1.1"],
             _ => &[],
         }
     }
@@ -101,7 +103,9 @@ impl BatchVersion {
     /// * Switching logins on again, or restoring users, ends all tokens.
     /// * The state has the time of its last slot, and records that a restore has ended.
     pub const V3: BatchVersion = BatchVersion(2);
-    /// Cluster version 4.
+    /// Cluster version 4:
+    ///
+    /// * Acceptors, proposers and learners of release 0.1.1 are refused.
     pub const V4: BatchVersion = BatchVersion(3);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V4;
@@ -118,5 +122,25 @@ impl From<ClusterVersion> for BatchVersion {
     #[inline]
     fn from(version: ClusterVersion) -> BatchVersion {
         BatchVersion(version.0.saturating_sub(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{AcceptorId, ClientId, LearnerId, ProposerId};
+    use crate::wire::SUPPORTED_VERSIONS;
+
+    #[test]
+    fn s7_a_version_admits_the_daemons_of_its_first_release_and_no_older_ones() {
+        let daemons: [NodeId; 3] = [AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into()];
+        let first_protocols = [(ClusterVersion::V3, 15), (ClusterVersion::V4, 16)];
+        for (version, protocol) in first_protocols {
+            assert_eq!(daemons.map(|daemon| version.min_protocol(daemon)), [protocol; 3], "{version}");
+            assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);
+            assert!(!version.adds().is_empty(), "`synod status` would offer no upgrade to {version}");
+        }
+        assert_eq!(first_protocols.last(), Some(&(ClusterVersion::NEWEST, SUPPORTED_VERSIONS.newest)));
+        assert_eq!(ClusterVersion::from(BatchVersion::NEWEST), ClusterVersion::NEWEST);
     }
 }

@@ -16,6 +16,8 @@ use synod_tests::{DEADLINE, Daemons, command};
 
 const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
+/// The newest protocol version of each release.
+const PROTOCOLS: [u32; 4] = [13, 14, 15, 16];
 
 /// The exit code of `synod`, and all that it prints.
 fn synod(daemons: &Daemons, arguments: &[&str]) -> (Option<i32>, String) {
@@ -46,9 +48,9 @@ fn serves(daemons: &Daemons, from: NodeId, to: NodeId, protocol: u32) -> bool {
 /// clients.
 fn expect_min_protocol(daemons: &Daemons, min: u32) {
     for node in daemons.nodes() {
-        let served = [13, 14, 15]
+        let served = PROTOCOLS
             .map(|protocol| serves(daemons, LearnerId(100 + protocol as u16).into(), node, protocol));
-        assert_eq!(served, [13, 14, 15].map(|protocol| protocol >= min), "{node}");
+        assert_eq!(served, PROTOCOLS.map(|protocol| protocol >= min), "{node}");
         assert!(serves(daemons, ClientId(rand::random()).into(), node, 13), "{node} refuses an older client");
     }
 }
@@ -87,7 +89,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     let client = Client::connect(daemons.cluster.clone(), synod_client::Options { deadline: DEADLINE });
     client.put("key", "before").await.unwrap();
     restart_all(&mut daemons, false).await;
-    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V3);
+    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V4);
     assert_eq!(client.administer(&confirm).await, Err(CallError::Failed(Failure::Refused(Refusal::Unsound))));
     assert_eq!(new_formats(&daemons), [false; 3]);
     expect_min_protocol(&daemons, 14);
@@ -104,10 +106,10 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     daemons.start(AcceptorId(3));
     daemons.wait_until_serving().await;
     for _ in 0..2 {
-        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 3"]);
+        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 4"]);
     }
     assert_eq!(new_formats(&daemons), [true; 3]);
-    expect_min_protocol(&daemons, 15);
+    expect_min_protocol(&daemons, 16);
     daemons.kill(AcceptorId(3));
     expect(&daemons, &["admin", "upgrade"], 0, &["already", "a3 doesn't answer"]);
     daemons.start(AcceptorId(3));
@@ -120,7 +122,33 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     restart_all(&mut daemons, true).await;
     client.administer(&confirm).await.unwrap();
     assert_eq!(client.get("key").await.unwrap().value.unwrap(), "before");
+    expect_min_protocol(&daemons, 16);
+}
+
+#[tokio::test]
+async fn s7_a_cluster_at_version_3_admits_its_release_until_it_is_upgraded() {
+    let mut daemons =
+        Daemons::prepare("upgrade-from-3", (1, 1, 2), "[settings]\ninitial_cluster_version = 3");
+    daemons.start_with(L2, &["--engine", "disk"]);
+    daemons.start_all();
+    expect(&daemons, &["admin", "form"], 0, &[]);
+    expect(&daemons, &["put", "key", "before"], 0, &[]);
+    restart_all(&mut daemons, true).await;
     expect_min_protocol(&daemons, 15);
+    expect(&daemons, &["status"], 0, &["cluster version 3", "raises it to 4, which adds: "]);
+
+    expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 4"]);
+    daemons.kill_all();
+    // This file makes release 0.1.1 refuse the directory.
+    for node in [AcceptorId(1).into(), NodeId::from(L1), L2.into()] {
+        let recorded = std::fs::read_to_string(daemons.data_dir(node).join("cluster-version")).unwrap();
+        assert!(recorded.starts_with("4 "), "{node}: {recorded}");
+    }
+    daemons.start_with(L2, &["--engine", "disk"]);
+    daemons.start_all();
+    daemons.wait_until_serving().await;
+    expect(&daemons, &["get", "key"], 0, &["before"]);
+    expect_min_protocol(&daemons, 16);
 }
 
 #[tokio::test]

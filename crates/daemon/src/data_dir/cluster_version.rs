@@ -1,7 +1,7 @@
 //! The file in a data directory that records the cluster version, so that it never falls.
 //!
-//! Older releases ignore the file. From version 3 on, the role's own data records the version too,
-//! in a format that they refuse
+//! A release refuses a directory whose file has a version that it doesn't support. Release 0.1.0
+//! ignores the file, so from version 3 on the role's own data has a format that 0.1.0 refuses
 //! ([`Upkeep::keep_cluster_version`](synod_process::Maintenance::keep_cluster_version)).
 
 use std::fs;

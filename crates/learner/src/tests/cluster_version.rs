@@ -18,6 +18,8 @@ fn s7_the_cluster_version_never_falls_and_is_in_every_snapshot() {
         (BatchVersion::V2, None),
         (BatchVersion::V3, Some(ClusterVersion::V3)),
         (BatchVersion::V1, Some(ClusterVersion::V3)),
+        (BatchVersion::V4, Some(ClusterVersion::V4)),
+        (BatchVersion::V3, Some(ClusterVersion::V4)),
     ]) {
         driver.choose(slot, &[at(header)]);
         let machine = driver.learner.machine();
@@ -46,7 +48,8 @@ fn s7_a_slot_of_a_newer_cluster_version_is_not_applied() {
         let fetched = Fetched { first: Slot(1), values, held: Slot(3), floor: Slot(1) };
         learner.on_message(AcceptorId(1).into(), ToLearner::Fetched(fetched), effects).unwrap();
     });
-    assert!(released.unwrap().halt.unwrap().contains("slot 2 has cluster version 4"));
+    let unsupported = format!("slot 2 has cluster version {}", ClusterVersion::NEWEST.number() + 1);
+    assert!(released.unwrap().halt.unwrap().contains(&unsupported));
     assert_eq!((driver.applied(), driver.learner.stall()), (1, Some(Stall::UnsupportedClusterVersion)));
     driver.learner.assert_invariants();
 }
