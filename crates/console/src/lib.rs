@@ -14,13 +14,15 @@ pub mod host_check;
 pub mod local_cluster;
 pub mod log;
 mod metrics;
+#[cfg(unix)]
+mod notify;
 mod shutdown;
 
 use std::error::Error;
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
-use synod_protocol::metamorphic;
+use synod_protocol::{metamorphic, printable};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
@@ -28,6 +30,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, Format};
 pub use compat::*;
 use log::Log;
 pub use metrics::MetricsPage;
+#[cfg(unix)]
+pub use notify::{ready, still_starting};
 pub use shutdown::{Shutdown, on_end_of_input};
 
 /// The release of this program and its commit, such as `0.1.1 (1a2b3c4d)`.
@@ -69,10 +73,10 @@ pub fn print(text: Arguments<'_>) {
     let _handled = Output.write_all(format!("{text}\n").as_bytes());
 }
 
-/// Prints a line to standard error, for [`eprintln!`].
+/// Prints a line to standard error, for [`eprintln!`]. Invisible marks in it are escaped.
 pub fn eprint(text: Arguments<'_>) {
     let to: &mut dyn Write = if log::is_detached() { &mut Log } else { &mut io::stderr() };
-    match to.write_all(format!("{text}\n").as_bytes()) {
+    match to.write_all(printable(&format!("{text}\n")).as_bytes()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => on_write_error(&error),
         // If standard error doesn't work, the failure can't be reported anywhere.
         Ok(()) | Err(_) => {}
@@ -89,19 +93,6 @@ pub fn fail(program: &str, error: &(dyn Error + 'static)) {
         }
     }
     eprint(format_args!("{program}: {text}"));
-}
-
-/// Tells the service manager that this program is ready.
-#[cfg(unix)]
-pub fn ready() {
-    // Without systemd, nobody waits for that.
-    let _ignored = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-}
-
-/// Asks the service manager to wait another minute for [`ready`].
-#[cfg(unix)]
-pub fn still_starting() {
-    let _ignored = sd_notify::notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(60_000_000)]);
 }
 
 fn on_write_error(error: &io::Error) {

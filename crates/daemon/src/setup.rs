@@ -212,7 +212,7 @@ impl Setup {
 
     fn announce(&self, listener: &Listener) {
         let (version, address) = (env!("CARGO_PKG_VERSION"), listener.address());
-        info!(%version, %address, cluster = %self.cluster.name, "{READY}");
+        info!(%version, %address, cluster = %synod_protocol::printable(&self.cluster.name), "{READY}");
         synod_console::ready();
     }
 }

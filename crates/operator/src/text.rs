@@ -44,11 +44,7 @@ pub fn escape(bytes: &[u8]) -> String {
 /// Whether a terminal acts on this character or doesn't show it: controls, and the marks that hide,
 /// join or turn text. The two marks that choose an emoji's look aren't among them.
 pub fn is_hidden(character: char) -> bool {
-    character.is_control()
-        || matches!(u32::from(character),
-            0xad | 0x34f | 0x61c | 0x115f..=0x1160 | 0x17b4..=0x17b5 | 0x180b..=0x180f | 0x200b..=0x200f
-            | 0x2028..=0x202e | 0x2060..=0x206f | 0x3164 | 0xfe00..=0xfe0d | 0xfeff | 0xffa0 | 0xfff0..=0xfffb
-            | 0x1_bca0..=0x1_bca3 | 0x1_d173..=0x1_d17a | 0xe_0000..=0xe_0fff)
+    synod_protocol::is_unprintable(character)
 }
 
 /// Makes bytes safe for a terminal. Newlines, tabs and backslashes stay. Other control characters

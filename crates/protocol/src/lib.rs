@@ -36,6 +36,7 @@ mod limits;
 pub mod membership;
 pub mod message;
 pub mod metamorphic;
+mod printable;
 pub mod quorum;
 pub mod random;
 pub mod rights;
@@ -61,6 +62,8 @@ pub use ids::{
 pub use membership::disk_positions::{DiskPosition, DiskPositions};
 pub use membership::placement::{Location, Placement, PlacementEdits, Site};
 pub use membership::roster::{Roster, Rosters, Voter};
+#[doc(hidden)]
+pub use printable::{is_unprintable, printable};
 pub use quorum::QuorumSystem;
 pub use value::Value;
 pub use version::ClusterVersion;

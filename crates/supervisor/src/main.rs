@@ -315,7 +315,7 @@ async fn up(
     let mut ports = Ports::default();
     ports.try_claim_cluster(&local.cluster);
     let forming = local.needs_formation().context("cannot mark the cluster as new")?;
-    println!("cluster \"{}\" of {}", cluster.name, file.display());
+    println!("cluster \"{}\" of {}", synod_protocol::printable(&cluster.name), file.display());
     let mut stop = Shutdown::listen()?;
     if flags.lifeline {
         stop.watch_stdin();

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use synod_client::KeyValue;
 use synod_console::{Output, println};
 use synod_operator::text;
+use synod_protocol::printable;
 
 /// The output format of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -50,8 +51,8 @@ impl Format {
     /// Prints a report that contains no keys or values.
     pub(crate) fn report(self, report: &(impl Serialize + Display)) -> anyhow::Result<()> {
         match self {
-            Format::Json => println!("{}", serde_json::to_string(report)?),
-            Format::Table | Format::Raw => println!("{}", report.to_string().trim_end()),
+            Format::Json => println!("{}", escape_json(&serde_json::to_string(report)?)),
+            Format::Table | Format::Raw => print_report(report),
         }
         Ok(())
     }
@@ -92,17 +93,27 @@ pub(crate) fn print(bytes: &[u8]) {
 
 /// Prints a line of JSON. For a terminal, hidden marks are written with JSON's own escapes.
 pub(crate) fn print_json(object: &Value) {
-    let mut line = object.to_string();
-    if is_terminal() {
-        for character in std::mem::take(&mut line).chars() {
-            if text::is_hidden(character) {
-                line.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
-            } else {
-                line.push(character);
-            }
+    let line = object.to_string();
+    println!("{}", if is_terminal() { escape_json(&line) } else { line });
+}
+
+/// The same JSON value, without hidden marks in its text.
+fn escape_json(json: &str) -> String {
+    let mut line = String::with_capacity(json.len());
+    for character in json.chars() {
+        if text::is_hidden(character) {
+            line.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            line.push(character);
         }
     }
-    println!("{line}");
+    line
+}
+
+/// Prints lines for people. Hidden marks are escaped for files and pipes too, since a report is
+/// often read from there.
+pub(crate) fn print_report(report: impl Display) {
+    println!("{}", printable(report.to_string().trim_end()));
 }
 
 pub(crate) fn is_terminal() -> bool {

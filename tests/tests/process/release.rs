@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::OnceLock;
@@ -91,9 +91,9 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     let daemons = Daemons::prepare("services", (3, 1, 1), "");
     std::fs::create_dir_all(root.join("etc/synod")).unwrap();
     std::fs::copy(&daemons.file, root.join("etc/synod/cluster.toml")).unwrap();
-    // A socket's name is short, but the directory's may be long.
-    let directory = File::open(root).unwrap();
-    let notify_socket = UnixDatagram::bind(format!("/proc/self/fd/{}/told", directory.as_raw_fd())).unwrap();
+    // An abstract socket. The test of a process that still loads has one with a path.
+    let name = format!("synod-test-{:016x}", rand::random::<u64>());
+    let notify_socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     notify_socket.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut running = Running(Vec::new());
     let units = [
@@ -110,7 +110,11 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
             service.args(["--listen", "127.0.0.1:0"]);
         }
         let log = File::create(root.join(format!("{unit}{instance}.log"))).unwrap();
-        service.stdout(log.try_clone().unwrap()).stderr(log).current_dir(root).env("NOTIFY_SOCKET", "told");
+        service
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .current_dir(root)
+            .env("NOTIFY_SOCKET", format!("@{name}"));
         running.0.push(service.spawn().unwrap());
         let mut state = [0; 64];
         while !state.starts_with(b"READY=1\n") {

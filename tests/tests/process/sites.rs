@@ -184,3 +184,30 @@ async fn the_lead_moves_on_request_and_no_call_fails_and_edits_outlast_a_restart
         "{file}"
     );
 }
+
+#[tokio::test]
+async fn names_with_invisible_marks_are_accepted_and_printed_escaped() {
+    let mut daemons = Daemons::prepare("marked-names", (1, 1, 1), "");
+    let text = std::fs::read_to_string(&daemons.file).unwrap();
+    let text = text.replace("process-test", "one\u{2066}name");
+    let text = text.replace("[[acceptors]]", "[[acceptors]]\nsite = \"east\u{202e}tsew\"");
+    std::fs::write(&daemons.file, &text).unwrap();
+    daemons.cluster = Cluster::parse(&text, &[]).unwrap();
+    daemons.start_all();
+    let mut printed = String::new();
+    for (line, shown) in [
+        ("admin form", r"east\u{202e}tsew"),
+        ("admin place l1 --site a\u{200b}b", r"a\u{200b}b"),
+        ("admin place", r"east\u{202e}tsew"),
+        ("put key value", ""),
+        ("status", r"one\u{2066}name"),
+        ("status", r"east\u{202e}tsew"),
+        ("status --output json", r"east\u202etsew"),
+    ] {
+        let output = synod(&daemons, line, 0);
+        assert!(output.contains(shown), "{line}: {output}");
+        printed += &output;
+    }
+    printed += &daemons.log(ProposerId(1));
+    assert!(!printed.contains(['\u{2066}', '\u{202e}', '\u{200b}']), "{printed:?}");
+}

@@ -29,7 +29,7 @@ impl Samples {
             .collect();
         ballots.sort_by_key(|ballot| ballot.number);
         Dashboard {
-            name: self.cluster.name.clone(),
+            name: synod_protocol::printable(&self.cluster.name).into(),
             window_ms,
             verdict: verdict::verdict(self, now),
             leader,

@@ -17,6 +17,7 @@ use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
 use crate::exit::Exit;
 use crate::invocation::Invocation;
+use crate::output::{self, print_report};
 
 /// The error of a step that was given addresses instead of the cluster file.
 pub(crate) const NEEDS_FILE: &str =
@@ -234,13 +235,14 @@ impl Admin {
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
                 let placement = sites::known_placement(invocation, &present.cluster).await;
                 let cluster = invocation.cluster.with_rosters(&present.rosters, None);
-                println!("{}", membership::cluster_file_with(&text, &cluster, &placement)?);
+                let file = membership::cluster_file_with(&text, &cluster, &placement)?;
+                output::print(format!("{file}\n").as_bytes());
                 Ok(Exit::Ok)
             }
             Step::Members { toml: false } => {
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
                 let next_roster = status::status(&present.cluster).await.heir;
-                println!("{}", membership::describe(&present, next_roster));
+                print_report(membership::describe(&present, next_roster));
                 Ok(Exit::Ok)
             }
             Step::Recover(recover) => recover.run(invocation).await,
@@ -253,7 +255,7 @@ impl Admin {
             }
             Step::Divergence { trust: None } => {
                 let divergence = synod_operator::divergence(&invocation.cluster).await?;
-                println!("{}", divergence.to_string().trim_end());
+                print_report(&divergence);
                 anyhow::ensure!(divergence.has_answers(), "no learner answers; see `synod status`");
                 Ok(if divergence.is_suspected() { Exit::Failed } else { Exit::Ok })
             }

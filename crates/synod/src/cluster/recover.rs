@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use synod_console::{eprintln, println};
+use synod_console::eprintln;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, Settings};
 
@@ -42,7 +42,7 @@ impl Recover {
         let other = self.into.as_ref().map(|file| other_cluster(file, invocation)).transpose()?;
         let new = other.as_ref().unwrap_or(invocation);
         let rescue = synod_recovery::examine(&invocation.cluster, &self.paths, self.certain_only).await?;
-        println!("{}", rescue.report().trim_end());
+        crate::output::print_report(rescue.report());
         if let Some(file) = &self.save {
             let report = rescue.save(file)?;
             eprintln!(

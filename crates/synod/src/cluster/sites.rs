@@ -4,7 +4,7 @@ use clap::Args;
 use synod_console::{eprintln, println};
 use synod_operator::membership::{self, parse_node};
 use synod_operator::{MoveError, PlaceError, SiteTolerance};
-use synod_protocol::{Cluster, Location, NodeId, Placement, ProposerId, Site};
+use synod_protocol::{Cluster, Location, NodeId, Placement, ProposerId, Site, printable};
 
 use crate::exit::{Exit, Usage};
 use crate::invocation::Invocation;
@@ -44,7 +44,8 @@ impl Place {
         for (node, _) in cluster.nodes().chain(cluster.observers()) {
             let priority =
                 if let NodeId::Proposer(id) = node { placement.priority(id).to_string() } else { "".into() };
-            println!("{node:<4} {priority:<8} {}", placement.site(node).map_or("-".into(), Site::to_string));
+            let site = placement.site(node).map_or("-".into(), Site::to_string);
+            println!("{node:<4} {priority:<8} {}", printable(&site));
         }
         report_tolerance(&cluster, &placement);
         Ok(Exit::Ok)

@@ -1,0 +1,34 @@
+//! Notifications for the service manager, as in sd_notify(3): a datagram to `NOTIFY_SOCKET`.
+//!
+//! The crate sd-notify takes every address for a path, so it can't reach an abstract socket.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+/// Tells the service manager that this program is ready.
+pub fn ready() {
+    notify("READY=1\n");
+}
+
+/// Asks the service manager to wait another minute for [`ready`].
+pub fn still_starting() {
+    notify("EXTEND_TIMEOUT_USEC=60000000\n");
+}
+
+fn notify(state: &str) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    // The program can serve all the same. A manager that waits in vain reports that itself.
+    let _ignored =
+        address(&socket).and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
+}
+
+/// A path, or `@` and a name in Linux's abstract namespace.
+fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
+}
