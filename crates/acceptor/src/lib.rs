@@ -8,6 +8,9 @@ mod acceptor;
 mod chunks;
 mod compat;
 mod config;
+#[cfg(feature = "program")]
+#[doc(hidden)]
+pub mod daemon;
 mod disk_positions;
 pub mod durable;
 mod formation;

@@ -8,15 +8,9 @@ mod commands {
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use synod_acceptor::{Acceptor, Config, VoteLog};
 use synod_daemon::{Arguments, Failure, RoleKind, Setup};
-use synod_journal::Options;
-use synod_protocol::AcceptorId;
 
 use commands::journal;
-
-/// Bytes of the next segment prepared in one step: a short pause between two batches.
-const PREPARE_STEP_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, clap::Parser)]
 #[command(
@@ -41,14 +35,5 @@ fn main() -> ExitCode {
 }
 
 fn run(flags: &Flags, setup: Setup) -> Result<(), Failure> {
-    let config = Config::new(AcceptorId(setup.id), &setup.cluster);
-    let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
-    let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
-    let (setup, (mut vote_log, durable)) = setup.open_data(&flags.data_dir, |disk| {
-        VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
-    })?;
-    tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
-    let mut acceptor = Acceptor::new(config, durable);
-    vote_log.update_acceptor(&mut acceptor).map_err(Failure::fatal)?;
-    setup.at_cluster_version(vote_log.cluster_version()).run(acceptor, vote_log)
+    setup.clone().run_service(synod_acceptor::daemon::open(setup, &flags.data_dir)?)
 }

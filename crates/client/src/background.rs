@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use synod_link::host;
 use synod_protocol::Cluster;
 use synod_protocol::command::Operation;
 use synod_protocol::rights::Actor;
@@ -52,6 +53,8 @@ pub(crate) struct Background {
     /// The cluster and the actor with which to connect again after the runtime has stopped.
     cluster: Cluster,
     actor: Option<Actor>,
+    /// Whether the client is on a virtual host, whose network no other thread reaches.
+    is_virtual: bool,
 }
 
 // A panic leaves none of this half changed, and programs may pass a client to `catch_unwind`.
@@ -122,12 +125,13 @@ impl Background {
             }),
             cluster: cluster.clone(),
             actor: actor.clone(),
+            is_virtual: host::is_virtual(),
         });
         let (driver, handle) = Driver::new(cluster, deadline, actor);
         let (mut renewal_task, shared, weak) = (JoinSet::new(), Arc::clone(&background), handle.downgrade());
-        renewal_task.spawn(async move { shared.leases.run(weak).await });
+        renewal_task.spawn(host::inherit(async move { shared.leases.run(weak).await }));
         let guard = ShutdownGuard { background: Arc::clone(&background), _renewal_task: renewal_task };
-        tokio::spawn(async move {
+        host::spawn(async move {
             driver.run().await;
             drop(guard);
         });
@@ -204,7 +208,7 @@ impl Background {
 
     /// Sends cleanups through a new driver on a new thread. Returns what remains of `time`.
     fn send_blocking(&self, operations: Vec<Operation<Bytes>>, time: Duration) -> Duration {
-        if operations.is_empty() || time.is_zero() {
+        if operations.is_empty() || time.is_zero() || self.is_virtual {
             return time;
         }
         let started_at = Instant::now();

@@ -201,6 +201,7 @@ impl Reflector {
         let mut target: Option<(Instant, Revision)> = None;
         loop {
             let events = tokio::select! {
+                biased;
                 events = watch.next_batch(target.is_some()) => events?,
                 revision = &mut read => {
                     target = Some(revision);

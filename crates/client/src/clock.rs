@@ -1,11 +1,13 @@
 //! Deadlines and timers for the calls that take several round trips.
 //!
 //! The timers run on a thread of their own, which starts when the first one is set. So they fire
-//! in any executor, and also while the client's runtime is blocked.
+//! in any executor, and also while the client's runtime is blocked. A virtual host has only
+//! its runtime's clock.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use synod_link::host;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Instant, Sleep};
 
@@ -25,7 +27,7 @@ pub(crate) fn sleep_until(time: Instant) -> Sleep {
         thread.spawn(move || runtime.block_on(std::future::pending::<()>())).expect("a thread starts");
         handle
     });
-    let _entered = TIMERS.enter();
+    let _entered = (!host::is_virtual()).then(|| TIMERS.enter());
     tokio::time::sleep_until(time)
 }
 
@@ -68,5 +70,5 @@ impl Deadline {
 /// only linear: each conflict has a winner, so a pause saves load but no progress, and a long one
 /// would starve the losers.
 pub(crate) fn conflict_pause(attempt: Duration, conflicts: u32) -> Duration {
-    attempt.saturating_mul(conflicts.min(8)).min(MAX_CONFLICT_PAUSE).mul_f64(rand::random())
+    attempt.saturating_mul(conflicts.min(8)).min(MAX_CONFLICT_PAUSE).mul_f64(host::random())
 }

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use synod_link::host;
 use synod_link::{LinkError, describe_cluster};
 use synod_protocol::cluster::{Protection, ReadError, port_of};
 use synod_protocol::{ClientId, Cluster};
@@ -99,7 +100,7 @@ impl Endpoints {
         }
         let ask = |index: usize, pause| async move {
             sleep(pause).await;
-            let own_id = ClientId(rand::random());
+            let own_id = ClientId(host::random());
             (
                 index,
                 describe_cluster(&self.addresses[index], &self.protection, own_id, DEFAULT_DEADLINE).await,

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use synod_link::Outbox;
+use synod_link::host;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
@@ -92,7 +93,7 @@ pub(crate) struct Driver {
 impl Driver {
     /// Creates a driver and its first handle. `deadline` is the default timeout of a call.
     pub(crate) fn new(cluster: Cluster, deadline: Duration, actor: Option<Actor>) -> (Driver, DriverHandle) {
-        let randomness = Randomness { seed: rand::random(), nonce: rand::random() };
+        let randomness = Randomness { seed: host::random(), nonce: host::random() };
         let (event_sender, events) = mpsc::channel(MAX_QUEUED_EVENTS.get());
         // The session's own renewals take this deadline, and must have a chance.
         let renewal_deadline = deadline.clamp(IMPLICIT_CLOSE_DEADLINE, FOREVER);
@@ -255,9 +256,9 @@ impl Driver {
         let (sender, receiver) = oneshot::channel();
         self.discovery = Some(receiver);
         let [configured, cluster] = [&self.configured, &self.cluster].map(Arc::clone);
-        tokio::spawn(async move {
+        host::spawn(async move {
             let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-            let own_id = ClientId(rand::random()).into();
+            let own_id = ClientId(host::random()).into();
             let mut members = synod_link::discover_members(&cluster, own_id, timeout).await;
             if members.is_none() && configured != cluster {
                 // All members may have moved to new addresses, which only the file has.
@@ -328,7 +329,7 @@ impl Driver {
     fn dial(&mut self, node: NodeId) {
         self.last_connection_id += 1;
         let clusters = [&self.configured, &self.cluster].map(Arc::clone);
-        let task = tokio::spawn(connection::connect(
+        let task = host::spawn(connection::connect(
             clusters,
             node,
             self.last_connection_id,

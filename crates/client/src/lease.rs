@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_link::host;
 use synod_protocol::command::{Operation, Refusal};
 use synod_protocol::message::{KeyRange, LeaseInfo};
 use synod_protocol::txn::{Action, Txn};
@@ -136,7 +137,7 @@ impl Client {
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, CallError> {
         // The top bit is clear, so that the id is positive in etcd's API, where ids are signed. Bit
         // 60 is set, because wait queues recognize a generated id by its length.
-        let lease = LeaseId(NonZeroU64::new(rand::random::<u64>() >> 1 | 1 << 60).unwrap_or(NonZeroU64::MIN));
+        let lease = LeaseId(NonZeroU64::new(host::random::<u64>() >> 1 | 1 << 60).unwrap_or(NonZeroU64::MIN));
         self.grant_as(lease, ttl).await.map(|()| lease)
     }
 

@@ -19,6 +19,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use synod_link::host;
 use synod_protocol::Cluster;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -102,7 +103,7 @@ pub async fn run(
     let options = Options { deadline: config.deadline };
     let clients: Vec<_> =
         (0..config.session_count()).map(|_| Client::connect(cluster.clone(), options)).collect();
-    let prefix: Arc<str> = format!("workload/{:016x}", rand::random::<u64>()).into();
+    let prefix: Arc<str> = format!("workload/{:016x}", host::random::<u64>()).into();
     let keys_per_client = config.keys.div_ceil(config.clients.max(1)).max(1);
     let recorder: Shared = Arc::new(Mutex::new(Recorder::new(Instant::now(), config.mix.get < 100)));
     let until = Instant::now() + config.duration.min(crate::clock::FOREVER);
@@ -126,6 +127,7 @@ pub async fn run(
     tick.tick().await;
     let workers = loop {
         tokio::select! {
+            biased;
             workers = &mut all => break workers,
             () = &mut stop, if !lock(&recorder).is_stopped() => lock(&recorder).stop(),
             _ = tick.tick() => {
@@ -180,7 +182,7 @@ impl Worker {
     /// optimized.
     #[inline(never)]
     fn spawn(self, config: &Config, until: Instant, recorder: Shared) -> JoinHandle<Worker> {
-        tokio::spawn(self.run(config.mix, until, config.calls, recorder))
+        host::spawn(self.run(config.mix, until, config.calls, recorder))
     }
 
     async fn run(mut self, mix: Mix, until: Instant, calls: Option<u64>, recorder: Shared) -> Worker {

@@ -16,10 +16,10 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use synod_link::Outbox;
+use synod_link::host;
 use synod_process::{HostCommand, HostEvent, Maintenance, Process, StepOutput};
 use synod_protocol::message::{Message, ToClient};
 use synod_protocol::role::{Effects, Role};
@@ -92,7 +92,7 @@ where
     pub(crate) fn new(node: NodeId, cluster: Cluster, role: R, disk: D) -> Self {
         let (inputs, inbox) = mpsc::unbounded_channel();
         EventLoop {
-            process: Process::new(node, cluster.clone(), role, rand::random(), Duration::ZERO),
+            process: Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO),
             disk,
             transport: Transport::new(node, Arc::new(cluster), InboxSender::new(inputs)),
             inbox,
@@ -101,7 +101,7 @@ where
             chores: Vec::new(),
             readiness: ReadinessRead::new(),
             stop: None,
-            yield_core: std::thread::yield_now,
+            yield_core: if host::is_virtual() { || () } else { std::thread::yield_now },
             data: None,
             drain_timeout: DRAIN_TIMEOUT,
             version: None,
@@ -271,7 +271,7 @@ where
         if self.process.role.gives_way() {
             (self.yield_core)();
         }
-        self.process.role.on_clock(&|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64));
+        self.process.role.on_clock(&|| host::unix_time().as_micros() as u64);
         let (start, mut batch) = (self.recorder.start(), Effects::default());
         for _ in 0..BATCH_EVENTS {
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };

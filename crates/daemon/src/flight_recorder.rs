@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 
+use synod_link::host;
 use synod_protocol::trace::events::{
     Counters, Health, MAX_EVENTS, TraceEvent, TraceEventKind, TraceReply, TraceRequest,
 };
@@ -49,7 +50,7 @@ pub(crate) struct FlightRecorder {
 impl FlightRecorder {
     pub(crate) fn new() -> FlightRecorder {
         FlightRecorder {
-            incarnation: rand::random(),
+            incarnation: host::random(),
             start: Instant::now(),
             now_us: 0,
             sync_us: 0,

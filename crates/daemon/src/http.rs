@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use synod_console::{MetricsPage, host_check};
-use synod_link::Stream;
+use synod_link::ByteStream;
 use synod_protocol::cluster::Protection;
 use synod_protocol::{Cluster, NodeId};
 use tokio::sync::oneshot;
@@ -28,7 +28,7 @@ use crate::readiness::READ_TIMEOUT;
 pub(crate) async fn serve(
     cluster: &Cluster,
     hosts: &[String],
-    stream: Stream,
+    stream: ByteStream,
     address: SocketAddr,
     inputs: &InboxHandle,
 ) {

@@ -41,6 +41,7 @@ mod loading;
 mod logging;
 mod metrics;
 mod readiness;
+mod service;
 mod setup;
 mod shutdown;
 mod transport;
@@ -51,12 +52,16 @@ pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 pub use embedded::serve;
 pub use failure::Failure;
 pub use logging::READY;
+#[doc(hidden)]
+pub use service::Service;
 pub use setup::{Setup, main};
+#[doc(hidden)]
+pub use synod_link::host;
 pub use synod_process::Maintenance;
 
 /// 64 random bits, for an incarnation or a disk id.
 pub fn random_u64() -> u64 {
-    rand::random()
+    host::random()
 }
 
 #[cfg(test)]

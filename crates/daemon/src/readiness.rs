@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLearner};
 use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
@@ -23,7 +24,7 @@ pub(crate) struct ReadinessRead {
 
 impl ReadinessRead {
     pub(crate) fn new() -> ReadinessRead {
-        ReadinessRead { client: ClientId(rand::random()).into(), began_at: None, probes: Vec::new() }
+        ReadinessRead { client: ClientId(host::random()).into(), began_at: None, probes: Vec::new() }
     }
 
     /// Adds a probe. Returns a client and its request, if a new read must begin.

@@ -1,6 +1,7 @@
 //! From the command line to a running role: parse, check, log, listen, run, exit code.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
@@ -26,10 +27,12 @@ use crate::data_dir::open::open_data_dir;
 use crate::event_loop::EventLoop;
 use crate::failure::Failure;
 use crate::help;
+use crate::inbox::Input;
 use crate::loading::LoadingPhase;
 use crate::logging::{self, READY};
+use crate::service::{Service, Start};
 use crate::shutdown;
-use crate::transport::listener::{Endpoint, Listener, fit_connections_to_fd_limit};
+use crate::transport::listener::{Endpoint, fit_connections_to_fd_limit};
 
 /// A daemon that is configured, and so far answers only probes.
 #[derive(Clone, Debug)]
@@ -122,20 +125,8 @@ fn start(
     if cluster.protection == Protection::Insecure {
         warn!("--insecure: {INSECURE}");
     }
-    let id = arguments.observer.or(arguments.id).unwrap_or_default();
-    let setup = Setup {
-        node,
-        id,
-        cluster,
-        listen,
-        lifeline: arguments.lifeline,
-        extra,
-        settings,
-        data: None,
-        version: None,
-        recorded_version: None,
-        loading: Arc::default(),
-    };
+    let setup =
+        Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };
     let result = match LoadingPhase::begin(setup.endpoint()) {
         Ok(loading) => body(Setup { loading: Arc::new(Some(loading).into()), ..setup }),
         Err(error) => Err(Failure::fatal(format!("cannot start the tokio runtime: {error}"))),
@@ -147,6 +138,30 @@ fn start(
 }
 
 impl Setup {
+    /// The configuration of a role inside another program, for [`Service::serve`].
+    #[doc(hidden)]
+    pub fn embedded(node: NodeId, cluster: Cluster, settings: Settings, listen: String) -> Setup {
+        let id = match node {
+            NodeId::Acceptor(id) => id.0,
+            NodeId::Proposer(id) => id.0,
+            NodeId::Learner(id) => id.0,
+            NodeId::Client(_) => panic!("a client is no daemon"),
+        };
+        Setup {
+            node,
+            id,
+            cluster,
+            settings,
+            listen,
+            lifeline: false,
+            extra: ExtraArguments::default(),
+            data: None,
+            version: None,
+            recorded_version: None,
+            loading: Arc::default(),
+        }
+    }
+
     /// Locks the data directory at `path`, creating it when absent, and lets `read` recover from
     /// it. Transient I/O errors are retried. See also [`Setup::with_data_dir`].
     pub fn open_data<T, E: Into<ClassifiedError>>(
@@ -179,6 +194,32 @@ impl Setup {
         R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
         S: Maintenance<R> + Send + 'static,
     {
+        self.clone().run_service(self.service(role, storage))
+    }
+
+    /// Joins a role and its storage with this configuration.
+    #[doc(hidden)]
+    pub fn service<R, S>(self, role: R, storage: S) -> Service
+    where
+        R: Role<Message: Payload + Summarize + Send, Record: Send, Timer: Send> + Send + 'static,
+        S: Maintenance<R> + Send + 'static,
+    {
+        let endpoint = self.endpoint();
+        let start: Start = Box::new(move |listener| {
+            let mut event_loop = EventLoop::new(self.node, self.cluster, role, storage);
+            event_loop.set_data_dir(self.data);
+            event_loop.resume_placement(self.settings.placement);
+            event_loop.start_watchdog();
+            event_loop.resume_cluster_version(self.version, self.recorded_version);
+            let inputs = event_loop.inputs().clone();
+            (Box::pin(event_loop.run(listener)), Arc::new(move |why| inputs.send(Input::Stop(why))))
+        });
+        Service { endpoint, start }
+    }
+
+    /// Like [`Setup::run`], for a service that was made from a clone of this.
+    #[doc(hidden)]
+    pub fn run_service(self, service: Service) -> Result<(), Failure> {
         let loading = self.loading.lock().ok().and_then(|mut loading| loading.take());
         let (runtime, listener) = loading
             .map_or_else(|| LoadingPhase::begin(self.endpoint()), Ok)
@@ -187,19 +228,16 @@ impl Setup {
         let result = runtime.block_on(async {
             let listener = match listener {
                 Some(listener) => listener,
-                None => self.endpoint().bind().await?,
+                None => service.endpoint.bind().await?,
             };
-            let mut event_loop = EventLoop::new(self.node, self.cluster.clone(), role, storage);
-            shutdown::watch(self.lifeline, event_loop.inputs())?;
-            self.announce(&listener);
-            event_loop.set_data_dir(self.data);
-            event_loop.resume_placement(self.settings.placement);
-            event_loop.start_watchdog();
-            event_loop.resume_cluster_version(self.version, self.recorded_version);
+            let address = listener.address();
+            let (running, stop) = (service.start)(listener);
+            shutdown::watch(self.lifeline, &stop)?;
+            self.announce(address);
             // Run the loop as a task, not as block_on's future. A reader that wakes a task puts it
             // at the end of the scheduler's queue, behind the readers woken by the same poll, and
             // without a system call. See `event_loop`.
-            tokio::spawn(event_loop.run(listener)).await.unwrap_or_else(|error| Err(Failure::fatal(error)))
+            tokio::spawn(running).await.unwrap_or_else(|error| Err(Failure::fatal(error)))
         });
         // Don't wait for a pending handshake.
         runtime.shutdown_background();
@@ -210,8 +248,8 @@ impl Setup {
         Endpoint::new(self.node, self.cluster.clone(), self.listen.clone(), &self.extra.host_whitelist)
     }
 
-    fn announce(&self, listener: &Listener) {
-        let (version, address) = (env!("CARGO_PKG_VERSION"), listener.address());
+    fn announce(&self, address: SocketAddr) {
+        let version = env!("CARGO_PKG_VERSION");
         info!(%version, %address, cluster = %synod_protocol::printable(&self.cluster.name), "{READY}");
         synod_console::ready();
     }

@@ -5,20 +5,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 
 use crate::failure::Failure;
-use crate::inbox::{InboxSender, Input};
+use crate::service::Stop;
 
-/// Turns signals into [`Input::Stop`], and with `lifeline` also the end of standard input. Call it
-/// inside the runtime.
-pub(crate) fn watch<M: Send + 'static>(lifeline: bool, inputs: &InboxSender<M>) -> Result<(), Failure> {
+/// Calls `stop` at a signal, and with `lifeline` also at the end of standard input. Call it inside
+/// the runtime.
+pub(crate) fn watch(lifeline: bool, stop: &Stop) -> Result<(), Failure> {
     let cannot = |error| {
         Failure::fatal(format!("cannot watch for signals: {error}; nothing was started; start it again"))
     };
     for (kind, name) in [(SignalKind::terminate(), "SIGTERM"), (SignalKind::interrupt(), "SIGINT")] {
         let mut signals = signal(kind).map_err(cannot)?;
-        let inputs = inputs.clone();
+        let stop = Stop::clone(stop);
         tokio::spawn(async move {
             signals.recv().await;
-            inputs.send(Input::Stop(name));
+            stop(name);
         });
     }
     let mut hangups = signal(SignalKind::hangup()).map_err(cannot)?;
@@ -28,10 +28,8 @@ pub(crate) fn watch<M: Send + 'static>(lifeline: bool, inputs: &InboxSender<M>) 
         }
     });
     if lifeline {
-        let inputs = inputs.clone();
-        synod_console::on_end_of_input(move || {
-            inputs.send(Input::Stop("lifeline closed"));
-        });
+        let stop = Stop::clone(stop);
+        synod_console::on_end_of_input(move || stop("lifeline closed"));
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use synod_link::host;
 use synod_link::{Link, Outbox, PendingLink, with_timeout};
 use synod_process::{ConnectionId, HostCommand, HostEvent, RateLimitedCounter};
 use synod_protocol::message::Message;
@@ -144,7 +145,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
         let why = too_old(peer, self.fence);
         if let Some(caller) = caller {
             let timeout = Duration::from_millis(self.cluster.tuning.hello_timeout_ms);
-            tokio::spawn(with_timeout(
+            host::spawn(with_timeout(
                 timeout,
                 caller.refuse_release(self.node, peer, self.fence.min_protocol(peer)),
             ));
@@ -200,7 +201,7 @@ impl<M: Payload + Send + 'static> Transport<M> {
             HostCommand::Reply { connection, greeting } => {
                 if let Some(Pending::AwaitingReply(caller, _)) = self.pending.remove(&connection) {
                     let timeout = Duration::from_millis(self.cluster.tuning.hello_timeout_ms);
-                    tokio::spawn(async move { with_timeout(timeout, caller.reply(&greeting)).await });
+                    host::spawn(async move { with_timeout(timeout, caller.reply(&greeting)).await });
                 }
             }
             HostCommand::Close { connection } => drop(self.pending.remove(&connection)),

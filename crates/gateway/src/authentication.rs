@@ -11,9 +11,9 @@ pub(crate) mod token;
 
 use std::collections::HashMap;
 use std::sync::Mutex;
-use std::time::Instant;
 
 use synod_protocol::metamorphic::Cap;
+use tokio::time::Instant;
 
 use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::limits::login_rate_limit::LoginRateLimiter;

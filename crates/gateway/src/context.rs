@@ -197,6 +197,7 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
     // A quorum read waits for the learner, or fails over. Without a quorum, the learner may still
     // catch up from its peers.
     tokio::select! {
+        biased;
         current = current_revision(client, Consistency::Linearizable) => {
             current.inspect(|current| poller.high_water().confirm(mark, *current))
         }

@@ -3,11 +3,12 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use synod_client::{Consistency, KeyRange, LeaseId, LeaseInfo};
+use synod_link::host;
 use synod_protocol::metamorphic::Cap;
 use tonic::{Code, Status};
 
@@ -133,8 +134,8 @@ pub(crate) fn keep_alive(
 /// A new lease id. Ids rise with time, as etcd's do, so leases are listed in the order of their
 /// grants.
 fn new_lease_id() -> LeaseId {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let number = (since.as_micros() as u64) << 12 | u64::from(rand::random::<u16>() >> 4);
+    let since = host::unix_time();
+    let number = (since.as_micros() as u64) << 12 | u64::from(host::random::<u16>() >> 4);
     LeaseId(NonZeroU64::new(number & i64::MAX.unsigned_abs()).unwrap_or(NonZeroU64::MIN))
 }
 

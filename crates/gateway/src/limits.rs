@@ -15,11 +15,12 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use synod_protocol::fair_scheduling::quantum_bytes;
 use synod_protocol::tuning::Tuning;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::util::lock;
 

@@ -9,10 +9,10 @@ mod processes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use synod_console::MetricsPage;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::grpc;
 use crate::membership::Membership;

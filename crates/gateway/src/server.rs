@@ -19,14 +19,16 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::select_all;
 use synod_client::Options;
 use synod_console::{eprintln, file_limit};
+use synod_link::host;
 use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::debug;
 
 use crate::authentication::Logins;
@@ -36,6 +38,8 @@ use crate::server::client_pool::ClientPool;
 use crate::server::port::{Port, Socket};
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
+/// The workers of a gateway on a virtual host. They are tasks.
+const VIRTUAL_CORES: usize = 2;
 /// The pause after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum time between two log lines about refused connections.
@@ -134,10 +138,11 @@ impl Server {
             workers,
             threads,
         };
-        for number in 0..thread::available_parallelism()?.get() {
+        let cores = if host::is_virtual() { VIRTUAL_CORES } else { thread::available_parallelism()?.get() };
+        for number in 0..cores {
             server.spawn_worker(number, Arc::clone(&logins), Arc::clone(&exporter))?;
         }
-        server.poller.spawn(async move { membership.run_poller().await });
+        server.poller.spawn(host::inherit(async move { membership.run_poller().await }));
         Ok(server)
     }
 
@@ -149,9 +154,14 @@ impl Server {
     ) -> io::Result<()> {
         let membership = Arc::clone(&self.membership);
         let (worker, connections) = mpsc::unbounded_channel();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let run = move || runtime.block_on(run_worker(membership, logins, exporter, connections));
-        self.threads.push(thread::Builder::new().name(format!("calls {number}")).spawn(run)?);
+        let work = run_worker(membership, logins, exporter, connections);
+        if host::is_virtual() {
+            host::spawn(work);
+        } else {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let run = move || runtime.block_on(work);
+            self.threads.push(thread::Builder::new().name(format!("calls {number}")).spawn(run)?);
+        }
         self.workers.push(worker);
         Ok(())
     }
@@ -164,7 +174,7 @@ impl Server {
         for worker in self.workers.iter().cycle() {
             let (accepted, port) = self.accept().await;
             let reason = match accepted {
-                Ok(stream) if file_limit::admits(&stream) => {
+                Ok(stream) if stream.is_admitted() => {
                     // The send can't fail: the workers outlive this loop.
                     let _served = worker.send((stream, port));
                     continue;
@@ -214,7 +224,7 @@ async fn run_worker(
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
     while let Some((socket, port)) = connections.recv().await {
         let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
-        tokio::spawn(async move {
+        host::spawn(async move {
             if let Err(error) = connection::serve(pool, exporter, &port, socket, stopping).await {
                 debug!(%error, "a connection has ended");
             }
@@ -222,6 +232,7 @@ async fn run_worker(
     }
     stopping.send_replace(());
     tokio::select! {
+        biased;
         () = stopping.closed() => {}
         // Connections with watches never end by themselves.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}

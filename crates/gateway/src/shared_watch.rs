@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use synod_client::{CallError, Client, Failure, KeyRange, Revision, WatchEvent};
+use synod_link::host;
 use synod_protocol::message::WatchCursor;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -85,7 +86,7 @@ impl PollRegistry {
                 (watch::channel(None), watch::channel(position.cursor));
             let progress_request = Arc::new(Notify::new());
             let run = await_changes(changes, Arc::clone(&progress_request), report);
-            let task = tokio::spawn(async move {
+            let task = host::spawn(async move {
                 let outcome = run.await;
                 drop(registration);
                 finish.send_replace(Some(outcome));

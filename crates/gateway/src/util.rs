@@ -1,7 +1,6 @@
 //! Small helpers that several subsystems share.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Locks a mutex, ignoring poison.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -10,5 +9,16 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Seconds since 1970.
 pub(crate) fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    synod_link::host::unix_time().as_secs()
+}
+
+/// Runs hyper's tasks on the host of their connection.
+#[derive(Clone, Copy)]
+pub(crate) struct HostExecutor;
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for HostExecutor {
+    #[inline]
+    fn execute(&self, future: F) {
+        synod_link::host::spawn(future);
+    }
 }

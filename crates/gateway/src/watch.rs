@@ -14,13 +14,14 @@
 mod response_queue;
 mod watcher;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{Stream, StreamExt};
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
+use synod_link::host;
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -51,7 +52,7 @@ struct WatchSession {
     /// Locked by the one watcher that may buffer events beyond the caller's memory quota.
     overdraft: Arc<tokio::sync::Mutex<()>>,
     /// Each watch, and the revision after which it starts.
-    watchers: HashMap<i64, (mpsc::Sender<WatcherCommand>, Revision)>,
+    watchers: BTreeMap<i64, (mpsc::Sender<WatcherCommand>, Revision)>,
     /// The watchers' tasks, which end with the stream. Each returns its watch id.
     tasks: JoinSet<i64>,
     /// The next id for a watch whose request names none.
@@ -69,9 +70,10 @@ pub(crate) fn watch(
     let (watchers, tasks, next_id, revision, overdraft) = Default::default();
     let mut session =
         WatchSession { ctx, sender: sender.clone(), overdraft, watchers, tasks, next_id, revision };
-    tokio::spawn(async move {
+    host::spawn(async move {
         // A client that has closed its side of the stream still receives events.
         tokio::select! {
+            biased;
             Err(status) = session.serve(requests) => drop(sender.send(Err(EtcdError(status))).await),
             () = sender.closed() => {}
         }
@@ -172,10 +174,10 @@ impl WatchSession {
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, sender, overdraft);
         self.watchers.insert(id, (commands, watcher.after()));
         let watch = watcher.run(self.revision, received);
-        self.tasks.spawn(futures::FutureExt::map(watch, move |()| {
+        self.tasks.spawn(host::inherit(futures::FutureExt::map(watch, move |()| {
             drop(reservation);
             id
-        }));
+        })));
     }
 
     /// The reason why a watch can't be created, if there is one.

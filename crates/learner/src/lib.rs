@@ -20,6 +20,9 @@ mod apply;
 mod checkpoint;
 mod compat;
 mod config;
+#[cfg(feature = "program")]
+#[doc(hidden)]
+pub mod daemon;
 mod disk_full;
 mod divergence;
 mod history;

@@ -5,7 +5,6 @@
 //! reader reports the progress of a [transfer](synod_protocol::transport#transfers).
 
 use std::io;
-use std::time::Instant;
 
 use futures::StreamExt;
 use synod_protocol::Control;
@@ -13,12 +12,13 @@ use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::PROGRESS_INTERVAL;
 use synod_protocol::transport::handshake::Hello;
 use synod_protocol::wire::{self, Payload, Release, WireError};
+use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
 use crate::error::LinkError;
 use crate::outbox::Outbox;
-use crate::stream::Incoming;
+use crate::stream::Reader;
 
 /// Initial bytes of the read buffer.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -100,7 +100,7 @@ impl Decoder for Framing {
 /// Frames of one connection, in order.
 #[derive(Debug)]
 pub struct FrameReader {
-    frames: FramedRead<Incoming, Framing>,
+    frames: FramedRead<Reader, Framing>,
     /// The peer's release, which determines how strictly its frames are decoded.
     release: Release,
     /// The newest protocol version that the peer supports.
@@ -109,7 +109,7 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// A reader for the handshake, with the frame size limit before the hello.
-    pub(crate) fn new(incoming: Incoming) -> FrameReader {
+    pub(crate) fn new(incoming: Reader) -> FrameReader {
         let codec = LengthDelimitedCodec::builder()
             .little_endian()
             .length_field_length(4)
@@ -129,7 +129,7 @@ impl FrameReader {
         (self.release, self.protocol) = (release, protocol);
     }
 
-    pub(crate) fn incoming(&self) -> &Incoming {
+    pub(crate) fn incoming(&self) -> &Reader {
         self.frames.get_ref()
     }
 

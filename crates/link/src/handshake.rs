@@ -5,16 +5,15 @@
 //! is set. Which callers to trust without a certificate is up to `synod-process`
 //! (`network/admission.rs`).
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::connection::{FrameReader, Link};
 use crate::error::LinkError;
 use crate::outbox::Outbox;
-use crate::stream::{self, Incoming, Outgoing};
+use crate::socket::Socket;
+use crate::stream::{self, ByteStream, Incoming, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
-use rustix::net::sockopt;
 use synod_protocol::cluster::Protection;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::{
@@ -24,12 +23,6 @@ use synod_protocol::wire::{self, WireError};
 use synod_protocol::{Cluster, NodeId};
 use tokio::io::Join;
 use tokio::net::TcpStream;
-
-/// TCP keepalive: the idle time before the kernel's first probe, and the interval between probes.
-const TCP_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(1));
-/// How long the other host may acknowledge nothing before the kernel ends the connection. A host
-/// that lost its power never answers, and is dialed again only after that.
-const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How an HTTP request for metrics begins.
 const HTTP_PREFIX: &[u8; 4] = b"GET ";
@@ -54,8 +47,8 @@ pub(crate) async fn greet_at(
     tls: Option<(rustls::Connection, Credentials)>,
     greeting: &Greeting,
 ) -> Result<PendingLink, LinkError> {
-    let stream = crate::dns::connect(address).await?;
-    set_send_timeout(&stream)?;
+    let stream = Socket::connect(address).await?;
+    stream.set_send_timeout()?;
     let mut other = PendingLink::new(open(cluster, stream, tls).await?);
     if let Greeting::AskRosters { .. } = greeting {
         other.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
@@ -134,6 +127,15 @@ pub enum Inbound {
     Web(Stream),
 }
 
+/// [`Inbound`], for any kind of socket.
+#[derive(Debug)]
+pub enum Accepted {
+    /// A Synod process or client, with its greeting.
+    Greeted(Greeting, Box<PendingLink>),
+    /// An HTTP client.
+    Web(ByteStream),
+}
+
 /// A connection during its handshake, which has carried only greetings so far.
 #[derive(Debug)]
 pub struct PendingLink {
@@ -145,18 +147,29 @@ pub struct PendingLink {
 
 /// Accepts an inbound connection to `own`. If it is encrypted, the caller has proved its id.
 pub async fn accept_inbound(cluster: &Cluster, own: NodeId, stream: TcpStream) -> Result<Inbound, LinkError> {
+    Ok(match accept_socket(cluster, own, Socket::Tcp(stream)).await? {
+        Accepted::Greeted(greeting, pending) => Inbound::Greeted(greeting, pending),
+        Accepted::Web(stream) => Inbound::Web(stream::into_tcp(stream)),
+    })
+}
+
+/// [`accept_inbound`], for any kind of socket.
+pub async fn accept_socket(
+    cluster: &Cluster,
+    own: NodeId,
+    mut stream: Socket,
+) -> Result<Accepted, LinkError> {
     // Read as a frame length, these bytes would exceed the limit before the hello.
-    let mut first = [0; HTTP_PREFIX.len()];
-    let is_http = stream.peek(&mut first).await? == first.len() && first == *HTTP_PREFIX;
+    let is_http = stream.starts_with(HTTP_PREFIX).await?;
     let tls = if is_http { None } else { credentials(cluster, &holder(own))? };
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
-    set_send_timeout(&stream)?;
+    stream.set_send_timeout()?;
     let (incoming, outgoing) = open(cluster, stream, session).await?;
     if is_http || incoming.is_http() {
-        return Ok(Inbound::Web(tokio::io::join(incoming, outgoing)));
+        return Ok(Accepted::Web(tokio::io::join(incoming, outgoing)));
     }
     let (greeting, pending) = PendingLink::new((incoming, outgoing)).authenticate(cluster, own).await?;
-    Ok(Inbound::Greeted(greeting, Box::new(pending)))
+    Ok(Accepted::Greeted(greeting, Box::new(pending)))
 }
 
 impl PendingLink {
@@ -172,7 +185,7 @@ impl PendingLink {
         }
     }
 
-    fn new((incoming, outgoing): (Incoming, Outgoing)) -> PendingLink {
+    fn new((incoming, outgoing): (Reader, Outgoing)) -> PendingLink {
         PendingLink { reader: FrameReader::new(incoming), outbox: Outbox::new(outgoing), user: None }
     }
 
@@ -266,6 +279,15 @@ pub async fn accept_gateway_client(
     cluster: &Cluster,
     stream: TcpStream,
 ) -> Result<(Stream, Option<Actor>), LinkError> {
+    let (stream, actor) = accept_gateway_socket(cluster, Socket::Tcp(stream)).await?;
+    Ok((stream::into_tcp(stream), actor))
+}
+
+/// [`accept_gateway_client`], for any kind of socket.
+pub async fn accept_gateway_socket(
+    cluster: &Cluster,
+    stream: Socket,
+) -> Result<(ByteStream, Option<Actor>), LinkError> {
     let tls = gateway_credentials(cluster)?.as_ref().map(Credentials::server_session).transpose()?;
     Ok(with_actor(cluster, open(cluster, stream, tls).await?))
 }
@@ -275,8 +297,17 @@ pub async fn accept_gateway_client_unix(
     cluster: &Cluster,
     stream: std::os::unix::net::UnixStream,
 ) -> Result<(Stream, Option<Actor>), LinkError> {
+    let (stream, actor) = accept_gateway_unix_socket(cluster, stream).await?;
+    Ok((stream::into_tcp(stream), actor))
+}
+
+/// [`accept_gateway_socket`], for a non-blocking Unix socket.
+pub async fn accept_gateway_unix_socket(
+    cluster: &Cluster,
+    stream: std::os::unix::net::UnixStream,
+) -> Result<(ByteStream, Option<Actor>), LinkError> {
     // The halves only read, write and shut down, which is the same for every stream socket.
-    let stream = TcpStream::from_std(std::os::fd::OwnedFd::from(stream).into())?;
+    let stream = Socket::Tcp(TcpStream::from_std(std::os::fd::OwnedFd::from(stream).into())?);
     let halves = match gateway_credentials(cluster)? {
         None => stream::plain(stream),
         Some(credentials) => stream::encrypted(stream, credentials.server_session()?).await?,
@@ -284,7 +315,7 @@ pub async fn accept_gateway_client_unix(
     Ok(with_actor(cluster, halves))
 }
 
-fn with_actor(cluster: &Cluster, (incoming, outgoing): (Incoming, Outgoing)) -> (Stream, Option<Actor>) {
+fn with_actor(cluster: &Cluster, (incoming, outgoing): (Reader, Outgoing)) -> (ByteStream, Option<Actor>) {
     let actor = incoming.certificate().and_then(|certificate| tls::actor(&certificate, cluster));
     (tokio::io::join(incoming, outgoing), actor)
 }
@@ -299,15 +330,14 @@ pub async fn with_timeout<T>(
 
 async fn open(
     cluster: &Cluster,
-    stream: TcpStream,
+    stream: Socket,
     tls: Option<(rustls::Connection, Credentials)>,
-) -> Result<(Incoming, Outgoing), LinkError> {
-    let other = stream.peer_addr()?;
+) -> Result<(Reader, Outgoing), LinkError> {
+    let other = stream.peer_address()?;
     if tls.is_none() && needs_encryption(cluster.protection == Protection::OwnHost, other) {
         return Err(LinkError::OtherHost(other));
     }
-    stream.set_nodelay(true)?;
-    set_tcp_keepalive(&stream)?;
+    stream.tune()?;
     Ok(match tls {
         None => stream::plain(stream),
         Some(tls) => stream::encrypted(stream, tls).await?,
@@ -317,25 +347,6 @@ async fn open(
 /// Whether a connection with this host must be encrypted.
 fn needs_encryption(is_loopback_only: bool, other: SocketAddr) -> bool {
     is_loopback_only && !other.ip().to_canonical().is_loopback()
-}
-
-fn set_tcp_keepalive(stream: &TcpStream) -> io::Result<()> {
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE.0)?;
-    sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE.1)?;
-    sockopt::set_tcp_keepcnt(stream, (DEAD_HOST_TIMEOUT.as_secs() - TCP_KEEPALIVE.0.as_secs()) as u32)?;
-    Ok(())
-}
-
-/// TCP keepalive doesn't run while sent bytes are unacknowledged. This timeout does. It also ends
-/// the connection of a living peer that reads nothing for so long. So a gateway's clients don't get
-/// it: they may pause a download.
-fn set_send_timeout(stream: &TcpStream) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(stream, DEAD_HOST_TIMEOUT.as_millis() as u32)?;
-    #[cfg(not(target_os = "linux"))]
-    let _ = stream;
-    Ok(())
 }
 
 #[cfg(test)]

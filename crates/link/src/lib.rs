@@ -10,9 +10,13 @@ mod discovery;
 mod dns;
 mod error;
 mod handshake;
+#[doc(hidden)]
+pub mod host;
 mod listener;
+mod memory;
 mod outbox;
 mod seed;
+mod socket;
 mod stream;
 mod tls;
 mod traffic;
@@ -22,13 +26,21 @@ pub use connection::{Frame, FrameReader, Link, Received};
 pub use discovery::{dial_member, discover_members, locate_members};
 pub use dns::connect;
 pub use error::LinkError;
+#[doc(hidden)]
+pub use handshake::{Accepted, accept_gateway_socket, accept_gateway_unix_socket, accept_socket};
 pub use handshake::{
     Inbound, PendingLink, Stream, accept_gateway_client, accept_gateway_client_unix, accept_inbound,
     call_back, dial, fetch_members, send_greeting, send_stop, with_timeout,
 };
 pub use listener::Listener;
+#[doc(hidden)]
+pub use memory::MemorySocket;
 pub use outbox::Outbox;
 pub use seed::describe_cluster;
+#[doc(hidden)]
+pub use socket::Socket;
+#[doc(hidden)]
+pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,

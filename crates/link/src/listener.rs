@@ -12,6 +12,9 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use crate::dns;
+use crate::host::{self, Host};
+use crate::memory::MemoryListener;
+use crate::socket::{Socket, virtual_address};
 
 /// Time between two lookups of the listener's own name.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,6 +28,8 @@ pub struct Listener {
     sockets: Vec<(SocketAddr, TcpListener)>,
     /// Calls of `accept` so far. It rotates the socket that is polled first, for fairness.
     accepts: usize,
+    /// The port of a virtual host, which has no other sockets.
+    in_memory: Option<MemoryListener>,
 }
 
 impl Listener {
@@ -34,7 +39,14 @@ impl Listener {
     /// If this host has none of the addresses, or another process listens at one of them.
     pub async fn bind(address: &str) -> io::Result<Listener> {
         let name = dns::resolve_literal(address).is_none().then(|| address.to_string());
-        let mut listener = Listener { name, resolved_at: Instant::now(), sockets: Vec::new(), accepts: 0 };
+        let mut listener =
+            Listener { name, resolved_at: Instant::now(), sockets: Vec::new(), accepts: 0, in_memory: None };
+        if host::is_virtual() {
+            let host = Host::current();
+            listener.in_memory =
+                Some(MemoryListener::bind(host.network(), host.address(), virtual_address(address)?)?);
+            return Ok(listener);
+        }
         let mut failed = io::Error::from(ErrorKind::AddrNotAvailable);
         for found in dns::resolve(address).await? {
             match listener.add(found).await {
@@ -63,12 +75,23 @@ impl Listener {
     /// If the system can't report its address.
     pub fn from_listener(listener: TcpListener) -> io::Result<Listener> {
         let sockets = vec![(listener.local_addr()?, listener)];
-        Ok(Listener { name: None, resolved_at: Instant::now(), sockets, accepts: 0 })
+        Ok(Listener { name: None, resolved_at: Instant::now(), sockets, accepts: 0, in_memory: None })
     }
 
     /// The first of its addresses.
     pub fn address(&self) -> SocketAddr {
-        self.sockets[0].0
+        self.in_memory.as_ref().map_or_else(|| self.sockets[0].0, MemoryListener::address)
+    }
+
+    /// [`Listener::accept`], on a virtual host too.
+    #[doc(hidden)]
+    pub async fn accept_socket(&mut self) -> io::Result<(Socket, SocketAddr)> {
+        let Some(listener) = &mut self.in_memory else {
+            return self.accept().await.map(|(stream, peer)| (Socket::Tcp(stream), peer));
+        };
+        let socket = listener.accept().await;
+        let peer = socket.peer;
+        Ok((Socket::Memory(socket), peer))
     }
 
     /// The next connection. Cancel-safe.

@@ -159,7 +159,7 @@ impl Outbox {
             let _failed = half.writable().await;
             writable.await;
         };
-        self.blocked = Some(tokio::spawn(wait).abort_handle());
+        self.blocked = Some(crate::host::spawn(wait).abort_handle());
         Ok(())
     }
 
@@ -272,7 +272,7 @@ mod tests {
     async fn i14_an_outbox_that_is_never_empty_stays_small_and_whole() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let half = stream::plain(stream).1;
+        let half = stream::plain(crate::Socket::Tcp(stream)).1;
         let (mut received, mut expected) = (Vec::new(), Vec::new());
         let mut outbox = Outbox::new(half);
         for tag in 0..40_000_u64 {
@@ -306,7 +306,7 @@ mod tests {
     async fn i14_a_dropped_outbox_frees_its_socket_though_the_peer_reads_nothing() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let mut outbox = Outbox::new(stream::plain(stream).1);
+        let mut outbox = Outbox::new(stream::plain(crate::Socket::Tcp(stream)).1);
         let commands = Value::new(Bytes::from(vec![7; 1 << 20]));
         let message = Message::Proposer(ToProposer::Propose(Propose { tag: 1, commands }));
         let task_ended = loop {

@@ -8,14 +8,15 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use rustix::net::{Shutdown, shutdown};
+use rustix::net::Shutdown;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, Join, ReadBuf};
+use tokio::net::tcp::OwnedReadHalf;
 
+use crate::socket::{Socket, WriteHalf};
 use crate::tls::{Credentials, HTTP, to_io_error};
+use crate::{host, memory};
 
 /// Encrypted bytes that are read at once.
 const READ_AHEAD_BYTES: usize = 64 << 10;
@@ -27,7 +28,7 @@ fn lock(tls: &Tls) -> MutexGuard<'_, Connection> {
     tls.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The read half of a connection.
+/// The read half of a TCP connection.
 #[derive(Debug)]
 pub enum Incoming {
     /// Plaintext.
@@ -36,27 +37,64 @@ pub enum Incoming {
     Encrypted(BufReader<OwnedReadHalf>, Tls),
 }
 
+/// The read half of any connection.
+#[derive(Debug)]
+pub struct Reader(ReadHalf);
+
+#[derive(Debug)]
+enum ReadHalf {
+    Tcp(Incoming),
+    Memory(memory::ReadHalf, Option<Tls>),
+}
+
+/// A connection that carries another protocol, such as HTTP.
+pub type ByteStream = Join<Reader, Outgoing>;
+
 /// The write half of a connection.
 #[derive(Debug)]
 pub struct Outgoing {
-    half: Arc<OwnedWriteHalf>,
+    half: Arc<WriteHalf>,
     tls: Option<Tls>,
 }
 
 /// Splits a socket whose bytes aren't encrypted.
-pub(crate) fn plain(stream: TcpStream) -> (Incoming, Outgoing) {
-    let (read, half) = stream.into_split();
-    (Incoming::Plain(read), Outgoing { half: half.into(), tls: None })
+pub(crate) fn plain(socket: Socket) -> (Reader, Outgoing) {
+    let (read, half) = match socket {
+        Socket::Tcp(stream) => {
+            let (read, write) = stream.into_split();
+            (ReadHalf::Tcp(Incoming::Plain(read)), WriteHalf::Tcp(write))
+        }
+        Socket::Memory(socket) => (ReadHalf::Memory(socket.read, None), WriteHalf::Memory(socket.write)),
+    };
+    (Reader(read), Outgoing { half: half.into(), tls: None })
 }
 
-/// Runs the TLS handshake, and splits the socket. The cryptography runs on another thread, since
-/// unauthenticated peers can cause it.
+/// Runs the TLS handshake, and splits the socket.
 pub(crate) async fn encrypted(
-    stream: TcpStream,
+    socket: Socket,
+    tls: (Connection, Credentials),
+) -> io::Result<(Reader, Outgoing)> {
+    match socket {
+        Socket::Tcp(stream) => {
+            let (read, write) = stream.into_split();
+            let mut read = BufReader::with_capacity(READ_AHEAD_BYTES, read);
+            let (tls, outgoing) = shake_hands(&mut read, WriteHalf::Tcp(write), tls).await?;
+            Ok((Reader(ReadHalf::Tcp(Incoming::Encrypted(read, tls))), outgoing))
+        }
+        Socket::Memory(mut socket) => {
+            let (tls, outgoing) = shake_hands(&mut socket.read, WriteHalf::Memory(socket.write), tls).await?;
+            Ok((Reader(ReadHalf::Memory(socket.read, Some(tls))), outgoing))
+        }
+    }
+}
+
+/// The TLS handshake. The cryptography runs on another thread, since unauthenticated peers can
+/// cause it.
+async fn shake_hands(
+    mut read: &mut (dyn AsyncBufRead + Send + Unpin),
+    half: WriteHalf,
     (mut tls, credentials): (Connection, Credentials),
-) -> io::Result<(Incoming, Outgoing)> {
-    let (read, half) = stream.into_split();
-    let mut read = BufReader::with_capacity(READ_AHEAD_BYTES, read);
+) -> io::Result<(Tls, Outgoing)> {
     while tls.is_handshaking() || tls.wants_write() {
         if tls.wants_write() {
             match tls.write_tls(&mut NonBlocking(&half)) {
@@ -65,15 +103,15 @@ pub(crate) async fn encrypted(
             }
             continue;
         }
-        let mut bytes = read.fill_buf().await?;
+        let mut bytes = AsyncBufReadExt::fill_buf(&mut read).await?;
         if bytes.is_empty() {
             let why = "the other side closed the connection during the TLS handshake";
             return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
         }
         let taken = tls.read_tls(&mut bytes)?;
-        read.consume(taken);
+        Pin::new(&mut *read).consume(taken);
         let work = move || (tls.process_new_packets().map(drop), tls);
-        let (processed, after) = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+        let (processed, after) = host::spawn_blocking(work).await.map_err(io::Error::other)?;
         tls = after;
         if let Err(error) = processed {
             // Send the alert, in case the peer still listens.
@@ -84,7 +122,7 @@ pub(crate) async fn encrypted(
     let half = Arc::new(half);
     credentials.watch(&half, tls.peer_certificates().unwrap_or_default())?;
     let tls = Arc::new(Mutex::new(tls));
-    Ok((Incoming::Encrypted(read, Arc::clone(&tls)), Outgoing { half, tls: Some(tls) }))
+    Ok((Arc::clone(&tls), Outgoing { half, tls: Some(tls) }))
 }
 
 impl Incoming {
@@ -92,16 +130,62 @@ impl Incoming {
     pub fn is_encrypted(&self) -> bool {
         matches!(self, Incoming::Encrypted(..))
     }
+}
+
+impl Reader {
+    fn tls(&self) -> Option<&Tls> {
+        match &self.0 {
+            ReadHalf::Tcp(Incoming::Plain(_)) => None,
+            ReadHalf::Tcp(Incoming::Encrypted(_, tls)) => Some(tls),
+            ReadHalf::Memory(_, tls) => tls.as_ref(),
+        }
+    }
+
+    /// Whether it is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.tls().is_some()
+    }
 
     /// Whether the peer has chosen HTTP by ALPN.
     pub(crate) fn is_http(&self) -> bool {
-        matches!(self, Incoming::Encrypted(_, tls) if lock(tls).alpn_protocol() == Some(HTTP))
+        self.tls().is_some_and(|tls| lock(tls).alpn_protocol() == Some(HTTP))
     }
 
     /// The certificate of the other side.
     pub(crate) fn certificate(&self) -> Option<CertificateDer<'static>> {
-        let Incoming::Encrypted(_, tls) = self else { return None };
-        lock(tls).peer_certificates().and_then(|chain| chain.first()).cloned()
+        lock(self.tls()?).peer_certificates().and_then(|chain| chain.first()).cloned()
+    }
+}
+
+impl Socket {
+    /// The connection as it is, for the client of another protocol.
+    pub fn into_stream(self) -> io::Result<ByteStream> {
+        self.tune()?;
+        let (reader, outgoing) = plain(self);
+        Ok(tokio::io::join(reader, outgoing))
+    }
+}
+
+/// The same stream in the released type. It must have been a TCP socket.
+pub(crate) fn into_tcp(stream: ByteStream) -> Join<Incoming, Outgoing> {
+    let (Reader(ReadHalf::Tcp(incoming)), outgoing) = stream.into_inner() else {
+        unreachable!("a TCP socket has TCP halves")
+    };
+    tokio::io::join(incoming, outgoing)
+}
+
+impl AsyncRead for Reader {
+    #[inline]
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match &mut self.get_mut().0 {
+            ReadHalf::Tcp(incoming) => Pin::new(incoming).poll_read(context, into),
+            ReadHalf::Memory(half, None) => Pin::new(half).poll_read(context, into),
+            ReadHalf::Memory(half, Some(tls)) => poll_decrypt(half, tls, context, into),
+        }
     }
 }
 
@@ -111,30 +195,38 @@ impl AsyncRead for Incoming {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (read, tls) = match self.get_mut() {
-            Incoming::Plain(half) => return Pin::new(half).poll_read(context, into),
-            Incoming::Encrypted(read, tls) => (read, tls),
-        };
-        let mut tls = lock(tls);
-        loop {
-            match tls.reader().fill_buf() {
-                Ok(bytes) => {
-                    let taken = bytes.len().min(into.remaining());
-                    into.put_slice(&bytes[..taken]);
-                    tls.reader().consume(taken);
-                    return Poll::Ready(Ok(()));
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // A missing close_notify is no error: frame lengths show whether a message is
-                // complete.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
-                Err(error) => return Poll::Ready(Err(error)),
-            }
-            let mut bytes = ready!(Pin::new(&mut *read).poll_fill_buf(context))?;
-            let taken = tls.read_tls(&mut bytes)?;
-            Pin::new(&mut *read).consume(taken);
-            tls.process_new_packets().map_err(|error| to_io_error(&error))?;
+        match self.get_mut() {
+            Incoming::Plain(half) => Pin::new(half).poll_read(context, into),
+            Incoming::Encrypted(read, tls) => poll_decrypt(read, tls, context, into),
         }
+    }
+}
+
+fn poll_decrypt(
+    read: &mut (impl AsyncBufRead + Unpin),
+    tls: &Tls,
+    context: &mut Context<'_>,
+    into: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let mut tls = lock(tls);
+    loop {
+        match tls.reader().fill_buf() {
+            Ok(bytes) => {
+                let taken = bytes.len().min(into.remaining());
+                into.put_slice(&bytes[..taken]);
+                tls.reader().consume(taken);
+                return Poll::Ready(Ok(()));
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            // A missing close_notify is no error: frame lengths show whether a message is
+            // complete.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
+            Err(error) => return Poll::Ready(Err(error)),
+        }
+        let mut bytes = ready!(Pin::new(&mut *read).poll_fill_buf(context))?;
+        let taken = tls.read_tls(&mut bytes)?;
+        Pin::new(&mut *read).consume(taken);
+        tls.process_new_packets().map_err(|error| to_io_error(&error))?;
     }
 }
 
@@ -144,12 +236,12 @@ impl Outgoing {
     /// # Errors
     /// If the system can't report it.
     pub fn local_address(&self) -> io::Result<std::net::SocketAddr> {
-        self.half.local_addr()
+        self.half.local_address()
     }
 
     /// Accepts as many bytes as it can without waiting, at least one.
     pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.half.try_write_vectored(slices) };
+        let Some(tls) = &self.tls else { return self.half.try_write(slices) };
         let mut tls = lock(tls);
         self.send(&mut tls)?;
         let taken = tls.writer().write_vectored(slices)?;
@@ -176,15 +268,11 @@ impl Outgoing {
         self.half.writable().await
     }
 
-    fn socket(&self) -> &TcpStream {
-        (*self.half).as_ref()
-    }
-
     fn poll<T>(&self, context: &mut Context<'_>, attempt: impl Fn() -> io::Result<T>) -> Poll<io::Result<T>> {
         loop {
             match attempt() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    ready!(self.socket().poll_write_ready(context))?;
+                    ready!(self.half.poll_writable(context))?;
                 }
                 done => return Poll::Ready(done),
             }
@@ -218,20 +306,20 @@ impl AsyncWrite for Outgoing {
             lock(tls).send_close_notify();
         }
         ready!(self.as_mut().poll_flush(context))?;
-        Poll::Ready(Ok(shutdown(self.socket(), Shutdown::Write)?))
+        Poll::Ready(self.half.shut_down(Shutdown::Write))
     }
 }
 
 /// The socket as a non-blocking `std::io::Write`.
-struct NonBlocking<'a>(&'a OwnedWriteHalf);
+struct NonBlocking<'a>(&'a WriteHalf);
 
 impl Write for NonBlocking<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
+        self.0.try_write(&[IoSlice::new(bytes)])
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(slices)
+        self.0.try_write(slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {

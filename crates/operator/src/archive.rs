@@ -16,9 +16,10 @@ mod timeline;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use synod_client::{CallError, Client};
+use synod_link::host;
 use synod_protocol::message::{Consistency, HistoryRequest};
 use synod_protocol::{Cluster, ClusterId, Revision, Slot};
 use synod_store::history::{EntryOffset, HistoryPosition, ReplayError};
@@ -157,8 +158,9 @@ pub async fn run(
         )
     };
     tokio::select! {
-        result = work => drop(result?),
+        biased;
         () = stop => {}
+        result = work => drop(result?),
     }
     if !matches!(timeout(SHUTDOWN_TIMEOUT, stream.catch_up(true)).await, Ok(Ok(()))) {
         report("the latest changes may be missing: learners keep them for the next start");
@@ -236,5 +238,5 @@ impl Archiver<'_> {
 }
 
 fn now_us() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+    host::unix_time().as_micros() as u64
 }

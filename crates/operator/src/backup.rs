@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_client::{CallError, Client};
 use synod_link::LinkError;
+use synod_link::host;
 use synod_protocol::message::Consistency;
 use synod_protocol::{Cluster, LearnerId, Revision, Slot};
 use synod_store::{SnapshotReader, SnapshotSummary};
@@ -271,8 +272,9 @@ impl<R: FnMut(&str)> Download<R> {
         if !target.is_stream() {
             return target.chunk(&chunk).map(|()| target);
         }
-        let mut writing = tokio::task::spawn_blocking(move || target.chunk(&chunk).map(|()| target));
+        let mut writing = host::spawn_blocking(move || target.chunk(&chunk).map(|()| target));
         let written = tokio::select! {
+            biased;
             written = &mut writing => written,
             () = self.source.read_ahead() => writing.await,
         };

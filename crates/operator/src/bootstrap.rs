@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use synod_link::host;
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{
@@ -212,7 +213,7 @@ pub async fn form_successor(
         }
     })
     .await;
-    let new_formation = rand::random();
+    let new_formation = host::random();
     let mut already = true;
     // Query, prepare, query, open, query. If that isn't enough, somebody else is forming the
     // cluster.
@@ -224,7 +225,7 @@ pub async fn form_successor(
             Plan::Formed(cluster) => return Ok(Formed { cluster, already }),
             Plan::Prepare { formation, empty } => {
                 let disk =
-                    || old.map_or(DiskId(rand::random()), |old| DiskId::succeeding(old, rand::random()));
+                    || old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
                 let step = || FormStep::Prepare { formation, disk: disk() };
                 send_step(cluster, step, empty, &mut report).await?;
             }

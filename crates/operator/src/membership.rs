@@ -8,6 +8,7 @@ mod reconfiguration;
 
 use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::cluster::Settings;
 use synod_protocol::{
     AcceptorId, ClientId, Cluster, ClusterId, Location, NodeId, Placement, ProposerId, Rosters,
@@ -119,7 +120,7 @@ pub struct Membership {
 /// Discovers the current members, with the processes of the cluster file as seeds. Each reply may
 /// take `timeout`.
 pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, ReconfigurationError> {
-    let client_id = NodeId::from(ClientId(rand::random()));
+    let client_id = NodeId::from(ClientId(host::random()));
     let began = Instant::now();
     let Some(mut known) = synod_link::discover_members(file, client_id, timeout).await else {
         let remaining = timeout.saturating_sub(began.elapsed());
@@ -134,7 +135,7 @@ pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, R
         known = synod_link::discover_members(&cluster, client_id, timeout).await.unwrap_or(known);
     }
     let id = known.cluster.ok_or(ReconfigurationError::Unknown)?;
-    let cluster = synod_link::locate_members(file, &known.rosters, ClientId(rand::random()), timeout).await;
+    let cluster = synod_link::locate_members(file, &known.rosters, ClientId(host::random()), timeout).await;
     Ok(Membership { cluster, id, rosters: known.rosters })
 }
 

@@ -15,6 +15,7 @@ mod verdict;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, NodeId};
 use tokio::task::JoinSet;
@@ -55,9 +56,9 @@ impl Monitor {
         let samples = Mutex::new(Samples::new(cluster.clone()));
         let shared = Arc::new(Shared { cluster, began: Instant::now(), samples });
         let (mut tasks, handler) = (JoinSet::new(), Arc::clone(&shared));
-        tasks.spawn(async move {
+        tasks.spawn(host::inherit(async move {
             StatusPoller::members_and_observers(&handler.cluster, POLL_TIMEOUT).continuously(&*handler).await;
-        });
+        }));
         Monitor { shared, _tasks: tasks }
     }
 

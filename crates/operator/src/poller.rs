@@ -77,6 +77,7 @@ impl<'a> StatusPoller<'a> {
             (BTreeMap::<(NodeId, String), AbortHandle>::new(), FuturesUnordered::new());
         loop {
             let cluster = tokio::select! {
+                biased;
                 Some(cluster) = clusters.next() => cluster,
                 Some(_aborted) = polls.next() => continue,
                 else => return,
@@ -116,6 +117,7 @@ impl<'a> StatusPoller<'a> {
         loop {
             handler.poll(node, &mut connection).await?;
             tokio::select! {
+                biased;
                 () = handler.next_poll(node) => {}
                 // A process that dies between two polls is noticed at once.
                 error = connection.closed() => {

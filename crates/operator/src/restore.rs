@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::{CallError, Client, Failure};
+use synod_link::host;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
@@ -210,7 +211,7 @@ pub async fn restore_with(
         *seal = Secret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()));
         // A gateway of release 0.1.0 may keep the old seal, so each `since` advances too. The step
         // is random, because tokens from after the backup have the next few numbers.
-        rights.changes += 1 + u64::from(rand::random::<u32>());
+        rights.changes += 1 + u64::from(host::random::<u32>());
         rights.users.values_mut().for_each(|user| user.since = rights.changes);
     }
     if reader.finish().map_err(changed)? != verified {

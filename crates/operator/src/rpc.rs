@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use synod_client::Bytes;
+use synod_link::host;
 use synod_link::{Frame, Link, LinkError, Outbox, Received};
 use synod_protocol::message::{
     FormStep, Formation, Message, Promise, QueryReply, QueryResult, RangeQuery, ReconfigReply,
@@ -87,7 +88,7 @@ pub async fn reconfigure(
     reconfig: ReconfigRequest,
     timeout: Duration,
 ) -> Result<ReconfigReply, RpcError> {
-    let request = rand::random();
+    let request = host::random();
     let message = Message::Proposer(ToProposer::Change { request, wish: Box::new(reconfig) });
     call(cluster, proposer.into(), message, timeout, |reply| match reply {
         ToClient::Change { request: reply_id, change } if reply_id == request => Some(change),
@@ -115,14 +116,14 @@ pub struct Connection {
 
 /// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
 pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
-    let hello = Hello::new(ClientId(rand::random()), node, cluster);
+    let hello = Hello::new(ClientId(host::random()), node, cluster);
     Ok(Connection { link: synod_link::dial(cluster, &hello, timeout).await?, timeout })
 }
 
 impl Connection {
     /// Asks the process for its status.
     pub async fn status(&mut self) -> Result<Status, RpcError> {
-        let request = rand::random();
+        let request = host::random();
         let message = Message::ask_status(self.link.hello.from, request);
         let reply = self.call(&message, |reply| match reply {
             ToClient::Status { request: reply_id, status } if reply_id == request => Some(status),
@@ -132,7 +133,7 @@ impl Connection {
     }
 
     pub(crate) async fn form(&mut self, step: FormStep) -> Result<(Formation, Option<String>), RpcError> {
-        let request = rand::random();
+        let request = host::random();
         let message = Message::Acceptor(ToAcceptor::Form { request, step });
         let reply = self.call(&message, |reply| match reply {
             ToClient::Formed { request: reply_id, formation, refused } if reply_id == request => {

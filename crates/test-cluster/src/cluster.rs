@@ -18,7 +18,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A running cluster without keys. Dropping it stops all members.
 ///
 /// Its methods block only for moments, so they suit synchronous and asynchronous tests alike. They
-/// panic if something fails, as a test would.
+/// panic if something fails, as a test would. Its members run in real time: a test with a paused
+/// clock takes a [`VirtualCluster`](crate::VirtualCluster).
 #[derive(Debug)]
 pub struct TestCluster {
     cluster: Cluster,

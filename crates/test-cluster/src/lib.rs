@@ -24,12 +24,42 @@
 //! talk over loopback ports that the system picks. So any number of tests can run at once. Only the
 //! disks are replaced, by memory. The log is never truncated, so a cluster's memory grows with all
 //! that is written to it.
+//!
+//! # In virtual time
+//!
+//! A [`VirtualCluster`] runs the same code on the test's own thread, over a network in memory. With
+//! tokio's clock paused (its feature `test-util`), waiting costs only the members' heartbeats, no
+//! timeout depends on the machine's load, and the same seed gives the same run.
+//!
+//! ```
+//! use std::time::Duration;
+//! use synod_test_cluster::synod_client::{Error, tokio};
+//! use synod_test_cluster::{ClientId, VirtualCluster};
+//!
+//! // In a test: #[tokio::test(start_paused = true)]
+//! #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! async fn main() -> Result<(), Error> {
+//!     let cluster = VirtualCluster::new().await;
+//!     let (first, second) = (cluster.client_on(ClientId(1)), cluster.client_on(ClientId(2)));
+//!     let lock = first.lock("job", Duration::from_secs(60)).await?;
+//!     cluster.isolate(ClientId(1));
+//!     lock.lost().await;
+//!     let successor = second.lock("job", Duration::from_secs(60)).await?;
+//!     assert!(successor.token() > lock.token());
+//!     Ok(())
+//! }
+//! ```
 
 mod cluster;
 mod member;
+mod roles;
 #[cfg(test)]
 mod tests;
+mod virtual_cluster;
 
 pub use cluster::TestCluster;
 /// The client, for tests that have no such dependency of their own.
 pub use synod_client;
+/// Names a host for clients in a [`VirtualCluster`].
+pub use synod_protocol::ClientId;
+pub use virtual_cluster::{Builder, Link, VirtualCluster};

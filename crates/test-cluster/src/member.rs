@@ -3,19 +3,15 @@
 //! The member keeps its port while it is stopped, so that no other test gets it. Meanwhile it
 //! closes each connection at once, and peers fail as quickly as they do at a dead process.
 
-use std::convert::Infallible;
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use synod_acceptor::{Acceptor, Durable, Record};
-use synod_daemon::{Failure, Maintenance, random_u64, serve};
-use synod_learner::Learner;
-use synod_proposer::Proposer;
-use synod_protocol::role::{Never, NothingToPersist, Persist, Role};
-use synod_protocol::{Cluster, ClusterVersion, NodeId};
-use synod_store::MemoryStorage;
+use synod_daemon::{Failure, serve};
+use synod_protocol::role::NothingToPersist;
+use synod_protocol::{Cluster, NodeId};
 use tokio::sync::oneshot;
+
+use crate::roles::{self, NoCheckpoints, Votes};
 
 #[derive(Debug)]
 pub(crate) struct Member {
@@ -43,21 +39,16 @@ impl Member {
         let (node, cluster) = (self.node, self.cluster.clone());
         match node {
             NodeId::Acceptor(id) => {
-                let votes =
-                    self.votes.get_or_insert_with(|| Votes(Arc::new(Durable::empty(id).into()))).clone();
-                let mut acceptor =
-                    Acceptor::new(synod_acceptor::Config::new(id, &cluster), votes.durable().clone());
-                // A real acceptor reads the version from its directory.
-                acceptor.on_cluster_version(ClusterVersion::NEWEST);
+                let votes = self.votes.get_or_insert_with(|| Votes::new(id)).clone();
+                let acceptor = votes.acceptor(id, &cluster);
                 self.spawn(move |port| serve(node, cluster, port, acceptor, votes));
             }
             NodeId::Proposer(id) => {
-                let proposer = Proposer::new(synod_proposer::Config::new(id, random_u64(), &cluster));
+                let proposer = roles::proposer(id, &cluster);
                 self.spawn(move |port| serve(node, cluster, port, proposer, NothingToPersist));
             }
             NodeId::Learner(id) => {
-                let learner =
-                    Learner::new(synod_learner::Config::new(id, random_u64(), &cluster), new_storage());
+                let learner = roles::learner(id, &cluster);
                 self.spawn(move |port| serve(node, cluster, port, learner, NoCheckpoints));
             }
             NodeId::Client(_) => unreachable!("a client is no member"),
@@ -112,52 +103,5 @@ impl Member {
 impl Drop for Member {
     fn drop(&mut self) {
         self.join();
-    }
-}
-
-/// What an acceptor has persisted. It outlives the acceptor, and has no other state of it.
-#[derive(Clone, Debug)]
-struct Votes(Arc<Mutex<Durable>>);
-
-impl Votes {
-    fn durable(&self) -> MutexGuard<'_, Durable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Persist<Record> for Votes {
-    type Error = Infallible;
-
-    fn persist(&mut self, records: Vec<Record>) -> Result<(), Infallible> {
-        let mut durable = self.durable();
-        records.iter().for_each(|record| durable.apply(record));
-        Ok(())
-    }
-}
-
-impl Maintenance<Acceptor> for Votes {}
-
-/// A learner's missing disk. Without checkpoints, acceptors keep the whole log, from which a
-/// restarted learner recovers.
-struct NoCheckpoints;
-
-fn new_storage() -> MemoryStorage {
-    MemoryStorage::seeded(random_u64())
-}
-
-impl Persist<Never> for NoCheckpoints {
-    type Error = Infallible;
-
-    fn persist(&mut self, _records: Vec<Never>) -> Result<(), Infallible> {
-        Ok(())
-    }
-}
-
-impl Maintenance<Learner> for NoCheckpoints {
-    fn after_batch(&mut self, learner: &mut Learner) -> Result<(), Infallible> {
-        if learner.needs_storage() {
-            learner.on_storage(new_storage());
-        }
-        Ok(())
     }
 }

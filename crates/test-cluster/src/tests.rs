@@ -2,6 +2,7 @@
 
 mod calls;
 mod transactions;
+mod virtual_time;
 mod watches;
 
 use std::time::Duration;

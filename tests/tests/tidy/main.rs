@@ -106,7 +106,7 @@ fn is_role_library(path: &str) -> bool {
         crate_of(path).is_some_and(|name| ROLES.contains(&name) || ["store", "process"].contains(&name));
     // Not in the library: the program's wiring and threads, and offline tools beside the daemon.
     let program =
-        path.ends_with("/src/main.rs") || path.contains("/src/commands/") || path.contains("/src/daemon/");
+        path.ends_with("/src/main.rs") || path.contains("/src/commands/") || path.contains("/src/daemon");
     inside && path.ends_with(".rs") && path.contains("/src/") && !program
 }
 
@@ -146,14 +146,15 @@ fn crates_stand_only_on_what_the_arrows_allow() {
     hold(manifests_follow_the_arrows, &bad, 4);
 }
 
-/// A role's library doesn't use the daemon: only `main.rs` does. And it never uses another role.
+/// A role doesn't use the daemon: only `main.rs` and its wiring do. And it never uses another role.
 fn role_libraries_know_no_daemon(files: &Files) -> Vec<String> {
     let mut complaints = Vec::new();
     for (path, text) in rust_files(files) {
         let Some(name) = crate_of(path).filter(|name| ROLES.contains(name)) else { continue };
         let named = identifiers(&code_of(text));
-        if !path.ends_with("/src/main.rs") && named.contains("synod_daemon") {
-            complaints.push(format!("{path}: only main.rs may name synod_daemon"));
+        let is_wiring = path.ends_with("/src/main.rs") || path.contains("/src/daemon");
+        if !is_wiring && named.contains("synod_daemon") {
+            complaints.push(format!("{path}: only main.rs and the module `daemon` may name synod_daemon"));
         }
         for other in ROLES.iter().filter(|other| **other != name) {
             if named.contains(&format!("synod_{other}")) {

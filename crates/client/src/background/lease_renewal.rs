@@ -200,9 +200,10 @@ impl LeaseRenewer {
         loop {
             let wake_at = self.state().wake_at;
             let reply = tokio::select! {
-                () = self.rescheduled.notified() => continue,
+                biased;
                 Some(Ok(reply)) = in_flight.join_next() => Some(reply),
                 () = sleep_until(wake_at) => None,
+                () = self.rescheduled.notified() => continue,
             };
             let (State { leases, wake_at, .. }, now) = (&mut *self.state(), Instant::now());
             match reply {

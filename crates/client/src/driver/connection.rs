@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use synod_link::host;
 use synod_link::{Frame, FrameReader, Outbox, Received};
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
@@ -45,7 +46,7 @@ pub(super) async fn connect(
 ) {
     // Each connection has its own client id, because the peer may not have noticed yet that the
     // previous connection has ended.
-    let own_id = ClientId(rand::random());
+    let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let why = match synod_link::dial_member(&configured, &cluster, (own_id, node), timeout).await {
         Ok((link, address)) => {
@@ -62,10 +63,10 @@ pub(super) async fn connect(
                 let addresses =
                     Arc::clone(if cluster.address(node) == Some(address) { &cluster } else { &configured });
                 let events = events.clone();
-                identity_task.spawn(async move {
+                identity_task.spawn(host::inherit(async move {
                     let id = await_cluster_id(&addresses, own_id, node, timeout).await;
                     let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
-                });
+                }));
             }
             read(link.reader, node, connection_id, &events).await
         }

@@ -317,6 +317,7 @@ impl WaitQueue {
             }
             let _call_dropped = reply.send(created);
             tokio::select! {
+                biased;
                 reported = &mut removal.reported => drop(removal.operation.take_if(|_| reported.is_ok())),
                 _ = closing.wait_for(|is_closing| *is_closing) => {}
             }
@@ -526,6 +527,7 @@ impl Ticket {
             return Ok(Some(revision));
         };
         tokio::select! {
+            biased;
             detached = self.queue.wait_detached(&predecessor.key, predecessor.record.lease, revision) => detached?,
             detached = self.queue.wait_detached(&self.key, Some(self.lease), revision) => detached?,
         }

@@ -10,9 +10,11 @@ use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::NodeId;
+use tokio::time::Instant;
 use tracing::{Span, warn};
 
 /// The mean time between two ticks while something looks slow, and while nothing does.
@@ -62,6 +64,16 @@ impl Watchdog {
     ) -> Watchdog {
         let watchdog = Watchdog::default();
         let (alive, span) = (Arc::downgrade(&watchdog.0), Span::current());
+        if host::is_virtual() {
+            // Nothing is slow there, but the loop has work to do at each tick.
+            host::spawn(async move {
+                while alive.strong_count() > 0 {
+                    tokio::time::sleep(CALM_TICK).await;
+                    send(Tick { due: Instant::now(), overslept: Duration::ZERO, handled: mpsc::channel().0 });
+                }
+            });
+            return watchdog;
+        }
         let tick = move || span.in_scope(|| send_ticks(node, &alive, send));
         let _optional = thread::Builder::new().name("watchdog".into()).spawn(tick);
         if let (NodeId::Learner(_), Some(lock)) = (node, lock) {
@@ -90,7 +102,7 @@ fn send_ticks(node: NodeId, alive: &Weak<Mutex<Probe>>, send: impl Fn(Tick)) {
     let (mut was_blocked, mut interval) = (false, CALM_TICK);
     while alive.strong_count() > 0 {
         // A fixed pause could keep step with a CPU quota, and never be late.
-        let pause = interval.mul_f64(0.5 + rand::random::<f64>());
+        let pause = interval.mul_f64(0.5 + host::random::<f64>());
         let (due, (handled, outcome)) = (Instant::now() + pause, mpsc::channel());
         thread::sleep(pause);
         send(Tick { due, overslept: due.elapsed(), handled });

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use synod_link::host;
 use synod_link::{Frame, FrameReader, LinkError, Received};
 use synod_process::HostEvent;
 use synod_protocol::Cluster;
@@ -29,7 +30,7 @@ pub(crate) struct AbortOnDrop(AbortHandle);
 
 impl AbortOnDrop {
     pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> AbortOnDrop {
-        AbortOnDrop(tokio::spawn(work).abort_handle())
+        AbortOnDrop(host::spawn(work).abort_handle())
     }
 
     pub(crate) fn is_finished(&self) -> bool {

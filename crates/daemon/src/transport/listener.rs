@@ -9,11 +9,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use synod_console::file_limit;
-use synod_link::{Inbound as Accepted, LinkError, Listener as Port, with_timeout};
+use synod_link::{Accepted, LinkError, Listener as Port, Socket, with_timeout};
 use synod_process::{ConnectionId, RateLimitedCounter};
 use synod_protocol::transport::handshake::Greeting;
 use synod_protocol::{Cluster, NodeId};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep};
 use tracing::{debug, info, warn};
@@ -139,7 +138,7 @@ async fn listen(
         (VecDeque::<AbortOnDrop>::new(), RateLimitedCounter::default(), Instant::now());
     let max = max.min(file_limit::connection_limit().div_ceil(8) as usize);
     for connection in (0..).map(ConnectionId::inbound) {
-        let caller = match listener.accept().await {
+        let caller = match listener.accept_socket().await {
             Ok(caller) => caller,
             Err(error) => {
                 if let Some(total) = failed.record(start.elapsed()) {
@@ -149,7 +148,7 @@ async fn listen(
                 continue;
             }
         };
-        if !file_limit::admits(&caller.0) {
+        if matches!(&caller.0, Socket::Tcp(stream) if !file_limit::admits(stream)) {
             inputs.chore(Chore::Refused(file_limit::TOO_MANY.into()));
             continue;
         }
@@ -173,11 +172,11 @@ async fn handshake(
     cluster: Arc<Cluster>,
     hosts: Arc<[String]>,
     connection: ConnectionId,
-    (stream, address): (TcpStream, SocketAddr),
+    (stream, address): (Socket, SocketAddr),
     mut inputs: InboxHandle,
 ) {
     let exchange = async {
-        match synod_link::accept_inbound(&cluster, node, stream).await? {
+        match synod_link::accept_socket(&cluster, node, stream).await? {
             Accepted::Greeted(greeting, caller) => {
                 let waiting = disk_wait().clone();
                 if let Some(why) = waiting {

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::authentication::password::is_bcrypt;
 use synod_client::rights::Secret;
+use synod_link::host;
 
 /// The cost that etcd gives its own hashes.
 const COST: u32 = 10;
@@ -33,7 +34,7 @@ impl BcryptCache {
     /// Caches the bcrypt hash of `password`, whose hash in the cluster is `cluster_hash`.
     pub(crate) async fn record(&self, user: &str, cluster_hash: Option<Secret>, password: String) {
         if let Some(cluster_hash) = cluster_hash.filter(|cluster_hash| self.get(user, cluster_hash).is_none())
-            && let Ok(Ok(bcrypt_hash)) = tokio::task::spawn_blocking(|| bcrypt::hash(password, COST)).await
+            && let Ok(Ok(bcrypt_hash)) = host::spawn_blocking(|| bcrypt::hash(password, COST)).await
         {
             self.0
                 .lock()

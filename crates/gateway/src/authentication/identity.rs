@@ -16,13 +16,14 @@
 //! checked against a fresh view each time.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use synod_client::rights::{Actor, Rights};
 use synod_client::{Client, Consistency};
 use synod_protocol::ClusterId;
+use tokio::time::Instant;
 use tokio::time::timeout;
 
 use super::Logins;

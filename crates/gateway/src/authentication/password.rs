@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use prost::Message;
 use synod_client::Password;
 use synod_client::rights::Secret;
+use synod_link::host;
 use tokio::sync::Semaphore;
 
 use crate::api::authpb::UserAddOptions;
@@ -73,8 +74,12 @@ pub(crate) fn is_bcrypt(Secret(hash): &Secret) -> bool {
 
 /// Runs a hash on a blocking thread, within the limit of [`HASHING`].
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, EtcdError> {
+    if host::is_virtual() {
+        // Waiting for the tests on other threads would let the paused clock run on.
+        return Ok(work());
+    }
     let permit = HASHING.acquire().await.map_err(|_| EtcdError::timed_out())?;
-    let task = tokio::task::spawn_blocking(move || {
+    let task = host::spawn_blocking(move || {
         // The work continues if the call is cancelled, so the thread holds the permit.
         let _permit = permit;
         work()

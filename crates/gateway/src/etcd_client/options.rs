@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use synod_client::rights::Secret;
-use tokio::net::TcpStream;
+use synod_link::Socket;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::settings::{address, host};
+use crate::util::HostExecutor;
 
 /// The connect timeout, and the interval of HTTP/2 keepalive pings.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,18 +58,19 @@ impl ConnectOptions {
         );
         let target = Endpoint::from_shared(url.clone())
             .with_context(|| format!("{endpoint:?} is no address like 10.0.0.7:2379"))?;
-        let target = target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT);
+        let target =
+            target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT).executor(HostExecutor);
+        let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
         let channel = match &self.cacert {
-            None => target.connect().await,
+            None => {
+                let connect = tower::service_fn(move |_| connect(authority.clone()).map_ok(TokioIo::new));
+                target.connect_with_connector(connect).await
+            }
             Some(ca_file) => {
                 let (tls, name) = (self.tls(ca_file)?, ServerName::try_from(host(&authority).to_string())?);
                 let connect = tower::service_fn(move |_| {
                     let (tls, name, authority) = (tls.clone(), name.clone(), authority.clone());
-                    async move {
-                        let stream = TcpStream::connect(authority).await?;
-                        stream.set_nodelay(true)?;
-                        tls.connect(name, stream).await.map(TokioIo::new)
-                    }
+                    async move { tls.connect(name, connect(authority).await?).await.map(TokioIo::new) }
                 });
                 target.connect_with_connector(connect).await
             }

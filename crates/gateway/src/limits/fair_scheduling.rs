@@ -12,6 +12,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use synod_link::host;
 use synod_protocol::fair_scheduling::{self, RoundRobin};
 use tokio::sync::{SemaphorePermit, oneshot};
 
@@ -172,7 +173,7 @@ impl CallerLimiter {
             return Ok(work());
         }
         let permit = Arc::clone(&self.jobs).acquire_owned().await;
-        let job = tokio::task::spawn_blocking(move || {
+        let job = host::spawn_blocking(move || {
             // The job continues if the call is cancelled, so the thread holds the permit.
             let _permit = permit;
             work()

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use synod_console::eprintln;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::error::EtcdError;
 use crate::limits::{Caller, CallerLimiter};

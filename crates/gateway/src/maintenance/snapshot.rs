@@ -19,6 +19,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_client::rights::Rights;
 use synod_client::{CallError, Failure, KeyRange, LeaseInfo, List};
+use synod_link::host;
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::mpsc;
@@ -60,7 +61,7 @@ pub(crate) fn snapshot(
             }
         }
         let (responses, receiver) = mpsc::channel(1);
-        tokio::spawn(sender?.run(ctx, responses));
+        host::spawn(sender?.run(ctx, responses));
         Ok::<_, EtcdError>(stream::unfold(receiver, |mut receiver| async {
             Some((receiver.recv().await?, receiver))
         }))

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use prost::Message;
 use synod_client::txn::Txn;
 use synod_client::{CallError, Client, Consistency, Failure, Options};
+use synod_link::host;
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
@@ -251,7 +252,7 @@ impl ClusterPoller {
         let discover = async {
             let (mut known, _polled) = (file.clone(), rosters.unbounded_send(file.clone()));
             loop {
-                let id = ClientId(rand::random());
+                let id = ClientId(host::random());
                 if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
                     known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
                     let _polled = rosters.unbounded_send(known.clone());

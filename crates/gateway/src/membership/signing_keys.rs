@@ -9,7 +9,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Mutex;
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use prost::Message;
@@ -37,7 +36,7 @@ pub(crate) struct KeyRing(Mutex<BTreeSet<SigningKey>>);
 impl KeyRing {
     pub(crate) fn new() -> KeyRing {
         let mut key: SigningKey = rand::random();
-        let created_us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        let created_us = synod_link::host::unix_time().as_micros() as u64;
         key[..8].copy_from_slice(&created_us.to_be_bytes());
         KeyRing(Mutex::new([key].into()))
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, Response};
 use synod_console::MetricsPage;
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::body::Body;
 

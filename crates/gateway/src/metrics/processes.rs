@@ -5,14 +5,16 @@
 //! step for a commit to its backend, and a slot for a proposal.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use synod_console::MetricsPage;
+use synod_link::host;
 use synod_operator::StatusPoller;
 use synod_operator::rpc::{Connection, RpcError};
 use synod_protocol::message::Status;
 use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{ClientId, Cluster, NodeId};
+use tokio::time::Instant;
 
 /// How long a process may take to accept a connection, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,7 +64,7 @@ impl Processes {
         if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
             return;
         }
-        let (began, own_id) = (Instant::now(), ClientId(rand::random()));
+        let (began, own_id) = (Instant::now(), ClientId(host::random()));
         if let Some(members) = synod_link::discover_members(&self.cluster, own_id.into(), TIMEOUT).await {
             self.cluster = synod_link::locate_members(file, &members.rosters, own_id, TIMEOUT).await;
         }

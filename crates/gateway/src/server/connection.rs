@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::Either;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use synod_client::rights::Actor;
 use synod_link::with_timeout;
@@ -34,6 +35,7 @@ use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router;
+use crate::util::HostExecutor;
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,18 +75,23 @@ pub(crate) async fn serve(
     socket: Socket,
     mut stopping: watch::Receiver<()>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let socket = match socket {
+        Socket::Tcp(tcp) => Either::Left(synod_link::Socket::Tcp(TcpStream::from_std(tcp)?)),
+        Socket::Memory(socket) => Either::Left(synod_link::Socket::Memory(socket)),
+        Socket::Unix(unix) => Either::Right(unix),
+    };
     let (caller, is_loopback) = match &socket {
-        Socket::Tcp(tcp) => (tcp.peer_addr()?.ip(), tcp.local_addr()?.ip().to_canonical().is_loopback()),
+        Either::Left(socket) => {
+            (socket.peer_address()?.ip(), socket.local_address()?.ip().to_canonical().is_loopback())
+        }
         // No browser connects to a file.
-        Socket::Unix(_) => (Ipv4Addr::LOCALHOST.into(), false),
+        Either::Right(_) => (Ipv4Addr::LOCALHOST.into(), false),
     };
     let anonymous = pool.anonymous(caller);
     let handshake = async {
         match socket {
-            Socket::Tcp(tcp) => {
-                synod_link::accept_gateway_client(&port.cluster, TcpStream::from_std(tcp)?).await
-            }
-            Socket::Unix(unix) => synod_link::accept_gateway_client_unix(&port.cluster, unix).await,
+            Either::Left(socket) => synod_link::accept_gateway_socket(&port.cluster, socket).await,
+            Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.cluster, unix).await,
         }
     };
     let (stream, cert_actor) = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await?;
@@ -103,7 +110,7 @@ pub(crate) async fn serve(
         is_active.store(true, Ordering::Relaxed);
         Arc::clone(&connection).handle(Box::new(request.map(Body::new)))
     });
-    let mut http = auto::Builder::new(TokioExecutor::new());
+    let mut http = auto::Builder::new(HostExecutor);
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     http.http2()
         .timer(TokioTimer::new())

@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use synod_link::Listener;
+use synod_console::file_limit;
+use synod_link::{Listener, MemorySocket, host};
 use tokio::net::{TcpSocket, UnixListener};
 
 use crate::settings::socket_path;
@@ -29,6 +29,7 @@ pub(crate) enum Port {
 pub(crate) enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
+    Memory(MemorySocket),
 }
 
 impl Port {
@@ -48,7 +49,9 @@ impl Port {
             let bound = listener.address();
             return Ok(Port::Tcp(listener, bound));
         };
-        let listener = match bind_dual_stack(port) {
+        let dual_stack =
+            if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
+        let listener = match dual_stack {
             Ok(listener) => listener,
             Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(error),
             Err(_no_ipv6) => Listener::bind(&format!("0.0.0.0:{port}")).await?,
@@ -68,7 +71,10 @@ impl Port {
     /// The next connection. Cancel-safe.
     pub(crate) async fn accept(&mut self) -> io::Result<Socket> {
         match self {
-            Port::Tcp(listener, _) => listener.accept().await?.0.into_std().map(Socket::Tcp),
+            Port::Tcp(listener, _) => match listener.accept_socket().await?.0 {
+                synod_link::Socket::Tcp(stream) => stream.into_std().map(Socket::Tcp),
+                synod_link::Socket::Memory(socket) => Ok(Socket::Memory(socket)),
+            },
             Port::Unix(listener, _) => listener.accept().await?.0.into_std().map(Socket::Unix),
         }
     }
@@ -92,11 +98,13 @@ impl Drop for Port {
     }
 }
 
-impl AsRawFd for Socket {
-    fn as_raw_fd(&self) -> RawFd {
+impl Socket {
+    /// Whether enough file descriptors are left beside it.
+    pub(crate) fn is_admitted(&self) -> bool {
         match self {
-            Socket::Tcp(stream) => stream.as_raw_fd(),
-            Socket::Unix(stream) => stream.as_raw_fd(),
+            Socket::Tcp(stream) => file_limit::admits(stream),
+            Socket::Unix(stream) => file_limit::admits(stream),
+            Socket::Memory(_) => true,
         }
     }
 }

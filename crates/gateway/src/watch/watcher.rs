@@ -113,6 +113,7 @@ impl Watcher {
         let mut notify_at = Instant::now() + interval;
         loop {
             let result = tokio::select! {
+                biased;
                 command = commands.recv() => match command {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;

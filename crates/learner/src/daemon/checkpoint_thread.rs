@@ -1,13 +1,14 @@
 //! Writes a learner's checkpoints on a thread of their own, while the learner goes on.
 //!
 //! A [`RateLimiter`] slows the thread down, so that clients are served first. If an engine fails,
-//! the thread notifies the event loop, which ends the process (S3).
+//! the thread notifies the event loop, which ends the process (S3). A virtual host has no
+//! threads, so there the event loop writes them itself, in no time.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::time::Duration;
 
+use synod_daemon::host;
 use synod_engine::{CheckpointStep, CheckpointWriter};
-use synod_learner::{Checkpoint, Learner};
 use synod_protocol::Slot;
 use synod_store::Storage;
 
@@ -15,6 +16,8 @@ use super::divergence_file::DivergenceFile;
 use super::history_thread::HistoryThread;
 use super::rate_limit::RateLimiter;
 use super::restart_files::RestartFiles;
+use crate::checkpoint::Checkpoint;
+use crate::learner::Learner;
 
 /// At shutdown: how long to wait for the checkpoint under way, and then for a last one. With it,
 /// the next start has less to learn.
@@ -32,9 +35,12 @@ const STORAGE_RETRY_BATCHES: u32 = 256;
 /// Creates an empty storage beside the learner's own. Returns `None` if the disk is full.
 type StorageFactoryFn<S> = Box<dyn FnMut(&S) -> Result<Option<S>, String> + Send>;
 
+/// Has a checkpoint written. Returns false if the thread has ended.
+type SubmitFn<S> = Box<dyn FnMut(Checkpoint<<S as Storage>::Snapshot>) -> bool + Send>;
+
 /// The event loop's handle to the thread.
 pub(crate) struct CheckpointThread<S: Storage> {
-    jobs: Sender<Checkpoint<S::Snapshot>>,
+    submit: SubmitFn<S>,
     /// For each checkpoint, its slot once it is durable, or `None` if the disk was full.
     done: Receiver<Result<Option<Slot>, String>>,
     /// How quickly the thread writes.
@@ -58,27 +64,40 @@ impl<S: Storage> CheckpointThread<S> {
     where
         K: CheckpointWriter<Snapshot = S::Snapshot> + Send + 'static,
     {
-        let (jobs, inbox) = channel();
         let (outbox, done) = channel();
         let rate = RateLimiter::new(1);
         let (throttled, synced_history) = (rate.clone(), history.clone());
-        std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
-            lower_priority();
-            while let Some(checkpoint) = next_job(&mut writer, &inbox).unwrap_or_else(|error| {
-                let _gone = outbox.send(Err(error.to_string()));
-                None
-            }) {
+        let submit: SubmitFn<S> = if host::is_virtual() {
+            Box::new(move |checkpoint| {
                 synced_history.sync();
-                let result =
-                    write_checkpoint(&mut writer, checkpoint, &throttled).map_err(|error| error.to_string());
-                let has_failed = result.is_err();
-                if outbox.send(result).is_err() || has_failed {
-                    return;
+                let result = write_checkpoint(&mut writer, checkpoint, |_| {}).and_then(|synced| {
+                    while writer.tidy()? {}
+                    Ok(synced)
+                });
+                outbox.send(result.map_err(|error| error.to_string())).is_ok()
+            })
+        } else {
+            let (jobs, inbox) = channel();
+            std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
+                lower_priority();
+                while let Some(checkpoint) = next_job(&mut writer, &inbox).unwrap_or_else(|error| {
+                    let _gone = outbox.send(Err(error.to_string()));
+                    None
+                }) {
+                    synced_history.sync();
+                    let result =
+                        write_checkpoint(&mut writer, checkpoint, |bytes| throttled.on_written(bytes))
+                            .map_err(|error| error.to_string());
+                    let has_failed = result.is_err();
+                    if outbox.send(result).is_err() || has_failed {
+                        return;
+                    }
                 }
-            }
-        })?;
+            })?;
+            Box::new(move |checkpoint| jobs.send(checkpoint).is_ok())
+        };
         Ok(CheckpointThread {
-            jobs,
+            submit,
             done,
             rate,
             new_storage: Box::new(new_storage),
@@ -122,8 +141,8 @@ impl<S: Storage> CheckpointThread<S> {
         Ok(())
     }
 
-    fn begin(&self, checkpoint: Checkpoint<S::Snapshot>) -> Result<(), String> {
-        self.jobs.send(checkpoint).map_err(|_| THREAD_ENDED.into())
+    fn begin(&mut self, checkpoint: Checkpoint<S::Snapshot>) -> Result<(), String> {
+        if (self.submit)(checkpoint) { Ok(()) } else { Err(THREAD_ENDED.into()) }
     }
 
     /// Makes a last checkpoint, if there is time for it.
@@ -162,16 +181,16 @@ fn next_job<K: CheckpointWriter, J>(writer: &mut K, inbox: &Receiver<J>) -> Resu
     Ok(inbox.recv().ok())
 }
 
-/// Makes a checkpoint durable, at this rate. Returns `None` if the disk is full.
+/// Makes a checkpoint durable. Returns `None` if the disk is full.
 fn write_checkpoint<K: CheckpointWriter>(
     writer: &mut K,
     Checkpoint { image, cluster, is_other }: Checkpoint<K::Snapshot>,
-    rate: &RateLimiter,
+    on_written: impl Fn(u64),
 ) -> Result<Option<Slot>, K::Error> {
     let mut step = writer.begin(image, cluster, is_other)?;
     loop {
         match step {
-            CheckpointStep::Wrote(bytes) => rate.on_written(bytes),
+            CheckpointStep::Wrote(bytes) => on_written(bytes),
             CheckpointStep::Over(synced) => return Ok(synced),
         }
         step = writer.step()?;

@@ -8,10 +8,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use synod_journal::directory::replace_file;
-use synod_learner::Learner;
 use synod_protocol::{LearnerId, Slot};
 use synod_store::Storage;
 use tracing::warn;
+
+use crate::learner::Learner;
 
 const NAME: &str = "suspected-divergence";
 const DECLARED_WRONG: &str = "declared-wrong";

@@ -4,15 +4,17 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::Duration;
 
+use synod_daemon::host;
 use synod_engine::history::{HISTORY_DIR, HistoryFiles};
 use synod_journal::directory::folder::Folder;
 use synod_journal::io_errors::{ErrorClass, retry_transient};
-use synod_learner::Learner;
 use synod_store::Storage;
 use tracing::{info, warn};
+
+use crate::learner::Learner;
 
 /// How long a start waits for a disk that fails to read.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +45,14 @@ impl HistoryThread {
         let advice = "if that stays so, remove this folder: it has only older revisions";
         let (files, resume) =
             opened.map_err(|error| io::Error::other(format!("{}: {error}; {advice}", folder.display())))?;
-        let files = Arc::new(files.retaining_for(min_age_s).pausing_with(std::thread::sleep));
+        let files = files.retaining_for(min_age_s);
+        if host::is_virtual() {
+            let files = Arc::new(files);
+            host::spawn(write_as_task(Arc::clone(&files), wakeups));
+            learner.keep_history_on(files.clone(), resume);
+            return Ok(HistoryThread(files));
+        }
+        let files = Arc::new(files.pausing_with(std::thread::sleep));
         let written = Arc::clone(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
             while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
@@ -76,6 +85,18 @@ impl HistoryThread {
     }
 }
 
+/// The thread's work on a virtual host, which has no threads.
+async fn write_as_task(files: Arc<HistoryFiles<Folder>>, wakeups: Receiver<()>) {
+    let mut written_at = host::unix_time();
+    loop {
+        host::sleep(RETRY_PAUSE).await;
+        let is_due = wakeups.try_recv().is_ok() || host::unix_time() >= written_at + EXPIRY_INTERVAL;
+        if is_due && files.write(now_s()).is_ok() {
+            written_at = host::unix_time();
+        }
+    }
+}
+
 fn now_s() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())
+    host::unix_time().as_secs()
 }

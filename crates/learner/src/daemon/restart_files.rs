@@ -9,12 +9,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use synod_journal::directory::{remove_file, replace_file};
-use synod_learner::{Learner, Restart};
 use synod_protocol::role::Role;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::wire;
 use synod_store::Storage;
 use tracing::warn;
+
+use crate::learner::Learner;
+use crate::restart::Restart;
 
 const MEMBERS: &str = "members";
 const STOPPED_CLEANLY: &str = "stopped-cleanly";

@@ -11,13 +11,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use rustix::net::{Shutdown, shutdown};
+use rustix::net::Shutdown;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
 use tracing::{Span, warn};
 
 use super::{CA_FILE, Credentials, CredentialsError, load};
+use crate::socket::WriteHalf;
 
 /// Time between two checks of the files, while connections are open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,7 +82,7 @@ fn fingerprint(path: &Path) -> Result<Fingerprint, CredentialsError> {
 
 /// An encrypted connection whose peer is verified again after each reload.
 struct Watched {
-    socket: Weak<OwnedWriteHalf>,
+    socket: Weak<WriteHalf>,
     /// The other side's certificates.
     chain: Vec<CertificateDer<'static>>,
     since: UnixTime,
@@ -93,11 +92,7 @@ struct Watched {
 
 impl Credentials {
     /// Closes `socket` once the CA of `chain` is no longer trusted.
-    pub(crate) fn watch(
-        self,
-        socket: &Arc<OwnedWriteHalf>,
-        chain: &[CertificateDer<'static>],
-    ) -> io::Result<()> {
+    pub(crate) fn watch(self, socket: &Arc<WriteHalf>, chain: &[CertificateDer<'static>]) -> io::Result<()> {
         static WATCHER: Mutex<Option<Sender<Watched>>> = Mutex::new(None);
         let mut watcher = WATCHER.lock().unwrap_or_else(PoisonError::into_inner);
         let watcher = match &mut *watcher {
@@ -157,8 +152,7 @@ impl Watched {
         let is_trusted = |(own, rest)| credentials.verifier.verify_client_cert(own, rest, self.since).is_ok();
         let is_valid = self.chain.split_first().is_some_and(is_trusted);
         if !is_valid && let Some(half) = self.socket.upgrade() {
-            let socket: &TcpStream = (*half).as_ref();
-            let _closed_already = shutdown(socket, Shutdown::Both);
+            let _closed_already = half.shut_down(Shutdown::Both);
         }
         is_valid
     }

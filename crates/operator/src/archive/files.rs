@@ -13,6 +13,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
+use synod_link::host;
 use synod_protocol::{Revision, Slot};
 use synod_store::history::{EntryOffset, HistoryPosition, Page, PageHeader};
 
@@ -110,7 +111,7 @@ pub(super) fn lock(directory: &Path) -> Result<(File, u64), ArchiveError> {
         return Err(ArchiveError::Locked);
     }
     let known = io::read_to_string(&file).map_err(failed(&path))?.parse::<u64>().ok();
-    let number = known.unwrap_or_else(rand::random);
+    let number = known.unwrap_or_else(host::random);
     if known.is_none() {
         write!(file, "{number}").map_err(failed(&path))?;
     }

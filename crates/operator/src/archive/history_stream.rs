@@ -7,12 +7,13 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Cluster, Slot};
 use synod_store::history::{EntryOffset, Page, PageHeader};
+use tokio::time::Instant;
 
 use super::files::{self, CHANGES, OPEN, failed};
 use super::{ArchiveError, Archiver, now_us};

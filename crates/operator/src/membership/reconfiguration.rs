@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use synod_link::host;
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigProgress, ReconfigReply, ReconfigRequest};
 use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, NodeId, ProposerId, Roster, Rosters};
@@ -132,7 +133,7 @@ async fn join_acceptors(
         let report_wait = |_| report(&format!("{acceptor} doesn't listen at {address} yet: waits for it"));
         wait_until_listening(&cluster, peer, timeout, report_wait).await;
         let rosters = Box::new(membership.rosters.in_force());
-        let step = FormStep::Join { disk: DiskId(rand::random()), cluster: membership.id, rosters };
+        let step = FormStep::Join { disk: DiskId(host::random()), cluster: membership.id, rosters };
         match rpc::form(&cluster, acceptor, step, RPC_TIMEOUT).await {
             Ok((Formation::Open { disk, .. }, None)) => drop(disks.insert(acceptor, disk)),
             Ok((_, why)) => {

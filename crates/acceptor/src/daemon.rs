@@ -1,0 +1,28 @@
+//! Opens an acceptor's journal, and joins it with the role for a daemon's event loop.
+
+use std::path::Path;
+
+use synod_daemon::{Failure, Service, Setup};
+use synod_journal::Options;
+use synod_protocol::AcceptorId;
+
+use crate::acceptor::Acceptor;
+use crate::config::Config;
+use crate::vote_log::VoteLog;
+
+/// Bytes of the next segment prepared in one step: a short pause between two batches.
+const PREPARE_STEP_BYTES: u64 = 256 << 10;
+
+/// The acceptor whose votes lie in `data_dir`.
+pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
+    let config = Config::new(AcceptorId(setup.id), &setup.cluster);
+    let segment_bytes = setup.cluster.tuning.segment_bytes.next_multiple_of(4096);
+    let options = Options { segment_bytes, prepare_step_bytes: PREPARE_STEP_BYTES, ..Options::default() };
+    let (setup, (mut vote_log, durable)) = setup.open_data(data_dir, |disk| {
+        VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
+    })?;
+    tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
+    let mut acceptor = Acceptor::new(config, durable);
+    vote_log.update_acceptor(&mut acceptor).map_err(Failure::fatal)?;
+    Ok(setup.at_cluster_version(vote_log.cluster_version()).service(acceptor, vote_log))
+}

@@ -1,0 +1,223 @@
+//! The seam between Synod's async code and its host: tasks, threads, chance and the time of day.
+//! Sockets follow it too. It serves Synod's own crates, and may change in any release.
+//!
+//! In a program, these functions are those of tokio, rand and std. After [`virtualize`], the
+//! thread's runtime holds any number of virtual [`Host`]s instead: sockets are those of a network
+//! in memory, blocking work runs in place, and chance is drawn from a seed. With tokio's clock
+//! paused, a run then repeats exactly. A task belongs to the host on which it was spawned, so async
+//! code spawns with [`spawn`] or [`inherit`]. Other tasks belong to the first host,
+//! [`Host::current`] of the test.
+
+mod task;
+
+use std::cell::RefCell;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::future::Either;
+use rand::distr::{Distribution, StandardUniform};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+pub use tokio::time::sleep;
+
+pub use crate::memory::Conditions;
+use crate::memory::Network;
+use task::Tasks;
+
+/// The virtual time of day at the start: 2026-01-01 00:00 UTC.
+const VIRTUAL_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// The address of the first host. All are loopback addresses, so they need no certificates.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
+
+/// What the virtual hosts of a runtime share.
+struct World {
+    start: Instant,
+    random: StdRng,
+    hosts: u32,
+    /// The host whose code runs at the moment.
+    current: Host,
+}
+
+thread_local!(static WORLD: RefCell<Option<World>> = const { RefCell::new(None) });
+
+#[inline]
+fn with_world<T>(work: impl FnOnce(&mut World) -> T) -> Option<T> {
+    WORLD.try_with(|world| world.borrow_mut().as_mut().map(work)).ok().flatten()
+}
+
+/// Makes the current runtime virtual until it ends, unless it is already.
+///
+/// # Panics
+/// Outside a current-thread runtime.
+pub fn virtualize(seed: u64) {
+    struct EndsWorld;
+    impl Drop for EndsWorld {
+        fn drop(&mut self) {
+            let _world = WORLD.try_with(RefCell::take);
+        }
+    }
+    if is_virtual() {
+        return;
+    }
+    let is_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+    assert!(is_one_thread, "virtual hosts need a runtime with one thread, as #[tokio::test] has by default");
+    let mut random = StdRng::seed_from_u64(seed);
+    let network = Network::new(random.random());
+    let current = Host { address: FIRST_ADDRESS.into(), network: network.clone(), tasks: Arc::default() };
+    WORLD.set(Some(World { start: Instant::now(), random, hosts: 1, current }));
+    let ends_world = EndsWorld;
+    tokio::spawn(async move {
+        let _ends_world = ends_world;
+        network.run().await;
+    });
+}
+
+/// Whether this thread runs virtual hosts.
+#[inline]
+pub fn is_virtual() -> bool {
+    with_world(|_| ()).is_some()
+}
+
+/// Like `tokio::spawn`, on the current host.
+#[inline]
+pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
+    if is_virtual() { Host::current().spawn(future) } else { tokio::spawn(future) }
+}
+
+/// Ties a future to the current host, before it is spawned in a `JoinSet`.
+#[inline]
+pub fn inherit<F: Future<Output: Send> + Send + 'static>(
+    future: F,
+) -> impl Future<Output = F::Output> + Send {
+    if is_virtual() { Either::Left(Host::current().adopt(future)) } else { Either::Right(future) }
+}
+
+/// Like `tokio::task::spawn_blocking`. A virtual host has no threads, and does the work in no time.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    if is_virtual() { Host::current().spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
+}
+
+/// Like `rand::random`. Secrets aren't drawn here, since a seed would give them away.
+pub fn random<T>() -> T
+where
+    StandardUniform: Distribution<T>,
+{
+    with_world(|world| world.random.random()).unwrap_or_else(rand::random)
+}
+
+/// The time since 1970.
+pub fn unix_time() -> Duration {
+    with_world(|world| VIRTUAL_EPOCH + world.start.elapsed())
+        .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
+/// A virtual host: an address in the network in memory, and the tasks that run there.
+#[derive(Clone)]
+pub struct Host {
+    address: IpAddr,
+    network: Network,
+    tasks: Arc<Tasks>,
+}
+
+impl std::fmt::Debug for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Host({})", self.address)
+    }
+}
+
+const NOT_VIRTUAL: &str = "virtual hosts are used only in the runtime that has them";
+
+impl Host {
+    /// Adds a host to this virtual runtime.
+    pub fn add() -> Host {
+        let host = with_world(|world| {
+            let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + world.hosts).into();
+            world.hosts += 1;
+            Host { address, network: world.current.network.clone(), tasks: Arc::default() }
+        });
+        host.expect(NOT_VIRTUAL)
+    }
+
+    /// The host of the calling code, in a virtual runtime.
+    pub fn current() -> Host {
+        with_world(|world| world.current.clone()).expect(NOT_VIRTUAL)
+    }
+
+    /// Its address.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
+    }
+
+    /// Runs `work` on this host: its sockets and tasks are this host's.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        struct Returns(Option<Host>);
+        impl Drop for Returns {
+            fn drop(&mut self) {
+                let _left = self.0.take().and_then(switch_to);
+            }
+        }
+        fn switch_to(host: Host) -> Option<Host> {
+            with_world(|world| std::mem::replace(&mut world.current, host))
+        }
+        let _returns = Returns(switch_to(self.clone()));
+        work()
+    }
+
+    fn adopt<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> task::Hosted<F::Output> {
+        let (host, mut future) = (self.clone(), Box::pin(future));
+        self.tasks.add(std::future::poll_fn(move |context| host.enter(|| future.as_mut().poll(context))))
+    }
+
+    /// Spawns a task on this host.
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> JoinHandle<F::Output> {
+        self.adopt(future).spawn()
+    }
+
+    /// Drops all its tasks at once, which closes their sockets and files, as `kill -9` does.
+    pub fn crash(&self) {
+        self.enter(|| self.tasks.drop_all());
+    }
+
+    /// Stops running its tasks, as SIGSTOP does, or runs them again.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.tasks.set_paused(is_paused);
+    }
+
+    /// Whether one of its tasks has panicked.
+    pub fn has_panicked(&self) -> bool {
+        self.tasks.has_panicked()
+    }
+
+    /// How many tasks it has.
+    pub fn task_count(&self) -> usize {
+        self.tasks.count()
+    }
+
+    /// Changes the route from this host to another.
+    pub fn change_route(&self, to: &Host, change: impl FnOnce(&mut Conditions)) {
+        self.network.change((self.address, to.address), change);
+    }
+
+    /// Breaks the connections between this host and another.
+    pub fn reset_connections(&self, other: &Host) {
+        self.network.reset((self.address, other.address));
+    }
+
+    /// Mends every route of its network.
+    pub fn heal_network(&self) {
+        self.network.heal();
+    }
+
+    /// A hash of all traffic in its network so far. Two runs that are alike have the same.
+    pub fn network_digest(&self) -> u64 {
+        self.network.digest()
+    }
+}

@@ -1,0 +1,165 @@
+//! The tasks of a virtual host, which can be paused and dropped together.
+//!
+//! The host owns each future, and tokio's task only polls it. Tasks that another task wakes are
+//! scheduled in the order of their creation: tokio's `watch` wakes its receivers in a random order,
+//! and a run must repeat.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures::future::BoxFuture;
+use tokio::task::{AbortHandle, JoinHandle};
+
+thread_local! {
+    static LAST_ID: Cell<u64> = const { Cell::new(0) };
+    /// While a task is polled: the tasks that it has woken.
+    static WOKEN: RefCell<Option<BTreeMap<u64, Waker>>> = const { RefCell::new(None) };
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Default)]
+pub(super) struct Tasks {
+    all: Mutex<BTreeMap<u64, Arc<Task>>>,
+    is_paused: AtomicBool,
+    has_panicked: AtomicBool,
+}
+
+struct Task {
+    id: u64,
+    /// Absent while it is polled, and once it has ended.
+    future: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// Of tokio's task.
+    waker: Mutex<Option<Waker>>,
+    abort: Mutex<Option<AbortHandle>>,
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        let mut waker = lock(&self.waker).clone();
+        let _thread_may_end = WOKEN.try_with(|woken| {
+            if let Some(woken) = &mut *woken.borrow_mut() {
+                woken.extend(waker.take().map(|waker| (self.id, waker)));
+            }
+        });
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// What tokio polls. It stays pending once the host has crashed.
+pub(super) struct Hosted<T> {
+    tasks: Arc<Tasks>,
+    task: Arc<Task>,
+    output: Arc<Mutex<Option<T>>>,
+}
+
+impl Tasks {
+    pub(super) fn add<T: Send + 'static>(
+        self: &Arc<Self>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Hosted<T> {
+        let output = Arc::new(Mutex::new(None));
+        let slot = Arc::clone(&output);
+        let task = self.insert(Box::pin(async move {
+            let output = future.await;
+            *lock(&slot) = Some(output);
+        }));
+        Hosted { tasks: Arc::clone(self), task, output }
+    }
+
+    fn insert(&self, future: BoxFuture<'static, ()>) -> Arc<Task> {
+        LAST_ID.set(LAST_ID.get() + 1);
+        let (id, future) = (LAST_ID.get(), Mutex::new(Some(future)));
+        let task = Arc::new(Task { id, future, waker: Mutex::default(), abort: Mutex::default() });
+        lock(&self.all).insert(id, Arc::clone(&task));
+        task
+    }
+
+    fn poll(&self, task: &Arc<Task>, context: &Context<'_>) {
+        /// Ends a poll, also one that panics.
+        struct Polling<'a>(&'a Tasks);
+        impl Drop for Polling<'_> {
+            fn drop(&mut self) {
+                self.0.has_panicked.fetch_or(std::thread::panicking(), Relaxed);
+                WOKEN.take().into_iter().flatten().for_each(|(_, waker)| waker.wake());
+            }
+        }
+        *lock(&task.waker) = Some(context.waker().clone());
+        if self.is_paused.load(Relaxed) {
+            return;
+        }
+        let Some(mut future) = lock(&task.future).take() else { return };
+        WOKEN.set(Some(BTreeMap::new()));
+        let _polling = Polling(self);
+        let is_pending =
+            future.as_mut().poll(&mut Context::from_waker(&Arc::clone(task).into())).is_pending();
+        // A task may crash its own host.
+        if is_pending && lock(&self.all).contains_key(&task.id) {
+            *lock(&task.future) = Some(future);
+        }
+    }
+
+    fn end(&self, task: &Task) {
+        lock(&self.all).remove(&task.id);
+        let (future, abort) = (lock(&task.future).take(), lock(&task.abort).take());
+        drop(future);
+        abort.iter().for_each(AbortHandle::abort);
+        *lock(&task.waker) = None;
+    }
+
+    /// Drops all tasks, and those that are spawned while they are dropped.
+    pub(super) fn drop_all(&self) {
+        let first = || lock(&self.all).values().next().cloned();
+        while let Some(task) = first() {
+            self.end(&task);
+        }
+        self.is_paused.store(false, Relaxed);
+    }
+
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        if self.is_paused.swap(is_paused, Relaxed) && !is_paused {
+            let all = lock(&self.all).clone();
+            all.into_values().for_each(Wake::wake);
+        }
+    }
+
+    pub(super) fn has_panicked(&self) -> bool {
+        self.has_panicked.load(Relaxed)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        lock(&self.all).len()
+    }
+}
+
+impl<T: Send + 'static> Hosted<T> {
+    /// Spawns it. A crash of the host cancels the task.
+    pub(super) fn spawn(self) -> JoinHandle<T> {
+        let task = Arc::clone(&self.task);
+        let handle = tokio::spawn(self);
+        *lock(&task.abort) = Some(handle.abort_handle());
+        handle
+    }
+}
+
+impl<T> Future for Hosted<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.tasks.poll(&self.task, context);
+        lock(&self.output).take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl<T> Drop for Hosted<T> {
+    fn drop(&mut self) {
+        *lock(&self.task.abort) = None;
+        self.tasks.end(&self.task);
+    }
+}

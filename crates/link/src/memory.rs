@@ -1,0 +1,294 @@
+//! A network in memory, with the behaviour of TCP that Synod relies on: bytes arrive in order, a
+//! full window blocks the writer, and a connection across a cut ends after [`DEAD_HOST_TIMEOUT`].
+//!
+//! A connection is two pipes. Each pipe uses the route from one host to the other, which may be
+//! cut, slow or narrow. One task, [`Network::run`], moves the bytes as tokio's clock advances.
+//! Every packet takes at least a millisecond, so that time passes while a program calls without a
+//! pause.
+
+mod socket;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use rustix::io::Errno;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, sleep_until};
+
+pub use socket::MemorySocket;
+pub(crate) use socket::{MemoryListener, ReadHalf, WriteHalf};
+
+/// How long the other host may acknowledge nothing before the kernel ends the connection. A host
+/// that lost its power never answers, and is dialed again only after that.
+pub(crate) const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The resolution of tokio's timers, and the least delay of a packet.
+const TICK: Duration = Duration::from_millis(1);
+/// Bytes of a pipe that may be written and not read.
+const WINDOW_BYTES: usize = 1 << 20;
+/// The pipes of a narrow route take turns with packets of this size.
+const PACKET_BYTES: usize = 1_460;
+
+/// The quality of the route from one host to another.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Conditions {
+    /// Whether bytes wait until the route is mended.
+    pub is_cut: bool,
+    /// How much longer than usual a packet takes.
+    pub delay: Duration,
+    /// The bandwidth that all connections share, if it is limited.
+    pub bytes_per_s: Option<u64>,
+}
+
+/// The sending and the receiving host.
+type Hosts = (IpAddr, IpAddr);
+
+#[derive(Debug, Default)]
+struct Route {
+    conditions: Conditions,
+    /// When a narrow route has sent its latest packet.
+    busy_until: Option<Instant>,
+    /// When the connections across a cut end.
+    times_out_at: Option<Instant>,
+    /// The pipe that has sent last.
+    last_pipe: u64,
+    /// The pipes that have something to send.
+    senders: BTreeSet<u64>,
+}
+
+/// One direction of a connection. The other has the same id, except for the lowest bit.
+#[derive(Debug)]
+struct Pipe {
+    hosts: Hosts,
+    unsent: BytesMut,
+    /// Packets and their times of arrival. An empty one ends the stream.
+    in_flight: VecDeque<(Instant, BytesMut)>,
+    arrived: BytesMut,
+    /// Bytes that were written and not read.
+    unread_bytes: usize,
+    is_shut_down: bool,
+    /// Whether the end of the stream has arrived.
+    has_ended: bool,
+    has_reader: bool,
+    has_writer: bool,
+    error: Option<Errno>,
+    reader: Option<Waker>,
+    writers: Vec<Waker>,
+}
+
+impl Pipe {
+    fn new(hosts: Hosts) -> Pipe {
+        Pipe {
+            hosts,
+            unsent: BytesMut::new(),
+            in_flight: VecDeque::new(),
+            arrived: BytesMut::new(),
+            unread_bytes: 0,
+            is_shut_down: false,
+            has_ended: false,
+            has_reader: true,
+            has_writer: true,
+            error: None,
+            reader: None,
+            writers: Vec::new(),
+        }
+    }
+
+    fn fail(&mut self, error: Errno) {
+        self.error.get_or_insert(error);
+        self.reader.take().into_iter().chain(self.writers.drain(..)).for_each(Waker::wake);
+    }
+
+    fn receive(&mut self, packet: BytesMut) {
+        if self.error.is_some() {
+            return;
+        }
+        if !self.has_reader {
+            return self.fail(Errno::PIPE);
+        }
+        self.has_ended = packet.is_empty();
+        self.arrived.unsplit(packet);
+        self.reader.take().into_iter().for_each(Waker::wake);
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    start: Instant,
+    random: SmallRng,
+    routes: BTreeMap<Hosts, Route>,
+    /// The routes that have senders, or whose connections will time out.
+    active: BTreeSet<Hosts>,
+    pipes: BTreeMap<u64, Pipe>,
+    /// When packets arrive, and in which pipes.
+    arrivals: BTreeSet<(Instant, u64)>,
+    /// The host that listens at each address, and its queue of connections.
+    listeners: BTreeMap<SocketAddr, (IpAddr, UnboundedSender<MemorySocket>)>,
+    connections: u64,
+    last_port: u16,
+    digest: DefaultHasher,
+    /// Wakes [`Network::run`].
+    waker: Option<Waker>,
+}
+
+impl State {
+    /// Has a route's work done soon.
+    fn activate(&mut self, hosts: Hosts) -> &mut Route {
+        self.active.insert(hosts);
+        self.waker.take().into_iter().for_each(Waker::wake);
+        self.routes.entry(hosts).or_default()
+    }
+
+    fn conditions(&self, hosts: Hosts) -> Conditions {
+        self.routes.get(&hosts).map(|route| route.conditions).unwrap_or_default()
+    }
+
+    fn fail_between(&mut self, (one, other): Hosts, error: Errno) {
+        let is_between = |pipe: &&mut Pipe| pipe.hosts == (one, other) || pipe.hosts == (other, one);
+        self.pipes.values_mut().filter(is_between).for_each(|pipe| pipe.fail(error));
+    }
+
+    /// Sends and delivers what is due. Returns when to do that again.
+    fn advance(&mut self, now: Instant) -> Option<Instant> {
+        while let Some(&(at, id)) = self.arrivals.first().filter(|(at, _)| *at <= now) {
+            self.arrivals.pop_first();
+            let Some(pipe) = self.pipes.get_mut(&id) else { continue };
+            while pipe.in_flight.front().is_some_and(|(arrival, _)| *arrival <= at) {
+                let (_, packet) = pipe.in_flight.pop_front().expect("it has a front");
+                (now - self.start, id, packet.len()).hash(&mut self.digest);
+                pipe.receive(packet);
+            }
+        }
+        let mut next = None::<Instant>;
+        for hosts in std::mem::take(&mut self.active) {
+            if let Some(at) = self.send(hosts, now) {
+                self.active.insert(hosts);
+                next = Some(next.map_or(at, |next| next.min(at)));
+            }
+        }
+        next.into_iter().chain(self.arrivals.first().map(|(at, _)| *at)).min()
+    }
+
+    /// Sends what a route can carry by now. Returns when it has more work.
+    fn send(&mut self, hosts: Hosts, now: Instant) -> Option<Instant> {
+        let route = self.routes.get_mut(&hosts)?;
+        let Conditions { is_cut, delay, bytes_per_s } = route.conditions;
+        if is_cut {
+            if route.times_out_at.take_if(|at| *at <= now).is_none() {
+                return route.times_out_at;
+            }
+            self.fail_between(hosts, Errno::TIMEDOUT);
+            return None;
+        }
+        loop {
+            let id = *route.senders.range(route.last_pipe + 1..).next().or(route.senders.first())?;
+            let mut sent_at = route.busy_until.map_or(now, |at| at.max(now));
+            if sent_at >= now + TICK {
+                return Some((sent_at - TICK).max(now + TICK));
+            }
+            route.last_pipe = id;
+            let Some(pipe) = self.pipes.get_mut(&id).filter(|pipe| pipe.error.is_none()) else {
+                route.senders.remove(&id);
+                continue;
+            };
+            let mut bytes = pipe.unsent.len();
+            if let Some(rate) = bytes_per_s {
+                bytes = bytes.min(PACKET_BYTES);
+                sent_at += Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+                route.busy_until = Some(sent_at);
+            }
+            let packet = pipe.unsent.split_to(bytes);
+            if packet.is_empty() || (pipe.unsent.is_empty() && !pipe.is_shut_down) {
+                route.senders.remove(&id);
+            }
+            let ticks = 1 + u32::from(self.random.random_ratio(1, 8));
+            let arrival = sent_at + delay + TICK * ticks;
+            let arrival = pipe.in_flight.back().map_or(arrival, |(earlier, _)| arrival.max(*earlier));
+            pipe.in_flight.push_back((arrival, packet));
+            self.arrivals.insert((arrival, id));
+        }
+    }
+}
+
+/// A handle on the network.
+#[derive(Clone, Debug)]
+pub(crate) struct Network(Arc<Mutex<State>>);
+
+impl Network {
+    /// A network whose packets are late at random, as drawn from `seed`.
+    pub(crate) fn new(seed: u64) -> Network {
+        Network(Arc::new(Mutex::new(State {
+            start: Instant::now(),
+            random: SmallRng::seed_from_u64(seed),
+            routes: BTreeMap::new(),
+            active: BTreeSet::new(),
+            pipes: BTreeMap::new(),
+            arrivals: BTreeSet::new(),
+            listeners: BTreeMap::new(),
+            connections: 0,
+            last_port: 0,
+            digest: DefaultHasher::new(),
+            waker: None,
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves bytes until it is dropped.
+    pub(crate) async fn run(&self) {
+        let mut timer = std::pin::pin!(sleep_until(Instant::now()));
+        poll_fn(|context| {
+            let mut state = self.state();
+            state.waker = Some(context.waker().clone());
+            if let Some(next) = state.advance(Instant::now()) {
+                timer.as_mut().reset(next);
+                if timer.as_mut().poll(context).is_ready() {
+                    context.waker().wake_by_ref();
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Changes the route between two hosts, in one direction.
+    pub(crate) fn change(&self, hosts: Hosts, change: impl FnOnce(&mut Conditions)) {
+        let mut state = self.state();
+        let route = state.activate(hosts);
+        let was_cut = route.conditions.is_cut;
+        change(&mut route.conditions);
+        if route.conditions.bytes_per_s.is_none() {
+            route.busy_until = None;
+        }
+        if route.conditions.is_cut != was_cut {
+            route.times_out_at = (!was_cut).then(|| Instant::now() + DEAD_HOST_TIMEOUT);
+        }
+    }
+
+    /// Mends every route.
+    pub(crate) fn heal(&self) {
+        let all = Vec::from_iter(self.state().routes.keys().copied());
+        all.into_iter()
+            .for_each(|hosts| self.change(hosts, |conditions| *conditions = Conditions::default()));
+    }
+
+    /// Breaks the connections between two hosts. Bytes on their way are lost.
+    pub(crate) fn reset(&self, hosts: Hosts) {
+        self.state().fail_between(hosts, Errno::CONNRESET);
+    }
+
+    /// A hash of the time, the connection and the size of every packet so far.
+    pub(crate) fn digest(&self) -> u64 {
+        self.state().digest.finish()
+    }
+}

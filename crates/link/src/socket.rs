@@ -1,0 +1,141 @@
+//! A connected socket: the kernel's, or that of a virtual host.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use rustix::net::{Shutdown, shutdown, sockopt};
+use tokio::io::AsyncBufReadExt;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+
+use crate::dns;
+use crate::host::{self, Host};
+use crate::memory::{self, DEAD_HOST_TIMEOUT, MemorySocket};
+
+/// TCP keepalive: the idle time before the kernel's first probe, and the interval between probes.
+const TCP_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(1));
+
+/// A connection before its handshake.
+#[derive(Debug)]
+pub enum Socket {
+    /// The kernel's.
+    Tcp(TcpStream),
+    /// A virtual host's.
+    Memory(MemorySocket),
+}
+
+impl Socket {
+    /// Connects to `host:port`. Virtual hosts have no name server.
+    pub async fn connect(address: &str) -> io::Result<Socket> {
+        if !host::is_virtual() {
+            return dns::connect(address).await.map(Socket::Tcp);
+        }
+        let host = Host::current();
+        let to = virtual_address(address)?;
+        MemorySocket::connect(host.network(), host.address(), to).await.map(Socket::Memory)
+    }
+
+    /// The address of the other end.
+    pub fn peer_address(&self) -> io::Result<SocketAddr> {
+        match self {
+            Socket::Tcp(stream) => stream.peer_addr(),
+            Socket::Memory(socket) => Ok(socket.peer),
+        }
+    }
+
+    /// The address of this end.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        match self {
+            Socket::Tcp(stream) => stream.local_addr(),
+            Socket::Memory(socket) => Ok(socket.write.address),
+        }
+    }
+
+    /// Whether the first bytes that arrive begin with `prefix`. They stay unread.
+    pub(crate) async fn starts_with(&mut self, prefix: &[u8; 4]) -> io::Result<bool> {
+        match self {
+            Socket::Tcp(stream) => {
+                let mut first = [0; 4];
+                Ok(stream.peek(&mut first).await? == first.len() && first == *prefix)
+            }
+            Socket::Memory(socket) => Ok(socket.read.fill_buf().await?.starts_with(prefix)),
+        }
+    }
+
+    /// Turns Nagle's algorithm off, and TCP keepalive on.
+    pub(crate) fn tune(&self) -> io::Result<()> {
+        let Socket::Tcp(stream) = self else { return Ok(()) };
+        stream.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(stream, true)?;
+        sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE.0)?;
+        sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE.1)?;
+        sockopt::set_tcp_keepcnt(stream, (DEAD_HOST_TIMEOUT.as_secs() - TCP_KEEPALIVE.0.as_secs()) as u32)?;
+        Ok(())
+    }
+
+    /// TCP keepalive doesn't run while sent bytes are unacknowledged. This timeout does. It also
+    /// ends the connection of a living peer that reads nothing for so long. So a gateway's clients
+    /// don't get it: they may pause a download.
+    pub(crate) fn set_send_timeout(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if let Socket::Tcp(stream) = self {
+            sockopt::set_tcp_user_timeout(stream, DEAD_HOST_TIMEOUT.as_millis() as u32)?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn virtual_address(address: &str) -> io::Result<SocketAddr> {
+    let found = dns::resolve_literal(address).and_then(|addresses| addresses.first().copied());
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "virtual hosts have addresses, and no names"))
+}
+
+/// The write half of a socket.
+#[derive(Debug)]
+pub(crate) enum WriteHalf {
+    Tcp(OwnedWriteHalf),
+    Memory(memory::WriteHalf),
+}
+
+impl WriteHalf {
+    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
+        match self {
+            WriteHalf::Tcp(half) => half.local_addr(),
+            WriteHalf::Memory(half) => Ok(half.address),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            WriteHalf::Tcp(half) => half.try_write_vectored(slices),
+            WriteHalf::Memory(half) => half.try_write(slices),
+        }
+    }
+
+    pub(crate) fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            WriteHalf::Tcp(half) => half.as_ref().poll_write_ready(context),
+            WriteHalf::Memory(half) => half.poll_writable(context).map(Ok),
+        }
+    }
+
+    /// Unlike [`WriteHalf::poll_writable`], this may be awaited by several tasks.
+    pub(crate) async fn writable(&self) -> io::Result<()> {
+        match self {
+            WriteHalf::Tcp(half) => half.writable().await,
+            WriteHalf::Memory(_) => std::future::poll_fn(|context| self.poll_writable(context)).await,
+        }
+    }
+
+    pub(crate) fn shut_down(&self, how: Shutdown) -> io::Result<()> {
+        match self {
+            WriteHalf::Tcp(half) => shutdown(half.as_ref(), how)?,
+            WriteHalf::Memory(half) if how == Shutdown::Write => half.shut_down(),
+            WriteHalf::Memory(half) => half.reset(),
+        }
+        Ok(())
+    }
+}

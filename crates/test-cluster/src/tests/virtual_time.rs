@@ -1,0 +1,104 @@
+//! Tests of the virtual cluster: its clock, the faults of its hosts and links, and its disks.
+
+use std::time::Duration;
+
+use synod_client::{AcceptorId, Client, LearnerId, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::{ClientId, VirtualCluster};
+
+const APP: ClientId = ClientId(1);
+
+async fn time_of_put(client: &Client, bytes: usize) -> Duration {
+    let began = Instant::now();
+    client.put("key", vec![0; bytes]).await.unwrap();
+    began.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_put_fails_while_the_clock_is_paused() {
+    let cluster = VirtualCluster::new().await;
+    let client = Client::connect_to(cluster.endpoints()).await.unwrap();
+    for revision in 1..=50 {
+        assert_eq!(client.put("key", "value").await.unwrap().value.0, revision);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_outlasts_its_time_to_live_and_ends_with_its_holders_host() {
+    let cluster = VirtualCluster::builder().members(1, 1, 1).start().await;
+    let ttl = Duration::from_secs(60);
+    let lock = cluster.client_on(APP).lock("lock", ttl).await.unwrap();
+    let other = cluster.client();
+    assert!(tokio::time::timeout(2 * ttl, other.lock("lock", ttl)).await.is_err());
+    cluster.stop(APP);
+    let crashed_at = Instant::now();
+    assert!(other.lock("lock", ttl).await.unwrap().token() > lock.token());
+    assert!(crashed_at.elapsed() > ttl / 2, "a crash revokes nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn links_are_cut_delayed_and_narrowed_in_one_direction() {
+    let cluster = VirtualCluster::builder().members(1, 1, 1).start().await;
+    let (client, other) = (cluster.client_on(APP), cluster.client());
+    let outbound = Vec::from_iter(cluster.members().map(|member| cluster.link(APP, member)));
+    time_of_put(&client, 1).await;
+    assert!(time_of_put(&client, 100_000).await < Duration::from_millis(20));
+
+    outbound.iter().for_each(|link| _ = link.delay(Duration::from_millis(70)));
+    assert!((70..90).contains(&time_of_put(&client, 1).await.as_millis()));
+    outbound.iter().for_each(|link| _ = link.mend().narrow(100_000));
+    assert!((1_000..1_100).contains(&time_of_put(&client, 100_000).await.as_millis()));
+
+    cluster.heal();
+    cluster.members().for_each(|member| _ = cluster.link(member, APP).cut());
+    assert!(client.put("unanswered", "").await.is_err());
+    assert!(other.get("unanswered").await.unwrap().value.is_some(), "the way there is open");
+    sleep(Duration::from_secs(20)).await;
+    cluster.heal();
+    time_of_put(&client, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_quorum_answers_nothing_until_it_resumes() {
+    let cluster = VirtualCluster::new().await;
+    let client = cluster.client();
+    [1, 2].into_iter().for_each(|id| cluster.pause(AcceptorId(id)));
+    assert!(client.get("key").await.is_err());
+    cluster.resume(AcceptorId(2));
+    client.put("key", "").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_survive_a_crash_of_all_members_in_memory_and_in_directories() {
+    let program = std::env::current_exe().unwrap();
+    let directory = program.with_file_name(format!("virtual-cluster-{}", std::process::id()));
+    let in_memory = VirtualCluster::builder().settings("[tuning]\nsegment_bytes = 262144");
+    let on_disk =
+        in_memory.clone().directory(&directory).disk_engine(LearnerId(2)).tls(directory.join("keys"));
+    for builder in [in_memory, on_disk] {
+        let cluster = builder.start().await;
+        cluster.client().put("key", "value").await.unwrap();
+        cluster.shut_down(LearnerId(1)).await;
+        cluster.members().for_each(|member| cluster.stop(member));
+        assert!(cluster.client().get("key").await.is_err());
+        cluster.members().for_each(|member| cluster.start(member));
+        assert_eq!(cluster.client().get("key").await.unwrap().value.unwrap(), "value");
+
+        cluster.wipe(AcceptorId(1));
+        cluster.start(AcceptorId(1));
+        cluster.stop(AcceptorId(2));
+        assert!(cluster.client().put("key", "").await.is_err(), "S12: an empty disk has no vote");
+        assert!(
+            cluster.members().all(|node| cluster.is_running(node) != (node == NodeId::from(AcceptorId(2))))
+        );
+    }
+    std::fs::remove_dir_all(directory).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic = "of the virtual cluster has panicked"]
+async fn a_panic_on_a_host_fails_the_test() {
+    let cluster = VirtualCluster::builder().build();
+    let _ignored = cluster.spawn_on(APP, async { panic!("a bug") }).await;
+}

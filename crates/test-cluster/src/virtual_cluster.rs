@@ -1,0 +1,353 @@
+//! [`VirtualCluster`]: a cluster on the test's own thread, with a host for each member and client.
+
+mod link;
+mod machine;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use synod_client::{Client, Options};
+use synod_daemon::Setup;
+use synod_daemon::host::{self, Host};
+use synod_learner::daemon::Engine;
+use synod_operator::{bootstrap, certificates};
+use synod_protocol::cluster::{Protection, Settings, tables};
+use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+pub use link::Link;
+use machine::Machine;
+
+/// The host of the test's own code.
+const OWN_HOST: NodeId = NodeId::Client(ClientId(0));
+/// How long a start may take, in virtual time.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two checks whether a member has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The layout of a [`VirtualCluster`]. By default it has 3 acceptors, 2 proposers and 2 learners,
+/// with memory for their disks, and the seed 0.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Builder {
+    members: (u16, u16, u16),
+    seed: u64,
+    settings: String,
+    directory: Option<PathBuf>,
+    disk_engines: BTreeSet<LearnerId>,
+    keys: Option<PathBuf>,
+}
+
+impl Builder {
+    /// Sets the numbers of members. The ids of each kind begin at 1.
+    pub fn members(self, acceptors: u16, proposers: u16, learners: u16) -> Builder {
+        Builder { members: (acceptors, proposers, learners), ..self }
+    }
+
+    /// Sets the seed of all that Synod and the network leave to chance. The clusters of one test
+    /// share a network, and the seed of the first.
+    pub fn seed(self, seed: u64) -> Builder {
+        Builder { seed, ..self }
+    }
+
+    /// Adds lines to the cluster file, such as a table `[tuning]` or `[limits]`.
+    pub fn settings(self, lines: &str) -> Builder {
+        Builder { settings: format!("{}{lines}\n", self.settings), ..self }
+    }
+
+    /// Gives each member a real data directory below this one, with a daemon's journal, checkpoints
+    /// and history. The directories stay when the cluster is dropped.
+    pub fn directory(self, directory: impl Into<PathBuf>) -> Builder {
+        Builder { directory: Some(directory.into()), ..self }
+    }
+
+    /// Lets a learner keep its keys on disk, as `--engine disk` does. It needs a
+    /// [directory](Builder::directory).
+    pub fn disk_engine(mut self, learner: LearnerId) -> Builder {
+        self.disk_engines.insert(learner);
+        self
+    }
+
+    /// Encrypts all connections, with certificates that are made in this directory.
+    pub fn tls(self, keys: impl Into<PathBuf>) -> Builder {
+        Builder { keys: Some(keys.into()), ..self }
+    }
+
+    /// Starts all members, and forms the cluster. Returns when it serves.
+    pub async fn start(self) -> VirtualCluster {
+        let cluster = self.build();
+        cluster.form().await;
+        cluster
+    }
+
+    /// Lays the cluster out, and starts nothing. Call this within a tokio runtime that has one
+    /// thread. From then on, all of Synod's code in that runtime uses the network in memory.
+    pub fn build(self) -> VirtualCluster {
+        assert!(
+            self.disk_engines.is_empty() || self.directory.is_some(),
+            "the disk engine needs a directory"
+        );
+        host::virtualize(self.seed);
+        let mut machines = BTreeMap::from([(OWN_HOST, Machine::new(Host::current(), None))]);
+        let members = tables(self.members, |node| {
+            let mut machine =
+                Machine::new(Host::add(), self.directory.as_ref().map(|all| all.join(node.to_string())));
+            if matches!(node, NodeId::Learner(id) if self.disk_engines.contains(&id)) {
+                machine.engine = Engine::Disk;
+            }
+            machines.entry(node).or_insert(machine).address()
+        });
+        let text = format!("name = 'test'\n{}{members}", self.settings);
+        let mut cluster = Cluster::parse(&text, &[]).unwrap_or_else(|error| panic!("{error}"));
+        let settings = Settings::parse(&text).unwrap_or_else(|error| panic!("{error}"));
+        if let Some(keys) = self.keys {
+            certificates::make(&cluster, &keys, SystemTime::now()).unwrap_or_else(|error| panic!("{error}"));
+            cluster.protection = Protection::Tls(keys);
+        }
+        VirtualCluster { cluster, settings, directory: self.directory, machines: Mutex::new(machines) }
+    }
+}
+
+/// A cluster in virtual time, for a test with `#[tokio::test(start_paused = true)]`. Dropping it
+/// crashes all its hosts.
+///
+/// Each member has a host of its own, which its id names. Any [`ClientId`] names a further host for
+/// clients, and `ClientId(0)` the one on which the test itself runs. Only Synod's own async code in
+/// this runtime reaches these hosts: no blocking client, other thread or other program does. The
+/// time of day begins at 2026-01-01 00:00 UTC. Computing and disks take no time.
+///
+/// Its methods panic if something fails, as a test would.
+#[derive(Debug)]
+pub struct VirtualCluster {
+    cluster: Cluster,
+    settings: Settings,
+    directory: Option<PathBuf>,
+    machines: Mutex<BTreeMap<NodeId, Machine>>,
+}
+
+impl VirtualCluster {
+    /// Starts the [default](Builder) cluster. Returns when it serves.
+    pub async fn new() -> VirtualCluster {
+        VirtualCluster::builder().start().await
+    }
+
+    /// Begins to describe another cluster.
+    pub fn builder() -> Builder {
+        Builder {
+            members: (3, 2, 2),
+            seed: 0,
+            settings: String::new(),
+            directory: None,
+            disk_engines: BTreeSet::new(),
+            keys: None,
+        }
+    }
+
+    /// Starts all members of the cluster file, forms the cluster, and waits until it serves.
+    pub async fn form(&self) {
+        self.cluster.acceptors.keys().for_each(|id| self.start(*id));
+        let formed = bootstrap::form_with(&self.cluster, &self.settings, STARTUP_TIMEOUT, |_, _| {}).await;
+        formed.expect("the cluster is formed");
+        self.members().for_each(|node| self.start(node));
+        let client = self.client().with_deadline(STARTUP_TIMEOUT);
+        // This passes through the log, and changes no key.
+        client.settle().await.expect("the cluster serves");
+        client.close().await.expect("the cluster serves");
+    }
+
+    /// What the cluster's file would say, for [`Client::connect`].
+    pub fn config(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Changes that file, for the members and clients that start from now on.
+    pub fn config_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    /// The file's table `[settings]`.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The learners' addresses with commas between them, for [`Client::connect_to`].
+    pub fn endpoints(&self) -> String {
+        Vec::from_iter(self.cluster.learners.values().map(String::as_str)).join(",")
+    }
+
+    /// The ids of the members in the cluster file, whether they run or not.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.cluster.nodes().map(|(node, _)| node)
+    }
+
+    /// Where a member listens. One that the cluster file doesn't have can be started too, and then
+    /// be added to the cluster at this address.
+    pub fn address(&self, host: impl Into<NodeId>) -> String {
+        self.with(host.into(), |machine| machine.address())
+    }
+
+    /// A member's data directory, if the cluster has [directories](Builder::directory).
+    pub fn data_dir(&self, member: impl Into<NodeId>) -> Option<PathBuf> {
+        self.with(member.into(), |machine| machine.directory.clone())
+    }
+
+    /// A new client with the default deadline, on the test's own host.
+    pub fn client(&self) -> Client {
+        self.client_on(OWN_HOST)
+    }
+
+    /// A new client with the default deadline, on this host.
+    pub fn client_on(&self, host: impl Into<NodeId>) -> Client {
+        self.host(host.into()).enter(|| Client::connect(self.cluster.clone(), Options::default()))
+    }
+
+    /// Runs a future on this host: the clients that it connects are there.
+    pub fn run_on<H: Into<NodeId>, F: Future>(
+        &self,
+        host: H,
+        future: F,
+    ) -> impl Future<Output = F::Output> + use<H, F> {
+        let (host, mut future) = (self.host(host.into()), Box::pin(future));
+        std::future::poll_fn(move |context| host.enter(|| future.as_mut().poll(context)))
+    }
+
+    /// Spawns a task on this host. It is paused and stopped with the host. The tasks that it spawns
+    /// with `tokio::spawn` are on the test's own host.
+    pub fn spawn_on<F>(&self, host: impl Into<NodeId>, future: F) -> JoinHandle<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.host(host.into()).spawn(future)
+    }
+
+    /// How many tasks run on a host. It shows leaks.
+    pub fn tasks_on(&self, host: impl Into<NodeId>) -> usize {
+        self.host(host.into()).task_count()
+    }
+
+    /// Starts a member, unless it runs already. It catches up in the background.
+    pub fn start(&self, member: impl Into<NodeId>) {
+        let node = member.into();
+        self.with(node, |machine| {
+            if !machine.is_running() {
+                machine.start(Setup::embedded(
+                    node,
+                    self.cluster.clone(),
+                    self.settings.clone(),
+                    machine.address(),
+                ));
+            }
+        });
+    }
+
+    /// Crashes all that runs on a host, as `kill -9` does. An acceptor keeps its votes. A learner
+    /// without a directory loses its state, and learns it again.
+    pub fn stop(&self, host: impl Into<NodeId>) {
+        let host = self.with(host.into(), |machine| {
+            machine.run = None;
+            machine.host.clone()
+        });
+        host.crash();
+    }
+
+    /// Asks a running member to stop, as SIGTERM does, and waits until it has.
+    pub async fn shut_down(&self, member: impl Into<NodeId>) {
+        let node = member.into();
+        self.with(node, |machine| machine.run.iter().for_each(|run| run.stop.notify_one()));
+        if let (1.., why) = self.ended(node).await {
+            panic!("{node} didn't stop well: {why}");
+        }
+    }
+
+    /// Whether a member was started, and has neither crashed nor ended.
+    pub fn is_running(&self, member: impl Into<NodeId>) -> bool {
+        self.with(member.into(), |machine| machine.is_running())
+    }
+
+    /// Waits until a member has ended by itself. Returns its daemon's exit code, and its error.
+    pub async fn ended(&self, member: impl Into<NodeId>) -> (u8, String) {
+        let node = member.into();
+        let run = self.with(node, |machine| machine.run.clone());
+        let run = run.unwrap_or_else(|| panic!("{node} wasn't started"));
+        loop {
+            match run.result.get() {
+                Some(Ok(())) => return (0, String::new()),
+                Some(Err(failure)) => return (failure.exit_code(), failure.to_string()),
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Crashes a member, and empties its disk.
+    pub fn wipe(&self, member: impl Into<NodeId>) {
+        let node = member.into();
+        self.stop(node);
+        self.with(node, |machine| {
+            machine.votes = None;
+            if let Some(directory) = machine.directory.as_ref().filter(|directory| directory.exists()) {
+                std::fs::remove_dir_all(directory).expect("a member's directory can be removed");
+            }
+        });
+    }
+
+    /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on.
+    pub fn pause(&self, host: impl Into<NodeId>) {
+        self.host(host.into()).set_paused(true);
+    }
+
+    /// Lets a paused host go on.
+    pub fn resume(&self, host: impl Into<NodeId>) {
+        self.host(host.into()).set_paused(false);
+    }
+
+    /// The way from one host to another, to cut, delay or narrow it.
+    pub fn link(&self, from: impl Into<NodeId>, to: impl Into<NodeId>) -> Link {
+        Link::new(self.host(from.into()), self.host(to.into()))
+    }
+
+    /// Cuts a host off from all others that were named so far, both ways.
+    pub fn isolate(&self, host: impl Into<NodeId>) {
+        let (node, all) = (host.into(), Vec::from_iter(self.machines().keys().copied()));
+        for other in all.into_iter().filter(|other| *other != node) {
+            self.link(node, other).both_ways().cut();
+        }
+    }
+
+    /// Mends every link.
+    pub fn heal(&self) {
+        self.host(OWN_HOST).heal_network();
+    }
+
+    /// A hash of the time and size of every packet so far. It shows whether two runs were alike.
+    pub fn traffic_digest(&self) -> u64 {
+        self.host(OWN_HOST).network_digest()
+    }
+
+    fn machines(&self) -> MutexGuard<'_, BTreeMap<NodeId, Machine>> {
+        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with<T>(&self, node: NodeId, work: impl FnOnce(&mut Machine) -> T) -> T {
+        let directory = || self.directory.as_ref().map(|all| all.join(node.to_string()));
+        work(self.machines().entry(node).or_insert_with(|| Machine::new(Host::add(), directory())))
+    }
+
+    fn host(&self, node: NodeId) -> Host {
+        self.with(node, |machine| machine.host.clone())
+    }
+}
+
+impl Drop for VirtualCluster {
+    fn drop(&mut self) {
+        let mut machines = std::mem::take(&mut *self.machines());
+        machines.remove(&OWN_HOST);
+        machines.values().for_each(|machine| machine.host.crash());
+        let panicked = machines.iter().find(|(_, machine)| machine.host.has_panicked());
+        if let Some((node, _)) = panicked.filter(|_| !std::thread::panicking()) {
+            panic!("a task on {node} of the virtual cluster has panicked");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! One host of a virtual cluster, with the member that it runs and that member's disk.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use synod_daemon::host::Host;
+use synod_daemon::{Failure, Service, Setup};
+use synod_learner::daemon::Engine;
+use synod_protocol::NodeId;
+use synod_protocol::role::NothingToPersist;
+use tokio::sync::Notify;
+
+use crate::roles::{self, NoCheckpoints, Votes};
+
+/// The port of every member. Each has an address of its own.
+const PORT: u16 = 7000;
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    pub(super) host: Host,
+    /// Where the member keeps its data, unless that is in memory.
+    pub(super) directory: Option<PathBuf>,
+    pub(super) engine: Engine,
+    /// An acceptor's disk in memory, from its first start on.
+    pub(super) votes: Option<Votes>,
+    /// The member's latest start, unless it was crashed since.
+    pub(super) run: Option<Arc<Run>>,
+}
+
+/// A member from its start to its end.
+#[derive(Debug, Default)]
+pub(super) struct Run {
+    pub(super) stop: Notify,
+    pub(super) result: OnceLock<Result<(), Failure>>,
+}
+
+impl Machine {
+    pub(super) fn new(host: Host, directory: Option<PathBuf>) -> Machine {
+        Machine { host, directory, engine: Engine::Memory, votes: None, run: None }
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("{}:{PORT}", self.host.address())
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.result.get().is_none())
+    }
+
+    pub(super) fn start(&mut self, setup: Setup) {
+        let (host, run) = (self.host.clone(), Arc::new(Run::default()));
+        self.run = Some(Arc::clone(&run));
+        let service = host.enter(|| self.load(setup));
+        self.host.spawn(async move {
+            let result = async { service?.serve(run.stop.notified()).await }.await;
+            run.result.get_or_init(|| result);
+            // The process exits.
+            host.crash();
+        });
+    }
+
+    fn load(&mut self, setup: Setup) -> Result<Service, Failure> {
+        match (setup.node, &self.directory) {
+            (NodeId::Acceptor(_), Some(directory)) => synod_acceptor::daemon::open(setup, directory),
+            (NodeId::Learner(_), Some(directory)) => {
+                synod_learner::daemon::open(setup, directory, self.engine)
+            }
+            (NodeId::Acceptor(id), None) => {
+                let votes = self.votes.get_or_insert_with(|| Votes::new(id)).clone();
+                let acceptor = votes.acceptor(id, &setup.cluster);
+                Ok(setup.at_cluster_version(votes.cluster_version()).service(acceptor, votes))
+            }
+            (NodeId::Learner(id), None) => {
+                let learner = roles::learner(id, &setup.cluster);
+                Ok(setup.service(learner, NoCheckpoints))
+            }
+            (NodeId::Proposer(id), _) => {
+                let proposer = roles::proposer(id, &setup.cluster);
+                Ok(setup.service(proposer, NothingToPersist))
+            }
+            (NodeId::Client(_), _) => unreachable!("a client has no setup"),
+        }
+    }
+}
