@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use argon2::{Argon2, PasswordHasher, PasswordVerifier};
+use argon2::password_hash::phc::{Output, ParamsString, Salt};
+use argon2::password_hash::{self, CustomizedPasswordHasher};
+use argon2::{Algorithm, Argon2, Block, Params, PasswordHash, PasswordVerifier, Version};
 use synod_protocol::command::Operation;
 use synod_protocol::message::{Consistency, RangeQuery};
 use synod_protocol::rights::{Rights, RightsChange, Secret};
@@ -24,7 +26,8 @@ impl Password {
     /// Computes the salted Argon2 hash that the cluster stores. That takes some hundredths of a
     /// second and 19 MiB of memory, which makes guessing expensive.
     pub fn hash(&self) -> Secret {
-        let hashed = Argon2::default().hash_password(self.0.0.as_bytes());
+        let salt: [u8; argon2::RECOMMENDED_SALT_LEN] = rand::random();
+        let hashed = Hasher.hash_password_with_params(self.0.0.as_bytes(), &salt, Params::default());
         Secret(hashed.expect("Argon2's default parameters are valid").to_string())
     }
 
@@ -33,7 +36,46 @@ impl Password {
     pub fn verify(&self, hashed: Option<&Secret>) -> bool {
         static DUMMY_HASH: LazyLock<Secret> = LazyLock::new(|| Password::new("").hash());
         let hash = hashed.unwrap_or_else(|| &DUMMY_HASH).0.as_str();
-        Argon2::default().verify_password(self.0.0.as_bytes(), hash).is_ok() && hashed.is_some()
+        let matches = |hash| Hasher.verify_password(self.0.0.as_bytes(), &hash).is_ok();
+        PasswordHash::new(hash).is_ok_and(matches) && hashed.is_some()
+    }
+}
+
+/// glibc takes a block of more than this size from the kernel, and returns it when it is freed.
+const MAPPED_BYTES: usize = 32 << 20;
+
+/// Argon2 in memory that goes back to the system. Its own 19 MiB would come from the heap, where
+/// their alignment keeps the next hash from reusing them.
+struct Hasher;
+
+impl CustomizedPasswordHasher<PasswordHash> for Hasher {
+    type Params = Params;
+
+    fn hash_password_customized(
+        &self,
+        password: &[u8],
+        salt: &[u8],
+        algorithm: Option<&str>,
+        version: Option<u32>,
+        params: Params,
+    ) -> password_hash::Result<PasswordHash> {
+        let algorithm = algorithm.map(Algorithm::try_from).transpose()?.unwrap_or_default();
+        let version = version.map(Version::try_from).transpose()?.unwrap_or_default();
+        // The spare capacity is never touched, so it takes no memory.
+        let mut memory: Vec<Block> = Vec::new();
+        let capacity = params.block_count().max(MAPPED_BYTES / Block::SIZE + 1);
+        memory.try_reserve_exact(capacity).map_err(|_| argon2::Error::OutOfMemory)?;
+        memory.resize(params.block_count(), Block::default());
+        let mut output = vec![0; params.output_len().unwrap_or(Params::DEFAULT_OUTPUT_LEN)];
+        let argon2 = Argon2::new(algorithm, version, params);
+        argon2.hash_password_into_with_memory(password, salt, &mut output, &mut memory)?;
+        Ok(PasswordHash {
+            algorithm: algorithm.ident(),
+            version: Some(version.into()),
+            params: ParamsString::try_from(argon2.params())?,
+            salt: Some(Salt::new(salt)?),
+            hash: Some(Output::new(&output)?),
+        })
     }
 }
 
@@ -75,14 +117,19 @@ impl Client {
     /// # }
     /// ```
     pub async fn require_login(&self, is_required: bool) -> Result<(), CallError> {
+        self.change_rights(Client::login_switch(is_required)).await
+    }
+
+    /// The change that [`Client::require_login`] makes.
+    #[doc(hidden)]
+    pub fn login_switch(is_required: bool) -> RightsChange {
         let signing_key =
             || Secret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()));
-        let change = if is_required {
+        if is_required {
             RightsChange::RequireLogin { seal: signing_key() }
         } else {
             RightsChange::RequireNoLogin
-        };
-        self.change_rights(change).await
+        }
     }
 
     /// Reads all users and roles. A client that acts for a user sees only that user.
@@ -109,7 +156,17 @@ impl Client {
     /// # }
     /// ```
     pub async fn rights_with(&self, consistency: Consistency) -> Result<Rights, CallError> {
-        match self.driver().query(RangeQuery::rights(consistency)).await? {
+        self.query_rights(RangeQuery::rights(consistency)).await
+    }
+
+    /// Like [`Client::rights_with`], but the result may lack all roles and all other users.
+    #[doc(hidden)]
+    pub async fn rights_of(&self, user: &str, consistency: Consistency) -> Result<Rights, CallError> {
+        self.query_rights(RangeQuery::user(user, consistency)).await
+    }
+
+    async fn query_rights(&self, query: RangeQuery) -> Result<Rights, CallError> {
+        match self.driver().query(query).await? {
             Response::Rights(rights) => Ok(*rights),
             _ => Err(Failure::Closed.into()),
         }
@@ -129,6 +186,9 @@ mod tests {
             !right.verify(None) && !Password::new("").verify(None),
             "nobody without a password can log in"
         );
+        let earlier = argon2::PasswordHasher::hash_password(&Argon2::default(), b"open sesame").unwrap();
+        assert!(right.verify(Some(&Secret(earlier.to_string()))), "a hash of an earlier release");
+        assert!(Argon2::default().verify_password(b"open sesame", hash.0.as_str()).is_ok());
         assert_ne!(hash, right.hash(), "equal passwords must not look equal");
         assert!(!format!("{right:?} {hash:?}").contains("sesame"));
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use synod_link::Outbox;
 use synod_link::host;
+use synod_protocol::Receipt;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
@@ -84,6 +85,8 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     /// How many writes the driver has taken from `requests` so far.
     writes_received: u64,
+    /// Where the receipts of writes go, by the session's numbers for them. Some have ended.
+    receipts: BTreeMap<u64, oneshot::Sender<Receipt>>,
     /// Whether a watch was dropped since the last step.
     has_dropped_watches: bool,
     /// The keys whose watches should return soon, even without changes.
@@ -119,6 +122,7 @@ impl Driver {
             requests,
             shared: Arc::clone(&shared),
             writes_received: 0,
+            receipts: BTreeMap::new(),
             has_dropped_watches: false,
             progress_requests: BTreeSet::new(),
         };
@@ -187,6 +191,15 @@ impl Driver {
                 self.writes_received += 1;
                 self.session.call(reply_to, operation, now + deadline);
             }
+            Request::WriteWithReceipt(reply_to, write, deadline) => {
+                let (operation, receipt_to) = *write;
+                self.await_receipt(receipt_to);
+                self.writes_received += 1;
+                self.session.call(reply_to, operation, now + deadline);
+            }
+            Request::NextPage(reply_to, query, deadline) => {
+                self.session.next_page(reply_to, query, now + deadline);
+            }
             Request::Read(reply_to, key, consistency, deadline) => {
                 self.session.read(reply_to, key, consistency, now + deadline);
             }
@@ -231,6 +244,8 @@ impl Driver {
                 self.session.on_link_up(node, now);
             }
             Event::Message(message) => self.session.on_message(node, message, now),
+            Event::Receipt(receipt) => self.on_receipt(*receipt),
+            Event::Compacted(revision) => self.session.on_compacted(revision),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),
             Event::Progress => {
                 connection.outbox.iter_mut().for_each(|outbox| outbox.push_control(&Control::Receiving));
@@ -242,6 +257,24 @@ impl Driver {
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
             Event::Down(why) => self.on_down(node, why, now),
             Event::StaleRoster => self.discover_members(),
+        }
+    }
+
+    /// Notes where the receipt of the next write goes, and forgets writes that ended without one.
+    #[cold]
+    fn await_receipt(&mut self, receipt_to: oneshot::Sender<Receipt>) {
+        while let Some(oldest) = self.receipts.first_entry().filter(|oldest| oldest.get().is_closed()) {
+            oldest.remove();
+        }
+        self.receipts.insert(self.session.next_write(), receipt_to);
+    }
+
+    #[cold]
+    fn on_receipt(&mut self, receipt: Receipt) {
+        let write = self.session.awaiting_call(receipt.session, receipt.sequence);
+        if let Some(receipt_to) = write.and_then(|write| self.receipts.remove(&write)) {
+            // The user may have dropped the call's future.
+            drop(receipt_to.send(receipt));
         }
     }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_protocol::Receipt;
 use synod_protocol::Revision;
 use synod_protocol::command::{Operation, Outcome};
 use synod_protocol::message::Consistency;
@@ -161,6 +162,16 @@ impl Client {
     /// ```
     pub async fn compact(&self, revision: Revision) -> Result<(), CallError> {
         self.driver().write(Operation::Compact { revision }).await.map(|_| ())
+    }
+
+    /// Makes a write that is neither a put nor a transaction. A client that acts for someone also
+    /// gets its receipt, unless the learner is of release 0.1.1, or has skipped the write's slot.
+    #[doc(hidden)]
+    pub async fn write_with_receipt(
+        &self,
+        operation: Operation<Bytes>,
+    ) -> Result<(Outcome, Option<Receipt>), CallError> {
+        self.driver().write_with_receipt(operation).await
     }
 }
 

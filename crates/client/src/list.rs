@@ -222,9 +222,17 @@ impl List {
     pub async fn keep_alive(&self) -> Result<(), CallError> {
         if self.has_begun && !self.is_complete {
             let query = RangeQuery { consistency: Consistency::Stale, limit: 0, ..self.query.clone() };
-            self.client.driver().query(query).await?;
+            self.client.driver().next_page(query).await?;
         }
         Ok(())
+    }
+
+    /// A second list that continues from the same key. It too outlasts a compaction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fork(&self) -> List {
+        let buffered = self.buffered.clone();
+        List { client: self.client.clone(), query: self.query.clone(), buffered, ..*self }
     }
 
     /// Counts the keys that [`List::next`] hasn't returned, and skips them. This is cancel-safe.
@@ -275,13 +283,17 @@ impl List {
         };
         // Once the list has begun, any learner that has its revision answers alike. A quorum read
         // is then needed only to wait for a learner that lags.
-        let consistency = if self.has_begun { Consistency::Stale } else { self.query.consistency };
-        let mut response = self.client.driver().query(RangeQuery { consistency, ..query.clone() }).await;
-        if consistency != self.query.consistency
-            && matches!(response, Err(CallError::Failed(Failure::Future)))
-        {
-            response = self.client.driver().query(query).await;
-        }
+        let driver = self.client.driver();
+        let response = if self.has_begun {
+            match driver.next_page(RangeQuery { consistency: Consistency::Stale, ..query.clone() }).await {
+                Err(CallError::Failed(Failure::Future)) if query.consistency != Consistency::Stale => {
+                    driver.next_page(query).await
+                }
+                response => response,
+            }
+        } else {
+            driver.query(query).await
+        };
         let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
         // The keys of a lease are listed as they are, not at a revision.
         self.has_begun = self.lease.is_none() || self.has_revision;

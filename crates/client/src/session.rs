@@ -37,7 +37,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{Operation, Refusal, check_lengths};
-use synod_protocol::message::{Consistency, KeyRange};
+use synod_protocol::message::{Consistency, KeyRange, RangeQuery};
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
 use synod_protocol::{Cluster, NodeId, Slot};
@@ -128,6 +128,19 @@ impl<T> Session<T> {
             Some(failure) => self.effects.fail(reply_to, failure),
             None => _ = self.queries.begin(Some(reply_to), request, deadline),
         }
+    }
+
+    /// Begins the query for a later page of a list.
+    pub(crate) fn next_page(&mut self, reply_to: T, query: RangeQuery, deadline: Duration) {
+        match self.early_failure(Ok(())) {
+            Some(failure) => self.effects.fail(reply_to, failure),
+            None => self.queries.begin_next_page(reply_to, query, deadline),
+        }
+    }
+
+    /// The number by which this client knows its next write.
+    pub(crate) fn next_write(&self) -> u64 {
+        self.writes.next_id()
     }
 
     /// Asks for the revision after which a watch of these keys starts. Writes that begin later are

@@ -4,7 +4,9 @@
 //! hashes passwords and issues tokens; see [`crate::authentication`].
 
 use synod_client::rights::{Access, Change, Rights, Secret};
-use synod_client::{CallError, Failure, Refusal};
+use synod_client::{CallError, Client, Consistency, Failure, Refusal};
+use synod_protocol::command::Operation;
+use synod_protocol::wire;
 use tonic::Code;
 
 use crate::api::authpb::Permission;
@@ -19,8 +21,7 @@ use crate::error::EtcdError;
 
 impl CallContext {
     async fn change_rights(&self, change: Change) -> Result<Option<ResponseHeader>, EtcdError> {
-        self.client.change_rights(change).await?;
-        Ok(self.header(self.current_revision().await?))
+        self.write(Operation::Rights { change: wire::encode_opaque(&change) }).await
     }
 
     /// The hash to store for a request's `password` and `hashedPassword`. As in etcd, the first
@@ -44,23 +45,22 @@ impl CallContext {
         &self,
         api::AuthEnableRequest {}: api::AuthEnableRequest,
     ) -> Result<api::AuthEnableResponse, EtcdError> {
-        self.client.require_login(true).await?;
-        Ok(api::AuthEnableResponse { header: self.header(self.current_revision().await?) })
+        Ok(api::AuthEnableResponse { header: self.change_rights(Client::login_switch(true)).await? })
     }
 
     pub(crate) async fn auth_disable(
         &self,
         api::AuthDisableRequest {}: api::AuthDisableRequest,
     ) -> Result<api::AuthDisableResponse, EtcdError> {
-        self.client.require_login(false).await?;
-        Ok(api::AuthDisableResponse { header: self.header(self.current_revision().await?) })
+        Ok(api::AuthDisableResponse { header: self.change_rights(Client::login_switch(false)).await? })
     }
 
     pub(crate) async fn auth_status(
         &self,
         api::AuthStatusRequest {}: api::AuthStatusRequest,
     ) -> Result<api::AuthStatusResponse, EtcdError> {
-        let Rights { login: enabled, changes, .. } = self.admin_client.rights().await?;
+        let Rights { login: enabled, changes, .. } =
+            self.admin_client.rights_of("", Consistency::Linearizable).await?;
         let header = self.header(self.current_revision().await?);
         // etcd's auth revision starts at 1.
         Ok(api::AuthStatusResponse { header, enabled, auth_revision: changes + 1 })
@@ -70,7 +70,7 @@ impl CallContext {
         &self,
         request: api::AuthenticateRequest,
     ) -> Result<api::AuthenticateResponse, EtcdError> {
-        let (rights, poller) = (self.admin_client.rights().await?, self.membership.poller());
+        let rights = self.admin_client.rights_of(&request.name, Consistency::Linearizable).await?;
         if !rights.login {
             return Err(EtcdError::new(Code::FailedPrecondition, "authentication is not enabled"));
         }
@@ -83,6 +83,7 @@ impl CallContext {
         }
         self.logins.bcrypt_cache().record(&name, stored, password).await;
         // A gateway that has just started must learn the others' keys, and publish its own.
+        let poller = self.membership.poller();
         poller.refresh().await;
         let cluster = poller.cluster().await?;
         let token =
@@ -109,7 +110,7 @@ impl CallContext {
     ) -> Result<api::AuthUserGetResponse, EtcdError> {
         let (mut rights, is_root) = self.rights().await?;
         let Some(user) = rights.users.remove(&request.name) else {
-            return Err(if is_root { EtcdError::no_user() } else { EtcdError::denied() });
+            return Err(if is_root { EtcdError::no_user() } else { EtcdError::Denied });
         };
         let header = self.header(self.current_revision().await?);
         Ok(api::AuthUserGetResponse { header, roles: user.roles.into_iter().collect() })
@@ -176,7 +177,7 @@ impl CallContext {
     ) -> Result<api::AuthRoleGetResponse, EtcdError> {
         let (mut rights, is_root) = self.rights().await?;
         let Some(grants) = rights.roles.remove(&request.role) else {
-            return Err(if is_root { EtcdError::no_role() } else { EtcdError::denied() });
+            return Err(if is_root { EtcdError::no_role() } else { EtcdError::Denied });
         };
         let perm = grants.iter().map(|(keys, access)| permission(keys, *access)).collect();
         Ok(api::AuthRoleGetResponse { header: self.header(self.current_revision().await?), perm })

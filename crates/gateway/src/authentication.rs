@@ -10,13 +10,14 @@ pub(crate) mod password;
 pub(crate) mod token;
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use synod_protocol::metamorphic::Cap;
 use tokio::time::Instant;
 
 use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::limits::login_rate_limit::LoginRateLimiter;
+use crate::origin::DenialLog;
 use crate::util::{lock, unix_seconds};
 
 /// The number of tracked tokens at which the expired ones are pruned.
@@ -27,6 +28,7 @@ const PRUNE_THRESHOLD: Cap<usize> = Cap::size(1_024, 1..=2);
 pub(crate) struct Logins {
     bcrypt_cache: BcryptCache,
     rate_limiter: LoginRateLimiter,
+    denials: Arc<DenialLog>,
     /// When each token was last used at this gateway.
     last_used: Mutex<HashMap<String, Instant>>,
 }
@@ -38,6 +40,10 @@ impl Logins {
 
     pub(crate) fn rate_limiter(&self) -> &LoginRateLimiter {
         &self.rate_limiter
+    }
+
+    pub(crate) fn denials(&self) -> &Arc<DenialLog> {
+        &self.denials
     }
 
     /// Whether a token was issued, or used at this gateway, within `ttl_s` seconds. If so, records

@@ -6,11 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use synod_client::rights::{Actor, ROOT, Rights};
-use synod_client::{At, CallError, Client, Consistency, Failure, KeyRange, Refusal};
-use synod_protocol::Revision;
+use synod_client::{At, CallError, Client, Consistency, Failure, KeyRange, Outcome, Refusal};
+use synod_protocol::command::Operation;
+use synod_protocol::{Receipt, Revision};
 
 use crate::api::etcdserverpb::ResponseHeader;
 use crate::authentication::Logins;
@@ -65,6 +67,37 @@ impl CallContext {
         })
     }
 
+    /// Makes a write that is neither a put nor a transaction. Returns the header of its response,
+    /// with the revision at which the cluster has applied it.
+    pub(crate) async fn write(
+        &self,
+        operation: Operation<Bytes>,
+    ) -> Result<Option<ResponseHeader>, EtcdError> {
+        let (outcome, receipt) = self.client.write_with_receipt(operation).await?;
+        let revision = match (outcome, receipt) {
+            (_, Some(Receipt { was_compacted: true, .. })) => return Err(EtcdError::Compacted),
+            (_, Some(Receipt { revision, .. })) | (Outcome::Deleted { revision: Some(revision) }, None) => {
+                revision
+            }
+            // The write has changed no key, and no learner can tell when. It has taken effect, so
+            // no error may claim otherwise.
+            (_, None) => self.current_revision().await.map_err(|_| EtcdError::TimedOut)?,
+        };
+        Ok(self.header(revision))
+    }
+
+    /// The memory of a list that is streamed to a client: a page from the learner, and one on its way
+    /// out. A value may exceed each.
+    pub(crate) fn streamed_list_bytes(&self) -> usize {
+        let cluster = self.membership.cluster();
+        2 * (cluster.tuning.chunk_bytes + cluster.limits.value_bytes) as usize
+    }
+
+    /// The name of the caller's user; empty if it has none.
+    pub(crate) fn user(&self) -> &str {
+        self.actor.borrowed().name()
+    }
+
     /// The current revision, from a linearizable read.
     pub(crate) async fn current_revision(&self) -> Result<Revision, EtcdError> {
         Ok(current_revision(&self.admin_client, Consistency::Linearizable).await?)
@@ -94,7 +127,7 @@ impl CallContext {
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, EtcdError> {
         let is_required = headers.get(&HAS_LEADER).is_some_and(|is_required| is_required == "true");
         if is_required && !self.membership.poller().has_leader() {
-            Err(EtcdError::no_leader())
+            Err(EtcdError::NoLeader)
         } else {
             Ok(is_required)
         }
@@ -108,9 +141,10 @@ impl CallContext {
 
     /// The users and roles that the caller may see, and whether it may see all of them.
     pub(crate) async fn rights(&self) -> Result<(Rights, bool), EtcdError> {
+        let _job = self.limiter.begin_job().await;
         let rights = self.client.rights().await?;
         let is_auth_disabled = !rights.login && !matches!(self.actor, Actor::User(_));
-        let user = rights.users.get(self.actor.borrowed().name());
+        let user = rights.users.get(self.user());
         let is_root = is_auth_disabled || user.is_some_and(|user| user.roles.contains(ROOT));
         Ok((rights, is_root))
     }
@@ -118,7 +152,7 @@ impl CallContext {
     /// Fails unless the caller has root's rights. Returns all users and roles.
     pub(crate) async fn check_root(&self) -> Result<Rights, EtcdError> {
         let (rights, is_root) = self.rights().await?;
-        if is_root { Ok(rights) } else { Err(EtcdError::denied()) }
+        if is_root { Ok(rights) } else { Err(EtcdError::Denied) }
     }
 
     /// Refuses an anonymous caller while logins are required. Any user passes, whatever its rights.

@@ -20,11 +20,11 @@ use crate::convert::{etcd_lease_id, etcd_revision, key_value, parse_lease_id, pa
 use crate::error::EtcdError;
 
 fn no_leader() -> EtcdError {
-    EtcdError(Status::unknown("election: no leader"))
+    EtcdError::Other(Status::unknown("election: no leader"))
 }
 
 fn no_leader_key() -> EtcdError {
-    EtcdError(Status::unknown("\"leader\" field must be provided"))
+    EtcdError::Other(Status::unknown("\"leader\" field must be provided"))
 }
 
 impl CallContext {
@@ -50,7 +50,7 @@ impl CallContext {
         let put = Action::Put { key: leader.key.clone(), value: request.value, lease };
         match self.update_leader_key(leader, put).await? {
             (header, true) => Ok(ProclaimResponse { header }),
-            (_, false) => Err(EtcdError(Status::unknown("election: not leader"))),
+            (_, false) => Err(EtcdError::Other(Status::unknown("election: not leader"))),
         }
     }
 
@@ -73,7 +73,7 @@ impl CallContext {
         match requested {
             Some(other) if queue.is_ticket(key, &before) && !queue.is_ticket(key, &after) => {
                 self.client.granted(other).await?.ok_or_else(EtcdError::no_lease)?;
-                Err(EtcdError(Status::failed_precondition(
+                Err(EtcdError::Other(Status::failed_precondition(
                     "election: the leader's key can't move to another lease: name the lease that Campaign returned",
                 )))
             }
@@ -97,12 +97,13 @@ impl CallContext {
         require_key(&leader.key)?;
         let created_matches = Test::Created(Is::Equal, parse_revision(leader.rev).unwrap_or_default());
         let txn = Txn::new().when(KeyRange::one(leader.key), created_matches).then(action);
-        let Committed { held: succeeded, revision, .. } = self.client.txn(txn).await?.value;
-        let revision = match revision {
-            Some(revision) => revision,
-            None => self.current_revision().await?,
-        };
-        Ok((self.header(revision), succeeded))
+        loop {
+            let Committed { held: succeeded, revision, seen } = self.client.txn(txn.clone()).await?.value;
+            // A transaction that has changed nothing, and whose results are lost, runs again.
+            if let Some(revision) = revision.or(seen.map(|results| results.revision)) {
+                return Ok((self.header(revision), succeeded));
+            }
+        }
     }
 
     pub(crate) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, EtcdError> {
@@ -118,9 +119,15 @@ pub(crate) fn observe(
     request: &LeaderRequest,
 ) -> impl Stream<Item = Result<LeaderResponse, Status>> + use<> {
     let observer = ctx.client.wait_queue(&request.name).observe();
-    futures::stream::try_unfold((ctx, observer), |(ctx, mut observer)| async {
-        let leader = observer.next_ticket().await.map_err(|error| EtcdError::from(error).0)?;
+    futures::stream::try_unfold((ctx, observer, None), |(ctx, mut observer, written)| async {
+        drop(written);
+        let mut reservation = ctx.limiter.empty_reservation();
+        let leader = observer.next_ticket().await.map_err(EtcdError::from)?;
+        // The value counts until it is written, and the next one is asked for.
+        if !reservation.grow_or_overdraw(leader.record.value.len()) {
+            reservation.wait_for_overdraft().await?;
+        }
         let header = ctx.header(leader.record.stamp.modified);
-        Ok(Some((LeaderResponse { header, kv: Some(key_value(leader)) }, (ctx, observer))))
+        Ok(Some((LeaderResponse { header, kv: Some(key_value(leader)) }, (ctx, observer, Some(reservation)))))
     })
 }

@@ -1,61 +1,84 @@
 //! Maps Synod's errors to etcd's gRPC codes and messages. Clients compare these texts, so they must
 //! not change.
 
+use std::error::Error;
+use std::fmt;
+use std::panic::Location;
+use std::sync::Arc;
+
 use synod_client::rights::Unfit;
 use synod_client::{CallError, Failure, RecipeError};
+use synod_console::eprintln;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
-/// Why a call failed, as the gRPC status that the client gets.
+/// Why a call failed. Each error on which the gateway branches has a variant.
 #[derive(Clone, Debug)]
-pub(crate) struct EtcdError(pub(crate) Status);
+pub(crate) enum EtcdError {
+    Compacted,
+    Future,
+    KeyNotFound,
+    Busy,
+    /// The results of a call exceed its caller's memory quota.
+    MemoryQuota,
+    NoLeader,
+    /// The outcome is unknown: the call may have taken effect. Clients that get this read again.
+    TimedOut,
+    Denied,
+    NotLoggedIn,
+    BadToken,
+    /// The cluster's authority has signed the client's certificate, but for someone else.
+    ForeignCertificate,
+    /// A bug: see [`EtcdError::internal`].
+    Internal(&'static str),
+    Other(Status),
+}
+
+/// The source of each status that denies a caller, so that the denial can be logged.
+#[derive(Debug)]
+struct Denial;
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("denied")
+    }
+}
+
+impl Error for Denial {}
+
+/// Whether this status denies a caller for lack of rights or credentials.
+pub(crate) fn is_denial(status: &Status) -> bool {
+    status.source().is_some_and(|source| source.is::<Denial>())
+}
+
+fn with_prefix(code: Code, text: &str) -> Status {
+    Status::new(code, format!("etcdserver: {text}"))
+}
 
 impl EtcdError {
     /// An error with etcd's prefix `etcdserver: `.
     pub(crate) fn new(code: Code, text: &str) -> EtcdError {
-        EtcdError(Status::new(code, format!("etcdserver: {text}")))
+        EtcdError::Other(with_prefix(code, text))
     }
 
-    /// Whether this is the same error as `other`.
-    pub(crate) fn is(&self, other: &EtcdError) -> bool {
-        self.0.message() == other.0.message()
+    /// Logs a state that can't occur, so that a bug doesn't pass for an outage.
+    #[track_caller]
+    pub(crate) fn internal(what: &'static str) -> EtcdError {
+        eprintln!("synod-gateway: a bug, please report it: {what} ({})", Location::caller());
+        EtcdError::Internal(what)
     }
 
     /// Whether the cluster hasn't answered.
     pub(crate) fn is_outage(&self) -> bool {
-        self.is(&EtcdError::no_leader()) || self.is(&EtcdError::timed_out())
+        matches!(self, EtcdError::NoLeader | EtcdError::TimedOut)
     }
 
     pub(crate) fn invalid(text: &str) -> EtcdError {
         EtcdError::new(Code::InvalidArgument, text)
     }
 
-    pub(crate) fn compacted() -> EtcdError {
-        EtcdError::new(Code::OutOfRange, "mvcc: required revision has been compacted")
-    }
-
-    pub(crate) fn future() -> EtcdError {
-        EtcdError::new(Code::OutOfRange, "mvcc: required revision is a future revision")
-    }
-
-    pub(crate) fn busy() -> EtcdError {
-        EtcdError::new(Code::ResourceExhausted, "too many requests")
-    }
-
-    pub(crate) fn no_leader() -> EtcdError {
-        EtcdError::new(Code::Unavailable, "no leader")
-    }
-
     pub(crate) fn no_lease() -> EtcdError {
         EtcdError::new(Code::NotFound, "requested lease not found")
-    }
-
-    pub(crate) fn denied() -> EtcdError {
-        EtcdError::new(Code::PermissionDenied, "permission denied")
-    }
-
-    pub(crate) fn bad_token() -> EtcdError {
-        EtcdError::new(Code::Unauthenticated, "invalid auth token")
     }
 
     pub(crate) fn no_user() -> EtcdError {
@@ -66,22 +89,51 @@ impl EtcdError {
         EtcdError::new(Code::FailedPrecondition, "role name not found")
     }
 
-    /// The outcome is unknown: the call may have taken effect. Clients that get this read again.
-    pub(crate) fn timed_out() -> EtcdError {
-        EtcdError::new(Code::Unavailable, "request timed out")
+    /// The text that the client gets.
+    pub(crate) fn message(&self) -> String {
+        Status::from(self.clone()).message().into()
     }
 }
 
 impl From<EtcdError> for Status {
-    fn from(EtcdError(status): EtcdError) -> Status {
-        status
+    fn from(error: EtcdError) -> Status {
+        let denial = |code, text| {
+            let mut status = with_prefix(code, text);
+            status.set_source(Arc::new(Denial));
+            status
+        };
+        match error {
+            EtcdError::Compacted => {
+                with_prefix(Code::OutOfRange, "mvcc: required revision has been compacted")
+            }
+            EtcdError::Future => {
+                with_prefix(Code::OutOfRange, "mvcc: required revision is a future revision")
+            }
+            EtcdError::KeyNotFound => with_prefix(Code::InvalidArgument, "key not found"),
+            EtcdError::Busy => with_prefix(Code::ResourceExhausted, "too many requests"),
+            EtcdError::MemoryQuota => Status::resource_exhausted(Refusal::MEMORY_QUOTA_EXCEEDED.to_string()),
+            EtcdError::NoLeader => with_prefix(Code::Unavailable, "no leader"),
+            EtcdError::TimedOut => with_prefix(Code::Unavailable, "request timed out"),
+            EtcdError::Denied => denial(Code::PermissionDenied, "permission denied"),
+            EtcdError::NotLoggedIn => denial(Code::InvalidArgument, "user name is empty"),
+            EtcdError::BadToken => denial(Code::Unauthenticated, "invalid auth token"),
+            EtcdError::ForeignCertificate => denial(
+                Code::PermissionDenied,
+                "permission denied: the certificate is neither this cluster's client.pem nor that of one of its users; \
+                 `synod admin certificates --user` makes one",
+            ),
+            EtcdError::Internal(what) => Status::internal(format!(
+                "a bug in the gateway, which has logged it: {what}; a write may have taken effect"
+            )),
+            EtcdError::Other(status) => status,
+        }
     }
 }
 
 impl From<CallError> for EtcdError {
     fn from(error: CallError) -> EtcdError {
         match error {
-            CallError::Unknown => EtcdError::new(Code::Unavailable, "request timed out"),
+            CallError::Unknown => EtcdError::TimedOut,
             CallError::Failed(failure) => EtcdError::from(failure),
         }
     }
@@ -90,12 +142,12 @@ impl From<CallError> for EtcdError {
 impl From<Failure> for EtcdError {
     fn from(failure: Failure) -> EtcdError {
         match failure {
-            Failure::NoQuorum { .. } => EtcdError::no_leader(),
+            Failure::NoQuorum { .. } => EtcdError::NoLeader,
             Failure::Closed => EtcdError::new(Code::Unavailable, "server stopped"),
-            Failure::Mismatch { .. } => EtcdError(Status::failed_precondition(failure.to_string())),
-            Failure::Busy | Failure::TooManySessions => EtcdError::busy(),
-            Failure::Compacted { .. } => EtcdError::compacted(),
-            Failure::Future => EtcdError::future(),
+            Failure::Mismatch { .. } => EtcdError::Other(Status::failed_precondition(failure.to_string())),
+            Failure::Busy | Failure::TooManySessions => EtcdError::Busy,
+            Failure::Compacted { .. } => EtcdError::Compacted,
+            Failure::Future => EtcdError::Future,
             Failure::Refused(refusal) => EtcdError::from(refusal),
         }
     }
@@ -109,7 +161,7 @@ impl From<Unfit> for EtcdError {
             Unfit::UnnamedUser => return EtcdError::invalid("user name is empty"),
             Unfit::UnnamedRole => return EtcdError::invalid("role name is empty"),
             Unfit::RootStays => return EtcdError::invalid("invalid auth management"),
-            Unfit::TooMuch => return EtcdError(Status::resource_exhausted(error.to_string())),
+            Unfit::TooMuch => return EtcdError::Other(Status::resource_exhausted(error.to_string())),
             Unfit::UserExists => "user name already exists",
             Unfit::RoleExists => "role name already exists",
             Unfit::NotGiven => "role is not granted to the user",
@@ -125,6 +177,7 @@ impl From<Refusal> for EtcdError {
     fn from(refusal: Refusal) -> EtcdError {
         match refusal {
             Refusal::FULL => EtcdError::new(Code::ResourceExhausted, "mvcc: database space exceeded"),
+            Refusal::MEMORY_QUOTA_EXCEEDED => EtcdError::MemoryQuota,
             Refusal::KeyTooLong { .. } | Refusal::ValueTooLong { .. } => {
                 EtcdError::invalid("request is too large")
             }
@@ -132,20 +185,20 @@ impl From<Refusal> for EtcdError {
             Refusal::Unsound => EtcdError::invalid("too many operations in txn request"),
             Refusal::NoLease => EtcdError::no_lease(),
             Refusal::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
-            Refusal::Future { .. } => EtcdError::future(),
-            Refusal::Denied => EtcdError::denied(),
-            Refusal::NotLoggedIn => EtcdError::invalid("user name is empty"),
-            Refusal::LoginOver => EtcdError::bad_token(),
+            Refusal::Future { .. } => EtcdError::Future,
+            Refusal::Denied => EtcdError::Denied,
+            Refusal::NotLoggedIn => EtcdError::NotLoggedIn,
+            Refusal::LoginOver => EtcdError::BadToken,
             Refusal::Unfit(error) => EtcdError::from(error),
             Refusal::TooManyKeys { .. } | Refusal::TooManyLeases { .. } | Refusal::LeaseFull { .. } => {
-                EtcdError(Status::resource_exhausted(refusal.to_string()))
+                EtcdError::Other(Status::resource_exhausted(refusal.to_string()))
             }
             Refusal::NoSession
             | Refusal::OutsideWindow
             | Refusal::Restoring
             | Refusal::NotEmpty { .. }
             | Refusal::BadRevision
-            | Refusal::OtherBackup { .. } => EtcdError(Status::unavailable(refusal.to_string())),
+            | Refusal::OtherBackup { .. } => EtcdError::Other(Status::unavailable(refusal.to_string())),
         }
     }
 }
@@ -154,8 +207,8 @@ impl From<RecipeError> for EtcdError {
     fn from(error: RecipeError) -> EtcdError {
         match error {
             RecipeError::Call(error) => error.into(),
-            RecipeError::Lost => EtcdError(Status::unknown("mutex: session is expired")),
-            RecipeError::NotANumber => EtcdError(Status::unknown(error.to_string())),
+            RecipeError::Lost => EtcdError::Other(Status::unknown("mutex: session is expired")),
+            RecipeError::NotANumber => EtcdError::Other(Status::unknown(error.to_string())),
         }
     }
 }

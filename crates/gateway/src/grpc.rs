@@ -6,11 +6,9 @@
 
 pub(crate) mod gzip;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
@@ -33,8 +31,9 @@ use crate::limits::request_size::{LARGE_MESSAGE_BYTES, check_length, txn_memory_
 
 /// Size of the prefix before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Messages of a stream are joined up to this size, the usual maximum of a frame in HTTP/2.
-const COALESCED_BYTES: usize = 16 << 10;
+/// Messages of a stream that are ready together are joined up to about this size, since both ends
+/// pay for each frame and each write.
+pub(crate) const JOINED_BYTES: usize = 64 << 10;
 pub(crate) const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Bytes of all request messages, and of all response messages.
@@ -43,6 +42,11 @@ pub(crate) static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// The messages of a client's stream. They end with the first error.
 pub(crate) type Requests<Q> = BoxStream<'static, Result<Q, Status>>;
+
+/// Marks a response whose next frame is made only once the last one is written. So a stream whose
+/// client doesn't read has one frame in memory.
+#[derive(Clone, Copy)]
+pub(crate) struct Paced;
 
 /// Reads the request messages of one call.
 pub(crate) struct RequestReader {
@@ -187,15 +191,21 @@ pub(crate) fn take_frame(bytes: &mut BytesMut) -> Option<Bytes> {
 /// Encodes a message with its prefix. The length includes `trailing_bytes` of further fields, which
 /// the caller sends afterwards.
 pub(crate) fn encode_frame(message: &impl Message, trailing_bytes: usize) -> Result<Bytes, Status> {
+    let mut bytes = Vec::new();
+    append_frame(message, trailing_bytes, &mut bytes)?;
+    Ok(bytes.into())
+}
+
+fn append_frame(message: &impl Message, trailing_bytes: usize, bytes: &mut Vec<u8>) -> Result<(), Status> {
     let own_bytes = message.encoded_len();
     let too_long =
         |_| Status::resource_exhausted("gRPC carries 4 GiB in a message: use limit, or RangeStream");
     let length = u32::try_from(own_bytes + trailing_bytes).map_err(too_long)?;
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + own_bytes);
+    bytes.reserve(PREFIX_BYTES + own_bytes);
     bytes.put_u8(0);
     bytes.put_u32(length);
-    message.encode_raw(&mut bytes);
-    Ok(bytes.into())
+    message.encode_raw(bytes);
+    Ok(())
 }
 
 /// Responds with one message.
@@ -211,48 +221,48 @@ pub(crate) fn unary_charged(
 ) -> Result<Response<Body>, Status> {
     match message.encoded_len() {
         ..=SMALL_MESSAGE_BYTES => unary(message),
-        bytes => Ok(limiter
-            .reserve(bytes)
-            .map_err(|_| EtcdError::timed_out())?
-            .attach_to_response(unary(message)?)),
+        bytes => {
+            Ok(limiter.reserve(bytes).map_err(|_| EtcdError::TimedOut)?.attach_to_response(unary(message)?))
+        }
     }
 }
 
-/// Responds with a stream of messages, up to the first error.
-pub(crate) fn streaming<A: Message>(
-    messages: impl Stream<Item = Result<A, Status>> + Send + 'static,
+/// Responds with a stream of messages, up to the first error. They come in batches, and the next
+/// batch is asked for only when the last one is written.
+pub(crate) fn streaming<A: Message + 'static>(
+    batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
-    streaming_frames(coalesce(messages.map(|message| encode_frame(&message?, 0)).boxed()).boxed())
+    streaming_frames(batches.map_ok(|batch| stream::iter(join_frames(batch))).try_flatten().boxed())
 }
 
-/// Joins small frames that are ready together, since both ends pay for each frame of HTTP/2.
-fn coalesce(frames: BoxStream<'static, Result<Bytes, Status>>) -> impl Stream<Item = Result<Bytes, Status>> {
-    let mut frames = frames.peekable();
-    stream::poll_fn(move |context| {
-        let mut joined = match ready!(frames.poll_next_unpin(context)) {
-            Some(Ok(first)) if first.len() < COALESCED_BYTES => Vec::from(first),
-            other => return Poll::Ready(other),
-        };
-        while let Poll::Ready(Some(Ok(next))) = Pin::new(&mut frames).poll_peek(context)
-            && joined.len() + next.len() <= COALESCED_BYTES
+/// Encodes messages with their prefixes, a few in each buffer.
+fn join_frames<A: Message>(messages: Vec<A>) -> impl Iterator<Item = Result<Bytes, Status>> {
+    let mut messages = messages.into_iter();
+    std::iter::from_fn(move || {
+        let mut joined = Vec::new();
+        while joined.len() < JOINED_BYTES
+            && let Some(message) = messages.next()
         {
-            joined.extend_from_slice(next);
-            let _taken = frames.poll_next_unpin(context);
+            if let Err(status) = append_frame(&message, 0, &mut joined) {
+                return Some(Err(status));
+            }
         }
-        Poll::Ready(Some(Ok(joined.into())))
+        (!joined.is_empty()).then(|| Ok(joined.into()))
     })
 }
 
 /// Responds with bytes that are already framed.
 pub(crate) fn streaming_frames(bytes: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
-    respond(stream::unfold(Some(bytes), |bytes| async {
+    let mut response = respond(stream::unfold(Some(bytes), |bytes| async {
         let mut bytes = bytes?;
         Some(match bytes.try_next().await {
             Ok(Some(next)) => (Frame::data(next), Some(bytes)),
             Ok(None) => (ok_trailers(), None),
             Err(status) => (Frame::trailers(status.into_http::<()>().into_parts().0.headers), None),
         })
-    }))
+    }));
+    response.extensions_mut().insert(Paced);
+    response
 }
 
 fn ok_trailers() -> Frame<Bytes> {

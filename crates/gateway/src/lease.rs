@@ -3,13 +3,14 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::try_join_all;
-use futures::{Stream, StreamExt};
+use bytes::Bytes;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use synod_client::{Consistency, KeyRange, LeaseId, LeaseInfo};
 use synod_link::host;
+use synod_protocol::command::{Operation, encode_lease_ids};
 use synod_protocol::metamorphic::Cap;
+use tokio::task::coop::unconstrained;
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::{
@@ -21,11 +22,16 @@ use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, parse_lease_id};
 use crate::error::EtcdError;
 use crate::grpc::Requests;
+use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 
 /// The range of TTLs. A shorter TTL is raised, and a longer one is refused.
 const TTL_SECONDS: std::ops::RangeInclusive<i64> = 2..=9_000_000_000;
-/// Maximum number of renewals in one batch.
-const RENEWAL_BATCH: Cap<usize> = Cap::size(1_024, 1..=3);
+/// Maximum number of renewals in one batch. So many fit a command, whatever the limit of values.
+const RENEWAL_BATCH: Cap<usize> = Cap::size(8_192, 1..=3);
+/// Memory that a renewal takes until its response is written.
+const RENEWAL_BYTES: usize = 160;
+/// Maximum number of leases that are looked up at once.
+const MAX_LOOKUPS: usize = 256;
 
 impl CallContext {
     pub(crate) async fn lease_grant(
@@ -36,10 +42,8 @@ impl CallContext {
             return Err(EtcdError::new(Code::OutOfRange, "too large lease TTL"));
         }
         let ttl = request.ttl.max(*TTL_SECONDS.start());
-        let duration = Duration::from_secs(ttl.unsigned_abs());
         let id = parse_lease_id(request.id).unwrap_or_else(new_lease_id);
-        self.client.grant_as(id, duration).await?;
-        let header = self.header(self.current_revision().await?);
+        let header = self.write(Operation::Grant { lease: id, ttl_ms: ttl.unsigned_abs() * 1_000 }).await?;
         Ok(LeaseGrantResponse { header, id: etcd_lease_id(Some(id)), ttl, error: String::new() })
     }
 
@@ -48,10 +52,7 @@ impl CallContext {
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, EtcdError> {
         let id = parse_lease_id(request.id).ok_or_else(EtcdError::no_lease)?;
-        if !self.client.revoke(id).await? {
-            return Err(EtcdError::no_lease());
-        }
-        Ok(LeaseRevokeResponse { header: self.header(self.current_revision().await?) })
+        Ok(LeaseRevokeResponse { header: self.write(Operation::Revoke { lease: id }).await? })
     }
 
     pub(crate) async fn lease_time_to_live(
@@ -71,8 +72,10 @@ impl CallContext {
         };
         let mut keys = Vec::new();
         if request.keys {
+            let mut reservation = self.limiter.txn_reservation();
             let mut attached = self.client.list(KeyRange::all()).attached_to(lease);
             while let Some(found) = attached.next().await? {
+                reservation.grow(size_of::<Bytes>() + found.key.len()).await?;
                 keys.push(found.key);
             }
         }
@@ -85,29 +88,84 @@ impl CallContext {
         LeaseLeasesRequest {}: LeaseLeasesRequest,
     ) -> Result<LeaseLeasesResponse, EtcdError> {
         self.check_login(Consistency::Linearizable).await?;
+        let _job = self.limiter.begin_job().await;
         let leases = self.client.leases().await?;
         let leases = leases.iter().map(|info| LeaseStatus { id: etcd_lease_id(Some(info.lease)) }).collect();
         Ok(LeaseLeasesResponse { header: self.header(self.current_revision().await?), leases })
     }
 
-    /// Renews a batch of leases. TTLs aren't cached, since an id may be granted again with another
-    /// TTL.
-    async fn renew(
-        &self,
-        batch: Vec<LeaseKeepAliveRequest>,
-    ) -> Result<Vec<LeaseKeepAliveResponse>, EtcdError> {
-        let leases: Vec<LeaseId> = batch.iter().filter_map(|request| parse_lease_id(request.id)).collect();
-        let expired = &self.client.renew(&leases).await?;
-        let ttls = try_join_all(batch.iter().map(|request| async move {
-            let Some(id) = parse_lease_id(request.id).filter(|id| !expired.contains(id)) else {
-                return Ok(0);
-            };
-            Ok(self.client.granted(id).await?.map_or(0, |granted| seconds(granted.ttl_ms)))
-        }));
-        let (ttls, revision) = futures::future::try_join(ttls, self.current_revision()).await?;
+    /// Renews a batch of leases with one command, whose receipt has their TTLs.
+    async fn renew(&self, batch: Vec<i64>) -> Result<Vec<LeaseKeepAliveResponse>, EtcdError> {
+        let leases: Vec<LeaseId> = batch.iter().filter_map(|id| parse_lease_id(*id)).collect();
+        // As in etcd, no response names a revision at which its lease may have ended already.
+        let before = self.membership.poller().high_water().get();
+        let (revision, ttls_ms) = if leases.is_empty() {
+            (self.current_revision().await?, Vec::new())
+        } else {
+            match self
+                .client
+                .write_with_receipt(Operation::Renew { leases: encode_lease_ids(&leases) })
+                .await?
+            {
+                (_, Some(receipt)) => (receipt.revision, receipt.ttls_ms),
+                (_, None) => (before, self.look_up_ttls(leases).await?),
+            }
+        };
         let header = self.header(revision);
-        let response = |(LeaseKeepAliveRequest { id }, ttl)| LeaseKeepAliveResponse { header, id, ttl };
-        Ok(batch.into_iter().zip(ttls).map(response).collect())
+        let mut ttls_ms = ttls_ms.into_iter();
+        let response = |id| {
+            let ttl_ms = parse_lease_id(id).and_then(|_| ttls_ms.next()?);
+            LeaseKeepAliveResponse { header, id, ttl: ttl_ms.map_or(0, seconds) }
+        };
+        Ok(batch.into_iter().map(response).collect())
+    }
+
+    /// The TTLs of leases in milliseconds, for a renewal whose receipt was lost with its learner.
+    async fn look_up_ttls(&self, leases: Vec<LeaseId>) -> Result<Vec<Option<u64>>, EtcdError> {
+        let ttl_ms = |lease| async move { Ok(self.client.granted(lease).await?.map(|info| info.ttl_ms)) };
+        stream::iter(leases).map(ttl_ms).buffered(MAX_LOOKUPS).try_collect().await
+    }
+}
+
+/// A LeaseKeepAlive stream. The requests that arrive while one batch is renewed form the next.
+struct Renewals {
+    ctx: Arc<CallContext>,
+    requests: Requests<LeaseKeepAliveRequest>,
+    /// What followed the last batch: the end of the requests, or their error.
+    end: Option<Result<(), Status>>,
+    /// Covers the last batch until its responses are written.
+    reservation: Reservation,
+}
+
+impl Renewals {
+    async fn next(&mut self) -> Result<Option<Vec<LeaseKeepAliveResponse>>, Status> {
+        self.reservation.release_bytes();
+        let mut batch = Vec::new();
+        while self.end.is_none() && self.has_space(batch.len()) {
+            let next = if batch.is_empty() {
+                self.requests.next().await
+            } else {
+                // The runtime's budget would end each batch after about a hundred requests.
+                let Some(next) = unconstrained(self.requests.next()).now_or_never() else { break };
+                next
+            };
+            match next {
+                Some(Ok(request)) => batch.push(request.id),
+                Some(Err(status)) => self.end = Some(Err(status)),
+                None => self.end = Some(Ok(())),
+            }
+        }
+        if batch.is_empty() {
+            return self.end.take().transpose().map(|_| None);
+        }
+        Ok(Some(self.ctx.renew(batch).await?))
+    }
+
+    /// Whether a batch of `count` renewals may grow. A few need no memory beside the call's own.
+    fn has_space(&mut self, count: usize) -> bool {
+        count < RENEWAL_BATCH.get()
+            && (count * RENEWAL_BYTES < SMALL_MESSAGE_BYTES
+                || self.reservation.grow_for_response(RENEWAL_BYTES))
     }
 }
 
@@ -115,20 +173,11 @@ impl CallContext {
 pub(crate) fn keep_alive(
     ctx: Arc<CallContext>,
     requests: Requests<LeaseKeepAliveRequest>,
-) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
-    let state = (ctx, requests.ready_chunks(RENEWAL_BATCH.get()));
-    let responses = futures::stream::unfold(state, |(ctx, mut requests)| async {
-        let mut batch = requests.next().await?;
-        // The requests end with their first error.
-        let error = batch.pop_if(|last| last.is_err()).and_then(Result::err);
-        let mut responses = match ctx.renew(batch.into_iter().flatten().collect()).await {
-            Ok(responses) => responses.into_iter().map(Ok).collect(),
-            Err(EtcdError(status)) => vec![Err(status)],
-        };
-        responses.extend(error.map(Err));
-        Some((futures::stream::iter(responses), (ctx, requests)))
-    });
-    responses.flatten()
+) -> impl Stream<Item = Result<Vec<LeaseKeepAliveResponse>, Status>> {
+    let reservation = ctx.limiter.empty_reservation();
+    stream::try_unfold(Renewals { ctx, requests, end: None, reservation }, |mut renewals| async {
+        Ok(renewals.next().await?.map(|responses| (responses, renewals)))
+    })
 }
 
 /// A new lease id. Ids rise with time, as etcd's do, so leases are listed in the order of their

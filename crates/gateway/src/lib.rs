@@ -10,8 +10,8 @@
 //! |---|---|
 //! | ports, HTTP, JSON, routing | `server` |
 //! | etcd's services | `kv`, `watch`, `lease`, `lock`, `election`, `auth`, `cluster`, `maintenance` |
-//! | one call | `grpc`, `context`, `metrics` |
-//! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache` |
+//! | one call | `grpc`, `context`, `metrics`, `list_keeper` |
+//! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache`, `origin` |
 //! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
 
 pub mod api;
@@ -30,10 +30,12 @@ pub mod import;
 mod kv;
 mod lease;
 mod limits;
+mod list_keeper;
 mod lock;
 mod maintenance;
 mod membership;
 mod metrics;
+mod origin;
 mod server;
 pub mod settings;
 mod shared_watch;

@@ -61,9 +61,11 @@ pub(crate) struct CallerLimiter {
     reserved_bytes: AtomicUsize,
     /// Permits for responses that exceed the memory quota.
     overdrafts: Arc<Semaphore>,
+    /// Permits for watch events that exceed the memory quota.
+    watch_overdrafts: Arc<Semaphore>,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
-    /// Permits for jobs on other threads: see [`CallerLimiter::offload`].
+    /// Permits for jobs: see [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
     /// At most two password checks per caller at once, so one caller can't starve other logins.
     password_checks: Semaphore,
@@ -94,6 +96,7 @@ impl Limiters {
             list_bytes: 0.into(),
             reserved_bytes: 0.into(),
             overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
+            watch_overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             txn_overdraft: Semaphore::new(1).into(),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),

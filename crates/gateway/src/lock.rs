@@ -6,6 +6,7 @@ use bytes::Bytes;
 use synod_client::{CallError, Failure, LeaseId, RecipeError, Refusal, Revision, Ticket};
 use tonic::Status;
 
+use crate::api::etcdserverpb::DeleteRangeRequest;
 use crate::api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::authentication::identity::Login;
 use crate::context::CallContext;
@@ -27,8 +28,8 @@ impl CallContext {
 
     pub(crate) async fn unlock(&self, request: UnlockRequest) -> Result<UnlockResponse, EtcdError> {
         require_key(&request.key)?;
-        self.client.delete(request.key).await?;
-        Ok(UnlockResponse { header: self.header(self.current_revision().await?) })
+        let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
+        Ok(UnlockResponse { header: self.delete_range(delete).await?.header })
     }
 
     /// Waits until the caller's ticket is first in the queue. From then on the ticket stays, so the
@@ -58,7 +59,7 @@ impl CallContext {
         match queue.acquire_checked(id, value, confirm).await {
             Ok(confirmed) => confirmed.map(|(ticket, revision)| (ticket, id, revision)),
             Err(RecipeError::Call(CallError::Failed(Failure::Refused(Refusal::LeaseExists)))) => {
-                Err(EtcdError(Status::failed_precondition(format!(
+                Err(EtcdError::Other(Status::failed_precondition(format!(
                     "the key {} exists and isn't attached to this lease: use another lease or name, or delete the key",
                     queue.key(id).escape_ascii()
                 ))))

@@ -30,7 +30,7 @@ impl CallContext {
         }
         parse_enum::<AlarmType>("alarm", request.alarm)?;
         if action == AlarmAction::Activate {
-            return Err(EtcdError(Status::unimplemented(
+            return Err(EtcdError::Other(Status::unimplemented(
                 "there are no alarms: nothing has to be disarmed here",
             )));
         }
@@ -43,7 +43,7 @@ impl CallContext {
         let (size, has_leader) = (to_i64(poller.bytes()), poller.has_leader());
         Ok(StatusResponse {
             header: self.header(revision),
-            errors: Vec::from_iter((!has_leader).then(|| EtcdError::no_leader().0.message().into())),
+            errors: Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message())),
             storage_version: CLUSTER_VERSION.into(),
             downgrade_info: Some(Default::default()),
             version: VERSION.into(),
@@ -74,6 +74,7 @@ impl CallContext {
     /// A hash of all keys at a revision: the same from every gateway.
     pub(crate) async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, EtcdError> {
         self.check_root().await?;
+        let _job = self.limiter.begin_job().await;
         let current = self.current_revision().await?;
         let revision = parse_revision(request.revision).unwrap_or(current);
         let mut list = self.client.list(KeyRange::all()).at(revision);

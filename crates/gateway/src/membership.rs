@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
-use crate::membership::poller::ClusterPoller;
+use crate::membership::poller::{Card, ClusterPoller};
 use crate::settings::{Settings, address, host, socket_path};
 
 /// This gateway's identity and configuration, and what it knows of the others. All threads share
@@ -171,7 +171,7 @@ impl Membership {
         let listed = self.cluster.gateways.iter().filter(|listed| is_connectable(listed));
         let listed = listed
             .map(|candidate| member(&self.cluster, vec![format!("{}://{candidate}", scheme(&self.cluster))]));
-        let running = self.poller.cards().into_iter().filter_map(|(card, _)| Member::decode(card).ok());
+        let running = self.poller.cards().into_iter().filter_map(|card| Member::decode(card.bytes).ok());
         let all = listed.chain(running).chain([self.card.clone()]).map(|member| (member.id, member));
         let mut all = Vec::from_iter(BTreeMap::from_iter(all).into_values());
         all.sort_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
@@ -180,8 +180,8 @@ impl Membership {
 
     /// The gateways that run and reach a quorum, and this one.
     pub(crate) fn serving(&self) -> Vec<Member> {
-        let serving = self.poller.cards().into_iter().filter(|(_, is_serving)| *is_serving);
-        serving.filter_map(|(card, _)| Member::decode(card).ok()).chain([self.card.clone()]).collect()
+        let serving = self.poller.cards().into_iter().filter(|card| card.is_serving);
+        serving.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]).collect()
     }
 
     /// The id of the member that is reported as the leader: among the serving gateways, the one
@@ -191,5 +191,15 @@ impl Membership {
         let first =
             self.serving().into_iter().min_by_key(|it| (Some(it.id) != named, it.client_ur_ls.clone()));
         first.map_or(self.member_id, |first| first.id)
+    }
+
+    /// Whether this gateway is the reported leader. Of several that are that member, only one is.
+    pub(crate) fn is_leader(&self) -> bool {
+        let precedes = |card: Card| {
+            card.is_serving
+                && card.instance < self.poller.instance()
+                && Member::decode(card.bytes).is_ok_and(|member| member.id == self.member_id)
+        };
+        self.leader() == self.member_id && !self.poller.cards().into_iter().any(precedes)
     }
 }

@@ -41,7 +41,9 @@ impl Exporter {
     pub(crate) async fn render(&self) -> String {
         let asked_at = Instant::now();
         let mut processes = self.processes.lock().await;
-        processes.poll_unless_since(asked_at, self.membership.cluster()).await;
+        processes
+            .poll_unless_since(asked_at, self.membership.cluster(), self.membership.poller().has_leader())
+            .await;
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
         self.render_own(&mut page);
@@ -57,7 +59,9 @@ impl Exporter {
         page.gauge("etcd_server_has_leader", "Whether the cluster answers. 1 is yes, 0 is no.")
             .value(poller.has_leader().into());
         page.gauge("etcd_server_is_leader", "Whether clients see this gateway as the leader.")
-            .value((poller.has_leader() && self.membership.leader() == id).into());
+            .value((poller.has_leader() && self.membership.is_leader()).into());
+        page.counter("etcd_server_leader_changes_seen_total", "The leaders that this gateway has seen.")
+            .value(poller.leader_changes() as f64);
         page.gauge("etcd_server_id", "This gateway's id in the member list.")
             .labelled([("server_id", format!("{id:x}"))], 1.0);
         page.gauge("etcd_server_version", "The version of etcd that is spoken here.")

@@ -2,13 +2,15 @@
 //!
 //! One thread accepts connections, and hands them round-robin to one worker per core. Each worker
 //! has its own runtime and its own [`client_pool`], so workers share no client. A request passes
-//! through [`connection`], [`origin`], perhaps [`json`], and the [`router`].
+//! through [`connection`], perhaps [`http2`], [`origin`], perhaps [`json`], and the [`router`].
 
 mod authority;
 mod client_pool;
 mod connection;
 mod health;
 mod http;
+mod http2;
+mod inbox;
 mod json;
 mod origin;
 mod port;

@@ -1,8 +1,8 @@
 //! etcd's Watch service: one stream multiplexes many watches (D17, D18).
 //!
 //! Each watch has its own task, which fetches more events only once the stream has taken the
-//! earlier ones. With this backpressure, a client that doesn't read costs about one response per
-//! watch. Watches of the same keys [share](crate::shared_watch) their requests to the learner.
+//! earlier ones. With this backpressure, a client that doesn't read costs only what its memory quota
+//! allows. Watches of the same keys [share](crate::shared_watch) their requests to the learner.
 //!
 //! A progress notification speaks for all watches of a stream: each has sent every event up to its
 //! revision, and none beyond. To get there, all of them pause at the same revision
@@ -12,9 +12,10 @@
 //! watches after each reconnect, and never revives one that was cancelled.
 
 mod response_queue;
+mod responses;
 mod watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,37 +25,49 @@ use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_link::host;
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tonic::Status;
 
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use response_queue::{ResponseSender, response_queue};
-use watcher::{Watcher, WatcherCommand, cancel_reason_of};
+use response_queue::{Charge, ResponseSender, response_queue};
+use watcher::{Watcher, WatcherCommand, cancel_reason};
 
 use crate::context::CallContext;
 use crate::convert::key_range;
 use crate::error::EtcdError;
 use crate::grpc::Requests;
-use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::origin::Origin;
 use crate::settings::RETRY_PAUSE;
 
 /// Maximum number of requests that are handled as one batch.
 const REQUEST_BATCH: Cap<usize> = Cap::size(1_024, 1..=3);
 /// The watch id in a response about no watch, or about all.
 const NO_WATCH_ID: i64 = -1;
+/// Memory that the id of an ended watch takes.
+const ENDED_WATCH_BYTES: usize = 32;
+
+/// The session's side of a watch.
+struct WatchHandle {
+    commands: mpsc::Sender<WatcherCommand>,
+    task: AbortHandle,
+    /// The revision after which it starts.
+    after: Revision,
+}
 
 /// The watches of one stream.
 struct WatchSession {
     ctx: Arc<CallContext>,
+    origin: Origin,
     sender: ResponseSender,
-    /// Locked by the one watcher that may buffer events beyond the caller's memory quota.
-    overdraft: Arc<tokio::sync::Mutex<()>>,
-    /// Each watch, and the revision after which it starts.
-    watchers: BTreeMap<i64, (mpsc::Sender<WatcherCommand>, Revision)>,
+    watchers: BTreeMap<i64, WatchHandle>,
     /// The watchers' tasks, which end with the stream. Each returns its watch id.
     tasks: JoinSet<i64>,
+    /// Watches that have ended by themselves. As in etcd, their cancellation is still answered.
+    ended: BTreeSet<i64>,
+    ended_reservation: Reservation,
     /// The next id for a watch whose request names none.
     next_id: i64,
     /// The current revision, as of the cluster's last reply.
@@ -64,18 +77,34 @@ struct WatchSession {
 /// Serves one stream.
 pub(crate) fn watch(
     ctx: Arc<CallContext>,
+    origin: Origin,
     requests: Requests<WatchRequest>,
-) -> impl Stream<Item = Result<WatchResponse, Status>> {
-    let (sender, responses) = response_queue();
-    let (watchers, tasks, next_id, revision, overdraft) = Default::default();
-    let mut session =
-        WatchSession { ctx, sender: sender.clone(), overdraft, watchers, tasks, next_id, revision };
+) -> impl Stream<Item = Result<Vec<WatchResponse>, Status>> {
+    let (sender, responses) = response_queue(&ctx.limiter);
+    let mut session = WatchSession {
+        ended_reservation: ctx.limiter.empty_reservation(),
+        ctx,
+        origin: origin.clone(),
+        sender: sender.clone(),
+        watchers: BTreeMap::new(),
+        tasks: JoinSet::new(),
+        ended: BTreeSet::new(),
+        next_id: 0,
+        revision: Revision::ZERO,
+    };
     host::spawn(async move {
-        // A client that has closed its side of the stream still receives events.
+        let serve = async {
+            if let Err(status) = session.serve(requests).await {
+                let _closed = sender.send(Err(status), Charge::None).await;
+            }
+            // A client that has closed its side of the stream still receives events.
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
-            Err(status) = session.serve(requests) => drop(sender.send(Err(EtcdError(status))).await),
             () = sender.closed() => {}
+            () = sender.stalled() => origin.evict(),
+            () = serve => {}
         }
     });
     responses
@@ -94,34 +123,59 @@ impl WatchSession {
     }
 
     async fn handle_requests(&mut self, requests: Vec<RequestUnion>) -> Result<(), EtcdError> {
-        // Free the ids of watches that have ended by themselves.
-        while let Some(Ok(id)) = self.tasks.try_join_next() {
-            if self.watchers.get(&id).is_some_and(|(watch, _)| watch.is_closed()) {
-                self.watchers.remove(&id);
-            }
-        }
+        self.reap_ended();
         let mut refreshed = None;
         let starts_now =
             requests.iter().any(|it| matches!(it, RequestUnion::CreateRequest(it) if it.start_revision == 0));
+        let mut cancelled = Vec::new();
         for request in requests {
-            if refreshed.is_none() && !matches!(request, RequestUnion::CancelRequest(_)) {
-                refreshed = Some(self.refresh_revision(starts_now).await?);
+            if !matches!(request, RequestUnion::CancelRequest(_)) {
+                self.cancel_watches(std::mem::take(&mut cancelled)).await;
+                if refreshed.is_none() {
+                    refreshed = Some(self.refresh_revision(starts_now).await?);
+                }
             }
             match request {
-                RequestUnion::CancelRequest(cancel) => {
-                    if let Some((watch, _)) = self.watchers.remove(&cancel.watch_id) {
-                        let _closed = watch.send(WatcherCommand::Cancel).await;
-                        // The watch's last response must be queued before its id is reused.
-                        watch.closed().await;
-                    }
-                }
+                RequestUnion::CancelRequest(cancel) => cancelled.push(cancel.watch_id),
                 RequestUnion::CreateRequest(create) => {
                     self.create_watch(create, refreshed == Some(true)).await
                 }
                 RequestUnion::ProgressRequest(_) => self.report_progress().await,
             }
         }
+        self.cancel_watches(cancelled).await;
         Ok(())
+    }
+
+    /// Frees the ids of watches that have ended by themselves.
+    fn reap_ended(&mut self) {
+        while let Some(joined) = self.tasks.try_join_next() {
+            if let Ok(id) = joined
+                && self.watchers.get(&id).is_some_and(|watch| watch.commands.is_closed())
+            {
+                self.watchers.remove(&id);
+                self.ended.insert(id);
+            }
+        }
+        if self.ended_reservation.resize(self.ended.len() * ENDED_WATCH_BYTES).is_err() {
+            self.ended.clear();
+        }
+    }
+
+    /// Ends watches whatever they wait for, and answers in the order of the requests.
+    async fn cancel_watches(&mut self, ids: Vec<i64>) {
+        ids.iter().filter_map(|id| self.watchers.get(id)).for_each(|watch| watch.task.abort());
+        for id in ids {
+            match self.watchers.remove(&id) {
+                // No event may follow the response.
+                Some(watch) => watch.commands.closed().await,
+                None if self.ended.remove(&id) => {}
+                None => continue,
+            }
+            let header = self.ctx.header(self.ctx.membership.poller().high_water().get());
+            let response = WatchResponse { header, watch_id: id, canceled: true, ..WatchResponse::default() };
+            let _closed = self.sender.send(Ok(vec![response]), Charge::None).await;
+        }
     }
 
     /// Reads the newest revision, however long no learner answers. Returns whether permissions may
@@ -161,7 +215,7 @@ impl WatchSession {
         self.ctx.limiter.take_turn(bytes).await;
         let mut reservation = self.ctx.limiter.empty_reservation();
         if !reservation.grow_for_watch(bytes) {
-            return self.refuse(cancel_reason_of(synod_client::Refusal::MEMORY_QUOTA_EXCEEDED.into())).await;
+            return self.refuse(cancel_reason(&self.ctx, &self.origin, EtcdError::MemoryQuota)).await;
         }
         if let Some(reason) = self.reason(id, &create, &keys, is_restricted).await {
             return self.refuse(reason).await;
@@ -169,15 +223,16 @@ impl WatchSession {
         self.send_response(WatchResponse { watch_id: id, created: true, ..WatchResponse::default() }).await;
         self.next_id += i64::from(create.watch_id == 0);
         let (commands, received) = mpsc::channel(1);
-        let (ctx, sender, overdraft) =
-            (Arc::clone(&self.ctx), self.sender.clone(), Arc::clone(&self.overdraft));
-        let watcher = Watcher::new(id, create, keys, self.revision, ctx, sender, overdraft);
-        self.watchers.insert(id, (commands, watcher.after()));
+        let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
+        let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
+        let after = watcher.after();
         let watch = watcher.run(self.revision, received);
-        self.tasks.spawn(host::inherit(futures::FutureExt::map(watch, move |()| {
+        let task = self.tasks.spawn(host::inherit(futures::FutureExt::map(watch, move |()| {
             drop(reservation);
             id
         })));
+        self.ended.remove(&id);
+        self.watchers.insert(id, WatchHandle { commands, task, after });
     }
 
     /// The reason why a watch can't be created, if there is one.
@@ -189,7 +244,7 @@ impl WatchSession {
         is_restricted: bool,
     ) -> Option<String> {
         Some(match () {
-            () if create.start_revision < 0 => EtcdError::compacted().0.message().into(),
+            () if create.start_revision < 0 => EtcdError::Compacted.message(),
             () if keys.is_empty() => "mvcc: watcher range is empty".into(),
             () if !create.filters.iter().all(|filter| FilterType::is_valid(*filter)) => {
                 "a watch's filters are NOPUT and NODELETE".into()
@@ -199,7 +254,9 @@ impl WatchSession {
             }
             () if is_restricted => {
                 match self.ctx.client.list(keys.clone()).with(Consistency::Stale).limit(0).next().await {
-                    Err(CallError::Failed(Failure::Refused(refusal))) => cancel_reason_of(refusal.into()),
+                    Err(CallError::Failed(Failure::Refused(refusal))) => {
+                        cancel_reason(&self.ctx, &self.origin, refusal.into())
+                    }
                     // The watch itself will report any other error.
                     Ok(_) | Err(_) => return None,
                 }
@@ -218,7 +275,10 @@ impl WatchSession {
     async fn send_response(&self, response: WatchResponse) {
         let _closed = self
             .sender
-            .send(Ok(vec![WatchResponse { header: self.ctx.header(self.revision), ..response }]))
+            .send(
+                Ok(vec![WatchResponse { header: self.ctx.header(self.revision), ..response }]),
+                Charge::None,
+            )
             .await;
     }
 
@@ -228,14 +288,14 @@ impl WatchSession {
         // A client resumes all its watches from this revision, which must not be before the start
         // of any of them.
         let latest_start =
-            self.watchers.values().filter(|(watch, _)| !watch.is_closed()).map(|(_, after)| *after).max();
+            self.watchers.values().filter(|watch| !watch.commands.is_closed()).map(|watch| watch.after).max();
         if latest_start.is_none_or(|after| after > up_to) {
             return;
         }
         loop {
-            let paused = join_all(self.watchers.values().map(|(watch, _)| async {
+            let paused = join_all(self.watchers.values().map(|watch| async {
                 let (reply, reached) = oneshot::channel();
-                watch.send(WatcherCommand::Pause(up_to, reply)).await.ok()?;
+                watch.commands.send(WatcherCommand::Pause(up_to, reply)).await.ok()?;
                 reached.await.ok()
             }));
             let farthest = paused.await.into_iter().flatten().max().unwrap_or(up_to);
@@ -246,6 +306,6 @@ impl WatchSession {
         }
         self.revision = up_to;
         self.send_response(WatchResponse { watch_id: NO_WATCH_ID, ..WatchResponse::default() }).await;
-        join_all(self.watchers.values().map(|(watch, _)| watch.send(WatcherCommand::Resume))).await;
+        join_all(self.watchers.values().map(|watch| watch.commands.send(WatcherCommand::Resume))).await;
     }
 }

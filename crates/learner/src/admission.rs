@@ -151,9 +151,14 @@ impl Admission {
         self.identities.is_restricted(client)
     }
 
-    /// The users and roles that the client may see.
-    pub(crate) fn visible_rights<S: Storage>(&self, client: ClientId, state: &State<S>) -> Rights {
-        self.identities.visible_rights(client, &state.machine)
+    /// The users and roles that the client may see, or of those only this user.
+    pub(crate) fn visible_rights<S: Storage>(
+        &self,
+        client: ClientId,
+        user: Option<&[u8]>,
+        state: &State<S>,
+    ) -> Rights {
+        self.identities.visible_rights(client, user, &state.machine)
     }
 
     /// Whether fair scheduling is active. Until it is, every request has its turn at once.

@@ -147,7 +147,7 @@ impl<S: Storage> ApplyLoop<'_, S> {
         let history = self.history.begin_slot(value);
         let mut observer = SlotObserver::new(history, self.tombstones, self.admission, self.sessions);
         let applied = self.state.machine.apply_observed(slot, value, &mut observer);
-        let txn_results = observer.into_txn_results();
+        let (txn_results, receipts) = observer.into_results();
 
         let (state, bytes) = (&*self.state, value.len() as u64);
         self.divergence.on_applied(slot, state.machine.state_hash());
@@ -155,6 +155,9 @@ impl<S: Storage> ApplyLoop<'_, S> {
         self.tombstones.on_applied(bytes, state.machine.storage());
         self.snapshot_sender.on_applied(bytes, state.config.tuning.pin_bytes);
         self.sessions.send_txn_results(txn_results, state, effects);
+        if !receipts.is_empty() {
+            self.sessions.send_receipts(receipts, state, effects);
+        }
         self.sessions.on_applied(slot, applied, self.admission, self.outbox, state, effects);
         // Watches read the slot's changes from the history, so the history comes first.
         self.history.on_applied();

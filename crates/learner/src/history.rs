@@ -12,7 +12,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use synod_protocol::{ClientId, Value};
+use synod_protocol::{ClientId, Revision, Value};
 use synod_store::history::{EntryOffset, History, HistoryPosition, HistoryStore, ResumeState};
 use synod_store::{StateMachine, Storage};
 
@@ -59,6 +59,11 @@ impl LocalHistory {
     /// A checkpoint with this state hash begins. After a restart from it, the history resumes here.
     pub(crate) fn on_checkpoint(&mut self, state_hash: u64) {
         self.history.close_page(state_hash);
+    }
+
+    /// Sets the oldest revision at which a list is under way.
+    pub(crate) fn keep_for_lists(&mut self, oldest: Option<Revision>) {
+        self.history.keep_for_lists(oldest);
     }
 
     /// The learner has waited `waited_ms` for a congested store. Returns whether it must wait on.

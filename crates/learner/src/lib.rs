@@ -275,6 +275,7 @@ impl<S: Storage> Learner<S> {
                 {
                     let context = QueryContext { admission, history, lease_expiry, state };
                     self.range_queries.answer(client, &query, context, effects);
+                    self.history.keep_for_lists(self.range_queries.oldest_listed());
                 }
             }
             Job::Watch(watch) => self.watches.on_watch(client, watch),
@@ -501,6 +502,7 @@ impl<S: Storage> Role for Learner<S> {
             }
             Control::SerializableReads => {
                 self.quorum_reads.on_gateway(from);
+                self.sessions.on_gateway(from);
                 return Ok(());
             }
             Control::AskDivergence => {}
@@ -575,7 +577,10 @@ impl<S: Storage> Role for Learner<S> {
             // The end of the batch serves the next round.
             Timer::Share => {}
             Timer::Room => self.checkpoints.on_retry_timer(),
-            Timer::Look => self.range_queries.on_tick(keep_ms, effects),
+            Timer::Look => {
+                self.range_queries.on_tick(keep_ms, effects);
+                self.history.keep_for_lists(self.range_queries.oldest_listed());
+            }
         }
     }
 

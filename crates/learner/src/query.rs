@@ -2,7 +2,7 @@
 //! results are sent.
 
 use synod_protocol::message::{KeyRange, QueryReply, QueryResult, ToClient};
-use synod_protocol::{ClientId, Control, StallReport};
+use synod_protocol::{ClientId, Control, Revision, StallReport};
 use synod_store::Storage;
 
 use crate::state::State;
@@ -27,6 +27,10 @@ pub(crate) fn send_result<S: Storage>(
     state: &State<S>,
     effects: &mut Out,
 ) {
+    let compacted = state.machine.compacted();
+    if matches!(result, QueryResult::Elsewhere { .. }) && compacted > Revision::ZERO {
+        effects.send_control(client, Control::Compacted(compacted));
+    }
     effects.send(client, ToClient::Seen(QueryReply { id, slot: state.machine.applied(), sight: result }));
 }
 

@@ -6,6 +6,7 @@
 
 mod gateway_registry;
 mod get;
+mod list_cursors;
 mod page;
 mod quorum_read;
 mod range_query;

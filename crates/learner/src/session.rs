@@ -8,7 +8,9 @@
 mod attachments;
 mod expiry;
 mod forward;
+mod receipts;
 
+use synod_protocol::Receipt;
 use synod_protocol::command::{Opened, Outcome, SessionId};
 use synod_protocol::message::{Attach, AttachState, ToClient};
 use synod_protocol::{ClientId, Slot};
@@ -23,16 +25,29 @@ use crate::timer::Out;
 use attachments::Attachments;
 pub(crate) use expiry::SessionExpiry;
 pub(crate) use forward::Forwarder;
+use receipts::Receipts;
 
 /// The sessions whose clients wait at this learner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sessions {
     attachments: Attachments,
+    receipts: Receipts,
 }
 
 impl Sessions {
     pub(crate) fn new(config: &Config) -> Sessions {
-        Sessions { attachments: Attachments::new(config.limits.sessions.saturating_mul(2)) }
+        let attachments = Attachments::new(config.limits.sessions.saturating_mul(2));
+        Sessions { attachments, receipts: Receipts::default() }
+    }
+
+    /// This connection is a gateway's, and gets receipts.
+    pub(crate) fn on_gateway(&mut self, client: ClientId) {
+        self.receipts.on_gateway(client);
+    }
+
+    /// Whether a gateway is attached to a session.
+    pub(crate) fn has_gateway(&self, session: SessionId) -> bool {
+        self.client(session).is_some_and(|client| self.receipts.is_gateway(client))
     }
 
     /// The client that is attached to a session.
@@ -78,6 +93,7 @@ impl Sessions {
         effects.send(from, ToClient::Attached { session: Some(session), state: attach_state });
         // A client can't wait for more calls than fit its window, so look up no more.
         pending.truncate(usize::try_from(state.config.limits.session_window).unwrap_or(usize::MAX));
+        self.receipts.resend(from, session, &pending, effects);
         for reply in state.machine.cached_replies(session, &pending) {
             outbox.push_reply(from, reply);
         }
@@ -118,6 +134,20 @@ impl Sessions {
             if let Some(client) = self.attachments.client(session).filter(|_| may_serve(state)) {
                 effects.send(client, ToClient::Done { session, sequence, revision, steps });
             }
+        }
+    }
+
+    /// Sends attached gateways the receipts of their writes. They precede the replies.
+    #[cold]
+    pub(crate) fn send_receipts<S: Storage>(
+        &mut self,
+        all: Vec<Receipt>,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
+        for receipt in all {
+            let attached = self.attachments.client(receipt.session).filter(|_| may_serve(state));
+            self.receipts.deliver(receipt, attached, effects);
         }
     }
 
@@ -208,6 +238,7 @@ impl Sessions {
 
     pub(crate) fn on_disconnect(&mut self, client: ClientId) {
         self.attachments.remove_client(client);
+        self.receipts.on_disconnect(client);
     }
 
     pub(crate) fn assert_invariants(&self) {

@@ -274,7 +274,8 @@ impl PendingLink {
 }
 
 /// Accepts a connection to a gateway, which speaks etcd's protocol. Also returns the actor that the
-/// client's certificate names.
+/// client's certificate names. For a certificate that is neither this cluster's `client.pem` nor one
+/// of its users', that is a user with the empty name, who may do nothing.
 pub async fn accept_gateway_client(
     cluster: &Cluster,
     stream: TcpStream,
@@ -316,7 +317,7 @@ pub async fn accept_gateway_unix_socket(
 }
 
 fn with_actor(cluster: &Cluster, (incoming, outgoing): (Reader, Outgoing)) -> (ByteStream, Option<Actor>) {
-    let actor = incoming.certificate().and_then(|certificate| tls::actor(&certificate, cluster));
+    let actor = incoming.client_identity(cluster).actor();
     (tokio::io::join(incoming, outgoing), actor)
 }
 

@@ -42,6 +42,8 @@ pub use socket::Socket;
 #[doc(hidden)]
 pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
+#[doc(hidden)]
+pub use tls::ClientIdentity;
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,

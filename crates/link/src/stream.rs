@@ -11,11 +11,12 @@ use std::task::{Context, Poll, ready};
 use rustix::net::Shutdown;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
+use synod_protocol::Cluster;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, Join, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 
 use crate::socket::{Socket, WriteHalf};
-use crate::tls::{Credentials, HTTP, to_io_error};
+use crate::tls::{ClientIdentity, Credentials, HTTP, to_io_error};
 use crate::{host, memory};
 
 /// Encrypted bytes that are read at once.
@@ -144,6 +145,15 @@ impl Reader {
     /// Whether it is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.tls().is_some()
+    }
+
+    /// The way in which the client of a gateway has got in.
+    #[doc(hidden)]
+    pub fn client_identity(&self, cluster: &Cluster) -> ClientIdentity {
+        if !self.is_encrypted() {
+            return ClientIdentity::NoCertificate;
+        }
+        ClientIdentity::of(self.certificate().as_ref(), cluster)
     }
 
     /// Whether the peer has chosen HTTP by ALPN.

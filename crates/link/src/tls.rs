@@ -270,16 +270,51 @@ pub(crate) fn user(certificate: &CertificateDer<'_>, cluster: &str) -> Option<St
     user_under(certificate, &certified_name(&holder(ClientId(0).into()), cluster))
 }
 
-/// The actor of a gateway's client with this certificate. etcd's certificates name a user in their
-/// common name.
-pub(crate) fn actor(certificate: &CertificateDer<'_>, cluster: &Cluster) -> Option<Actor> {
-    if let Some(user) = user(certificate, &cluster.name) {
-        return Some(Actor::User(user));
+/// The way in which a client has got through a gateway's TLS handshake.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientIdentity {
+    /// The port asks for no certificate.
+    NoCertificate,
+    /// It has this cluster's `client.pem`.
+    Operator,
+    /// It has the certificate of this user of this cluster.
+    User(String),
+    /// It has a certificate of the authority in `gateway_tls`, with this common name.
+    Subject(Option<String>),
+    /// The cluster's authority has signed its certificate, but for a process or for another cluster.
+    Foreign,
+}
+
+impl ClientIdentity {
+    /// The identity of a client with this certificate, on an encrypted connection.
+    pub(crate) fn of(certificate: Option<&CertificateDer<'_>>, cluster: &Cluster) -> ClientIdentity {
+        if let Some(user) = certificate.and_then(|certificate| user(certificate, &cluster.name)) {
+            return ClientIdentity::User(user);
+        }
+        let operator = certified_name(&holder(ClientId(0).into()), &cluster.name);
+        match (certificate, &cluster.gateway_tls) {
+            (None, Some(_)) => ClientIdentity::NoCertificate,
+            (Some(certificate), Some(_)) => ClientIdentity::Subject(common_name(certificate)),
+            (Some(certificate), None) if has_name(certificate, &operator) => ClientIdentity::Operator,
+            (_, None) => ClientIdentity::Foreign,
+        }
     }
-    cluster.gateway_tls.as_ref()?;
+
+    /// The actor that the certificate names. For a foreign one it is a user that can't exist.
+    pub(crate) fn actor(self) -> Option<Actor> {
+        match self {
+            ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => None,
+            ClientIdentity::User(user) => Some(Actor::User(user)),
+            ClientIdentity::Subject(Some(user)) => Some(Actor::Login { user, since: None }),
+            ClientIdentity::Foreign => Some(Actor::User(String::new())),
+        }
+    }
+}
+
+fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = Certificate::from_der(certificate).ok()?;
-    let name = parsed.tbs_certificate().subject().common_name().ok()??;
-    Some(Actor::Login { user: name.value().into(), since: None })
+    Some(parsed.tbs_certificate().subject().common_name().ok()??.value().into())
 }
 
 /// The labels that precede `name` in the certificate's DNS name.
@@ -345,7 +380,7 @@ mod tests {
         )
         .unwrap();
         cluster.gateway_tls = is_etcds.then(PathBuf::new);
-        actor(certificate.der(), &cluster)
+        ClientIdentity::of(Some(certificate.der()), &cluster).actor()
     }
 
     #[test]
@@ -353,13 +388,16 @@ mod tests {
         let (own, etcds) = ("app.client.test.synod.internal", "example.com");
         let app = Some(Actor::User("app".into()));
         let ann = Some(Actor::Login { user: "ann".into(), since: None });
+        let foreign = Some(Actor::User(String::new()));
         for (name, is_etcds, expected) in [
             (own, false, &app),
             (own, true, &app),
-            (etcds, false, &None),
+            (etcds, false, &foreign),
             (etcds, true, &ann),
             ("client.test.synod.internal", false, &None),
-            ("app.client.other.synod.internal", false, &None),
+            ("app.client.other.synod.internal", false, &foreign),
+            ("client.other.synod.internal", false, &foreign),
+            ("a1.test.synod.internal", false, &foreign),
         ] {
             assert_eq!(&actor_with("ann", name, is_etcds), expected, "{name}, {is_etcds}");
         }

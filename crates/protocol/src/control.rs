@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
 use crate::handover::{HandoverNote, MoveReply};
 use crate::health::HealthReport;
@@ -104,8 +105,15 @@ pub enum Control {
     /// How new a learner's state is.
     Freshness(Freshness),
     /// A gateway's connection asks that its stale reads wait until the learner has caught up after
-    /// a crash, as etcd's serializable reads do.
+    /// a crash, as etcd's serializable reads do. From then on it also gets receipts.
     SerializableReads,
+    /// What a gateway's write has found when it was applied. It precedes the write's reply.
+    #[doc(hidden)]
+    Receipt(Receipt),
+    /// The history before this revision is compacted at every learner, so a client needn't ask the
+    /// others for it. It precedes a reply that misses the history.
+    #[doc(hidden)]
+    Compacted(Revision),
 }
 
 impl Control {
@@ -121,6 +129,23 @@ impl Control {
                 | Control::SerializableReads
         )
     }
+}
+
+/// What etcd's response to a write needs beside the frozen [`Outcome`](crate::command::Outcome).
+/// Puts and transactions have none, since their outcomes and results say it all.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The write's session.
+    pub session: SessionId,
+    /// Its sequence number.
+    pub sequence: u64,
+    /// The store's revision just after it.
+    pub revision: Revision,
+    /// Whether it is a compaction at or below an earlier one.
+    pub was_compacted: bool,
+    /// For a renewal, each lease's time to live in milliseconds, or `None` if it has ended.
+    pub ttls_ms: Vec<Option<u64>>,
 }
 
 /// How new a learner's state is.

@@ -52,6 +52,8 @@ pub mod wire;
 pub use backoff::Backoff;
 pub use cluster::Cluster;
 pub use compat::*;
+#[doc(hidden)]
+pub use control::Receipt;
 pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};

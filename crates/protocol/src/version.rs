@@ -69,7 +69,7 @@ impl ClusterVersion {
                 "refusal of older releases",
                 "switching logins on ends old tokens",
             ],
-            4 => &["refusal of release 0.1.1"],
+            4 => &["refusal of release 0.1.1", "replicated compaction revision"],
             _ => &[],
         }
     }
@@ -106,6 +106,7 @@ impl BatchVersion {
     /// Cluster version 4:
     ///
     /// * Acceptors, proposers and learners of release 0.1.1 are refused.
+    /// * The state has the revision of the latest compaction.
     pub const V4: BatchVersion = BatchVersion(3);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V4;

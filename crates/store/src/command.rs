@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use synod_protocol::Receipt;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{
     AdminCommand, BatchVersion, Command, KeyMetadata, Operation, Outcome, Refusal, SessionId,
@@ -25,6 +26,7 @@ use crate::state_hash::{SlotHasher, kind};
 use crate::storage::{RecordRef, Storage};
 
 mod admin;
+mod compact;
 mod delete;
 mod delete_range;
 mod lease;
@@ -73,27 +75,44 @@ impl<S: Storage> ApplyContext<'_, S> {
             Operation::RestoreLease { lease, ttl_ms, backup } => self.restore_lease(lease, ttl_ms, backup),
             Operation::RestoreAttached { key, lease, backup } => self.restore_attached(key, lease, backup),
             Operation::Grant { lease, ttl_ms } => {
-                self.grant(lease, ttl_ms).inspect(|_| self.record_owner(lease, actor))
+                let outcome = self.grant(lease, ttl_ms).inspect(|_| self.record_owner(lease, actor))?;
+                Ok(self.with_receipt((session, sequence), outcome))
             }
-            Operation::Renew { leases } => Ok(self.renew(leases)),
-            Operation::Revoke { lease } => self.revoke(lease),
-            // Compaction changes no replicated state: the history is local to each learner.
-            Operation::Compact { revision } if revision > self.apply_state.revision => {
-                Err(Refusal::Future { revision: self.apply_state.revision })
+            Operation::Renew { leases } => {
+                self.report_ttls((session, sequence), leases);
+                Ok(self.renew(leases))
             }
-            Operation::Compact { revision } => {
-                self.observer.compact(revision);
-                Ok(Outcome::Compacted)
+            Operation::Revoke { lease } => {
+                let outcome = self.revoke(lease)?;
+                Ok(self.with_receipt((session, sequence), outcome))
             }
-            Operation::Rights { change } => match AdminCommand::decode(change, self.batch_version.into()) {
-                Some(command) => self.administer(&command),
-                None => self.change_rights(actor, change),
-            },
+            Operation::Compact { revision } => self.compact((session, sequence), revision),
+            Operation::Rights { change } => {
+                let outcome = match AdminCommand::decode(change, self.batch_version.into()) {
+                    Some(command) => self.administer(&command),
+                    None => self.change_rights(actor, change),
+                }?;
+                Ok(self.with_receipt((session, sequence), outcome))
+            }
             Operation::Limit { total_bytes } => Ok(self.set_quota(total_bytes)),
             // The state machine itself renews and ends sessions.
             Operation::KeepAlive => Ok(Outcome::Renewed),
             Operation::Close => Ok(Outcome::Closed),
         }
+    }
+
+    /// The receipt of a call that has just been executed.
+    fn receipt(&self, (session, sequence): (SessionId, u64)) -> Receipt {
+        let revision = self.apply_state.revision;
+        Receipt { session, sequence, revision, was_compacted: false, ttls_ms: Vec::new() }
+    }
+
+    /// Reports the receipt of a call that has succeeded with this outcome.
+    #[inline(never)]
+    fn with_receipt(&mut self, call: (SessionId, u64), outcome: Outcome) -> Outcome {
+        let receipt = self.receipt(call);
+        self.observer.receipt(receipt);
+        outcome
     }
 
     /// Executes a transaction, and reports its results and its cost to the observer.

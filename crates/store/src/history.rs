@@ -125,6 +125,8 @@ pub struct History {
     max_bytes: u64,
     page_bytes: usize,
     resume: ResumeState,
+    /// The oldest revision at which a list is under way. No compaction frees its changes.
+    listed: Option<Revision>,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
     /// The store's last answer to [`HistoryStore::is_congested`].
@@ -143,6 +145,7 @@ impl History {
             max_bytes,
             page_bytes,
             resume,
+            listed: None,
             store: None,
             holes: Holes::default(),
             is_congested: false,
@@ -242,7 +245,27 @@ impl History {
     /// Compacts the history: from now on only archives may read versions before `revision`.
     pub fn compact(&mut self, revision: Revision) {
         self.resume.compacted = self.resume.compacted.max(revision);
-        self.store.iter().for_each(|store| store.compact(revision));
+        self.release_compacted();
+    }
+
+    /// Sets the oldest revision at which a list is under way.
+    #[doc(hidden)]
+    pub fn keep_for_lists(&mut self, oldest: Option<Revision>) {
+        if std::mem::replace(&mut self.listed, oldest) != oldest {
+            self.release_compacted();
+        }
+    }
+
+    /// Lets the store free the compacted changes that no list needs.
+    fn release_compacted(&self) {
+        let compacted = self.resume.compacted;
+        let unneeded = self.listed.map_or(compacted, |listed| listed.min(compacted));
+        self.store.iter().for_each(|store| store.compact(unneeded));
+    }
+
+    /// Refuses to show the changes after a revision if some of them are compacted.
+    fn check_not_compacted(&self, after: Revision) -> Result<(), HistoryReadError> {
+        if after.next() < self.resume.compacted { Err(HistoryReadError::Forgotten) } else { Ok(()) }
     }
 
     /// The revision of the latest compaction. Older versions of keys must not be served.
@@ -334,6 +357,7 @@ impl History {
         max_bytes: u64,
         visit: &mut dyn FnMut(u64, Change<'_>) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
+        self.check_not_compacted(after)?;
         self.changes_skipping(after, max_bytes, |_| false, &mut |at, change| visit(at.time_us, change))
     }
 
@@ -346,10 +370,12 @@ impl History {
         max_bytes: u64,
         visit: &mut dyn FnMut(u64, Change<'_>, &mut KeyRange) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
+        self.check_not_compacted(after.revision)?;
         self.positioned_changes_of(keys, after, max_bytes, |at, change, keys| visit(at.time_us, change, keys))
     }
 
-    /// Like [`History::changes_of`], with the position before each change.
+    /// Like [`History::changes_of`], with the position before each change. It reads compacted
+    /// changes too.
     fn positioned_changes_of(
         &self,
         keys: &mut KeyRange,
@@ -384,9 +410,6 @@ impl History {
         skips: impl Fn(&KeySpan) -> bool,
         visit: &mut dyn FnMut(HistoryPosition, Change<'_>) -> ControlFlow<()>,
     ) -> Result<Revision, HistoryReadError> {
-        if after.next() < self.resume.compacted {
-            return Err(HistoryReadError::Forgotten);
-        }
         let (mut bytes, mut upto) = (0, self.end_position().revision);
         self.read(SeekTarget::After(after), skips, |(position, entry)| {
             if let HistoryEntry::Change(change) = entry

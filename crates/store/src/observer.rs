@@ -1,6 +1,7 @@
 //! The hooks through which a learner observes the apply loop: changes for its history, the results
 //! of transactions, and costs for fair scheduling. Nothing here affects the replicated state (S7).
 
+use synod_protocol::Receipt;
 use synod_protocol::Revision;
 use synod_protocol::command::SessionId;
 use synod_protocol::fair_scheduling::CallerId;
@@ -84,6 +85,16 @@ pub trait ApplyObserver {
 
     /// Delivers the results of a transaction.
     fn done(&mut self, _results: TxnResults) {}
+
+    /// Whether a client waits for the receipts of this session's renewals. They are made only if so.
+    #[doc(hidden)]
+    fn awaits_receipts(&self, _session: SessionId) -> bool {
+        false
+    }
+
+    /// Delivers the receipt of a grant, renewal, revocation, compaction or change of rights.
+    #[doc(hidden)]
+    fn receipt(&mut self, _receipt: Receipt) {}
 }
 
 /// The observer that ignores everything.

@@ -299,6 +299,12 @@ impl<S: Storage> StateMachine<S> {
         self.apply_state.revision
     }
 
+    /// No learner serves a state before this revision. It is known from cluster version 4 on.
+    #[doc(hidden)]
+    pub fn compacted(&self) -> Revision {
+        self.apply_state.compacted
+    }
+
     /// The cluster's fixed limits.
     pub fn limits(&self) -> &Limits {
         &self.limits

@@ -9,6 +9,7 @@ mod edges;
 mod fair_scheduling;
 mod fields;
 mod kube;
+mod memory;
 mod moving;
 mod outages;
 mod packed;

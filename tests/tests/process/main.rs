@@ -24,6 +24,8 @@ mod entry_points;
 mod examples;
 mod explain;
 mod extremes;
+#[path = "../shared/frames.rs"]
+mod frames;
 mod full_disk;
 mod gateway;
 mod healing;

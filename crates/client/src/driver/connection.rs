@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use synod_link::host;
 use synod_link::{Frame, FrameReader, Outbox, Received};
+use synod_protocol::Receipt;
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, NodeId};
+use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, NodeId, Revision};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -25,6 +26,10 @@ pub(super) enum Event {
     PeerProgress,
     /// The peer waits for a transfer between servers.
     Delayed,
+    /// The receipt of a write, whose reply follows.
+    Receipt(Box<Receipt>),
+    /// The history before this revision is compacted at every learner.
+    Compacted(Revision),
     /// The socket takes bytes again after it was full.
     Writable,
     /// The cluster file or the certificate doesn't match the peer's. `Down` follows.
@@ -107,6 +112,8 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
             Ok(Received::Control(control, _)) => match *control {
                 Control::Receiving => Event::PeerProgress,
                 Control::Delayed => Event::Delayed,
+                Control::Receipt(receipt) => Event::Receipt(Box::new(receipt)),
+                Control::Compacted(revision) => Event::Compacted(revision),
                 _ => continue,
             },
             // Servers send no keepalives to clients, and this client requests no trace events.

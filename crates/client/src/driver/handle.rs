@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use synod_protocol::Receipt;
 use synod_protocol::command::{Operation, Outcome};
 use synod_protocol::message::{Consistency, KeyRange, LeaseInfo, RangeQuery};
 use synod_protocol::{Cluster, LearnerId};
@@ -30,8 +31,12 @@ pub(crate) type ReplyReceiver = oneshot::Receiver<CallResult>;
 #[derive(Debug)]
 pub(super) enum Request {
     Write(ReplySender, Operation<Bytes>, Duration),
+    /// A write, and where its receipt goes if one comes.
+    WriteWithReceipt(ReplySender, Box<(Operation<Bytes>, oneshot::Sender<Receipt>)>, Duration),
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, QueryRequest, Duration),
+    /// The query for a later page of a list.
+    NextPage(ReplySender, RangeQuery, Duration),
     /// Find the revision after which a watch of these keys starts, before any later write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
@@ -109,10 +114,16 @@ impl DriverHandle {
 
     /// Queues a write, unless too many are waiting already.
     pub(crate) fn submit_write(&self, operation: Operation<Bytes>) -> Result<ReplyReceiver, CallError> {
+        self.acquire_write_credit()?;
+        self.submit(|reply_to| Request::Write(reply_to, operation, self.deadline))
+    }
+
+    #[inline]
+    fn acquire_write_credit(&self) -> Result<(), CallError> {
         if !self.shared.write_credit.try_acquire() {
             return Err(if self.requests.is_closed() { Failure::Closed } else { Failure::Busy }.into());
         }
-        self.submit(|reply_to| Request::Write(reply_to, operation, self.deadline))
+        Ok(())
     }
 
     /// Queues a read of one key.
@@ -146,6 +157,27 @@ impl DriverHandle {
             At { value: Response::Outcome(value), slot } => Ok(At { value, slot }),
             _ => Err(CallError::Unknown),
         }
+    }
+
+    /// Like [`DriverHandle::write`], with the receipt that has preceded the reply.
+    pub(crate) async fn write_with_receipt(
+        &self,
+        operation: Operation<Bytes>,
+    ) -> Result<(Outcome, Option<Receipt>), CallError> {
+        self.acquire_write_credit()?;
+        let (receipt_to, mut receipt) = oneshot::channel();
+        let write = Box::new((operation, receipt_to));
+        let reply = self.submit(|reply_to| Request::WriteWithReceipt(reply_to, write, self.deadline))?;
+        match reply.await.unwrap_or(Err(CallError::Unknown))?.value {
+            Response::Outcome(outcome) => Ok((outcome, receipt.try_recv().ok())),
+            _ => Err(CallError::Unknown),
+        }
+    }
+
+    /// Queries a later page of a list.
+    pub(crate) async fn next_page(&self, query: RangeQuery) -> Result<Response, CallError> {
+        let receiver = self.submit(|reply_to| Request::NextPage(reply_to, query, self.deadline))?;
+        Ok(receiver.await.unwrap_or(Err(Failure::Closed.into()))?.value)
     }
 
     /// Makes a range query. It is queued at once, before the future is polled, so that many queries

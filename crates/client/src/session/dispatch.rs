@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
 use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
 use synod_protocol::transport::LINGER;
-use synod_protocol::{Cluster, LearnerId, NodeId};
+use synod_protocol::{Cluster, LearnerId, NodeId, Revision};
 use tracing::{debug, trace, warn};
 
 use super::Session;
@@ -106,6 +106,11 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
+    /// Reports that the history before this revision is compacted at every learner.
+    pub(crate) fn on_compacted(&mut self, revision: Revision) {
+        self.queries.on_compacted(revision);
+    }
+
     /// Handles a message from a proposer or a learner.
     pub fn on_message(&mut self, from: NodeId, message: ToClient, now: Duration) {
         match message {
@@ -200,7 +205,7 @@ impl<T> Session<T> {
     }
 
     /// The write that waits for the reply to `sequence`, if `session` is the current session.
-    fn awaiting_call(&self, session: SessionId, sequence: u64) -> Option<CallId> {
+    pub(crate) fn awaiting_call(&self, session: SessionId, sequence: u64) -> Option<CallId> {
         if self.lifecycle.session() == Some(session) { self.writes.call_of(sequence) } else { None }
     }
 

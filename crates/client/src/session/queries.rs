@@ -85,11 +85,25 @@ struct Pending<T> {
     /// Whether it is a range query whose latest copy has had no reply.
     is_unanswered: bool,
     misses: HistoryMisses,
+    /// Whether it asks for a later page of a list, which one learner may serve despite a compaction.
+    continues_list: bool,
 }
 
 impl<T> Pending<T> {
     fn is_watch(&self) -> bool {
         matches!(self.request, QueryRequest::Watch(_))
+    }
+
+    /// Whether no learner can serve it, since it needs a state before the revision `compacted`.
+    fn is_compacted(&self, compacted: Revision) -> bool {
+        match &self.request {
+            QueryRequest::Look(query) => {
+                let needed = query.revision.filter(|_| query.want.reads_keys() && !self.continues_list);
+                needed.is_some_and(|revision| revision < compacted)
+            }
+            // The changes at the revision of a compaction can still be watched.
+            QueryRequest::Watch(watch) => watch.after.revision.next() < compacted,
+        }
     }
 
     /// Moves the cursor of a watch that was sent up to the known progress.
@@ -129,6 +143,8 @@ pub(super) struct Queries<T> {
     /// The ids of the watches that were sent after every range query with a reply, in order.
     unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
+    /// The latest compaction that a learner has reported.
+    compacted: Revision,
     /// Whether a request waits for a learner with a longer history.
     wants_failover: bool,
     /// When the client last failed over for that reason.
@@ -153,6 +169,7 @@ impl<T> Queries<T> {
             last_probe_id: 0,
             unconfirmed_watches: VecDeque::new(),
             progress: Progress { below_id: 0, revision: Revision::ZERO },
+            compacted: Revision::ZERO,
             wants_failover: false,
             last_failover_at: None,
             delete_counts: DeleteCounts::new(),
@@ -192,9 +209,16 @@ impl<T> Queries<T> {
                 was_busy: false,
                 is_unanswered: false,
                 misses,
+                continues_list: false,
             },
         );
         id
+    }
+
+    /// Queues the query for a later page of a list.
+    pub(super) fn begin_next_page(&mut self, reply_to: T, query: RangeQuery, deadline: Duration) {
+        let id = self.begin(Some(reply_to), QueryRequest::Look(query), deadline);
+        self.pending.entry(id).and_modify(|pending| pending.continues_list = true);
     }
 
     /// Queues a start query, which has no deadline. It lists no keys, but needs the right to read
@@ -416,6 +440,7 @@ impl<T> Queries<T> {
     /// Forgets the progress, because another cluster counts its revisions anew.
     pub(super) fn reset_progress(&mut self) {
         self.progress.revision = Revision::ZERO;
+        self.compacted = Revision::ZERO;
         self.cluster_generation += 1;
     }
 
@@ -427,14 +452,22 @@ impl<T> Queries<T> {
         }
     }
 
+    /// The history before this revision is compacted at every learner.
+    pub(super) fn on_compacted(&mut self, revision: Revision) {
+        self.compacted = revision;
+    }
+
     /// A learner's history begins at `oldest`, after the revision that the request needs. The
     /// request waits for the next learner, until `learner_count` of them have missed (D9). Then
-    /// this returns the oldest revision that any of them has.
+    /// this returns the oldest revision that any of them has. On a compaction all learners agree, so
+    /// one miss is enough.
     fn on_history_miss(&mut self, id: u64, oldest: Revision, learner_count: usize) -> Option<Revision> {
-        let misses = &mut self.pending.get_mut(&id)?.misses;
+        let pending = self.pending.get_mut(&id)?;
+        let is_compacted = pending.is_compacted(self.compacted);
+        let misses = &mut pending.misses;
         misses.count += 1;
         misses.oldest = Some(misses.oldest.map_or(oldest, |known| known.min(oldest)));
-        if misses.count >= learner_count {
+        if is_compacted || misses.count >= learner_count {
             return misses.oldest;
         }
         self.wants_failover = true;

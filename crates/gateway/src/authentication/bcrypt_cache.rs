@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use crate::authentication::password::is_bcrypt;
+use crate::authentication::password::{is_bcrypt, run_blocking};
 use synod_client::rights::Secret;
-use synod_link::host;
 
 /// The cost that etcd gives its own hashes.
 const COST: u32 = 10;
@@ -34,7 +33,7 @@ impl BcryptCache {
     /// Caches the bcrypt hash of `password`, whose hash in the cluster is `cluster_hash`.
     pub(crate) async fn record(&self, user: &str, cluster_hash: Option<Secret>, password: String) {
         if let Some(cluster_hash) = cluster_hash.filter(|cluster_hash| self.get(user, cluster_hash).is_none())
-            && let Ok(Ok(bcrypt_hash)) = host::spawn_blocking(|| bcrypt::hash(password, COST)).await
+            && let Ok(Ok(bcrypt_hash)) = run_blocking(|| bcrypt::hash(password, COST)).await
         {
             self.0
                 .lock()

@@ -7,13 +7,16 @@
 //! | valid | the token's user | as without a token |
 //! | invalid | refused | as without a token |
 //!
+//! Whom a certificate names is a [`ClientIdentity`]. A foreign one is never taken for nobody, who
+//! may do everything while logins are off: its calls need a valid token.
+//!
 //! Tokens are checked against a cached [`AuthView`] of the users. A stale view does no harm within
 //! one history of one cluster, since the cluster checks [`Actor::Login`] again with each operation.
 //! A wipe or a rollback breaks the connections to the learners, and that discards the view.
 //!
 //! The cluster lets an [`Actor::Login`] do everything once logins are off, which the holder of a
 //! user's certificate must not gain. So such a caller acts as an [`Actor::User`], and its token is
-//! checked against a fresh view each time.
+//! checked against a fresh view of that one user each time.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +24,8 @@ use std::time::Duration;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use synod_client::rights::{Actor, Rights};
-use synod_client::{Client, Consistency};
+use synod_client::{CallError, Client, Consistency};
+use synod_link::ClientIdentity;
 use synod_protocol::ClusterId;
 use tokio::time::Instant;
 use tokio::time::timeout;
@@ -66,7 +70,7 @@ pub(crate) struct Authenticator {
 pub(crate) struct Login {
     authenticator: Arc<Authenticator>,
     header: HeaderValue,
-    /// Whether the connection has a user's certificate.
+    /// Whether the connection's certificate restricts it even while logins are off.
     is_certified: bool,
     /// The epoch of the view in which the token was last valid.
     epoch: u64,
@@ -79,6 +83,29 @@ fn token(header: &HeaderValue) -> &str {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
         Some(_) | None => text,
     }
+}
+
+/// The actor of a call that has no token, or one that doesn't count.
+fn without_token(identity: &ClientIdentity) -> Result<Actor, EtcdError> {
+    match identity {
+        ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => {
+            Ok(Actor::Nobody)
+        }
+        ClientIdentity::User(user) => Ok(Actor::User(user.clone())),
+        ClientIdentity::Subject(Some(user)) => Ok(Actor::Login { user: user.clone(), since: None }),
+        ClientIdentity::Foreign => Err(EtcdError::ForeignCertificate),
+    }
+}
+
+/// The name of the user that a call claims to come from, for the log. It is empty for none.
+pub(crate) fn claimed_user(identity: &ClientIdentity, headers: &HeaderMap) -> String {
+    let in_token = token_header(headers).and_then(|header| Token::claimed_user(token(header)));
+    let in_certificate = || Some(without_token(identity).ok()?.borrowed().name().into());
+    in_token.or_else(in_certificate).unwrap_or_default()
+}
+
+fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+    TOKEN_HEADERS.iter().find_map(|name| headers.get(name))
 }
 
 impl Authenticator {
@@ -96,18 +123,15 @@ impl Authenticator {
         })
     }
 
-    /// The actor of a call, and the login if a token determined it. `cert_actor` is the identity in
-    /// the connection's certificate.
+    /// The actor of a call, and the login if a token determined it.
     pub(crate) async fn identify(
         self: &Arc<Self>,
-        cert_actor: Option<&Actor>,
+        identity: &ClientIdentity,
         headers: &HeaderMap,
     ) -> Result<(Actor, Option<Login>), EtcdError> {
-        let without_token = || (cert_actor.cloned().unwrap_or(Actor::Nobody), None);
-        let Some(header) = TOKEN_HEADERS.iter().find_map(|name| headers.get(name)) else {
-            return Ok(without_token());
-        };
-        let (text, is_certified) = (token(header), matches!(cert_actor, Some(Actor::User(_))));
+        let Some(header) = token_header(headers) else { return Ok((without_token(identity)?, None)) };
+        let text = token(header);
+        let is_certified = matches!(identity, ClientIdentity::User(_) | ClientIdentity::Foreign);
         let (view, valid) = Box::pin(self.verify(text, is_certified)).await?;
         let ttl_s = self.membership.settings().auth_token_ttl;
         match valid {
@@ -116,9 +140,11 @@ impl Authenticator {
                 Ok((actor, Some(Login { authenticator, header, is_certified, epoch: view.epoch })))
             }
             // The view may be the cached one if the token has only expired.
-            Some(_) if self.read_view(REQUEST_TIMEOUT).await?.rights.login => Err(EtcdError::bad_token()),
-            None if view.rights.login => Err(EtcdError::bad_token()),
-            Some(_) | None => Ok(without_token()),
+            Some(_) if self.admin_client.rights_of("", Consistency::Linearizable).await?.login => {
+                Err(EtcdError::BadToken)
+            }
+            None if view.rights.login => Err(EtcdError::BadToken),
+            Some(_) | None => Ok((without_token(identity)?, None)),
         }
     }
 
@@ -149,11 +175,15 @@ impl Authenticator {
                 Err(_) if poller.cluster().await? == view.cluster => return Ok((view, Some(valid))),
                 Err(_) => self.read_view(REQUEST_TIMEOUT).await?,
             },
+            None if is_certified => {
+                let user = Token::claimed_user(text).unwrap_or_default();
+                Arc::new(self.read(self.admin_client.rights_of(&user, Consistency::Linearizable)).await?)
+            }
             None => match poller.while_has_leader(self.read_view(REQUEST_TIMEOUT)).await {
                 Ok(fresh) => fresh,
                 // Each thread has its own view, and this one may never have needed any.
-                Err(error) if !is_certified && lock(&self.view).is_none() => {
-                    let view = Arc::new(self.read(Consistency::Stale).await?);
+                Err(error) if lock(&self.view).is_none() => {
+                    let view = Arc::new(self.read(self.admin_client.rights_with(Consistency::Stale)).await?);
                     return check(&view, &view.keys).map(|valid| (view, Some(valid))).ok_or(error);
                 }
                 Err(_) if !poller.has_leader() => self.read_view(REQUEST_TIMEOUT).await?,
@@ -169,10 +199,14 @@ impl Authenticator {
         Ok((view, valid))
     }
 
-    async fn read(&self, consistency: Consistency) -> Result<AuthView, EtcdError> {
+    /// The view of the users that `rights` reads.
+    async fn read(
+        &self,
+        rights: impl Future<Output = Result<Rights, CallError>>,
+    ) -> Result<AuthView, EtcdError> {
         let poller = self.membership.poller();
         let (read_at, epoch) = (Instant::now(), poller.epoch());
-        let (rights, cluster) = (self.admin_client.rights_with(consistency).await?, poller.cluster().await?);
+        let (rights, cluster) = (rights.await?, poller.cluster().await?);
         Ok(AuthView { rights, cluster, keys: poller.key_ring().keys(), epoch, read_at })
     }
 
@@ -188,11 +222,11 @@ impl Authenticator {
                 {
                     return Ok(view);
                 }
-                let view = self.read(Consistency::Linearizable).await?;
+                let view = self.read(self.admin_client.rights()).await?;
                 *lock(&self.view) = Some(view.into());
             }
         };
-        timeout(limit, read).await.unwrap_or_else(|_| Err(EtcdError::no_leader()))
+        timeout(limit, read).await.unwrap_or_else(|_| Err(EtcdError::NoLeader))
     }
 }
 
@@ -202,7 +236,7 @@ impl Login {
         if self.is_certified || self.epoch != self.authenticator.membership.poller().epoch() {
             let (view, valid) =
                 Box::pin(self.authenticator.verify(token(&self.header), self.is_certified)).await?;
-            valid.ok_or_else(EtcdError::bad_token)?;
+            valid.ok_or(EtcdError::BadToken)?;
             self.epoch = view.epoch;
         }
         Ok(())

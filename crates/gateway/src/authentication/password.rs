@@ -73,16 +73,18 @@ pub(crate) fn is_bcrypt(Secret(hash): &Secret) -> bool {
 }
 
 /// Runs a hash on a blocking thread, within the limit of [`HASHING`].
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, EtcdError> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, EtcdError> {
     if host::is_virtual() {
         // Waiting for the tests on other threads would let the paused clock run on.
         return Ok(work());
     }
-    let permit = HASHING.acquire().await.map_err(|_| EtcdError::timed_out())?;
+    let permit = HASHING.acquire().await;
     let task = host::spawn_blocking(move || {
         // The work continues if the call is cancelled, so the thread holds the permit.
         let _permit = permit;
         work()
     });
-    task.await.map_err(|_| EtcdError::timed_out())
+    task.await.map_err(|_| EtcdError::internal("hashing a password has panicked"))
 }

@@ -42,6 +42,11 @@ pub(crate) fn issue(user: &str, rights: &Rights, cluster: ClusterId, key: &Signi
 }
 
 impl<'a> Token<'a> {
+    /// The user that a token names, whether it is valid or not.
+    pub(super) fn claimed_user(token: &str) -> Option<String> {
+        String::from_utf8(from_hex(token.split_once('.')?.0)?).ok()
+    }
+
     /// Parses a token, and verifies everything but its signature.
     pub(super) fn parse(token: &'a str, rights: &'a Rights) -> Option<Token<'a>> {
         let ((text, mac), seal) = (token.rsplit_once('.')?, rights.seal.as_ref()?);
@@ -50,8 +55,8 @@ impl<'a> Token<'a> {
             Some((at, _)) => (&text[..at], Some(from_hex(&text[at + 1..])?)),
             None => (text, None),
         };
-        let mut parts = claims.split('.');
-        let user = String::from_utf8(from_hex(parts.next()?)?).ok()?;
+        let user = Token::claimed_user(claims)?;
+        let mut parts = claims.split('.').skip(1);
         let (since, issued) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let password = rights.users.get(&user).filter(|account| account.since == since)?.password.as_ref()?;
         Some(Token { user, since, issued, claims, signature, secrets: [seal, password] })

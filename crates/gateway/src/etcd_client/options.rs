@@ -61,6 +61,9 @@ impl ConnectOptions {
         let target =
             target.connect_timeout(TIMEOUT).http2_keep_alive_interval(TIMEOUT).executor(HostExecutor);
         let connect = |authority: String| async move { Socket::connect(&authority).await?.into_stream() };
+        // h2 closes a connection whose unread small frames exceed a budget, which grows with this
+        // window. The stream's own window keeps a watch's responses within it.
+        let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
         let channel = match &self.cacert {
             None => {
                 let connect = tower::service_fn(move |_| connect(authority.clone()).map_ok(TokioIo::new));

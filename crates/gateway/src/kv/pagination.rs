@@ -1,11 +1,13 @@
 //! Pagination of range reads, so that a range of any length takes bounded memory.
 //!
 //! The pages are responses that concatenate to the whole one. All are read at one revision (D14).
-//! Only the last has a header, `more` and `count`.
+//! Only the last has a header, `more` and `count`. It also has the last key, since Kubernetes reads a
+//! stream no further: so a full page looks one key ahead.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 use synod_client::{Client, KeyRange, List};
 use synod_protocol::metamorphic::Cap;
 
@@ -20,6 +22,10 @@ use crate::membership::Membership;
 
 /// The size at which a page is full.
 pub(crate) const PAGE_BYTES: Cap<usize> = Cap::size(1 << 20, 100..=220);
+/// The keys in the first message of etcd's RangeStream. Their number doubles after each message
+/// below [`SMALL_CHUNK_BYTES`].
+const FIRST_CHUNK_KEYS: usize = 10;
+const SMALL_CHUNK_BYTES: usize = 3 << 18;
 /// Memory that an entry takes beside its key and value.
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 96;
 /// The memory that an entry takes.
@@ -31,6 +37,8 @@ pub(crate) fn memory_bytes(kv: &KeyValue) -> usize {
 pub(crate) struct KeyOrderPager {
     cursor: RangeCursor,
     list: List,
+    /// The first entry of the next page. The cursor hasn't passed it.
+    ahead: Option<KeyValue>,
 }
 
 /// The position of a paginated read.
@@ -50,6 +58,8 @@ pub(crate) struct RangeCursor {
     count: u64,
     /// How many more keys the limit allows.
     remaining: u64,
+    /// The maximum number of keys in the next page, if pages are the messages of a stream.
+    chunk_keys: Option<usize>,
 }
 
 impl RangeCursor {
@@ -65,7 +75,28 @@ impl RangeCursor {
         let (client, counts, membership) =
             (client.clone(), Arc::clone(&ctx.counts), Arc::clone(&ctx.membership));
         let header = ResponseHeader::default();
-        RangeCursor { client, counts, membership, keys, request, header, last: None, count: 0, remaining }
+        RangeCursor {
+            client,
+            counts,
+            membership,
+            keys,
+            request,
+            header,
+            last: None,
+            count: 0,
+            remaining,
+            chunk_keys: None,
+        }
+    }
+
+    /// Makes the pages end where etcd ends the messages of a RangeStream, or earlier if they are full.
+    pub(crate) fn cut_for_stream(&mut self) {
+        self.chunk_keys = Some(FIRST_CHUNK_KEYS);
+    }
+
+    fn advance(&mut self, key: &Bytes) {
+        self.last = Some(key.clone());
+        self.count += 1;
     }
 
     pub(crate) fn request(&self) -> &RangeRequest {
@@ -106,7 +137,9 @@ impl RangeCursor {
 
     /// Fetches a key that was seen in the range, at the same revision.
     pub(crate) async fn fetch(&self, key: Bytes) -> Result<KeyValue, EtcdError> {
-        self.list(KeyRange::one(key)).next().await?.map(key_value).ok_or_else(EtcdError::timed_out)
+        let found = self.list(KeyRange::one(key)).next().await?;
+        // Only a restore of the cluster gives one revision two states.
+        found.map(key_value).ok_or(EtcdError::Compacted)
     }
 
     fn list(&self, keys: KeyRange) -> List {
@@ -122,13 +155,26 @@ impl RangeCursor {
         } else {
             u64::MAX
         });
-        KeyOrderPager { list: if self.request.keys_only { list.keys_only() } else { list }, cursor: self }
+        KeyOrderPager {
+            list: if self.request.keys_only { list.keys_only() } else { list },
+            cursor: self,
+            ahead: None,
+        }
     }
 }
 
 impl KeyOrderPager {
     pub(crate) fn cursor(&self) -> &RangeCursor {
         &self.cursor
+    }
+
+    pub(crate) fn list(&self) -> &List {
+        &self.list
+    }
+
+    /// A second pager over the same remaining pages.
+    pub(crate) fn fork(&self) -> KeyOrderPager {
+        KeyOrderPager { cursor: self.cursor.clone(), list: self.list.fork(), ahead: self.ahead.clone() }
     }
 
     /// The next page. Don't call it again after the page with a header.
@@ -147,7 +193,7 @@ impl KeyOrderPager {
             let page = self.read_page().await;
             let is_behind = match (parse_revision(start.request.revision), &page) {
                 (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
-                (Some(wanted), Err(error)) => wanted <= mark && error.is(&EtcdError::future()),
+                (Some(wanted), Err(EtcdError::Future)) => wanted <= mark,
                 _ => false,
             };
             if !is_behind {
@@ -158,32 +204,52 @@ impl KeyOrderPager {
         }
     }
 
-    async fn read_page(&mut self) -> Result<RangeResponse, EtcdError> {
-        let KeyOrderPager { cursor, list } = self;
-        let (mut page, mut bytes) = (RangeResponse::default(), 0);
-        if cursor.request.count_only {
-            cursor.count = list.count().await?;
+    /// The next entry that passes the filters. The cursor passes only those that don't.
+    async fn next_match(&mut self) -> Result<Option<KeyValue>, EtcdError> {
+        if let Some(kv) = self.ahead.take() {
+            return Ok(Some(kv));
         }
-        while bytes < PAGE_BYTES.get()
-            && !page.more
-            && let Some(found) = list.next().await?
-        {
-            (cursor.last, cursor.count) = (Some(found.key.clone()), cursor.count + 1);
-            match key_value(found) {
-                kv if !matches_filters(&cursor.request, &kv) => {}
-                _ if cursor.remaining == 0 => page.more = true,
-                kv => {
-                    cursor.remaining -= 1;
-                    bytes += memory_bytes(&kv);
-                    page.kvs.push(kv);
-                }
+        while let Some(kv) = self.list.next().await?.map(key_value) {
+            if matches_filters(&self.cursor.request, &kv) {
+                return Ok(Some(kv));
             }
+            self.cursor.advance(&kv.key);
+        }
+        Ok(None)
+    }
+
+    async fn read_page(&mut self) -> Result<RangeResponse, EtcdError> {
+        let (mut page, mut bytes) = (RangeResponse::default(), 0);
+        if self.cursor.request.count_only {
+            self.cursor.count = self.list.count().await?;
+        }
+        while let Some(kv) = self.next_match().await? {
+            let cursor = &mut self.cursor;
+            let is_full = bytes >= PAGE_BYTES.get() || Some(page.kvs.len()) == cursor.chunk_keys;
+            if is_full && cursor.remaining > 0 {
+                self.ahead = Some(kv);
+                break;
+            }
+            cursor.advance(&kv.key);
+            if cursor.remaining == 0 {
+                page.more = true;
+                break;
+            }
+            cursor.remaining -= 1;
+            bytes += memory_bytes(&kv);
+            page.kvs.push(kv);
+        }
+        let KeyOrderPager { cursor, list, ahead } = self;
+        if let Some(keys) = &mut cursor.chunk_keys
+            && page.encoded_len() < SMALL_CHUNK_BYTES
+        {
+            *keys = keys.saturating_mul(2);
         }
         let revision = list.revision().unwrap_or_default();
         cursor.membership.poller().high_water().raise(revision);
         cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
-        if bytes < PAGE_BYTES.get() {
+        if ahead.is_none() {
             let unread = if page.more { cursor.count_unread().await? } else { 0 };
             (page.header, page.count) = (Some(cursor.header), to_i64(cursor.count + unread));
         }

@@ -20,6 +20,7 @@ use crate::kv::range_options::{
 };
 use crate::kv::sorted_range::SortedPager;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::list_keeper::ListKeeper;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
@@ -55,9 +56,7 @@ impl RangePager {
     /// A second pager over the same remaining pages.
     fn second_pass(&self) -> RangePager {
         match self {
-            RangePager::KeyOrderPager(rest) => {
-                RangePager::KeyOrderPager(rest.cursor().clone().pager().into())
-            }
+            RangePager::KeyOrderPager(rest) => RangePager::KeyOrderPager(rest.fork().into()),
             RangePager::SortedPager(rest) => RangePager::SortedPager(rest.clone()),
         }
     }
@@ -111,6 +110,10 @@ impl CallContext {
 
     /// Starts a paginated read.
     pub(crate) async fn pager(&self, request: RangeRequest) -> Result<RangePager, EtcdError> {
+        Ok(RangePager::new(self.cursor(request).await?))
+    }
+
+    async fn cursor(&self, request: RangeRequest) -> Result<RangeCursor, EtcdError> {
         validate_range(&request)?;
         if key_range(&request.key, &request.range_end).is_empty() {
             // The cluster checks no rights for an empty range.
@@ -121,7 +124,7 @@ impl CallContext {
             true => self.revision(read_consistency(&request)).await?,
             false => Default::default(),
         };
-        Ok(RangePager::new(RangeCursor::new(self, request, self.header(revision).unwrap_or_default())))
+        Ok(RangeCursor::new(self, request, self.header(revision).unwrap_or_default()))
     }
 
     /// Returns a short response whole, or the start of a long one and a pager for its rest. The
@@ -143,11 +146,7 @@ impl CallContext {
                 Ok(Some((first, rest))) => return Ok((first, rest, reservation)),
                 Ok(None) => needs_overdraft = true,
                 // A compaction has overtaken the revision at which the first page was read.
-                Err(error)
-                    if request.revision <= 0
-                        && error.is(&EtcdError::compacted())
-                        && restarts.next().is_some() =>
-                {
+                Err(EtcdError::Compacted) if request.revision <= 0 && restarts.next().is_some() => {
                     reservation.release_bytes();
                 }
                 Err(error) => return Err(error),
@@ -197,23 +196,34 @@ impl CallContext {
         Box::pin(async {
             let (first, rest, reservation) = self.begin_range(request).await?;
             let Some(rest) = rest else { return Ok(reservation.attach_to_response(grpc::unary(&first)?)) };
-            let second_pass = rest.second_pass().stream();
+            let second_pass = rest.second_pass();
             let trailing_bytes = rest.stream().try_fold(0, |sum, page| async move {
                 self.limiter.take_turn(PAGE_BYTES.get()).await;
                 Ok(sum + page.encoded_len())
             });
-            let first = grpc::encode_frame(&first, trailing_bytes.await?)?;
+            let trailing_bytes = match &second_pass {
+                RangePager::KeyOrderPager(pager) => {
+                    ListKeeper::new(self.membership.cluster())
+                        .keep_during(pager.list(), trailing_bytes)
+                        .await?
+                }
+                RangePager::SortedPager(_) => trailing_bytes.await?,
+            };
+            let first = grpc::encode_frame(&first, trailing_bytes)?;
             Ok(reservation.attach_to_response(grpc::streaming_frames(
                 stream::iter([Ok(first)])
-                    .chain(second_pass.map_ok(|page| page.encode_to_vec().into()))
+                    .chain(second_pass.stream().map_ok(|page| page.encode_to_vec().into()))
                     .boxed(),
             )))
         })
         .await
     }
 
-    /// Serves RangeStream, with one message per page.
-    pub(crate) async fn range_stream(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
+    /// Serves RangeStream, with one message per page. The reservation covers its buffers.
+    pub(crate) async fn range_stream(
+        &self,
+        request: RangeRequest,
+    ) -> Result<(impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Reservation), Status> {
         validate_range(&request)?;
         if !is_key_order(&request) && request.sort_order != 0 {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
@@ -222,12 +232,16 @@ impl CallContext {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let mut reservation = self.limiter.empty_reservation();
-        if !reservation.grow_or_overdraw(2 * PAGE_BYTES.get()) {
+        // A sorted read takes much more than its pages.
+        let is_sorted = !is_key_order(&request);
+        if is_sorted || !reservation.grow_or_overdraw(self.streamed_list_bytes()) {
             reservation.wait_for_overdraft().await?;
         }
-        let pager = self.pager(request).await?.stream();
-        Ok(reservation.attach_to_response(grpc::streaming(
-            pager.map_ok(|page| RangeStreamResponse { range_response: Some(page) }),
-        )))
+        let mut cursor = self.cursor(request).await?;
+        if !is_sorted {
+            cursor.cut_for_stream();
+        }
+        let pages = RangePager::new(cursor).stream();
+        Ok((pages.map_ok(|page| RangeStreamResponse { range_response: Some(page) }), reservation))
     }
 }

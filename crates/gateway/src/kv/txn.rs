@@ -13,7 +13,6 @@ use synod_client::{CallError, Failure, KeyRange};
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::txn::StepResult;
-use tonic::Code;
 
 use crate::api::etcdserverpb::request_op::Request;
 use crate::api::etcdserverpb::response_op::Response;
@@ -73,12 +72,15 @@ impl CallContext {
             }
         }
         // No attempt has had any effect.
-        Err(EtcdError::busy())
+        Err(EtcdError::Busy)
     }
 
     /// Runs a plan in the cluster. `None` if it has had no effect, and must run again.
     async fn commit(&self, plan: &Plan, is_last: bool) -> Result<Option<TxnOutcome>, EtcdError> {
         match self.client.txn(plan.to_txn()).await {
+            Err(CallError::Failed(Failure::Refused(Refusal::NoLease))) if !plan.has_refused_put() => {
+                Err(EtcdError::no_lease())
+            }
             Err(CallError::Failed(Failure::Refused(
                 refusal @ (Refusal::DuplicateKey | Refusal::NoLease),
             ))) => {
@@ -149,7 +151,7 @@ impl CallContext {
                 Request::RequestRange(range) if parse_revision(range.revision).is_some() => {
                     prefetched.push(match self.range(RangeRequest { serializable, ..range.clone() }).await {
                         Ok(response) => Prefetched::Historical(response),
-                        Err(error) if error.0.code() == Code::OutOfRange => Prefetched::Refused(
+                        Err(error @ (EtcdError::Compacted | EtcdError::Future)) => Prefetched::Refused(
                             error,
                             changed.get_or_insert_with(|| changed_key(request)).clone(),
                         ),
@@ -161,8 +163,7 @@ impl CallContext {
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     let test = Test::Modified(Is::Equal, modified.unwrap_or_default());
                     guards.push(Condition { keys: KeyRange::one(put.key.clone()), test });
-                    let missing =
-                        || Prefetched::Refused(EtcdError::invalid("key not found"), Some(put.key.clone()));
+                    let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
                     prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));
                 }
                 _ => continue,
@@ -240,7 +241,9 @@ fn plan_operation(
             match prefetched.next() {
                 Some(Prefetched::Historical(response)) => Operation::Historical(response),
                 Some(Prefetched::Refused(error, key)) => Operation::Refused { is_put: false, error, key },
-                Some(Prefetched::Current(_)) | None => return Err(EtcdError::timed_out()),
+                Some(Prefetched::Current(_)) | None => {
+                    return Err(EtcdError::internal("a historical read wasn't prefetched"));
+                }
             }
         }
         Some(Request::RequestRange(range)) => Operation::Range(range.clone()),
@@ -252,7 +255,9 @@ fn plan_operation(
                     Some(Prefetched::Refused(error, key)) => {
                         return Ok(Operation::Refused { is_put: true, error, key });
                     }
-                    Some(Prefetched::Historical(_)) | None => return Err(EtcdError::timed_out()),
+                    Some(Prefetched::Historical(_)) | None => {
+                        return Err(EtcdError::internal("a put's record wasn't prefetched"));
+                    }
                 };
                 value = if put.ignore_value { current.value } else { value };
                 lease = if put.ignore_lease { current.lease } else { lease };
@@ -263,6 +268,6 @@ fn plan_operation(
             Operation::Delete { keys: key_range(key, range_end), with_previous: *prev_kv }
         }
         Some(Request::RequestTxn(inner)) => Operation::Txn(plan(inner, prefetched)?),
-        None => return Err(EtcdError::invalid("key not found")),
+        None => return Err(EtcdError::KeyNotFound),
     })
 }

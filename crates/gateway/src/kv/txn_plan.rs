@@ -65,6 +65,15 @@ impl Plan {
         if succeeded { &self.then } else { &self.otherwise }
     }
 
+    /// Whether any branch has a put that must fail.
+    pub(crate) fn has_refused_put(&self) -> bool {
+        self.then.iter().chain(&self.otherwise).any(|operation| match operation {
+            Operation::Refused { is_put, .. } => *is_put,
+            Operation::Txn(inner) => inner.has_refused_put(),
+            _ => false,
+        })
+    }
+
     pub(crate) fn to_txn(&self) -> Txn {
         let steps = |operations: &[Operation]| {
             let mut steps = Vec::with_capacity(operations.len());
@@ -186,7 +195,7 @@ fn records(step: Option<Executed>) -> Result<Vec<KeyValue>, EtcdError> {
     }
 }
 
-/// The results don't match the plan, so the outcome is unknown.
+#[track_caller]
 fn mismatch() -> EtcdError {
-    EtcdError::timed_out()
+    EtcdError::internal("a transaction's results don't match its plan")
 }

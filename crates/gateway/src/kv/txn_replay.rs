@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use synod_client::txn::{Condition, Test};
 use synod_client::{Client, Committed, Consistency, KeyRange, LeaseId, List, Revision};
 use synod_protocol::txn::StepResult;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse};
 use crate::context::CallContext;
@@ -68,18 +68,20 @@ impl CallContext {
                 Replay::new(self, &self.admin_client, Revision(revision.0 - 1), Consistency::Linearizable);
             match replay.run(plan, Some(succeeded)).await {
                 // The history lacks the keys of a large delete until they are counted.
-                Err(error) if error.is(&EtcdError::busy()) => {}
+                Err(EtcdError::Busy) => {}
                 // Clients would repeat a call that has timed out, and write again each time.
-                Err(error) if error.is(&too_large()) => {
+                Err(EtcdError::MemoryQuota) => {
                     return Err(has_taken_effect(revision, "are too large for held_bytes"));
                 }
-                Err(error) if error.is(&EtcdError::compacted()) => {
+                Err(EtcdError::Compacted) => {
                     return Err(has_taken_effect(
                         revision,
                         "need the revision before it, which is compacted",
                     ));
                 }
-                outcome => return outcome.map_err(|_| EtcdError::timed_out()),
+                outcome @ (Ok(_) | Err(EtcdError::Internal(_))) => return outcome,
+                // No error may claim that the transaction has had no effect.
+                Err(_) => return Err(EtcdError::TimedOut),
             }
         }
     }
@@ -94,10 +96,9 @@ impl CallContext {
         let current = self.revision(consistency).await?;
         match Replay::new(self, &self.client, current, consistency).run(plan, None).await {
             Ok(outcome) => Ok(Some(outcome).filter(|outcome| outcome.after == current)),
-            Err(error) if error.is(&too_large()) => Err(error),
-            Err(error) if consistency == Consistency::Stale && error.0.code() != Code::OutOfRange => {
-                Err(error)
-            }
+            Err(error @ (EtcdError::MemoryQuota | EtcdError::Internal(_))) => Err(error),
+            Err(EtcdError::Compacted | EtcdError::Future) => Ok(None),
+            Err(error) if consistency == Consistency::Stale => Err(error),
             // The next attempt reports an error that lasts.
             Err(_) => Ok(None),
         }
@@ -106,15 +107,11 @@ impl CallContext {
 
 /// The error of a transaction that has written, and whose results can't be given for this reason.
 fn has_taken_effect(revision: Revision, reason: &str) -> EtcdError {
-    EtcdError(Status::failed_precondition(format!(
+    EtcdError::Other(Status::failed_precondition(format!(
         "the transaction has taken effect at revision {}, but its results {reason}: don't repeat it, and read \
          the keys outside a transaction",
         etcd_revision(revision)
     )))
-}
-
-fn too_large() -> EtcdError {
-    synod_client::Refusal::MEMORY_QUOTA_EXCEEDED.into()
 }
 
 /// The keys at a revision, overlaid with the writes of the operations so far.
@@ -153,7 +150,7 @@ impl<'a> Replay<'a> {
                 // Nothing that follows has any effect.
                 Operation::Refused { key: None, .. } => break,
                 // The cluster would refuse its puts, and the next attempt finds out why.
-                Operation::Refused { key: Some(_), .. } => return Err(EtcdError::timed_out()),
+                Operation::Refused { key: Some(_), error, .. } => return Err(error.clone()),
                 Operation::Put { key, value, lease, with_previous } => {
                     if *with_previous {
                         steps.push(Executed::Range(self.read(&KeyRange::one(key.clone()), &whole).await?));

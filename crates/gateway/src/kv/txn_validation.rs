@@ -48,7 +48,7 @@ fn validate_lists(request: &TxnRequest, max_ops: usize) -> Result<(), EtcdError>
             }
             Some(Request::RequestDeleteRange(delete)) => require_key(&delete.key)?,
             Some(Request::RequestTxn(inner)) => validate_lists(inner, remaining_ops)?,
-            None => return Err(EtcdError::invalid("key not found")),
+            None => return Err(EtcdError::KeyNotFound),
         }
     }
     Ok(())

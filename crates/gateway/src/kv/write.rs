@@ -1,9 +1,8 @@
 //! Put, DeleteRange and Compact. A plain put goes straight to the cluster; other puts and all
 //! deletes run as transactions.
 
-use synod_client::{CallError, Consistency, Failure, KeyRange};
-use synod_protocol::Revision;
-use synod_protocol::command::Refusal;
+use synod_client::Consistency;
+use synod_protocol::command::Operation;
 
 use crate::api::etcdserverpb::request_op::Request;
 use crate::api::etcdserverpb::response_op::Response;
@@ -25,14 +24,12 @@ impl CallContext {
         let lease_id = parse_lease_id(request.lease);
         let result = Box::pin(self.single_op_txn(Request::RequestPut(request))).await;
         // etcd checks the lease first for a single put, but the key first in a transaction.
-        if let (Err(EtcdError(status)), Some(id)) = (&result, lease_id)
-            && status.message().ends_with("key not found")
-        {
+        if let (Err(EtcdError::KeyNotFound), Some(id)) = (&result, lease_id) {
             self.client.granted(id).await?.ok_or_else(EtcdError::no_lease)?;
         }
         match result? {
             (header, Response::ResponsePut(put)) => Ok(PutResponse { header, ..put }),
-            _ => Err(EtcdError::timed_out()),
+            _ => Err(EtcdError::internal("a put has another kind of response")),
         }
     }
 
@@ -42,7 +39,7 @@ impl CallContext {
     ) -> Result<DeleteRangeResponse, EtcdError> {
         match self.single_op_txn(Request::RequestDeleteRange(request)).await? {
             (header, Response::ResponseDeleteRange(deleted)) => Ok(DeleteRangeResponse { header, ..deleted }),
-            _ => Err(EtcdError::timed_out()),
+            _ => Err(EtcdError::internal("a delete has another kind of response")),
         }
     }
 
@@ -52,29 +49,17 @@ impl CallContext {
         let TxnResponse { header, responses, .. } =
             self.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
         let response = responses.into_iter().next().and_then(|op| op.response);
-        Ok((header, response.ok_or_else(EtcdError::timed_out)?))
+        Ok((header, response.ok_or_else(|| EtcdError::internal("an operation has no response"))?))
     }
 
     /// Compacts the MVCC history before a revision. That is optional here: each learner keeps only
-    /// a limited history, by default ten minutes. A revision that was dropped that way can't be
-    /// compacted again.
+    /// a limited history, by default ten minutes.
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, EtcdError> {
-        self.check_login(Consistency::Linearizable).await?;
         if request.revision < 0 {
-            return Err(EtcdError::compacted());
+            self.check_login(Consistency::Linearizable).await?;
+            return Err(EtcdError::Compacted);
         }
         let revision = parse_revision(request.revision).unwrap_or_default();
-        let before = Revision(revision.0.saturating_sub(1));
-        match self.client.list(KeyRange::none()).at(before).next().await {
-            Err(CallError::Failed(Failure::Future)) => return Err(EtcdError::future()),
-            probe => drop(probe?),
-        }
-        match self.client.compact(revision).await {
-            Err(CallError::Failed(Failure::Refused(Refusal::Future { .. }))) => Err(EtcdError::future()),
-            result => {
-                result?;
-                Ok(CompactionResponse { header: self.header(self.current_revision().await?) })
-            }
-        }
+        Ok(CompactionResponse { header: self.write(Operation::Compact { revision }).await? })
     }
 }

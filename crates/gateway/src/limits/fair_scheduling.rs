@@ -162,6 +162,12 @@ impl CallerLimiter {
         ListPermit { limiter: self, _window: window, fetched_bytes: 0 }
     }
 
+    /// Waits until the caller may begin a job whose memory is known only afterwards, such as a list
+    /// of all leases. It has at most two at once.
+    pub(crate) async fn begin_job(&self) -> Option<SemaphorePermit<'_>> {
+        self.jobs.acquire().await.ok()
+    }
+
     /// Runs work whose duration grows with `bytes`. Large work runs on another thread, so that this
     /// thread keeps serving. A caller has at most two such jobs at once.
     pub(crate) async fn offload<T: Send + 'static>(
@@ -178,6 +184,6 @@ impl CallerLimiter {
             let _permit = permit;
             work()
         });
-        job.await.map_err(|_| EtcdError::timed_out())
+        job.await.map_err(|_| EtcdError::internal("a job on another thread has panicked"))
     }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use http_body_util::{BodyStream, StreamBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::Response;
 use synod_protocol::command::Refusal;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
 use super::CallerLimiter;
@@ -84,6 +84,11 @@ impl CallerLimiter {
         TxnReservation { reservation: self.empty_reservation(), bytes: 0 }
     }
 
+    /// The permits with which watch events may exceed the quota.
+    pub(crate) fn watch_overdrafts(&self) -> &Arc<Semaphore> {
+        &self.watch_overdrafts
+    }
+
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {
         let mut reservation = self.empty_reservation();
         reservation.grow(bytes).map(|()| reservation)
@@ -100,7 +105,19 @@ impl Reservation {
 
     /// Reserves more memory, or fails at the quota.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
-        if self.grow_within(bytes, self.limiter.shared.quota_bytes) { Ok(()) } else { Err(EtcdError::busy()) }
+        if self.grow_within(bytes, self.limiter.shared.quota_bytes) { Ok(()) } else { Err(EtcdError::Busy) }
+    }
+
+    /// Makes this a reservation of exactly `bytes`, or fails at the quota.
+    pub(crate) fn resize(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        if bytes > self.bytes {
+            return self.grow(bytes - self.bytes);
+        }
+        if bytes < self.bytes {
+            self.limiter.reserved_bytes.fetch_sub(self.bytes - bytes, Relaxed);
+            self.bytes = bytes;
+        }
+        Ok(())
     }
 
     /// Reserves memory for a watch. Watches leave an eighth of the quota, so that their caller can
@@ -112,8 +129,12 @@ impl Reservation {
     /// Reserves memory for data that can be read again. A large response leaves space for small
     /// ones.
     pub(crate) fn grow_refetchable(&mut self, bytes: usize) -> bool {
-        let max_bytes = (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes);
-        bytes <= SMALL_MESSAGE_BYTES || self.grow_within(bytes, max_bytes)
+        bytes <= SMALL_MESSAGE_BYTES || self.grow_for_response(bytes)
+    }
+
+    /// Like [`Reservation::grow_refetchable`], for one of many responses: a small one counts too.
+    pub(crate) fn grow_for_response(&mut self, bytes: usize) -> bool {
+        self.grow_within(bytes, (self.limiter.shared.quota_bytes / 2).saturating_sub(self.bytes + bytes))
     }
 
     /// Reserves memory for a response, or takes an overdraft permit. If both fail, drop the
@@ -139,13 +160,24 @@ impl Reservation {
         let overdraft =
             tokio::time::timeout(OVERDRAFT_TIMEOUT, Arc::clone(&self.limiter.overdrafts).acquire_owned())
                 .await;
-        self.overdraft = overdraft.map_err(|_| EtcdError::busy())?.ok();
+        self.overdraft = overdraft.map_err(|_| EtcdError::Busy)?.ok();
         Ok(())
     }
 
     /// Keeps the reservation until these bytes are dropped.
     pub(crate) fn attach_to_bytes(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(ReservedBytes { bytes, _reservation: self })
+    }
+
+    /// Keeps the reservation until the first frame of the response is written.
+    pub(crate) fn attach_to_first_frame(self, response: Response<Body>) -> Response<Body> {
+        let mut reservation = Some(self);
+        response.map(|body| {
+            Body::new(body.map_frame(move |frame| match reservation.take() {
+                Some(reservation) => frame.map_data(|bytes| reservation.attach_to_bytes(bytes)),
+                None => frame,
+            }))
+        })
     }
 
     /// Keeps the reservation until the response is written. Its large frames take turns.
@@ -155,10 +187,9 @@ impl Reservation {
             Body::new(StreamBody::new(BodyStream::new(body).and_then(move |frame| {
                 let (bytes, reservation) = (frame.data_ref().map_or(0, Bytes::len), Arc::clone(&reservation));
                 async move {
-                    if bytes <= SMALL_MESSAGE_BYTES {
-                        return Ok(frame);
+                    if bytes > SMALL_MESSAGE_BYTES {
+                        reservation.limiter.take_turn(bytes).await;
                     }
-                    reservation.limiter.take_turn(bytes).await;
                     Ok(frame.map_data(|bytes| {
                         Bytes::from_owner(ReservedBytes { bytes, _reservation: reservation })
                     }))

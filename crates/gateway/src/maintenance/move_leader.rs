@@ -34,7 +34,7 @@ impl CallContext {
             return Err(EtcdError::new(Code::FailedPrecondition, "bad leader transferee"));
         };
         let unavailable =
-            |error: &dyn std::error::Error| EtcdError(tonic::Status::unavailable(error.to_string()));
+            |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
         let leader = synod_operator::current_leader(&cluster).await;
         let near = proposers_at(&cluster, &target.client_ur_ls).await;

@@ -1,29 +1,30 @@
 //! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts,
 //! for migrating back to etcd. Backups for Synod itself are made with `synod backup`.
 //!
-//! The file is streamed, so its size doesn't matter. Its head names its last pages, so a large
-//! state is read twice at one revision: once to lay the file out, and once to send it.
+//! The file is streamed, so its size doesn't matter. Its head names its last pages, so the
+//! state is read twice at one revision: once to lay the file out, and once to send it. Both passes
+//! continue one list, which outlasts a compaction.
 //!
 //! etcd sorts its records by the revision that wrote them, but takes a key's revisions from the
 //! record itself. The file is compacted, so a record's place only tells a watch whether it changed
 //! at the last revision. All other records are filed under the revision before, in the order of
 //! their keys, and nothing has to be sorted.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
-use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::{Stream, stream};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_client::rights::Rights;
-use synod_client::{CallError, Failure, KeyRange, LeaseInfo, List};
+use synod_client::{CallError, KeyRange, LeaseInfo, List};
 use synod_link::host;
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::authpb::{Role, User, UserAddOptions};
@@ -33,40 +34,25 @@ use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, permission};
 use crate::error::EtcdError;
+use crate::limits::memory_quota::Reservation;
+use crate::list_keeper::ListKeeper;
 use crate::maintenance::bbolt::{Entry, PageWriter, TreeWriter};
-use crate::version::VERSION;
+use crate::version::CLUSTER_VERSION;
 
-/// Bytes of the file in one response.
-const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1_000..=9_000);
-/// A file of at most this many bytes stays in memory, and is read only once.
-const BUFFERED_BYTES: Cap<u64> = Cap::size(16 << 20, 1..=200_000);
-/// How often a snapshot is begun, if its revision is compacted before the first response.
-const ATTEMPTS: usize = 4;
+/// Bytes of the file in one response, as in etcd.
+const CHUNK_BYTES: Cap<usize> = Cap::size(32 << 10, 1_000..=9_000);
 /// How long a download may stall and keep its revision.
 const MAX_STALL: Duration = Duration::from_secs(3_600);
-/// Bytes of the checksum that ends the file.
-const CHECKSUM_BYTES: u64 = 32;
 
-/// Streams the file, which ends with its checksum.
-pub(crate) fn snapshot(
+/// Streams the file, and then its checksum.
+pub(crate) async fn snapshot(
     ctx: Arc<CallContext>,
     SnapshotRequest {}: SnapshotRequest,
-) -> BoxStream<'static, Result<SnapshotResponse, Status>> {
-    let responses = async move {
-        ctx.check_root().await?;
-        let mut sender = Sender::begin(&ctx).await;
-        for _ in 1..ATTEMPTS {
-            if let Err(CallError::Failed(Failure::Compacted { .. })) = sender {
-                sender = Sender::begin(&ctx).await;
-            }
-        }
-        let (responses, receiver) = mpsc::channel(1);
-        host::spawn(sender?.run(ctx, responses));
-        Ok::<_, EtcdError>(stream::unfold(receiver, |mut receiver| async {
-            Some((receiver.recv().await?, receiver))
-        }))
-    };
-    stream::once(responses).try_flatten().map_err(Status::from).boxed()
+) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>>, EtcdError> {
+    ctx.check_root().await?;
+    let (responses, mut receiver) = mpsc::channel(1);
+    host::spawn(Sender::begin(ctx).await?.run(responses));
+    Ok(stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
 /// What a file has beside the keys.
@@ -80,6 +66,7 @@ struct Contents {
 
 impl Contents {
     async fn read(ctx: &CallContext, revision: Revision) -> Result<Contents, CallError> {
+        let _job = ctx.limiter.begin_job().await;
         let (leases, rights) = (ctx.client.leases().await?, ctx.admin_client.rights().await?);
         let [auth, roles, users] = auth_buckets(ctx.logins.bcrypt_cache(), rights);
         let compacted = revision_key(etcd_revision(revision), 0);
@@ -98,6 +85,12 @@ impl Contents {
         let leases = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
         Ok(Contents { revision, leases, buckets })
     }
+
+    /// The memory that the buckets take, here and as pages.
+    fn memory_bytes(&self) -> usize {
+        let entries = self.buckets.iter().flat_map(|(_, entries)| entries);
+        entries.map(|(key, value)| 2 * (size_of::<Entry>() + key.len() + value.len())).sum()
+    }
 }
 
 /// One pass over the keys, which yields the pages behind the file's head.
@@ -115,9 +108,12 @@ struct Pass {
 }
 
 impl Pass {
-    fn new(contents: Arc<Contents>, list: List) -> Pass {
+    /// A pass over the key `first`, and the rest of its list.
+    fn new(contents: Arc<Contents>, first: Option<synod_client::KeyValue>, list: List) -> Pass {
         let (pages, tree) = Default::default();
-        Pass { contents, list, pages, tree, count: 0, latest: Vec::new(), head: None }
+        let mut pass = Pass { contents, list, pages, tree, count: 0, latest: Vec::new(), head: None };
+        first.into_iter().for_each(|found| pass.push(found));
+        pass
     }
 
     fn push(&mut self, found: synod_client::KeyValue) {
@@ -158,97 +154,95 @@ impl Pass {
 
 /// A file that is being sent.
 struct Sender {
-    revision: Revision,
+    ctx: Arc<CallContext>,
     /// The next bytes of the file.
-    buffered: VecDeque<Bytes>,
+    buffered: BytesMut,
     /// The pass that yields the rest.
     pass: Pass,
     /// The head that was sent. The pass must end with the same.
     head: Option<Bytes>,
-    checksum: Sha256,
+    /// `None` once it is sent.
+    checksum: Option<Sha256>,
+    /// Bytes of the file that weren't sent yet, without the checksum.
     remaining_bytes: u64,
+    /// Covers all buffers of the download.
+    _reservation: Reservation,
 }
 
 impl Sender {
-    /// Lays out the file for the current revision.
-    async fn begin(ctx: &CallContext) -> Result<Sender, CallError> {
+    /// Waits for memory, and lays out the file for the current revision.
+    async fn begin(ctx: Arc<CallContext>) -> Result<Sender, EtcdError> {
+        let mut reservation = ctx.limiter.empty_reservation();
+        if !reservation.grow_or_overdraw(ctx.streamed_list_bytes()) {
+            reservation.wait_for_overdraft().await?;
+        }
         let mut list = ctx.client.list(KeyRange::all());
         let first = list.next().await?;
-        let revision = list.revision().unwrap_or_default();
-        let mut pass = Pass::new(Contents::read(ctx, revision).await?.into(), list);
-        first.into_iter().for_each(|found| pass.push(found));
-        let mut buffered = VecDeque::new();
-        while let Some(pages) = pass.next().await? {
-            buffered.push_back(pages);
-            if pass.pages.file_bytes() > BUFFERED_BYTES.get() {
-                buffered.clear();
+        let second_list = list.fork();
+        let lay_out = async {
+            let contents = Contents::read(&ctx, list.revision().unwrap_or_default()).await?;
+            if !reservation.grow_or_overdraw(contents.memory_bytes()) {
+                reservation.wait_for_overdraft().await?;
             }
-        }
-        let (head, remaining_bytes) = (pass.head.clone(), pass.pages.file_bytes() + CHECKSUM_BYTES);
-        if buffered.is_empty() {
-            // Once this list has begun, a compaction doesn't end it.
-            pass = Pass::new(pass.contents, ctx.client.list(KeyRange::all()).at(revision));
-            buffered.extend(pass.next().await?);
-        }
-        buffered.push_front(head.clone().unwrap_or_default());
-        Ok(Sender { revision, buffered, pass, head, checksum: Sha256::new(), remaining_bytes })
+            let mut pass = Pass::new(contents.into(), first.clone(), list);
+            while pass.next().await?.is_some() {}
+            Ok::<_, EtcdError>(pass)
+        };
+        let layout = ListKeeper::new(ctx.membership.cluster()).keep_during(&second_list, lay_out).await?;
+        Ok(Sender {
+            ctx,
+            buffered: BytesMut::from(layout.head.as_deref().unwrap_or_default()),
+            pass: Pass::new(layout.contents, first, second_list),
+            head: layout.head,
+            checksum: Some(Sha256::new()),
+            remaining_bytes: layout.pages.file_bytes(),
+            _reservation: reservation,
+        })
     }
 
-    /// Sends all responses. While the download stalls, it keeps the learner's snapshot alive.
-    async fn run(
-        mut self,
-        ctx: Arc<CallContext>,
-        responses: mpsc::Sender<Result<SnapshotResponse, EtcdError>>,
-    ) {
-        let interval = Duration::from_millis(ctx.membership.cluster().tuning.snapshot_keep_ms.div_ceil(4));
+    /// Sends all responses. While the download stalls, it keeps its list alive.
+    async fn run(mut self, responses: mpsc::Sender<Result<SnapshotResponse, Status>>) {
+        let mut keeper = ListKeeper::new(self.ctx.membership.cluster());
         loop {
-            let stalled_at = Instant::now();
-            let permit = loop {
-                match timeout(interval, responses.reserve()).await {
-                    Ok(Ok(permit)) => break permit,
-                    Ok(Err(_cancelled)) => return,
-                    // If this fails, the next page comes from the history, or fails too.
-                    Err(_) if stalled_at.elapsed() < MAX_STALL => drop(self.pass.list.keep_alive().await),
-                    Err(_) => {}
-                }
-            };
-            match self.next(&ctx).await {
+            let permit =
+                match timeout(MAX_STALL, keeper.keep_during(&self.pass.list, responses.reserve())).await {
+                    Ok(permit) => permit,
+                    Err(_stalled) => responses.reserve().await,
+                };
+            // The download may have been cancelled.
+            let Ok(permit) = permit else { return };
+            match self.next().await {
                 Ok(Some(response)) => permit.send(Ok(response)),
                 Ok(None) => return,
-                Err(error) => return permit.send(Err(error)),
+                Err(error) => return permit.send(Err(error.into())),
             }
         }
     }
 
     /// The next response. Returns `None` after the last.
-    async fn next(&mut self, ctx: &CallContext) -> Result<Option<SnapshotResponse>, EtcdError> {
-        if self.remaining_bytes == 0 {
-            return Ok(None);
+    async fn next(&mut self) -> Result<Option<SnapshotResponse>, EtcdError> {
+        while self.buffered.len() < CHUNK_BYTES.get()
+            && let Some(pages) = self.pass.next().await?
+        {
+            self.buffered.extend_from_slice(&pages);
         }
-        if self.buffered.is_empty() {
-            self.buffered.extend(self.pass.next().await?);
+        let Some(mut checksum) = self.checksum.take() else { return Ok(None) };
+        let mut blob = self.buffered.split_to(self.buffered.len().min(CHUNK_BYTES.get())).freeze();
+        // Only a restore of the cluster gives one revision two states.
+        self.remaining_bytes =
+            self.remaining_bytes.checked_sub(blob.len() as u64).ok_or(EtcdError::Compacted)?;
+        if !blob.is_empty() {
+            self.ctx.limiter.take_turn(blob.len()).await;
+            checksum.update(&blob);
+            self.checksum = Some(checksum);
+        } else if self.pass.head == self.head {
+            blob = Bytes::copy_from_slice(&checksum.finalize());
+        } else {
+            return Err(EtcdError::Compacted);
         }
-        let mut checksum = std::mem::take(&mut self.checksum);
-        let blob = match self.buffered.pop_front() {
-            Some(mut blob) if blob.len() as u64 + CHECKSUM_BYTES <= self.remaining_bytes => {
-                if blob.len() > CHUNK_BYTES.get() {
-                    self.buffered.push_front(blob.split_off(CHUNK_BYTES.get()));
-                }
-                let hashed = blob.clone();
-                let hash = move || {
-                    checksum.update(hashed);
-                    checksum
-                };
-                self.checksum = ctx.limiter.offload(blob.len(), hash).await?;
-                blob
-            }
-            None if self.pass.head == self.head => Bytes::copy_from_slice(&checksum.finalize()),
-            // Only a restore of the cluster gives one revision two states.
-            Some(_) | None => return Err(EtcdError::compacted()),
-        };
-        self.remaining_bytes -= blob.len() as u64;
-        let (header, remaining_bytes) = (ctx.header(self.revision), self.remaining_bytes);
-        Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: VERSION.into() }))
+        let header = self.ctx.header(self.pass.contents.revision);
+        let remaining_bytes = self.remaining_bytes;
+        Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.into() }))
     }
 }
 

@@ -56,6 +56,19 @@ struct Heartbeat {
     /// The gateway's successful probes. Earlier releases don't send it.
     #[prost(uint64, optional, tag = "999")]
     probes: Option<u64>,
+    /// Tells apart gateways that are one member, since they advertise one URL.
+    #[prost(uint64, tag = "998")]
+    instance: u64,
+}
+
+/// The recent card of a gateway.
+pub(crate) struct Card {
+    /// An encoded `Member`, and more fields.
+    pub(crate) bytes: Bytes,
+    /// Whether it shows that its gateway serves.
+    pub(crate) is_serving: bool,
+    /// The gateway's random number; 0 for earlier releases.
+    pub(crate) instance: u64,
 }
 
 /// What the learners have reported.
@@ -120,6 +133,10 @@ pub(crate) struct ClusterPoller {
     /// The highest round of a leader's ballot that this cluster has reported.
     round: watch::Sender<u64>,
     term: AtomicU64,
+    /// How often that round has risen.
+    leader_changes: AtomicU64,
+    /// The random number on this gateway's card.
+    instance: u64,
     successful_probes: AtomicU64,
     high_water: HighWaterMark,
 }
@@ -138,6 +155,8 @@ impl ClusterPoller {
             keys,
             round,
             term,
+            leader_changes: AtomicU64::new(0),
+            instance: host::random(),
             successful_probes,
             high_water,
         }
@@ -152,6 +171,15 @@ impl ClusterPoller {
     #[inline]
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
+    }
+
+    /// The number of leaders that this gateway has seen.
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn instance(&self) -> u64 {
+        self.instance
     }
 
     /// Waits a moment for the first term, so that a restarted gateway doesn't look stale.
@@ -180,7 +208,7 @@ impl ClusterPoller {
                 sleep(POLL_INTERVAL / 50).await;
             }
         };
-        timeout(POLL_TIMEOUT, known).await.map_err(|_| EtcdError::no_leader())
+        timeout(POLL_TIMEOUT, known).await.map_err(|_| EtcdError::NoLeader)
     }
 
     /// Whether gateways whose release doesn't sign tokens run, and have run since a token's issue.
@@ -210,7 +238,7 @@ impl ClusterPoller {
         let mut has_leader = self.has_leader.subscribe();
         tokio::select! {
             biased;
-            () = async { drop(has_leader.wait_for(|has| !has).await) } => Err(EtcdError::no_leader()),
+            () = async { drop(has_leader.wait_for(|has| !has).await) } => Err(EtcdError::NoLeader),
             result = work => result,
         }
     }
@@ -220,15 +248,14 @@ impl ClusterPoller {
         self.reports.borrow().bytes.max(1).next_multiple_of(PAGE_BYTES)
     }
 
-    /// The recent cards of all gateways, each with whether it shows that its gateway serves.
-    pub(crate) fn cards(&self) -> Vec<(Bytes, bool)> {
-        let is_serving = |card: &Bytes, since: &Instant| match Heartbeat::decode(card.clone()) {
-            Ok(Heartbeat { probes: Some(probes) }) => probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT,
-            Ok(Heartbeat { probes: None }) => true,
-            Err(_) => false,
+    /// The recent cards of all gateways.
+    pub(crate) fn cards(&self) -> Vec<Card> {
+        let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
+            let Heartbeat { probes, instance } = Heartbeat::decode(bytes.clone()).ok()?;
+            let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
+            Some(Card { bytes: bytes.clone(), is_serving, instance })
         };
-        let reports = self.reports.borrow();
-        reports.cards.iter().map(|(card, (since, _))| (card.clone(), is_serving(card, since))).collect()
+        self.reports.borrow().cards.iter().filter_map(card).collect()
     }
 
     /// The member that etcd's MoveLeader has named last.
@@ -306,7 +333,8 @@ impl ClusterPoller {
     fn on_round(&self, round: u64) {
         // As a restarted member of etcd does, a gateway begins with a term that may be old.
         let _is_known = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
-        self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
+        let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
+        self.leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
     }
 }
 
@@ -322,7 +350,10 @@ struct Polls<'a> {
 impl Polls<'_> {
     async fn poll_once(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
         let poller = self.poller;
-        let heartbeat = Heartbeat { probes: Some(poller.successful_probes.load(Ordering::Relaxed)) };
+        let heartbeat = Heartbeat {
+            probes: Some(poller.successful_probes.load(Ordering::Relaxed)),
+            instance: poller.instance,
+        };
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
         let (status, cards) = connection.status_and_cards(&card).await?;
         let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use http_body_util::BodyExt;
+use hyper::header::HeaderName;
 use hyper::{HeaderMap, Response};
 use synod_console::MetricsPage;
 use tokio::time::Instant;
@@ -20,6 +22,8 @@ const BOUNDS_US: [u64; 11] =
     [5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000, 10_000_000];
 /// The methods of the KV and Lease services that write. etcd counts their calls as proposals.
 const WRITES: [&str; 6] = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
+/// The header with a call's deadline.
+static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The counters of one gRPC method.
 #[derive(Default)]
@@ -35,7 +39,7 @@ struct MethodCounters {
     latency_sum_us: AtomicU64,
 }
 
-/// The counters by request path. Unknown paths aren't counted, since callers could invent any
+/// The counters by `SERVICE/METHOD`. Unknown methods aren't counted, since callers could invent any
 /// number of them.
 static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
     let mut methods = BTreeMap::new();
@@ -50,7 +54,7 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
             };
             let labels = [name, service, kind].map(String::from);
             methods.insert(
-                format!("/{service}/{name}"),
+                format!("{service}/{name}"),
                 MethodCounters { labels, is_stream, ..MethodCounters::default() },
             );
         }
@@ -58,26 +62,64 @@ static METHODS: LazyLock<BTreeMap<String, MethodCounters>> = LazyLock::new(|| {
     methods
 });
 
-/// Counts one call. The call is counted as finished when this is dropped, and as cancelled if no
-/// code was set.
-pub(crate) struct RpcRecorder(Option<&'static MethodCounters>, Code, Instant);
+/// Counts one call. The call is counted as finished when this is dropped.
+pub(crate) struct RpcRecorder {
+    method: Option<&'static MethodCounters>,
+    began: Instant,
+    /// How long the client waits.
+    timeout: Option<Duration>,
+    /// `None` until the call has its response.
+    code: Option<Code>,
+}
+
+/// The value of `grpc-timeout`: up to eight digits, and a unit.
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}
+
+/// The code of a call that its client has abandoned. A client cancels a call at its deadline, and
+/// that may arrive a little sooner than the request did.
+fn abandoned_code(elapsed: Duration, timeout: Option<Duration>) -> Code {
+    if timeout.is_some_and(|timeout| elapsed >= timeout - timeout / 8) {
+        Code::DeadlineExceeded
+    } else {
+        Code::Cancelled
+    }
+}
 
 impl RpcRecorder {
-    pub(crate) fn start(path: &str) -> RpcRecorder {
-        RpcRecorder(
-            METHODS.get(path).inspect(|method| _ = method.started.fetch_add(1, Relaxed)),
-            Code::Cancelled,
-            Instant::now(),
-        )
+    /// Begins a call of `SERVICE/METHOD`.
+    pub(crate) fn start(method: &str, headers: &HeaderMap) -> RpcRecorder {
+        RpcRecorder {
+            method: METHODS.get(method).inspect(|method| _ = method.started.fetch_add(1, Relaxed)),
+            began: Instant::now(),
+            timeout: headers.get(&TIMEOUT).and_then(|timeout| parse_timeout(timeout.to_str().ok()?)),
+            code: None,
+        }
+    }
+
+    /// The name of the method, for the log.
+    pub(crate) fn method(&self) -> &'static str {
+        self.method.map_or("an unknown method", |method| &method.labels[0])
     }
 
     pub(crate) fn finish(mut self, code: Code) {
-        self.1 = code;
+        self.code = Some(code);
     }
 
     /// Takes the call's code from a gRPC response, or from the trailers of its stream.
     pub(crate) fn observe(mut self, response: Response<Body>) -> Response<Body> {
-        if response.headers().contains_key(STATUS) || !self.0.is_some_and(|method| method.is_stream) {
+        if response.headers().contains_key(STATUS) || !self.method.is_some_and(|method| method.is_stream) {
             self.set_code(response.headers());
             return response;
         }
@@ -92,14 +134,16 @@ impl RpcRecorder {
     }
 
     fn set_code(&mut self, trailers: &HeaderMap) {
-        self.1 = trailers.get(STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+        self.code = Some(trailers.get(STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes())));
     }
 }
 
 impl Drop for RpcRecorder {
     fn drop(&mut self) {
-        if let RpcRecorder(Some(method), code, began) = *self {
-            let us = began.elapsed().as_micros() as u64;
+        if let Some(method) = self.method {
+            let elapsed = self.began.elapsed();
+            let code = self.code.unwrap_or_else(|| abandoned_code(elapsed, self.timeout));
+            let us = elapsed.as_micros() as u64;
             method.latencies[BOUNDS_US.iter().take_while(|bound| us > **bound).count()].fetch_add(1, Relaxed);
             method.latency_sum_us.fetch_add(us, Relaxed);
             method.handled[code as usize].fetch_add(1, Relaxed);
@@ -155,11 +199,13 @@ pub(super) fn render(page: &mut MetricsPage) {
     page.gauge("etcd_server_proposals_pending", "Writes at this gateway that wait for their outcome.")
         .value(writes().map(MethodCounters::open).sum::<u64>() as f64);
     let failed = writes().flat_map(|method| {
-        [Code::Unavailable, Code::DeadlineExceeded].map(|code| method.handled[code as usize].load(Relaxed))
+        // As in etcd, a write whose client has given up counts too.
+        [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled]
+            .map(|code| method.handled[code as usize].load(Relaxed))
     });
     page.counter(
         "etcd_server_proposals_failed_total",
-        "Writes at this gateway that the cluster didn't answer.",
+        "Writes at this gateway that the cluster didn't answer before they or their clients gave up.",
     )
     .value(failed.sum::<u64>() as f64);
     page.counter("grpc_server_started_total", "Calls that have begun.");

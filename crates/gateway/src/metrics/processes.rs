@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// What is known of one process.
 #[derive(Default)]
 struct Peer {
-    /// Polls that it didn't answer.
+    /// Seconds for which it didn't answer, as far as polls show. etcd counts each lost heartbeat, so
+    /// its alert needs a rate that doesn't fall with that of the scrapes.
     failures: u64,
     round_trips: DurationHistogram,
     /// An acceptor's syncs or a learner's steps, as it last reported them.
@@ -44,8 +45,8 @@ pub(super) struct Processes {
     /// When the last poll began.
     polled_at: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
-    /// The highest round of a leader's ballot that a learner has reported.
-    round: u64,
+    /// Whether any acceptor has ever answered.
+    reaches_acceptors: bool,
     /// The slots, keys and quota that the most advanced learner last reported.
     chosen: u64,
     applied: u64,
@@ -55,12 +56,12 @@ pub(super) struct Processes {
 
 impl Processes {
     pub(super) fn new(cluster: Cluster) -> Processes {
-        let (polled_at, peers, round, chosen, applied, keys, quota_bytes) = Default::default();
-        Processes { cluster, polled_at, peers, round, chosen, applied, keys, quota_bytes }
+        let (polled_at, peers, chosen, applied, keys, quota_bytes) = Default::default();
+        Processes { cluster, polled_at, peers, chosen, applied, keys, quota_bytes, reaches_acceptors: false }
     }
 
     /// Polls all members, unless a poll has begun since `asked_at`. `file` is the cluster file.
-    pub(super) async fn poll_unless_since(&mut self, asked_at: Instant, file: &Cluster) {
+    pub(super) async fn poll_unless_since(&mut self, asked_at: Instant, file: &Cluster, has_leader: bool) {
         if self.polled_at.is_some_and(|polled_at| polled_at > asked_at) {
             return;
         }
@@ -69,45 +70,50 @@ impl Processes {
             self.cluster = synod_link::locate_members(file, &members.rosters, own_id, TIMEOUT).await;
         }
         let replies = StatusPoller::members(&self.cluster, TIMEOUT).once(ask).await;
-        self.polled_at = Some(began);
+        let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
-        let mut learners = Vec::new();
+        // A firewall may keep gateways from all acceptors, which is no fault while there is a leader.
+        let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
+        self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
+        let (mut learners, mut free_bytes) = (Vec::new(), None);
         for (node, reply) in replies {
-            // A firewall may keep gateways from acceptors, so one counts only once it has answered.
-            if reply.is_err() && matches!(node, NodeId::Acceptor(_)) && !self.peers.contains_key(&node) {
+            if is_acceptor(&node) && !self.reaches_acceptors && has_leader {
                 continue;
             }
             let peer = self.peers.entry(node).or_default();
             let Ok(reply) = reply else {
-                peer.failures += 1;
+                peer.failures += interval_s;
                 continue;
             };
             peer.round_trips.record(reply.round_trip.as_micros() as u64);
             peer.commits = reply.commits;
+            let is_full = match &reply.status {
+                Status::Acceptor(acceptor) => acceptor.full,
+                Status::Learner(learner) => learner.full,
+                Status::Proposer(_) => false,
+            };
+            free_bytes = free_bytes.into_iter().chain(if is_full { Some(0) } else { reply.free_bytes }).min();
             if let Status::Learner(learner) = reply.status {
-                self.round = self.round.max(learner.leader.round);
-                learners.push((learner, reply.free_bytes));
+                learners.push(learner);
             }
         }
-        let free_bytes = learners.iter().filter_map(|(_, free_bytes)| *free_bytes).min();
-        if let Some((learner, _)) = learners.iter().max_by_key(|(learner, _)| learner.applied) {
+        if let Some(learner) = learners.iter().max_by_key(|learner| learner.applied) {
             (self.chosen, self.applied) = (learner.known.max(learner.applied).0, learner.applied.0);
             self.keys = learner.keys;
             let disk_bytes = free_bytes.map(|free_bytes| free_bytes.saturating_add(learner.bytes));
-            self.quota_bytes = learner.total.map(|quota| quota.most_bytes).or(disk_bytes);
+            self.quota_bytes =
+                learner.total.map(|quota| quota.most_bytes).into_iter().chain(disk_bytes).min();
         }
     }
 
     pub(super) fn render(&self, page: &mut MetricsPage) {
-        page.counter("etcd_server_leader_changes_seen_total", "The round of the leader's ballot.")
-            .value(self.round as f64);
         page.counter("etcd_server_proposals_committed_total", "The highest chosen slot.")
             .value(self.chosen as f64);
         page.counter("etcd_server_proposals_applied_total", "The highest applied slot.")
             .value(self.applied as f64);
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.").value(self.keys as f64);
         if let Some(bytes) = self.quota_bytes {
-            let help = "The size quota. Without one, the size plus the least free space of a learner.";
+            let help = "The size quota, or if that is less, the size plus the least free space of a process.";
             page.gauge("etcd_server_quota_backend_bytes", help).value(bytes as f64);
         }
         page.histograms("etcd_disk_wal_fsync_duration_seconds", "How long an acceptor's disk takes to sync.");
@@ -125,7 +131,10 @@ impl Processes {
         for (node, peer) in &self.peers {
             add_durations(page, ("To", node), &peer.round_trips);
         }
-        page.counter("etcd_network_peer_sent_failures_total", "Scrapes that a process didn't answer.");
+        page.counter(
+            "etcd_network_peer_sent_failures_total",
+            "Seconds for which a process didn't answer scrapes.",
+        );
         for (node, peer) in &self.peers {
             page.labelled([("To", node)], peer.failures as f64);
         }

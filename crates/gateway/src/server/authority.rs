@@ -1,9 +1,12 @@
 //! Tolerates clients that send an invalid `:authority` header in HTTP/2.
 //!
 //! etcdctl 3.4 sends `http://10.0.0.1:2379`, and etcd's Go client 3.5.0 sends `#initially=[...]`.
-//! hyper refuses both. So header blocks are scanned before hyper sees them, and an invalid
+//! h2 refuses both. So header blocks are scanned before h2 sees them, and an invalid
 //! authority is overwritten in place. Every length stays as it is (RFC 9113, 6.2; RFC 7541, 5 and
 //! 6).
+//!
+//! The scan also counts frames. h2 buffers all that it can read, at some hundred bytes each, before
+//! any call can take them. So this reader makes it yield now and then.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -20,8 +23,10 @@ pub(crate) const BLANK: u8 = b'~';
 /// What an HTTP/2 connection begins with, before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// Maximum size of a frame. hyper refuses longer ones.
-const MAX_FRAME_BYTES: usize = 16 << 10;
+/// Maximum size of a frame. h2 refuses longer ones.
+pub(super) const MAX_FRAME_BYTES: usize = 16 << 10;
+/// After so many frames, the connection's task lets its calls run.
+const FRAMES_PER_TURN: usize = 512;
 /// Frame types.
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
@@ -44,13 +49,15 @@ pub(crate) struct AuthorityFilter<R> {
     /// How many of the next bytes may be passed on without scanning. `None` until the protocol is
     /// known.
     scanned: Option<usize>,
+    /// Frames that were scanned since the task last waited.
+    frames: usize,
     /// Set once the client has acknowledged the server's HTTP/2 settings.
     is_established: Arc<AtomicBool>,
 }
 
 impl<R> AuthorityFilter<R> {
     pub(crate) fn new(reader: R, is_established: Arc<AtomicBool>) -> AuthorityFilter<R> {
-        AuthorityFilter { reader, bytes: BytesMut::new(), scanned: None, is_established }
+        AuthorityFilter { reader, bytes: BytesMut::new(), scanned: None, frames: 0, is_established }
     }
 
     /// Scans the frames that have arrived, and repairs their headers.
@@ -75,7 +82,18 @@ impl<R> AuthorityFilter<R> {
                 self.is_established.store(true, Ordering::Relaxed);
             }
             *scanned += FRAME_HEADER_BYTES + length;
+            self.frames += 1;
         }
+    }
+}
+
+impl<R: AsyncRead + Unpin> AuthorityFilter<R> {
+    /// Waits until the first bytes show the protocol.
+    pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
+        while self.scanned.is_none() && self.reader.read_buf(&mut self.bytes).await? > 0 {
+            self.scan();
+        }
+        Ok(self.bytes.starts_with(PREFACE))
     }
 }
 
@@ -96,10 +114,16 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
                 *scanned -= count;
                 return Poll::Ready(Ok(()));
             }
+            let frames = std::mem::take(&mut filter.frames);
+            if frames >= FRAMES_PER_TURN {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             filter.bytes.reserve(buffer.remaining());
             if ready!(pin!(filter.reader.read_buf(&mut filter.bytes)).poll(context))? == 0 {
                 return Poll::Ready(Ok(()));
             }
+            filter.frames = frames;
             filter.scan();
         }
     }

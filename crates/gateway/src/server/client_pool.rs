@@ -11,6 +11,7 @@ use std::time::Duration;
 use hyper::Request;
 use synod_client::rights::Actor;
 use synod_client::{Client, Options};
+use synod_link::ClientIdentity;
 use synod_protocol::Cluster;
 use synod_protocol::metamorphic::Cap;
 
@@ -20,6 +21,7 @@ use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
 use crate::error::EtcdError;
 use crate::limits::Caller;
 use crate::membership::Membership;
+use crate::server::router::lasting_call_bytes;
 use crate::settings::RETRY_PAUSE;
 
 /// The number of cached user contexts at which the unused ones are dropped.
@@ -63,31 +65,32 @@ impl ClientPool {
         ClientPool { cluster, options, base_context, authenticator, users: Mutex::default() }
     }
 
-    pub(crate) fn base_context(&self) -> &CallContext {
-        &self.base_context
-    }
-
     /// The context for anonymous callers at this address.
     pub(crate) fn anonymous(&self, address: IpAddr) -> Arc<CallContext> {
         let limiter = self.base_context.membership.limiters().of(Caller::Address(address.to_canonical()));
         Arc::new(CallContext { limiter, ..CallContext::clone(&self.base_context) })
     }
 
-    /// The context for a request. `cert_actor` is the identity in the client's certificate. If a
-    /// token identifies the caller, its `Login` is added to the request's extensions.
+    /// The context for a request. If a token identifies the caller, its `Login` is added to the
+    /// request's extensions.
     pub(crate) async fn context_for<B>(
         &self,
         request: &mut Request<B>,
-        cert_actor: Option<&Actor>,
+        identity: &ClientIdentity,
         anonymous: &Arc<CallContext>,
     ) -> Result<Arc<CallContext>, EtcdError> {
         // A client that logs in again may still send its expired token.
         if ["/Authenticate", "/authenticate"].iter().any(|end| request.uri().path().ends_with(end)) {
             return Ok(Arc::clone(anonymous));
         }
+        let mut reservation = None;
         let (actor, login) = loop {
-            match self.authenticator.identify(cert_actor, request.headers()).await {
+            match self.authenticator.identify(identity, request.headers()).await {
                 Err(error) if error.is_outage() && waits_through_outages(request) => {
+                    // The wait may be long, so the call counts against its address.
+                    let reservation =
+                        reservation.get_or_insert_with(|| anonymous.limiter.empty_reservation());
+                    reservation.resize(lasting_call_bytes(request))?;
                     Box::pin(tokio::time::sleep(RETRY_PAUSE)).await;
                 }
                 identified => break identified?,

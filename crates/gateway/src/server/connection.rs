@@ -8,62 +8,66 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::Either;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use synod_client::rights::Actor;
-use synod_link::with_timeout;
+use synod_link::{ClientIdentity, with_timeout};
 use synod_protocol::metamorphic::Cap;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::body::Body;
 
+use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
-use crate::error::EtcdError;
 use crate::metrics::{Exporter, RpcRecorder};
+use crate::origin::{Origin, Peer};
 use crate::server::ListenConfig;
 use crate::server::authority::AuthorityFilter;
 use crate::server::client_pool::ClientPool;
 use crate::server::health;
 use crate::server::http::{not_found, text_response};
+use crate::server::http2::{self, IDLE_TIMEOUT};
+use crate::server::inbox::Inbox;
 use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router;
-use crate::util::HostExecutor;
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may then take to send its first request, or to complete the HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may be idle. With HTTP/2 it then gets a keepalive ping, and as long again
-/// to answer.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum number of concurrent calls on one connection.
-const MAX_STREAMS: u32 = 1 << 20;
-/// Maximum number of streams that a client may reset before they are accepted. More are taken for
-/// an attack.
-const MAX_PENDING_RESETS: usize = 1 << 16;
+/// Maximum size of an HTTP/1 request's head, and of what waits to be written before a stream pauses.
+const HTTP1_BUFFER_BYTES: usize = 64 << 10;
+/// Maximum number of an HTTP/1 request's headers.
+const HTTP1_MAX_HEADERS: usize = 100;
 /// Maximum bytes of responses in one write.
 const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(64 << 10, 100..=2_000);
+
+type ConnectionError = Box<dyn Error + Send + Sync>;
 
 /// What the calls on a connection share.
 struct Connection {
     pool: Arc<ClientPool>,
     exporter: Arc<Exporter>,
-    /// The identity in the client's certificate.
-    cert_actor: Option<Actor>,
+    peer: Arc<Peer>,
+    /// Whom the client's certificate names.
+    identity: ClientIdentity,
     /// The context for calls that name no user.
     anonymous: Arc<CallContext>,
     /// Whether the connection came over loopback, without TLS.
     is_local: bool,
     /// Whether this port serves only probes and metrics.
     only_health: bool,
+    /// Set by the first request, or by the end of the HTTP/2 handshake.
+    is_active: Arc<AtomicBool>,
 }
 
 /// Serves a connection until it ends. When `stopping` changes, the client is told to make its next
@@ -73,8 +77,8 @@ pub(crate) async fn serve(
     exporter: Arc<Exporter>,
     port: &ListenConfig,
     socket: Socket,
-    mut stopping: watch::Receiver<()>,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
+    stopping: watch::Receiver<()>,
+) -> Result<(), ConnectionError> {
     let socket = match socket {
         Socket::Tcp(tcp) => Either::Left(synod_link::Socket::Tcp(TcpStream::from_std(tcp)?)),
         Socket::Memory(socket) => Either::Left(synod_link::Socket::Memory(socket)),
@@ -94,53 +98,37 @@ pub(crate) async fn serve(
             Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.cluster, unix).await,
         }
     };
-    let (stream, cert_actor) = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await?;
-    let (reader, writer) = stream.into_inner();
-    let is_local = is_loopback && !reader.is_encrypted();
+    let (reader, writer) = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await?.0.into_inner();
     let connection = Arc::new(Connection {
         pool,
         exporter,
-        cert_actor,
+        peer: Peer::new(caller, Arc::clone(anonymous.logins.denials())),
+        identity: reader.client_identity(&port.cluster),
         anonymous,
-        is_local,
+        is_local: is_loopback && !reader.is_encrypted(),
         only_health: port.only_health,
+        is_active: Arc::default(),
     });
-    let is_active = Arc::new(AtomicBool::new(false));
-    let service = service_fn(|request: Request<Incoming>| {
-        is_active.store(true, Ordering::Relaxed);
-        Arc::clone(&connection).handle(Box::new(request.map(Body::new)))
-    });
-    let mut http = auto::Builder::new(HostExecutor);
-    http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    http.http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(IDLE_TIMEOUT)
-        .keep_alive_timeout(IDLE_TIMEOUT)
-        .auto_date_header(false);
-    http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_PENDING_RESETS);
     let (pipe, responses) = tokio::io::duplex(WRITE_BATCH_BYTES.get());
-    let stream = TokioIo::new(tokio::io::join(AuthorityFilter::new(reader, Arc::clone(&is_active)), pipe));
-    let mut served = std::pin::pin!(async {
-        // Pending responses are written after an error too: they may explain it.
-        let served = async {
-            let mut served = std::pin::pin!(http.serve_connection(stream, service));
-            tokio::select! {
-                biased;
-                result = &mut served => return Ok(result),
-                _changed = stopping.changed() => served.as_mut().graceful_shutdown(),
-            }
-            Ok(served.await)
-        };
-        futures::try_join!(served, write_batched(responses, writer))?.0
-    });
-    match tokio::time::timeout(FIRST_REQUEST_TIMEOUT, &mut served).await {
-        Ok(result) => result,
-        Err(_) if is_active.load(Ordering::Relaxed) => served.await,
-        Err(_) => Err("the client sent no request".into()),
+    let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
+    // Pending responses are written after an error too: they may explain it. A stopping worker
+    // waits for them as long as `stopping` lives.
+    let served = async { io::Result::Ok(connection.serve_http(reader, pipe, stopping.clone()).await) };
+    let silence = async {
+        tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+        if connection.is_active.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = futures::future::try_join(served, write_batched(responses, writer)) => ended?.0,
+        () = silence => Err("the client sent no request".into()),
+        () = connection.peer.evicted() => Err("the client doesn't read".into()),
     }
 }
 
-/// Writes all responses that are ready in one system call. On its own, hyper makes a system call
+/// Writes all responses that are ready in one system call. On its own, h2 makes a system call
 /// for each response of more than 256 bytes.
 async fn write_batched(mut responses: DuplexStream, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(1 << 10);
@@ -155,33 +143,88 @@ async fn write_batched(mut responses: DuplexStream, mut socket: impl AsyncWrite 
 }
 
 impl Connection {
-    async fn handle(self: Arc<Self>, mut request: Box<Request<Body>>) -> Result<Response<Body>, Infallible> {
+    async fn serve_http(
+        self: &Arc<Self>,
+        mut reader: AuthorityFilter<impl AsyncRead + Unpin + Send + 'static>,
+        writer: DuplexStream,
+        mut stopping: watch::Receiver<()>,
+    ) -> Result<(), ConnectionError> {
+        let is_http2 = tokio::select! {
+            biased;
+            is_http2 = reader.is_http2() => is_http2?,
+            _changed = stopping.changed() => return Ok(()),
+        };
+        let stream = tokio::io::join(reader, writer);
+        if is_http2 {
+            let held_bytes = self.anonymous.membership.cluster().tuning.held_bytes;
+            let handle = |request, inbox| Arc::clone(self).handle(request, Some(inbox));
+            return Ok(http2::serve(stream, &self.anonymous.limiter, held_bytes, stopping, handle).await?);
+        }
+        let service = service_fn(|request: Request<Incoming>| {
+            Arc::clone(self).handle(Box::new(request.map(Body::new)), None).map(Ok::<_, Infallible>)
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        // A client that closes its side has given up: its call is cancelled.
+        http.max_buf_size(HTTP1_BUFFER_BYTES).max_headers(HTTP1_MAX_HEADERS).half_close(false);
+        let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            biased;
+            result = &mut served => return Ok(result?),
+            _changed = stopping.changed() => served.as_mut().graceful_shutdown(),
+        }
+        Ok(served.await?)
+    }
+
+    /// Handles one request. Over HTTP/2, `inbox` has what has arrived of its body.
+    async fn handle(
+        self: Arc<Self>,
+        mut request: Box<Request<Body>>,
+        inbox: Option<Inbox>,
+    ) -> Response<Body> {
+        self.is_active.store(true, Ordering::Relaxed);
         let content_type =
             request.headers().get(CONTENT_TYPE).map_or(&b""[..], |content_type| content_type.as_bytes());
         let is_grpc = content_type.starts_with(b"application/grpc");
         // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
         let is_local = self.is_local && !(is_grpc && request.version() == Version::HTTP_2);
-        let base_context = self.pool.base_context();
-        if let Some((code, text)) = origin::refusal(&*request, base_context.membership.names(), is_local) {
-            return Ok(text_response(code, "text/plain", text));
+        if let Some((code, text)) = origin::refusal(&*request, self.anonymous.membership.names(), is_local) {
+            return text_response(code, "text/plain", text);
         }
         if !is_grpc
-            && let Some(response) = Box::pin(health::probe(base_context, &self.exporter, request.uri())).await
+            && let Some(response) =
+                Box::pin(health::probe(&self.anonymous, &self.exporter, request.uri())).await
         {
-            return Ok(response);
+            return response;
         }
         if self.only_health {
-            return Ok(not_found());
+            return not_found();
         }
-        let ctx = self.pool.context_for(&mut request, self.cert_actor.as_ref(), &self.anonymous).await;
-        let uri = request.uri();
-        Ok(match ctx {
-            Ok(ctx) if is_grpc => {
-                RpcRecorder::start(uri.path()).observe(router::dispatch(ctx, request).await)
+        let json_method = match (!is_grpc).then(|| json::method(&request)).transpose() {
+            Ok(method) => method,
+            Err(response) => return *response,
+        };
+        let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
+        let recorder = RpcRecorder::start(method, request.headers());
+        let origin = Origin::new(&self.peer, recorder.method());
+        let ctx = match self.pool.context_for(&mut request, &self.identity, &self.anonymous).await {
+            Ok(ctx) => ctx,
+            Err(error) => {
+                let status = Status::from(error);
+                origin.log_denial(&claimed_user(&self.identity, request.headers()), &status);
+                recorder.finish(status.code());
+                return if is_grpc { status.into_http() } else { json::error_response(&status) };
             }
-            Ok(ctx) => Box::pin(async move { json::handle(ctx, *request).await }).await,
-            Err(EtcdError(status)) if is_grpc => RpcRecorder::start(uri.path()).observe(status.into_http()),
-            Err(EtcdError(status)) => json::error_response(&status),
-        })
+        };
+        if let Some(inbox) = inbox.filter(|_| !Arc::ptr_eq(&ctx, &self.anonymous)) {
+            inbox.charge_to(&ctx.limiter);
+        }
+        match json_method {
+            None => recorder.observe(router::dispatch(ctx, request, &origin).await),
+            Some(method) => {
+                let call = Box::pin(json::transcode_call(ctx, method, *request, &origin, recorder));
+                call.await.unwrap_or_else(|status| json::error_response(&status))
+            }
+        }
     }
 }

@@ -30,7 +30,17 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
             return Some(text_response(StatusCode::OK, "application/json", versions.to_string()));
         }
         "/metrics" => {
-            return Some(text_response(StatusCode::OK, MetricsPage::CONTENT_TYPE, exporter.render().await));
+            let page = exporter.render().await;
+            let mut reservation = ctx.limiter.empty_reservation();
+            if reservation.grow(page.len()).is_err() && !reservation.grow_or_overdraw(page.len()) {
+                return Some(text_response(
+                    StatusCode::TOO_MANY_REQUESTS,
+                    "text/plain",
+                    EtcdError::Busy.message(),
+                ));
+            }
+            let response = text_response(StatusCode::OK, MetricsPage::CONTENT_TYPE, page);
+            return Some(reservation.attach_to_first_frame(response));
         }
         "/health" if has_param("serializable=true") => Vec::new(),
         "/health" | "/readyz" => CHECKS.to_vec(),
@@ -45,7 +55,8 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
         None
     };
     let code = if error.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let reason = error.as_ref().map(|EtcdError(status)| status.message());
+    let reason = error.as_ref().map(EtcdError::message);
+    let reason = reason.as_deref();
     if uri.path() == "/health" {
         let health = json!({"health": reason.is_none().to_string(), "reason": reason.unwrap_or_default()});
         return Some(text_response(code, "application/json", health.to_string()));
@@ -69,7 +80,7 @@ impl CallContext {
         request: HealthCheckRequest,
     ) -> Result<HealthCheckResponse, EtcdError> {
         if !request.service.is_empty() {
-            return Err(EtcdError(Status::not_found("unknown service")));
+            return Err(EtcdError::Other(Status::not_found("unknown service")));
         }
         Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
     }

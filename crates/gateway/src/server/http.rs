@@ -6,6 +6,8 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use tonic::body::Body;
 
+use crate::grpc::Paced;
+
 pub(crate) fn not_found() -> Response<Body> {
     text_response(StatusCode::NOT_FOUND, "text/plain", "404 page not found\n".into())
 }
@@ -14,7 +16,14 @@ pub(crate) fn text_response(code: StatusCode, content_type: &'static str, text: 
     respond(code, content_type, Body::new(Full::new(Bytes::from(text))))
 }
 
-pub(crate) fn respond(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+/// A stream of JSON.
+pub(crate) fn paced_response(body: Body) -> Response<Body> {
+    let mut response = respond(StatusCode::OK, "application/json", body);
+    response.extensions_mut().insert(Paced);
+    response
+}
+
+fn respond(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     *response.headers_mut() = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);

@@ -24,8 +24,10 @@ use crate::context::{CallContext, HAS_LEADER, JSON_HAS_LEADER};
 use crate::error::EtcdError;
 use crate::grpc::{self, RequestReader};
 use crate::limits::CallerLimiter;
+use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::metrics::RpcRecorder;
-use crate::server::http::{not_found, respond, text_response};
+use crate::origin::Origin;
+use crate::server::http::{not_found, paced_response, text_response};
 use crate::server::router;
 
 /// Maximum size of a JSON request.
@@ -87,45 +89,54 @@ const ROUTES: &[(&str, &str)] = &[
     ("election/resign", "v3electionpb.Election/Resign"),
 ];
 
-/// Handles a request that isn't gRPC.
-pub(crate) async fn handle(ctx: Arc<CallContext>, request: Request<Body>) -> Response<Body> {
-    let path = request.uri().path().to_string();
-    let is_call = |(known, _): &&(&str, &str)| {
-        ["/v3/", "/v3beta/", "/v3alpha/"].iter().any(|base| path.strip_prefix(base) == Some(known))
-    };
-    if let Some((_, call)) = ROUTES.iter().find(is_call) {
-        if request.method() != Method::POST {
-            return error_response(&Status::unimplemented("Method Not Allowed"));
-        }
-        return transcode_call(ctx, call, request).await.unwrap_or_else(|status| error_response(&status));
+/// The gRPC method that a request names, as `SERVICE/METHOD`, or else the response to it.
+pub(crate) fn method(request: &Request<Body>) -> Result<&'static str, Box<Response<Body>>> {
+    let path =
+        ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|base| request.uri().path().strip_prefix(base));
+    match ROUTES.iter().find(|(known, _)| path == Some(known)) {
+        Some((_, call)) if request.method() == Method::POST => Ok(call),
+        Some(_) => Err(error_response(&Status::unimplemented("Method Not Allowed")).into()),
+        None => Err(not_found().into()),
     }
-    not_found()
 }
 
 /// Makes the gRPC call for a JSON request, and transcodes its response.
-async fn transcode_call(
+pub(crate) async fn transcode_call(
     ctx: Arc<CallContext>,
     call: &str,
     request: Request<Body>,
+    origin: &Origin,
+    recorder: RpcRecorder,
 ) -> Result<Response<Body>, Status> {
     let (service, name) = call.split_once('/').expect("routes name SERVICE/METHOD");
     let service = DESCRIPTORS.get_service_by_name(service).expect("the descriptors have this name");
     let method =
         service.methods().find(|method| method.name() == name).expect("the descriptors have this name");
     let (mut head, body) = request.into_parts();
-    let body = request::read(&ctx, &head.headers, body, &method.input()).await?;
+    let fail = |recorder: RpcRecorder, status: Status| {
+        origin.log_denial(ctx.user(), &status);
+        recorder.finish(status.code());
+        Err(status)
+    };
+    let body = match request::read(&ctx, &head.headers, body, &method.input()).await {
+        Ok(body) => body,
+        Err(status) => return fail(recorder, status),
+    };
     if let Some(needs) = head.headers.remove(&JSON_HAS_LEADER) {
         head.headers.insert(&HAS_LEADER, needs);
     }
     head.uri = format!("/{call}").parse().expect("calls are paths");
     let request = Request::from_parts(head, Body::new(Full::new(body)));
-    let call = RpcRecorder::start(request.uri().path());
     if name == "Range" {
-        let response = transcode_range(&ctx, request, method.output()).await;
-        call.finish(response.as_ref().map_or_else(Status::code, |_| Code::Ok));
-        return response;
+        return match transcode_range(&ctx, request, method.output()).await {
+            Ok(response) => {
+                recorder.finish(Code::Ok);
+                Ok(response)
+            }
+            Err(status) => fail(recorder, status),
+        };
     }
-    let response = call.observe(router::dispatch(Arc::clone(&ctx), request.into()).await);
+    let response = recorder.observe(router::dispatch(Arc::clone(&ctx), request.into(), origin).await);
     if method.is_server_streaming() {
         return Ok(transcode_stream(Arc::clone(&ctx.limiter), response, method.output()));
     }
@@ -138,7 +149,7 @@ async fn transcode_call(
     }
     let mut bytes = BytesMut::from(&body.to_bytes()[..]);
     let message = grpc::take_frame(&mut bytes).ok_or_else(|| Status::internal("there is no answer"))?;
-    let reservation = ctx.limiter.reserve(message.len()).map_err(|_| EtcdError::timed_out())?;
+    let reservation = ctx.limiter.reserve(message.len()).map_err(|_| EtcdError::TimedOut)?;
     Ok(reservation
         .attach_to_response(ok_response(to_json_offloaded(&ctx.limiter, method.output(), message).await?)))
 }
@@ -151,6 +162,7 @@ async fn transcode_range(
     descriptor: MessageDescriptor,
 ) -> Result<Response<Body>, Status> {
     ctx.needs_leader(request.headers())?;
+    let _call = ctx.limiter.reserve(SMALL_MESSAGE_BYTES)?;
     let (first, rest, reservation) = ctx
         .begin_range(RequestReader::new(&ctx.limiter, None, request.into(), MAX_BYTES).unary().await?)
         .await?;
@@ -172,11 +184,7 @@ async fn transcode_range(
         }
         Ok::<_, Status>(Frame::data(Bytes::from(text)))
     });
-    Ok(reservation.attach_to_response(respond(
-        StatusCode::OK,
-        "application/json",
-        Body::new(StreamBody::new(chunks)),
-    )))
+    Ok(reservation.attach_to_response(paced_response(Body::new(StreamBody::new(chunks)))))
 }
 
 /// Transcodes a message to JSON. Its fields keep etcd's order, because scripts search the text.
@@ -215,6 +223,10 @@ fn transcode_stream(
                 return Some((line(&json!({"error": stream_error(&status)})), None));
             }
             if let Some(message) = grpc::take_frame(&mut bytes) {
+                if bytes.is_empty() {
+                    // An empty buffer would keep the memory of the largest message.
+                    bytes = BytesMut::new();
+                }
                 let json = match to_json_offloaded(&limiter, descriptor.clone(), message).await {
                     Ok(result) => format!(r#"{{"result":{result}}}"#),
                     Err(status) => json!({"error": stream_error(&status)}).to_string(),
@@ -230,7 +242,7 @@ fn transcode_stream(
             }
         }
     });
-    respond(StatusCode::OK, "application/json", Body::new(StreamBody::new(lines)))
+    paced_response(Body::new(StreamBody::new(lines)))
 }
 
 fn line(json: &impl std::fmt::Display) -> Result<Frame<Bytes>, Status> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use hyper::{Request, Response, Uri};
 use prost::Message;
 use tonic::Status;
@@ -17,6 +17,7 @@ use crate::grpc::{self, RequestReader};
 use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::maintenance::snapshot;
+use crate::origin::Origin;
 use crate::server::health;
 use crate::settings::RETRY_PAUSE;
 use crate::watch;
@@ -26,101 +27,142 @@ const DEFAULT_REQUEST_BYTES: usize = 3 << 19;
 /// A request that exceeds the limit by more than this is refused without being read.
 const GRPC_OVERHEAD_BYTES: usize = 1 << 19;
 
-type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Status>>;
+/// The memory of a stream or a waiting lock call, beside its headers and its messages.
+const LASTING_CALL_BYTES: usize = 8 << 10;
+
+type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Status>>;
 
 /// Handles one gRPC call, and charges its memory to the caller.
-pub(crate) async fn dispatch(ctx: Arc<CallContext>, request: Box<Request<Body>>) -> Response<Body> {
-    let needs_leader = match ctx.needs_leader(request.headers()) {
-        Ok(needs_leader) => needs_leader,
-        Err(EtcdError(status)) => return status.into_http(),
-    };
+pub(crate) async fn dispatch(
+    ctx: Arc<CallContext>,
+    request: Box<Request<Body>>,
+    origin: &Origin,
+) -> Response<Body> {
+    respond(&ctx, request, origin).await.unwrap_or_else(|status| {
+        origin.log_denial(ctx.user(), &status);
+        status.into_http()
+    })
+}
+
+async fn respond(
+    ctx: &Arc<CallContext>,
+    request: Box<Request<Body>>,
+    origin: &Origin,
+) -> Result<Response<Body>, Status> {
+    let needs_leader = ctx.needs_leader(request.headers())?;
     let max_bytes =
         DEFAULT_REQUEST_BYTES.max(ctx.membership.cluster().limits.value_bytes as usize) + GRPC_OVERHEAD_BYTES;
-    let reservation = match ctx.limiter.reserve(SMALL_MESSAGE_BYTES) {
-        Ok(reservation) => reservation,
-        Err(EtcdError(status)) => return status.into_http(),
-    };
-    let is_stream = is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive", "/Observe"]);
+    let is_lasting =
+        is_one_of(request.uri(), &["/Watch", "/LeaseKeepAlive", "/Observe", "/Lock", "/Campaign"]);
+    let reservation =
+        ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
     // These calls may respond long after their token has become invalid.
-    let login = request.extensions().get::<Login>();
-    let login = login.filter(|_| is_stream || is_one_of(request.uri(), &["/Lock", "/Campaign"])).cloned();
-    let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(&ctx)), request, max_bytes);
-    let response = route(ctx, reader, needs_leader, login).await;
-    response.map_or_else(Status::into_http, |response| {
-        if is_stream { reservation.attach_to_response(response) } else { response }
-    })
+    let login = if is_lasting { request.extensions().get::<Login>().cloned() } else { None };
+    let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(ctx)), request, max_bytes);
+    let response = route(Arc::clone(ctx), reader, origin, Guards { needs_leader, login }).await?;
+    if is_lasting {
+        return Ok(reservation.attach_to_response(response));
+    }
+    Ok(reservation.attach_to_first_frame(response))
+}
+
+/// The memory of a call that may last for ever: its tasks, and its headers.
+pub(super) fn lasting_call_bytes<B>(request: &Request<B>) -> usize {
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    LASTING_CALL_BYTES + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()
 }
 
 fn is_one_of(uri: &Uri, calls: &[&str]) -> bool {
     calls.iter().any(|call| uri.path().ends_with(call))
 }
 
-/// Responds with a long-lived stream. With `leader_required`, the stream fails when the cluster has
-/// no leader. With a `login`, the token is confirmed before each response, which waits through an
-/// outage unless a leader is required.
-fn streaming_response<A: Message + 'static>(
-    leader_required: Option<Arc<CallContext>>,
+/// What must still hold whenever a long-lived call responds.
+#[derive(Default)]
+struct Guards {
+    /// The stream fails when the cluster has no leader.
+    needs_leader: bool,
+    /// The token is confirmed, which waits through an outage unless a leader is needed.
     login: Option<Login>,
-    responses: impl Stream<Item = Result<A, Status>> + Send + 'static,
+}
+
+/// Responds with a stream of batches of messages.
+fn streaming_response<A: Message + 'static>(
+    ctx: Arc<CallContext>,
+    origin: Origin,
+    guards: Guards,
+    batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
-    if leader_required.is_none() && login.is_none() {
-        return grpc::streaming(responses);
-    }
-    let state = (leader_required, login, responses.map_err(EtcdError).boxed());
-    grpc::streaming(stream::try_unfold(state, |(leader_required, mut login, mut responses)| async {
-        let next = match &leader_required {
-            Some(ctx) => ctx.membership.poller().while_has_leader(responses.try_next()).await?,
-            None => responses.try_next().await?,
+    let guarded = stream::try_unfold((Arc::clone(&ctx), guards, batches.boxed()), |mut state| async {
+        let (ctx, Guards { needs_leader, login }, batches) = &mut state;
+        let next = if *needs_leader {
+            ctx.membership.poller().while_has_leader(batches.try_next().map_err(EtcdError::Other)).await?
+        } else {
+            batches.try_next().await?
         };
-        while let Some(login) = &mut login
+        while let Some(login) = login
             && let Err(error) = login.confirm().await
         {
-            if leader_required.is_some() || !error.is_outage() {
+            if *needs_leader || !error.is_outage() {
                 return Err(error.into());
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Ok(next.map(|next| (next, (leader_required, login, responses))))
-    }))
+        Ok(next.map(|next| (next, state)))
+    });
+    grpc::streaming(guarded.inspect_err(move |status| origin.log_denial(ctx.user(), status)))
 }
 
-fn route(
+/// Makes each message a batch of its own.
+fn one_by_one<A>(
+    messages: impl Stream<Item = Result<A, Status>>,
+) -> impl Stream<Item = Result<Vec<A>, Status>> {
+    messages.map_ok(|message| vec![message])
+}
+
+fn route<'a>(
     ctx: Arc<CallContext>,
     reader: RequestReader,
-    needs_leader: bool,
-    login: Option<Login>,
-) -> ResponseFuture {
-    let leader_required = needs_leader.then(|| Arc::clone(&ctx));
+    origin: &'a Origin,
+    guards: Guards,
+) -> ResponseFuture<'a> {
     match reader.path() {
         "/etcdserverpb.KV/Range" => async move { ctx.range_unary(reader.unary().await?).await }.boxed(),
-        "/etcdserverpb.KV/RangeStream" => {
-            async move { ctx.range_stream(reader.unary().await?).await }.boxed()
-        }
-        "/etcdserverpb.Watch/Watch" => {
-            async { Ok(streaming_response(leader_required, login, watch::watch(ctx, reader.streaming()))) }
-                .boxed()
-        }
-        "/etcdserverpb.Lease/LeaseKeepAlive" => async {
-            Ok(streaming_response(leader_required, login, lease::keep_alive(ctx, reader.streaming())))
+        "/etcdserverpb.KV/RangeStream" => async move {
+            let (pages, reservation) = ctx.range_stream(reader.unary().await?).await?;
+            let response = streaming_response(ctx, origin.clone(), Guards::default(), one_by_one(pages));
+            Ok(reservation.attach_to_response(response))
         }
         .boxed(),
-        "/v3electionpb.Election/Observe" => async {
-            Ok(streaming_response(leader_required, login, election::observe(ctx, &reader.unary().await?)))
+        "/etcdserverpb.Watch/Watch" => async move {
+            let batches = watch::watch(Arc::clone(&ctx), origin.clone(), reader.streaming());
+            Ok(streaming_response(ctx, origin.clone(), guards, batches))
         }
         .boxed(),
-        "/v3lockpb.Lock/Lock" => {
-            async move { grpc::unary_charged(&ctx.limiter, &ctx.lock(reader.unary().await?, login).await?) }
-                .boxed()
+        "/etcdserverpb.Lease/LeaseKeepAlive" => async move {
+            let batches = lease::keep_alive(Arc::clone(&ctx), reader.streaming());
+            Ok(streaming_response(ctx, origin.clone(), guards, batches))
         }
+        .boxed(),
+        "/v3electionpb.Election/Observe" => async move {
+            let leaders = election::observe(Arc::clone(&ctx), &reader.unary().await?);
+            Ok(streaming_response(ctx, origin.clone(), guards, one_by_one(leaders)))
+        }
+        .boxed(),
+        "/v3lockpb.Lock/Lock" => async move {
+            grpc::unary_charged(&ctx.limiter, &ctx.lock(reader.unary().await?, guards.login).await?)
+        }
+        .boxed(),
         "/v3electionpb.Election/Campaign" => async move {
-            grpc::unary_charged(&ctx.limiter, &ctx.campaign(reader.unary().await?, login).await?)
+            grpc::unary_charged(&ctx.limiter, &ctx.campaign(reader.unary().await?, guards.login).await?)
         }
         .boxed(),
-        "/etcdserverpb.Maintenance/Snapshot" => {
-            async { Ok(grpc::streaming(snapshot::snapshot(ctx, reader.unary().await?))) }.boxed()
+        "/etcdserverpb.Maintenance/Snapshot" => async move {
+            let chunks = snapshot::snapshot(Arc::clone(&ctx), reader.unary().await?).await?;
+            Ok(streaming_response(ctx, origin.clone(), Guards::default(), one_by_one(chunks)))
         }
+        .boxed(),
         "/grpc.health.v1.Health/Watch" => {
-            async { Ok(grpc::streaming(health::watch(&reader.unary().await?))) }.boxed()
+            async { Ok(grpc::streaming(one_by_one(health::watch(&reader.unary().await?)))) }.boxed()
         }
         "/etcdserverpb.Cluster/MemberAdd"
         | "/etcdserverpb.Cluster/MemberRemove"
@@ -133,12 +175,12 @@ fn route(
     }
 }
 
-fn unimplemented(text: &'static str) -> ResponseFuture {
+fn unimplemented(text: &'static str) -> ResponseFuture<'static> {
     async move { Err(Status::unimplemented(text)) }.boxed()
 }
 
 /// Routes the methods with one request and one response that need no special handling.
-fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture {
+fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'static> {
     macro_rules! calls {
         ($($path:literal => $call:ident,)*) => {
             match reader.path() {

@@ -4,29 +4,23 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use prost::Message;
-use synod_client::{
-    CallError, Consistency, Failure, KeyRange, KeyValue as StoredKeyValue, Revision, WatchEvent,
-};
+use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
 use synod_protocol::metamorphic::Cap;
-use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
+use tonic::Status;
 
-use super::response_queue::{Closed, ResponseSender};
-use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::watch_create_request::FilterType;
-use crate::api::etcdserverpb::{self as api, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse};
+use super::response_queue::{Charge, Closed, ResponseSender};
+use super::responses::cut_responses;
+use crate::api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::context::CallContext;
-use crate::convert::{etcd_revision, key_value, parse_revision};
+use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
-use crate::limits::memory_quota::Reservation;
+use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::metrics::OPEN_WATCHES;
+use crate::origin::Origin;
 use crate::shared_watch::{Events, SharedWatch};
 
-/// Maximum bytes of events in a response, for clients that ask for fragments.
-const FRAGMENT_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=200);
-/// The same for all other clients. gRPC clients accept 4 MiB, and the header needs some of that.
-const RESPONSE_BYTES: Cap<usize> = Cap::size((4 << 20) - 128, 1..=400);
 /// Maximum number of batches of history, about 1 MiB each, in a watch's first response.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
@@ -39,11 +33,13 @@ pub(super) enum WatcherCommand {
     /// all is sent, which is higher if the watcher was already beyond it.
     Pause(Revision, oneshot::Sender<Revision>),
     Resume,
-    Cancel,
 }
 
-/// An error as a watch's `cancel_reason`, in the form in which Go prints gRPC errors.
-pub(super) fn cancel_reason_of(EtcdError(status): EtcdError) -> String {
+/// An error as a watch's `cancel_reason`, in the form in which Go prints gRPC errors. A denial is
+/// logged.
+pub(super) fn cancel_reason(ctx: &CallContext, origin: &Origin, error: EtcdError) -> String {
+    let status = Status::from(error);
+    origin.log_denial(ctx.user(), &status);
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
@@ -51,8 +47,8 @@ pub(super) fn cancel_reason_of(EtcdError(status): EtcdError) -> String {
 pub(super) struct Watcher {
     id: i64,
     ctx: Arc<CallContext>,
+    origin: Origin,
     sender: ResponseSender,
-    overdraft: Arc<Mutex<()>>,
     request: WatchCreateRequest,
     changes: SharedWatch,
     /// Events that are fetched and not yet sent.
@@ -63,6 +59,11 @@ pub(super) struct Watcher {
     fetched: Revision,
     /// Every event up to this revision has been sent.
     sent: Revision,
+    /// When it has been silent for long enough to get a progress notification. Events that a filter
+    /// drops don't count.
+    notify_at: Instant,
+    /// The number of its responses with events.
+    responses: usize,
 }
 
 impl Drop for Watcher {
@@ -78,8 +79,8 @@ impl Watcher {
         keys: KeyRange,
         now: Revision,
         ctx: Arc<CallContext>,
+        origin: Origin,
         sender: ResponseSender,
-        overdraft: Arc<Mutex<()>>,
     ) -> Watcher {
         let after =
             parse_revision(request.start_revision).map_or(now, |first| Revision(first.0.saturating_sub(1)));
@@ -87,14 +88,16 @@ impl Watcher {
         OPEN_WATCHES.fetch_add(1, Ordering::Relaxed);
         Watcher {
             id,
+            notify_at: Instant::now() + ctx.membership.settings().watch_progress_notify_interval,
             ctx,
+            origin,
             sender,
-            overdraft,
             request,
             changes,
             events: Vec::new(),
             after,
             fetched: after,
+            responses: 0,
             sent: after.min(now),
         }
     }
@@ -109,15 +112,13 @@ impl Watcher {
             return;
         }
         let mut is_paused = false;
-        let interval = self.ctx.membership.settings().watch_progress_notify_interval;
-        let mut notify_at = Instant::now() + interval;
         loop {
             let result = tokio::select! {
                 biased;
                 command = commands.recv() => match command {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
-                        let result = self.advance_to(up_to).await.map(drop);
+                        let result = self.advance_to(up_to).await;
                         let _closed = reply.send(self.sent);
                         result
                     }
@@ -125,18 +126,10 @@ impl Watcher {
                         is_paused = false;
                         self.send_all().await
                     }
-                    Some(WatcherCommand::Cancel) => {
-                        let _closed = self.send_response(WatchResponse { canceled: true, ..self.empty_response() }).await;
-                        return;
-                    }
                     None => return,
                 },
-                changes = self.changes.next_batch(), if !is_paused => {
-                    notify_at = Instant::now() + interval;
-                    self.buffer_and_send(changes).await
-                }
-                () = sleep_until(notify_at), if !is_paused && self.request.progress_notify => {
-                    notify_at = Instant::now() + interval;
+                changes = self.changes.next_batch(), if !is_paused => self.buffer_and_send(changes).await,
+                () = sleep_until(self.notify_at), if !is_paused && self.request.progress_notify => {
                     self.notify_progress().await
                 }
             };
@@ -206,13 +199,13 @@ impl Watcher {
                 return Err(Closed);
             }
             Err(CallError::Failed(Failure::Refused(refusal))) => {
-                let cancel_reason = cancel_reason_of(refusal.into());
+                let cancel_reason = cancel_reason(&self.ctx, &self.origin, refusal.into());
                 self.send_response(WatchResponse { canceled: true, cancel_reason, ..self.empty_response() })
                     .await?;
                 return Err(Closed);
             }
             Err(error) => {
-                let _closed = self.sender.send(Err(error.into())).await;
+                let _closed = self.sender.send(Err(EtcdError::from(error).into()), Charge::None).await;
                 return Err(Closed);
             }
         }
@@ -220,16 +213,14 @@ impl Watcher {
         Ok(())
     }
 
-    /// Sends every event up to a revision, and none beyond. Returns whether there were none. Each
-    /// batch is sent before the next is fetched, since the watcher may lag by gigabytes (I14).
-    async fn advance_to(&mut self, up_to: Revision) -> Result<bool, Closed> {
-        let mut is_quiet = true;
+    /// Sends every event up to a revision, and none beyond. Each batch is sent
+    /// before the next is fetched, since the watcher may lag by gigabytes (I14).
+    async fn advance_to(&mut self, up_to: Revision) -> Result<(), Closed> {
         loop {
-            is_quiet &= self.events.is_empty();
             let is_fetched = self.fetched >= up_to;
             self.send_up_to(up_to).await?;
             if is_fetched {
-                return Ok(is_quiet);
+                return Ok(());
             }
             if self.fetched < up_to {
                 self.fetch_batch().await?;
@@ -245,12 +236,18 @@ impl Watcher {
 
     /// Sends a progress notification, unless there are events to send.
     async fn notify_progress(&mut self) -> Result<(), Closed> {
+        self.postpone_progress();
+        let responses = self.responses;
         let now = self.ctx.newest_revision().await;
         let Some(now) = now.ok().map(|(now, _)| now).filter(|now| *now >= self.after) else { return Ok(()) };
-        let is_quiet = self.advance_to(now).await?;
+        self.advance_to(now).await?;
         self.send_up_to(self.fetched).await?;
         self.send_all().await?;
-        if is_quiet { self.send_response(self.empty_response()).await } else { Ok(()) }
+        if self.responses == responses { self.send_response(self.empty_response()).await } else { Ok(()) }
+    }
+
+    fn postpone_progress(&mut self) {
+        self.notify_at = Instant::now() + self.ctx.membership.settings().watch_progress_notify_interval;
     }
 
     /// Sends all buffered events. A watch that starts at a future revision has none yet.
@@ -273,53 +270,48 @@ impl Watcher {
         self.events.iter().map(|event| size_of::<WatchEvent>() + event.key.len() + values(event)).sum()
     }
 
-    /// Reserves memory for the buffered events until the stream takes them. Beyond the quota, only
-    /// one watcher of a stream may keep its events. The others drop theirs, wait, and fetch them
-    /// again.
-    async fn reserve_events(
-        &mut self,
-        up_to: Revision,
-    ) -> Result<Option<(Reservation, Option<OwnedMutexGuard<()>>)>, Closed> {
+    /// Reserves memory for the buffered events until they are written. Beyond the quota, a watcher
+    /// without an overdraft drops its events, waits for one, and fetches them again.
+    async fn reserve_events(&mut self, up_to: Revision) -> Result<Charge, Closed> {
         let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
-            return Ok(None);
+            return Ok(Charge::None);
         };
-        let (mut reservation, mut overdraft) = (self.ctx.limiter.empty_reservation(), None);
-        if !reservation.grow_refetchable(self.buffered_bytes()) {
-            overdraft = Arc::clone(&self.overdraft).try_lock_owned().ok();
-            if overdraft.is_none() {
-                (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
-                self.changes.rewind(self.fetched);
-                overdraft = Some(Arc::clone(&self.overdraft).lock_owned().await);
-                while self.fetched < up_to {
-                    Box::pin(self.fetch_batch()).await?;
-                }
+        let (mut reservation, bytes) = (self.ctx.limiter.empty_reservation(), self.buffered_bytes());
+        let charge = if bytes <= SMALL_MESSAGE_BYTES {
+            Charge::None
+        } else if reservation.grow_for_response(bytes) {
+            Charge::Reservation { _held: reservation }
+        } else if let Some(overdraft) = self.sender.try_overdraft() {
+            Charge::Overdraft { _held: overdraft }
+        } else {
+            (self.fetched, self.events) = (Revision(first.revision.0 - 1), Vec::new());
+            self.changes.rewind(self.fetched);
+            let overdraft = Box::pin(self.sender.overdraft()).await;
+            while self.fetched < up_to {
+                Box::pin(self.fetch_batch()).await?;
             }
-        }
+            Charge::Overdraft { _held: overdraft }
+        };
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
-        Ok(Some((reservation, overdraft)))
+        Ok(charge)
     }
 
     /// Sends the buffered events up to this revision.
     async fn send_up_to(&mut self, up_to: Revision) -> Result<(), Closed> {
         // The events of one revision are sent together.
         let up_to = up_to.min(self.fetched);
-        let _reservation = self.reserve_events(up_to).await?;
+        let charge = self.reserve_events(up_to).await?;
         let count = self.events.partition_point(|event| event.revision <= up_to);
         self.sent = self.sent.max(up_to);
-        let WatchCreateRequest { prev_kv, fragment, .. } = self.request;
-        let filters: Vec<FilterType> = self.request.filters().collect();
-        let wanted = |event: &WatchEvent| {
-            !filters.contains(if event.after.is_some() { &FilterType::Noput } else { &FilterType::Nodelete })
-        };
-        let events = self.events.drain(..count).filter(wanted).map(|event| etcd_event(event, prev_kv));
-        let fragments =
-            fragment_events(events, if fragment { FRAGMENT_BYTES.get() } else { RESPONSE_BYTES.get() });
-        // Clients that know fragments reassemble them, even if they haven't asked for any.
-        let response = |events| WatchResponse { events, fragment: true, ..self.empty_response() };
-        let mut responses: Vec<_> = fragments.into_iter().map(response).collect();
-        let Some(last) = responses.last_mut() else { return Ok(()) };
-        last.fragment = false;
-        self.sender.send(Ok(responses)).await
+        let later = self.events.split_off(count);
+        let events = std::mem::replace(&mut self.events, later);
+        let responses = cut_responses(events, &self.request, &self.empty_response());
+        if responses.is_empty() {
+            return Ok(());
+        }
+        self.responses += responses.len();
+        self.postpone_progress();
+        self.sender.send(Ok(responses), charge).await
     }
 
     fn empty_response(&self) -> WatchResponse {
@@ -327,54 +319,6 @@ impl Watcher {
     }
 
     async fn send_response(&self, response: WatchResponse) -> Result<(), Closed> {
-        self.sender.send(Ok(vec![response])).await
+        self.sender.send(Ok(vec![response]), Charge::None).await
     }
-}
-
-/// Splits events into fragments of at most `max_bytes`. It splits between revisions, unless one
-/// revision is too large.
-fn fragment_events(events: impl Iterator<Item = api::Event>, max_bytes: usize) -> Vec<Vec<api::Event>> {
-    let size = |event: &api::Event| event.encoded_len() + 5;
-    let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-    let (mut fragments, mut fragment_buffer, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for event in events {
-        while !fragment_buffer.is_empty() && bytes + size(&event) > max_bytes {
-            let earlier = fragment_buffer.partition_point(|other| revision(other) < revision(&event));
-            let same = if earlier > 0 { fragment_buffer.split_off(earlier) } else { Vec::new() };
-            fragments.push(std::mem::replace(&mut fragment_buffer, same));
-            bytes = fragment_buffer.iter().map(size).sum();
-        }
-        bytes += size(&event);
-        fragment_buffer.push(event);
-    }
-    fragments.extend(Some(fragment_buffer).filter(|fragment_buffer| !fragment_buffer.is_empty()));
-    fragments
-}
-
-/// An event as etcd's message.
-fn etcd_event(event: WatchEvent, with_previous: bool) -> api::Event {
-    let WatchEvent { revision, key, before, after } = event;
-    let record = |record| key_value(StoredKeyValue { key: key.clone(), record });
-    let prev_kv = before.filter(|_| with_previous).map(record);
-    match after {
-        Some(after) => api::Event { r#type: EventType::Put.into(), kv: Some(record(after)), prev_kv },
-        None => {
-            let kv =
-                KeyValue { key: key.clone(), mod_revision: etcd_revision(revision), ..KeyValue::default() };
-            api::Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv }
-        }
-    }
-}
-
-#[test]
-fn fragments_respect_their_size_and_split_only_oversized_revisions() {
-    let event = |mod_revision| api::Event {
-        kv: Some(KeyValue { mod_revision, ..KeyValue::default() }),
-        ..Default::default()
-    };
-    let fragments = fragment_events(
-        [1, 2, 2, 3, 3, 4, 4, 5, 6, 6, 6, 6, 7].map(event).into_iter(),
-        3 * (event(1).encoded_len() + 5),
-    );
-    assert_eq!(Vec::from_iter(fragments.iter().map(Vec::len)), [3, 2, 3, 3, 2]);
 }

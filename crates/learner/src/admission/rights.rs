@@ -59,9 +59,22 @@ impl Identities {
         }
     }
 
-    /// The users and roles that the client may see.
-    pub(super) fn visible_rights<S: Storage>(&self, client: ClientId, machine: &StateMachine<S>) -> Rights {
+    /// The users and roles that the client may see. An unrestricted client may ask for one `user`.
+    pub(super) fn visible_rights<S: Storage>(
+        &self,
+        client: ClientId,
+        user: Option<&[u8]>,
+        machine: &StateMachine<S>,
+    ) -> Rights {
         let rights = machine.authorizer().rights();
-        self.0.get(&client).map_or_else(|| rights.clone(), |actor| rights.visible_to(actor))
+        match (self.0.get(&client), user) {
+            (Some(actor), _) => rights.visible_to(actor),
+            (None, None) => rights.clone(),
+            (None, Some(name)) => {
+                let found = str::from_utf8(name).ok().and_then(|name| rights.users.get_key_value(name));
+                let users = found.map(|(name, user)| (name.clone(), user.clone())).into_iter().collect();
+                Rights { seal: rights.seal.clone(), users, roles: BTreeMap::new(), ..*rights }
+            }
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! callers, and collect the read results for which attached clients wait. None of this is
 //! replicated state (S7).
 
+use synod_protocol::Receipt;
 use synod_protocol::Revision;
 use synod_protocol::command::SessionId;
 use synod_protocol::rights::Actor;
@@ -21,6 +22,7 @@ pub(super) struct SlotObserver<'a> {
     sessions: &'a Sessions,
     /// The complete results of the slot's transactions, for attached clients.
     txn_results: Vec<TxnResults>,
+    receipts: Vec<Receipt>,
 }
 
 impl<'a> SlotObserver<'a> {
@@ -32,12 +34,19 @@ impl<'a> SlotObserver<'a> {
         sessions: &'a Sessions,
     ) -> SlotObserver<'a> {
         let delete_results = tombstones.results_mut();
-        SlotObserver { history, delete_results, admission, sessions, txn_results: Vec::new() }
+        SlotObserver {
+            history,
+            delete_results,
+            admission,
+            sessions,
+            txn_results: Vec::new(),
+            receipts: Vec::new(),
+        }
     }
 
     #[inline]
-    pub(super) fn into_txn_results(self) -> Vec<TxnResults> {
-        self.txn_results
+    pub(super) fn into_results(self) -> (Vec<TxnResults>, Vec<Receipt>) {
+        (self.txn_results, self.receipts)
     }
 }
 
@@ -71,6 +80,14 @@ impl ApplyObserver for SlotObserver<'_> {
 
     fn took(&mut self, session: SessionId, _actor: Option<&Actor>, bytes: u64) {
         self.admission.on_txn_work(|| self.sessions.client(session), bytes);
+    }
+
+    fn awaits_receipts(&self, session: SessionId) -> bool {
+        self.sessions.has_gateway(session)
+    }
+
+    fn receipt(&mut self, receipt: Receipt) {
+        self.receipts.push(receipt);
     }
 
     fn done(&mut self, results: TxnResults) {

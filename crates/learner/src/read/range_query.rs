@@ -4,7 +4,7 @@
 //! empty. If more pages follow, a snapshot of the keys is kept until the client comes back for
 //! them: it costs next to nothing, and lets the state machine go on. Only a few snapshots are kept,
 //! and none for long. An older revision without a snapshot is read by undoing the changes in the
-//! MVCC history.
+//! MVCC history. Either way, a list with a [cursor](super::list_cursors) outlasts a compaction.
 //!
 //! Queries for leases, rights and gateways arrive in the same message, and are answered here too.
 
@@ -13,7 +13,6 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU64;
 
-use bytes::Bytes;
 use synod_protocol::message::{
     Consistency, KeyRange, LeaseInfo, QueryKind, QueryResult, RangePage, RangeQuery,
 };
@@ -24,6 +23,7 @@ use synod_store::history::{History, HistoryReadError, UndoScans};
 use synod_store::{FilteredSnapshot, Lease, Leases, RecordRef, Storage};
 
 use super::gateway_registry::GatewayRegistry;
+use super::list_cursors::ListCursors;
 use super::page::{Keys, MAX_PAGE_KEYS, OldRecords, PageBuilder, build_page};
 use super::quorum_read::QuorumReads;
 use crate::admission::{Admission, Request};
@@ -35,9 +35,9 @@ use crate::state::State;
 use crate::timer::{Out, Timer};
 
 /// Maximum number of snapshots that are kept at once.
-const MAX_SNAPSHOTS: Cap<usize> = Cap::size(4, 1..=3);
-/// Maximum number of page cursors of one snapshot that stay valid after a compaction.
-const MAX_CURSORS: usize = 64;
+const MAX_SNAPSHOTS: Cap<usize> = Cap::size(16, 1..=3);
+/// So many of them may be spare: no list has come back for them, or all their lists have ended.
+const MAX_SPARE_SNAPSHOTS: usize = 4;
 /// Chunks of the history that are scanned for one query at an older revision.
 const UNDO_SCAN_CHUNKS: Cap<u64> = Cap::size(16, 2..=8);
 
@@ -50,41 +50,8 @@ struct RangeSnapshot<S: Storage> {
     leases: Leases,
     /// Whether a page was read from it since the timer was set.
     was_used: bool,
-    /// The latest keys at which clients may continue. A list that has begun may finish after a
-    /// compaction, but no other list may begin (D9).
-    cursors: VecDeque<PageCursor>,
-}
-
-/// The key at which a client's list continues.
-#[derive(Clone)]
-struct PageCursor {
-    client: ClientId,
-    key: Bytes,
-    /// Whether the page from this key was served. The client may still ask for it again.
-    is_served: bool,
-}
-
-impl<S: Storage> RangeSnapshot<S> {
-    fn add_cursor(&mut self, client: ClientId, page: &RangePage) {
-        self.cursors.extend(page.next.clone().map(|key| PageCursor { client, key, is_served: false }));
-        self.cursors.drain(..self.cursors.len().saturating_sub(MAX_CURSORS));
-    }
-
-    /// Notes that the client's page is served, unless the query asks for no keys and only keeps the
-    /// snapshot alive. Returns whether it continues a list.
-    fn take_cursor(&mut self, client: ClientId, query: &RangeQuery) -> bool {
-        let first = &query.keys.first;
-        let own = self.cursors.iter_mut().filter(|cursor| cursor.client == client && cursor.key == first);
-        own.fold(false, |_, cursor| {
-            cursor.is_served |= query.limit > 0;
-            true
-        })
-    }
-
-    /// Whether every list that began here has had its last page.
-    fn is_finished(&self) -> bool {
-        self.cursors.iter().all(|cursor| cursor.is_served)
-    }
+    /// Whether a list has come back for it.
+    is_continued: bool,
 }
 
 /// What range queries borrow from other subsystems.
@@ -98,7 +65,10 @@ pub(crate) struct QueryContext<'a, S: Storage> {
 /// The state that range queries keep between their pages.
 #[derive(Clone)]
 pub(crate) struct RangeQueries<S: Storage> {
+    /// The least recently used one comes first.
     snapshots: VecDeque<RangeSnapshot<S>>,
+    cursors: ListCursors,
+    is_timer_set: bool,
     /// Scans of the history for older revisions, which may take several requests.
     undo_scans: UndoScans,
     gateways: GatewayRegistry,
@@ -143,7 +113,9 @@ impl<S: Storage> RangeQueries<S> {
             return send_result(client, query.id, rejection.into_result(state), state, effects);
         }
         let result = match query.want {
-            QueryKind::Rights => QueryResult::Rights(admission.visible_rights(client, state).into()),
+            QueryKind::Rights => {
+                QueryResult::Rights(admission.visible_rights(client, query.keys.single(), state).into())
+            }
             QueryKind::Gateways => QueryResult::Part(self.gateways.register(client, &query.keys.first)),
             // The results of a range delete are served only to a linearizable query.
             QueryKind::Steps => QueryResult::Elsewhere { oldest: state.machine.revision() },
@@ -160,7 +132,7 @@ impl<S: Storage> RangeQueries<S> {
                 {
                     admission.charge_history_scan(client, revision, state);
                 }
-                self.read_page(client, query, history, state, effects)
+                self.read_page(query, history, state, effects)
             }
         };
         admission.charge_result(client, &result);
@@ -170,7 +142,6 @@ impl<S: Storage> RangeQueries<S> {
     /// The first page of a range: from a kept snapshot, from the history, or from the present keys.
     fn read_page(
         &mut self,
-        client: ClientId,
         query: &RangeQuery,
         history: &History,
         state: &State<S>,
@@ -178,81 +149,103 @@ impl<S: Storage> RangeQueries<S> {
     ) -> QueryResult {
         let newest = state.machine.revision();
         let revision = query.revision.unwrap_or(newest);
-        let max_bytes = state.config.tuning.chunk_bytes;
+        let tuning = &state.config.tuning;
         if revision > newest {
             return QueryResult::Future;
         }
-        if let Some(snapshot) = self.snapshots.iter_mut().find(|snapshot| snapshot.revision == revision) {
-            let continues_list = snapshot.take_cursor(client, query);
-            if revision < history.compacted() && !continues_list {
-                return read_error_result(HistoryReadError::Forgotten, history, state);
-            }
+        let continues_list = self.cursors.take(query);
+        if revision < history.compacted() && !continues_list {
+            return read_error_result(HistoryReadError::Forgotten, history, state);
+        }
+        let kept = self.snapshots.iter().position(|snapshot| snapshot.revision == revision);
+        let page = if let Some(mut snapshot) = kept.and_then(|index| self.snapshots.remove(index)) {
             snapshot.was_used = true;
+            snapshot.is_continued |= continues_list;
             let keys = Keys::<S>::Snapshot(&snapshot.keys, &snapshot.leases);
-            let page = build_page(query, revision, keys, OldRecords::new(), max_bytes);
-            snapshot.add_cursor(client, &page);
-            return QueryResult::Part(page);
-        }
-        if revision < newest {
-            return self.read_older_page(query, revision, history, state, effects);
-        }
-        let page = build_page(query, revision, Keys::Current(&state.machine), OldRecords::new(), max_bytes);
-        if page.next.is_some() {
-            if self.snapshots.is_empty() {
-                effects.set_timer(Timer::Look, Delay::exactly(state.config.tuning.snapshot_keep_ms));
-            }
-            if self.snapshots.len() == MAX_SNAPSHOTS.get() {
-                // A young list loses least: little history lies between its revision and the
-                // present.
-                let finished = self.snapshots.iter().position(RangeSnapshot::is_finished);
-                self.snapshots.remove(finished.unwrap_or(MAX_SNAPSHOTS.get() - 1));
-            }
-            let (keys, leases) = (state.machine.storage().snapshot(), state.machine.leases().clone());
-            let mut snapshot = RangeSnapshot { revision, keys, leases, was_used: true, cursors: [].into() };
-            snapshot.add_cursor(client, &page);
+            let page = build_page(query, revision, keys, OldRecords::new(), tuning.chunk_bytes);
             self.snapshots.push_back(snapshot);
+            page
+        } else if revision == newest || (continues_list && query.limit == 0) {
+            let keys = Keys::Current(&state.machine);
+            let page = build_page(query, revision, keys, OldRecords::new(), tuning.chunk_bytes);
+            if page.next.is_some() {
+                self.keep_snapshot(state);
+            }
+            page
+        } else {
+            self.ensure_timer(tuning.snapshot_keep_ms, effects);
+            match self.read_older_page(query, revision, history, state) {
+                Ok(Some(page)) => page,
+                Ok(None) => return RETRY_AT_ONCE,
+                Err(error) => return read_error_result(error, history, state),
+            }
+        };
+        if page.next.is_some() {
+            self.ensure_timer(tuning.snapshot_keep_ms, effects);
         }
-        QueryResult::Part(page)
+        if self.cursors.add(query, &page) { QueryResult::Part(page) } else { busy(state) }
     }
 
-    /// The first page of a range at an older revision.
+    /// Keeps the present keys for a list that begins. It never takes the place of a list that has
+    /// come back for its snapshot: if all have, the new one is read from the history.
+    fn keep_snapshot(&mut self, state: &State<S>) {
+        let is_spare = |it: &RangeSnapshot<S>| !it.is_continued || !self.cursors.is_listing(it.revision);
+        let spare =
+            Vec::from_iter((0..self.snapshots.len()).filter(|index| is_spare(&self.snapshots[*index])));
+        if spare.len() >= MAX_SPARE_SNAPSHOTS || self.snapshots.len() >= MAX_SNAPSHOTS.get() {
+            let Some(least_used) = spare.first() else { return };
+            self.snapshots.remove(*least_used);
+        }
+        let machine = &state.machine;
+        self.snapshots.push_back(RangeSnapshot {
+            revision: machine.revision(),
+            keys: machine.storage().snapshot(),
+            leases: machine.leases().clone(),
+            was_used: true,
+            is_continued: false,
+        });
+    }
+
+    /// The first page of a range at an older revision. `None` if the scan needs another request.
     fn read_older_page(
         &mut self,
         query: &RangeQuery,
         revision: Revision,
         history: &History,
         state: &State<S>,
-        effects: &mut Out,
-    ) -> QueryResult {
+    ) -> Result<Option<RangePage>, HistoryReadError> {
         let tuning = &state.config.tuning;
-        if self.snapshots.is_empty() {
-            effects.set_timer(Timer::Look, Delay::exactly(tuning.snapshot_keep_ms));
-        }
         let unchanged = unchanged_until(history, &query.keys, revision, state);
-        let undo = if query.want == QueryKind::Records { UndoScans::undo } else { UndoScans::undo_keys };
-        let old_records = match undo(
-            &mut self.undo_scans,
-            history,
-            &query.keys,
-            unchanged,
-            UNDO_SCAN_CHUNKS.get() * tuning.chunk_bytes,
-        ) {
-            Ok(Some(old_records)) => old_records,
-            Ok(None) => return RETRY_AT_ONCE,
-            Err(error) => return read_error_result(error, history, state),
-        };
+        let slice_bytes = UNDO_SCAN_CHUNKS.get() * tuning.chunk_bytes;
+        let wants_values = query.want == QueryKind::Records;
+        let undone =
+            self.undo_scans.undo_retained(history, &query.keys, unchanged, slice_bytes, wants_values);
+        let Some(old_records) = undone? else { return Ok(None) };
         let mut query = query.clone();
         query.keys.end = old_records.next.clone().or(query.keys.end);
         let keys = Keys::Current(&state.machine);
         let page = build_page(&query, revision, keys, old_records.records, tuning.chunk_bytes);
-        QueryResult::Part(RangePage { next: page.next.or(old_records.next), ..page })
+        Ok(Some(RangePage { next: page.next.or(old_records.next), ..page }))
     }
 
-    /// Drops the snapshots and scans that no client has paged since the last tick.
-    pub(crate) fn on_tick(&mut self, keep_ms: u64, effects: &mut Out) {
-        self.snapshots.retain_mut(|snapshot| std::mem::take(&mut snapshot.was_used));
-        if self.undo_scans.evict_idle() || !self.snapshots.is_empty() {
+    /// The oldest revision at which a list may be under way.
+    pub(crate) fn oldest_listed(&self) -> Option<Revision> {
+        self.cursors.oldest()
+    }
+
+    fn ensure_timer(&mut self, keep_ms: u64, effects: &mut Out) {
+        if !std::mem::replace(&mut self.is_timer_set, true) {
             effects.set_timer(Timer::Look, Delay::exactly(keep_ms));
+        }
+    }
+
+    /// Drops the snapshots, cursors and scans that no client has used since the last tick.
+    pub(crate) fn on_tick(&mut self, keep_ms: u64, effects: &mut Out) {
+        self.is_timer_set = false;
+        self.snapshots.retain_mut(|snapshot| std::mem::take(&mut snapshot.was_used));
+        self.cursors.on_tick();
+        if self.undo_scans.evict_idle() || !self.snapshots.is_empty() || self.cursors.oldest().is_some() {
+            self.ensure_timer(keep_ms, effects);
         }
     }
 
@@ -294,6 +287,8 @@ impl<S: Storage> Default for RangeQueries<S> {
     fn default() -> Self {
         RangeQueries {
             snapshots: VecDeque::new(),
+            cursors: ListCursors::default(),
+            is_timer_set: false,
             undo_scans: UndoScans::default(),
             gateways: GatewayRegistry::default(),
         }

@@ -93,6 +93,14 @@ impl RangeQuery {
         RangeQuery::without_keys(QueryKind::Rights, consistency)
     }
 
+    /// Like [`RangeQuery::rights`], for one user and no role. A learner of release 0.1.1 replies
+    /// with all of them.
+    #[doc(hidden)]
+    pub fn user(name: &str, consistency: Consistency) -> RangeQuery {
+        let keys = KeyRange::one(Bytes::copy_from_slice(name.as_bytes()));
+        RangeQuery { keys, ..RangeQuery::rights(consistency) }
+    }
+
     /// Gateway discovery: announces the sender's `card`, its description of itself, and asks for
     /// the cards of all connected gateways. They come as the keys of a [`RangePage`]. The card of
     /// the gateway that left last is prefixed with a zero byte, which no valid card begins with.

@@ -2,7 +2,8 @@
 //!
 //! When a lease ends, all its keys are deleted at one revision.
 
-use synod_protocol::command::{Outcome, Refusal, decode_lease_ids};
+use synod_protocol::Receipt;
+use synod_protocol::command::{Outcome, Refusal, SessionId, decode_lease_ids};
 use synod_protocol::{LeaseId, Revision, Slot};
 
 use super::ApplyContext;
@@ -30,6 +31,16 @@ impl<S: Storage> ApplyContext<'_, S> {
             .filter(|lease| !self.is_restoring(*lease) && !self.leases.renew(*lease, slot))
             .count();
         Outcome::LeasesRenewed { gone: gone as u64 }
+    }
+
+    /// Reports the receipt of a renewal, if a client waits for it.
+    #[inline(never)]
+    pub(super) fn report_ttls(&mut self, call @ (session, _): (SessionId, u64), leases: &[u8]) {
+        if self.observer.awaits_receipts(session) {
+            let ttls_ms = decode_lease_ids(leases).map(|id| Some(self.leases.get(id)?.ttl_ms)).collect();
+            let receipt = Receipt { ttls_ms, ..self.receipt(call) };
+            self.observer.receipt(receipt);
+        }
     }
 
     pub(super) fn revoke(&mut self, lease: LeaseId) -> Result<Outcome, Refusal> {

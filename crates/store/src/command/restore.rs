@@ -83,6 +83,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.apply_state.restoring = None;
         self.apply_state.revision = revision;
         self.apply_state.is_restored = self.batch_version >= BatchVersion::V3;
+        self.raise_compacted(revision);
         self.observer.restored(revision);
         Ok(Outcome::Restored)
     }

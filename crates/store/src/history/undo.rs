@@ -94,7 +94,8 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        self.undo_with(history, keys, revision, slice_bytes, true)
+        check_readable(history, revision)?;
+        self.undo_retained(history, keys, revision, slice_bytes, true)
     }
 
     /// Like [`UndoScans::undo`], but the values in the records may be empty. Counts and lists of
@@ -106,10 +107,14 @@ impl UndoScans {
         revision: Revision,
         slice_bytes: u64,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        self.undo_with(history, keys, revision, slice_bytes, false)
+        check_readable(history, revision)?;
+        self.undo_retained(history, keys, revision, slice_bytes, false)
     }
 
-    fn undo_with(
+    /// Like [`UndoScans::undo`], also at a compacted revision whose changes are still retained. Only
+    /// a list that began before the compaction may see that (D9).
+    #[doc(hidden)]
+    pub fn undo_retained(
         &mut self,
         history: &History,
         keys: &KeyRange,
@@ -117,7 +122,7 @@ impl UndoScans {
         slice_bytes: u64,
         wants_values: bool,
     ) -> Result<Option<UndoRecords>, HistoryReadError> {
-        if revision < history.oldest_readable() {
+        if revision < history.retained_after() {
             return Err(HistoryReadError::Forgotten);
         }
         if revision >= history.end_position().revision || keys.is_empty() {
@@ -157,6 +162,10 @@ impl UndoScans {
         }
         !self.scans.is_empty()
     }
+}
+
+fn check_readable(history: &History, revision: Revision) -> Result<(), HistoryReadError> {
+    if revision < history.oldest_readable() { Err(HistoryReadError::Forgotten) } else { Ok(()) }
 }
 
 impl UndoScan {

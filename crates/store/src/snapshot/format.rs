@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use synod_protocol::command::{KeyMetadata, SessionId};
 use synod_protocol::rights::Rights;
-use synod_protocol::{ClusterVersion, LeaseId, Slot, wire};
+use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SnapshotOrigin;
@@ -35,6 +35,9 @@ const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
 /// These two carry the [`SnapshotOrigin`].
 const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
 const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
+/// Then comes the compacted revision: its high half as an offset from this slot, and its low half as
+/// the position.
+const COMPACTED_SLOT: u64 = TIME_SLOT - (1 << 32);
 /// Then comes the state's time, as an offset from this slot.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
 
@@ -90,6 +93,8 @@ pub(crate) enum Item<'a> {
     Cluster(u32),
     /// A disaster recovery has written the snapshot.
     Rescued,
+    /// The revision of the latest compaction.
+    Compacted(Revision),
     /// The state's time, in microseconds since 1970.
     Time(u64),
     /// The owner of the preceding lease, as an index into the
@@ -168,8 +173,10 @@ impl Encoder {
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
         let cluster = origin.cluster.map(|digits| (CLUSTER_SLOT, digits));
         let rescued = origin.is_rescued.then_some((RESCUED_SLOT, 0));
+        let Revision(compacted) = state.compacted;
+        let compacted = (compacted > 0).then_some((COMPACTED_SLOT + (compacted >> 32), compacted as u32));
         let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
-        for (slot, position) in [version, restored, cluster, rescued, time].into_iter().flatten() {
+        for (slot, position) in [version, restored, cluster, rescued, compacted, time].into_iter().flatten() {
             self.first = true;
             self.session_ended(SessionId { slot: Slot(slot), position });
         }

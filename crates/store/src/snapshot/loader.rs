@@ -247,6 +247,7 @@ impl<S: Storage> SnapshotLoader<S> {
             Item::Restored => self.extend_header(|state| state.is_restored = true),
             Item::Cluster(digits) => self.extend_origin(|origin| origin.cluster = Some(digits)),
             Item::Rescued => self.extend_origin(|origin| origin.is_rescued = true),
+            Item::Compacted(revision) => self.extend_header(|state| state.compacted = revision),
             Item::Time(time_us) => self.extend_header(|state| state.time_us = time_us),
             Item::Owner(index) => self.owner(index),
             Item::Quota(quota) => {

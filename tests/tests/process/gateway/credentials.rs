@@ -1,6 +1,7 @@
 //! A7: credentials. After each step, every token that was ever issued or forged is tried with every
 //! certificate, and the result is compared with a small model.
 
+mod foreign;
 mod lasting;
 mod site;
 

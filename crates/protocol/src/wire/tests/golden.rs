@@ -164,6 +164,14 @@ fn controls() -> Vec<Control> {
         Control::AskFreshness,
         Control::Freshness(crate::Freshness { applied: Slot(5), time_us: 7, ..Default::default() }),
         Control::SerializableReads,
+        Control::Receipt(crate::Receipt {
+            session: SessionId { slot: Slot(5), position: 1 },
+            sequence: 2,
+            revision: Revision(3),
+            was_compacted: true,
+            ttls_ms: vec![Some(4), None],
+        }),
+        Control::Compacted(Revision(3)),
     ]
 }
 

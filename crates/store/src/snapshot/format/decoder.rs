@@ -9,8 +9,8 @@ use synod_protocol::rights::Actor;
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 
 use super::{
-    Base, CLUSTER_SLOT, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESCUED_SLOT, RESTORED_SLOT, TIME_SLOT,
-    VERSION_SLOT, kind,
+    Base, CLUSTER_SLOT, COMPACTED_SLOT, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESCUED_SLOT,
+    RESTORED_SLOT, TIME_SLOT, VERSION_SLOT, kind,
 };
 use crate::apply_state::{ApplyState, RestoreState};
 use crate::lease::Lease;
@@ -56,6 +56,9 @@ impl<'a> Decoder<'a> {
                 id if id.slot.0 == CLUSTER_SLOT => Item::Cluster(id.position),
                 id if id.slot.0 == RESCUED_SLOT => Item::Rescued,
                 id if id.slot.0 >= TIME_SLOT => Item::Time(id.slot.0 - TIME_SLOT),
+                id if id.slot.0 >= COMPACTED_SLOT => {
+                    Item::Compacted(Revision((id.slot.0 - COMPACTED_SLOT) << 32 | u64::from(id.position)))
+                }
                 id => Item::SessionEnded(id),
             },
             kind::QUOTA => Item::Quota(self.encoded()?),

@@ -1,0 +1,117 @@
+//! Where a call comes from, and the log of denied calls.
+//!
+//! Anybody who reaches a port can be denied at any rate. So each pair of user and address gets one
+//! line in an interval, and only so many pairs do. The others are counted.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use synod_console::eprintln;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::error::is_denial;
+use crate::util::lock;
+
+/// The time in which a pair of user and address is logged once.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of lines in that time.
+const MAX_LINES: usize = 16;
+/// User names are truncated to this length.
+const MAX_NAME_CHARS: usize = 128;
+
+/// The client at the other end of a connection.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    address: IpAddr,
+    denials: Arc<DenialLog>,
+    eviction: Notify,
+}
+
+impl Peer {
+    pub(crate) fn new(address: IpAddr, denials: Arc<DenialLog>) -> Arc<Peer> {
+        Arc::new(Peer { address: address.to_canonical(), denials, eviction: Notify::new() })
+    }
+
+    /// Completes when the connection is to be closed.
+    pub(crate) async fn evicted(&self) {
+        self.eviction.notified().await;
+    }
+}
+
+/// The connection and the method of one call.
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    peer: Arc<Peer>,
+    method: &'static str,
+}
+
+impl Origin {
+    pub(crate) fn new(peer: &Arc<Peer>, method: &'static str) -> Origin {
+        Origin { peer: Arc::clone(peer), method }
+    }
+
+    /// Logs the status of this user's call if it is a denial. The name is empty for no user.
+    pub(crate) fn log_denial(&self, user: &str, status: &Status) {
+        if !is_denial(status) {
+            return;
+        }
+        let user: String = user.chars().take(MAX_NAME_CHARS).collect();
+        let (address, method) = (self.peer.address, self.method);
+        let Some(unlogged) = self.peer.denials.admit(&user, address) else { return };
+        let who = if user.is_empty() { "no user".into() } else { format!("user {user:?}") };
+        let others =
+            if unlogged > 0 { format!("; {unlogged} earlier denials got no line") } else { String::new() };
+        eprintln!("synod-gateway: denied {method} for {who} from {address}: {}{others}", status.message());
+    }
+
+    /// Closes the connection of a client that has stopped reading.
+    pub(crate) fn evict(&self) {
+        eprintln!(
+            "synod-gateway: closes a connection from {}: it reads no watch events, and its caller's held_bytes are used up",
+            self.peer.address
+        );
+        self.peer.eviction.notify_one();
+    }
+}
+
+/// The rate limit of a gateway's lines about denials.
+#[derive(Debug, Default)]
+pub(crate) struct DenialLog(Mutex<Interval>);
+
+#[derive(Debug, Default)]
+struct Interval {
+    began: Option<Instant>,
+    logged: BTreeSet<(String, IpAddr)>,
+    /// Denials without a line since the last line.
+    unlogged: u64,
+}
+
+impl DenialLog {
+    /// If this denial gets a line, returns how many before it got none.
+    fn admit(&self, user: &str, address: IpAddr) -> Option<u64> {
+        let mut interval = lock(&self.0);
+        if interval.began.is_none_or(|began| began.elapsed() >= LOG_INTERVAL) {
+            interval.began = Some(Instant::now());
+            interval.logged.clear();
+        }
+        if interval.logged.len() < MAX_LINES && interval.logged.insert((user.into(), address)) {
+            return Some(std::mem::take(&mut interval.unlogged));
+        }
+        interval.unlogged += 1;
+        None
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_denials_gets_few_lines_and_hides_no_other_caller() {
+    let (log, address) = (DenialLog::default(), IpAddr::from([127, 0, 0, 1]));
+    assert_eq!((0..1_000).filter_map(|_| log.admit("noisy", address)).count(), 1);
+    assert_eq!(log.admit("other", address), Some(999));
+    assert_eq!((0..1_000).filter_map(|name| log.admit(&name.to_string(), address)).count(), MAX_LINES - 2);
+    tokio::time::sleep(LOG_INTERVAL).await;
+    assert!(log.admit("noisy", address).is_some());
+}

@@ -1,0 +1,190 @@
+//! Serves HTTP/2 with h2, and sets each of its limits for what etcd's clients send.
+//!
+//! hyper's server hides the limits and the flow control that the [inbox](super::inbox) needs. Each
+//! call has a task, which ends when the client resets the call or the connection ends. The manual
+//! lists these limits with their reasons.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, SendStream};
+use hyper::body::Body as _;
+use hyper::header::CONTENT_LENGTH;
+use hyper::{Method, Request, Response};
+use synod_link::host;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+
+use crate::grpc::Paced;
+use crate::limits::CallerLimiter;
+use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
+use crate::server::authority::MAX_FRAME_BYTES;
+use crate::server::inbox::Inbox;
+
+/// How long a connection may be idle. With HTTP/2 it gets a ping at this interval, and as long again
+/// to answer.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum unread bytes of one call: some 70,000 renewals, or a large value in two round trips.
+const STREAM_WINDOW_BYTES: u64 = 1 << 20;
+/// A connection's window is this many times as large, so a call that reads nothing blocks no other.
+const WINDOWS_PER_CONNECTION: u32 = 16;
+/// Maximum size of a call's headers. A token has about 200 bytes.
+const MAX_HEADER_BYTES: u32 = 16 << 10;
+/// Maximum number of resets of each kind that h2 tracks or tolerates. Clients cancel all their calls
+/// at once when a deadline passes.
+const MAX_RESETS: usize = 1 << 16;
+/// How long frames are ignored that a client sent before it learned that their call has ended.
+const RESET_DURATION: Duration = Duration::from_secs(10);
+
+/// The settings of a connection whose caller has this memory quota.
+fn settings(held_bytes: u64) -> Builder {
+    let window = (held_bytes / 4).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
+    // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the client.
+    let max_calls = (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32;
+    let mut builder = Builder::new();
+    builder
+        .initial_window_size(window)
+        .initial_connection_window_size(WINDOWS_PER_CONNECTION * window)
+        .max_concurrent_streams(max_calls)
+        .max_frame_size(MAX_FRAME_BYTES as u32)
+        .max_header_list_size(MAX_HEADER_BYTES)
+        // No small frame stays in h2. It would also count those of calls that have ended, for ever.
+        .data_frame_budget(usize::MAX)
+        .max_pending_accept_reset_streams(MAX_RESETS)
+        .max_concurrent_reset_streams(MAX_RESETS)
+        .max_local_error_reset_streams(Some(MAX_RESETS))
+        .reset_stream_duration(RESET_DURATION)
+        // So a stream has capacity only when all that it has sent is written.
+        .max_send_buffer_size(1);
+    builder
+}
+
+/// Serves a connection until it ends. Requests count against `limiter` until their caller is known.
+pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    limiter: &Arc<CallerLimiter>,
+    held_bytes: u64,
+    mut stopping: watch::Receiver<()>,
+    handle: impl Fn(Box<Request<Body>>, Inbox) -> F,
+) -> Result<(), h2::Error> {
+    let mut connection = settings(held_bytes).handshake(stream).await?;
+    let mut silence = pin!(until_silent(connection.ping_pong()));
+    let mut stop = pin!(stopping.changed());
+    let mut is_stopping = false;
+    loop {
+        tokio::select! {
+            biased;
+            _changed = &mut stop, if !is_stopping => {
+                is_stopping = true;
+                connection.graceful_shutdown();
+            }
+            accepted = connection.accept() => {
+                let Some((request, respond)) = accepted.transpose()? else { return Ok(()) };
+                let (head, stream) = request.into_parts();
+                let wants_body = head.method != Method::HEAD;
+                let (inbox, body) = Inbox::new(stream, limiter);
+                let response = handle(Box::new(Request::from_parts(head, body)), inbox.clone());
+                host::spawn(serve_call(Box::pin(response), inbox, respond, wants_body));
+            }
+            () = &mut silence => return Ok(()),
+        }
+    }
+}
+
+/// Completes when the client doesn't answer a ping.
+async fn until_silent(pings: Option<PingPong>) {
+    let Some(mut pings) = pings else { return std::future::pending().await };
+    loop {
+        sleep(IDLE_TIMEOUT).await;
+        if !matches!(timeout(IDLE_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+/// Waits for a call's response and sends it, and fills the inbox all the while. An error says only
+/// that the client has gone.
+async fn serve_call(
+    mut handler: Pin<Box<impl Future<Output = Response<Body>>>>,
+    inbox: Inbox,
+    mut respond: SendResponse<Bytes>,
+    wants_body: bool,
+) -> Result<(), h2::Error> {
+    let response = poll_fn(|context| {
+        inbox.fill(context);
+        match handler.as_mut().poll(context) {
+            Poll::Ready(response) => Poll::Ready(Ok(response)),
+            Poll::Pending => respond.poll_reset(context).map(was_reset),
+        }
+    });
+    let (mut head, body) = response.await?.into_parts();
+    drop(handler);
+    if let Some(length @ 1..) = body.size_hint().exact() {
+        head.headers.insert(CONTENT_LENGTH, length.into());
+    }
+    let is_paced = head.extensions.get::<Paced>().is_some();
+    let is_complete = !wants_body || body.is_end_stream();
+    let stream = respond.send_response(Response::from_parts(head, ()), is_complete)?;
+    if is_complete {
+        return Ok(());
+    }
+    let mut sender = BodySender { stream, body, is_paced, is_writing: false };
+    poll_fn(|context| {
+        inbox.fill(context);
+        sender.poll(context)
+    })
+    .await
+}
+
+fn was_reset<T>(reset: Result<Reason, h2::Error>) -> Result<T, h2::Error> {
+    Err(reset?.into())
+}
+
+/// Passes the frames of a response to h2.
+struct BodySender {
+    stream: SendStream<Bytes>,
+    body: Body,
+    is_paced: bool,
+    /// Whether the next frame waits until the last one is written.
+    is_writing: bool,
+}
+
+impl BodySender {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        loop {
+            if self.is_writing {
+                while self.stream.capacity() == 0 {
+                    ready!(self.stream.poll_capacity(context)).ok_or(Reason::CANCEL)??;
+                }
+                // An idle stream keeps nothing of the connection's window.
+                self.stream.reserve_capacity(0);
+                self.is_writing = false;
+            }
+            let Poll::Ready(next) = Pin::new(&mut self.body).poll_frame(context) else {
+                return self.stream.poll_reset(context).map(was_reset);
+            };
+            match next.map(|frame| frame.map(|frame| frame.into_data())) {
+                Some(Ok(Ok(data))) => self.stream.send_data(data, false)?,
+                Some(Ok(Err(frame))) => {
+                    return Poll::Ready(self.stream.send_trailers(frame.into_trailers().unwrap_or_default()));
+                }
+                Some(Err(_)) => {
+                    self.stream.send_reset(Reason::INTERNAL_ERROR);
+                    return Poll::Ready(Ok(()));
+                }
+                None => return Poll::Ready(self.stream.send_data(Bytes::new(), true)),
+            }
+            if self.is_paced {
+                self.stream.reserve_capacity(1);
+                self.is_writing = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Turns a watch's events into responses, and cuts them where etcd does.
+
+use prost::Message;
+use prost::encoding::message::encoded_len;
+use synod_client::{KeyValue as StoredKeyValue, WatchEvent};
+use synod_protocol::metamorphic::Cap;
+
+use crate::api::etcdserverpb::event::EventType;
+use crate::api::etcdserverpb::watch_create_request::FilterType;
+use crate::api::etcdserverpb::{self as api, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::convert::{etcd_revision, key_value};
+
+/// Maximum number of revisions in one response, as for etcd's unsynced watchers.
+const MAX_REVISIONS: usize = 1_000;
+/// The size that a fragment stays below, for clients that ask for fragments: etcd's limit of a
+/// request, with gRPC's overhead.
+const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
+/// The same for all other clients, which accept 4 MiB.
+const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
+/// The number of the field `events`.
+const EVENTS_FIELD: u32 = 11;
+
+/// The responses for events in the order of their revisions. There is none if filters drop them all.
+pub(super) fn cut_responses(
+    events: Vec<WatchEvent>,
+    request: &WatchCreateRequest,
+    empty: &WatchResponse,
+) -> Vec<WatchResponse> {
+    let mut responses = Vec::with_capacity(1);
+    let mut wanted = Vec::with_capacity(events.len().min(MAX_REVISIONS));
+    let (mut revisions, mut last) = (0, None);
+    for event in events {
+        revisions += usize::from(last.replace(event.revision) != Some(event.revision));
+        if revisions > MAX_REVISIONS {
+            push_fragments(std::mem::take(&mut wanted), request.fragment, empty, &mut responses);
+            revisions = 1;
+        }
+        let filter = if event.after.is_some() { FilterType::Noput } else { FilterType::Nodelete };
+        if !request.filters.contains(&filter.into()) {
+            wanted.push(etcd_event(event, request.prev_kv));
+        }
+    }
+    push_fragments(wanted, request.fragment, empty, &mut responses);
+    responses
+}
+
+/// Appends the fragments of one response. Clients that know fragments reassemble them, even if they
+/// haven't asked for any. For the others, a revision is split only if it is too large.
+fn push_fragments(
+    events: Vec<api::Event>,
+    wants_fragments: bool,
+    empty: &WatchResponse,
+    responses: &mut Vec<WatchResponse>,
+) {
+    let fragment = |events| WatchResponse { events, fragment: true, ..empty.clone() };
+    let max_bytes = if wants_fragments { FRAGMENT_BYTES.get() } else { RESPONSE_BYTES.get() };
+    let max_bytes = max_bytes.saturating_sub(fragment(Vec::new()).encoded_len());
+    let size = |event: &api::Event| encoded_len(EVENTS_FIELD, event);
+    let revision = |event: &api::Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+    let (mut current, mut bytes) = (Vec::with_capacity(events.len().min(MAX_REVISIONS)), 0);
+    for event in events {
+        while !current.is_empty() && bytes + size(&event) >= max_bytes {
+            let earlier = current.partition_point(|other| revision(other) < revision(&event));
+            let same = if earlier > 0 && !wants_fragments { current.split_off(earlier) } else { Vec::new() };
+            responses.push(fragment(std::mem::replace(&mut current, same)));
+            bytes = current.iter().map(size).sum();
+        }
+        bytes += size(&event);
+        current.push(event);
+    }
+    if !current.is_empty() {
+        responses.push(WatchResponse { events: current, ..empty.clone() });
+    }
+}
+
+/// An event as etcd's message.
+fn etcd_event(event: WatchEvent, with_previous: bool) -> api::Event {
+    let WatchEvent { revision, key, before, after } = event;
+    let record = |record| key_value(StoredKeyValue { key: key.clone(), record });
+    let prev_kv = before.filter(|_| with_previous).map(record);
+    match after {
+        Some(after) => api::Event { r#type: EventType::Put.into(), kv: Some(record(after)), prev_kv },
+        None => {
+            let kv =
+                KeyValue { key: key.clone(), mod_revision: etcd_revision(revision), ..KeyValue::default() };
+            api::Event { r#type: EventType::Delete.into(), kv: Some(kv), prev_kv }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_client::Revision;
+
+    use super::*;
+
+    /// The number of events in each response to deletes at these revisions, and whether more follow.
+    fn cut(revisions: impl IntoIterator<Item = u64>, key_bytes: usize, fragment: bool) -> Vec<(usize, bool)> {
+        let key = bytes::Bytes::from(vec![0; key_bytes]);
+        let event = |revision| WatchEvent {
+            revision: Revision(revision),
+            key: key.clone(),
+            before: None,
+            after: None,
+        };
+        let request = WatchCreateRequest { fragment, ..WatchCreateRequest::default() };
+        let responses =
+            cut_responses(revisions.into_iter().map(event).collect(), &request, &Default::default());
+        responses.iter().map(|response| (response.events.len(), response.fragment)).collect()
+    }
+
+    #[test]
+    fn only_oversized_revisions_are_split_unless_the_client_asks_for_fragments() {
+        let revisions = [1, 2, 2, 3, 3, 4, 4, 5, 6, 6, 6, 6, 7];
+        assert_eq!(
+            cut(revisions, 1_200_000, false),
+            [(3, true), (2, true), (3, true), (3, true), (2, false)]
+        );
+        assert_eq!(cut(revisions, 600_000, true), [(3, true), (3, true), (3, true), (3, true), (1, false)]);
+    }
+
+    #[test]
+    fn a_response_has_at_most_a_thousand_revisions() {
+        assert_eq!(
+            cut((2..4_004).map(|event| event / 2), 1, false),
+            [(2_000, false), (2_000, false), (2, false)]
+        );
+    }
+}

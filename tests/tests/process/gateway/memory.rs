@@ -1,0 +1,161 @@
+//! I14: whatever one caller leaves unread, a gateway's resident memory grows by less than three
+//! times `held_bytes`.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use prost::Message;
+use serde_json::json;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::etcdserverpb::{
+    LeaseKeepAliveRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use synod_gateway::api::v3electionpb::LeaderRequest;
+use synod_gateway::api::v3lockpb::LockRequest;
+use synod_supervisor::resource_usage::ResourceUsage;
+use synod_tests::Daemons;
+
+use super::servers::{Gateway, Server};
+use crate::backups::client;
+use crate::frames::{Call, Connection};
+
+const HELD_BYTES: u64 = 32 << 20;
+
+async fn cluster(name: &str) -> Daemons {
+    let mut daemons = Daemons::prepare(name, (1, 1, 1), &format!("[tuning]\nheld_bytes = {HELD_BYTES}\n"));
+    daemons.start_all();
+    daemons.form().await;
+    daemons
+}
+
+/// Runs `load` against a new gateway, and keeps what it returns while the memory is measured.
+async fn stays_small<T>(daemons: &Daemons, kind: &str, load: impl AsyncFnOnce(&Gateway) -> T) {
+    let gateway = Gateway::start(&daemons.file);
+    gateway.ask("kv/range", json!({"key": "warm"}));
+    let resident = || ResourceUsage::of(gateway.process.id(), &daemons.folder).memory_bytes;
+    let before = resident();
+    let _unread = load(&gateway).await;
+    // The memory has settled once it hasn't grown for a while.
+    let (mut peak, mut quiet) = (before, 0);
+    while quiet < 10 && peak - before < 3 * HELD_BYTES {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let now = resident();
+        quiet = if now > peak + (64 << 10) { 0 } else { quiet + 1 };
+        peak = peak.max(now);
+    }
+    println!("{kind}: {} MiB", (peak - before) >> 20);
+    assert!(peak - before < 3 * HELD_BYTES, "I14: {kind} take {} MiB", (peak - before) >> 20);
+}
+
+/// So many calls with one request each, on one connection.
+async fn calls(gateway: &Gateway, count: usize, path: &str, request: impl Message) -> Vec<Call> {
+    let (connection, mut calls) = (Connection::open(gateway.address()).await, Vec::new());
+    for _ in 0..count {
+        calls.push(connection.unary(path, &request).await);
+    }
+    calls
+}
+
+/// So many JSON calls, each on a connection of its own.
+fn posts(gateway: &Gateway, count: usize, call: &str, body: &str) -> Vec<TcpStream> {
+    let post = |_| {
+        let mut stream = TcpStream::connect(gateway.address()).unwrap();
+        let length = body.len();
+        write!(
+            stream,
+            "POST /v3/{call} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+        )
+        .unwrap();
+        stream
+    };
+    (0..count).map(post).collect()
+}
+
+fn watch(start_revision: i64) -> WatchRequest {
+    let create =
+        WatchCreateRequest { key: "k".into(), range_end: "l".into(), start_revision, ..Default::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_large_unread_responses_of_each_kind_stay_within_the_quota() {
+    let daemons = cluster("gateway-large-unread").await;
+    let client = client(&daemons);
+    for key in 0..7 {
+        client.put(format!("k{key}"), vec![b'v'; 1_000_000]).await.unwrap();
+    }
+    let _leadership = client.elect("e", vec![b'v'; 1_000_000], Duration::from_secs(600)).await.unwrap();
+    let one = RangeRequest { key: "k1".into(), ..Default::default() };
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let check = async |kind, count, path, request: &RangeRequest| {
+        stays_small(&daemons, kind, async |gateway| calls(gateway, count, path, request.clone()).await).await;
+    };
+    check("gets", 200, "/etcdserverpb.KV/Range", &one).await;
+    check("lists", 30, "/etcdserverpb.KV/Range", &all).await;
+    check("streamed lists", 60, "/etcdserverpb.KV/RangeStream", &all).await;
+    check("downloads", 60, "/etcdserverpb.Maintenance/Snapshot", &RangeRequest::default()).await;
+    let in_json = async |kind, call, body| {
+        stays_small(&daemons, kind, async |gateway| posts(gateway, 30, call, body)).await;
+    };
+    in_json("downloads in JSON", "maintenance/snapshot", "{}").await;
+    in_json(
+        "watches in JSON",
+        "watch",
+        r#"{"create_request":{"key":"aw==","range_end":"bA==","start_revision":1}}"#,
+    )
+    .await;
+    let watches = async |gateway: &Gateway| calls(gateway, 60, "/etcdserverpb.Watch/Watch", watch(1)).await;
+    stays_small(&daemons, "watches", watches).await;
+    let observe = LeaderRequest { name: "e".into() };
+    let observers =
+        async |gateway: &Gateway| calls(gateway, 200, "/v3electionpb.Election/Observe", observe).await;
+    stays_small(&daemons, "observers", observers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
+    let daemons = cluster("gateway-small-unread").await;
+    let streams =
+        async |gateway: &Gateway| calls(gateway, 8_000, "/etcdserverpb.Watch/Watch", watch(0)).await;
+    stays_small(&daemons, "watch streams", streams).await;
+    stays_small(&daemons, "watches on one stream", async |gateway| {
+        let mut stream =
+            Connection::open(gateway.address()).await.call("/etcdserverpb.Watch/Watch", &[]).await;
+        for _ in 0..20_000 {
+            stream.send(&watch(0));
+        }
+        for _ in 0..20_000 {
+            stream.next::<WatchResponse>().await.unwrap().unwrap();
+        }
+        stream
+    })
+    .await;
+    stays_small(&daemons, "renewals", async |gateway| {
+        let mut streams = Vec::new();
+        for _ in 0..16 {
+            let connection = Connection::open(gateway.address()).await;
+            let mut stream = connection.call("/etcdserverpb.Lease/LeaseKeepAlive", &[]).await;
+            (0..30_000).for_each(|_| stream.send(&LeaseKeepAliveRequest { id: 7 }));
+            streams.push(stream);
+        }
+        streams
+    })
+    .await;
+    stays_small(&daemons, "waiting locks", async |gateway| {
+        let (connection, mut waiting) = (Connection::open(gateway.address()).await, Vec::new());
+        for name in 0..4_000 {
+            let lock = LockRequest { name: (name / 2).to_string().into(), lease: 0 };
+            waiting.push(connection.unary("/v3lockpb.Lock/Lock", &lock).await);
+        }
+        waiting
+    })
+    .await;
+    stays_small(&daemons, "logins", async |gateway| {
+        super::random::log_in(gateway);
+        for name in 0..12 {
+            gateway.ask("auth/authenticate", json!({"name": name.to_string(), "password": "wrong"}));
+        }
+    })
+    .await;
+}
