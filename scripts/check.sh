@@ -154,7 +154,7 @@ run() {
         # One build: a copy of the code with the planted bugs behind switches. All tests run in it, with
         # the long proofs and no bug. Beside them, each bug is switched on for its catchers.
         # Tests of real processes mostly wait: so more run at once than there are cores.
-        SYNOD_SIMULATION_SEEDS=1000 SYNOD_TORTURE_MINUTES=2 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
+        SYNOD_SIMULATION_SEEDS=1000 SYNOD_VIRTUAL_TIMES=2 SYNOD_TORTURE_MINUTES=2 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
             --skip not_in_ci_ --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
         ;;
     *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page" ;;

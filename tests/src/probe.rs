@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use synod_link::{Link, LinkError, PendingLink};
+use synod_link::{Link, LinkError, PendingLink, host};
 use synod_protocol::message::Status;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::{ClientId, Cluster, NodeId};
@@ -12,14 +12,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shakes hands with `to` as a new client.
 pub async fn connect(cluster: &Cluster, to: NodeId) -> Result<Link, LinkError> {
-    synod_link::dial(cluster, &Hello::new(ClientId(rand::random()), to, cluster), TIMEOUT).await
+    synod_link::dial(cluster, &Hello::new(ClientId(host::random()), to, cluster), TIMEOUT).await
 }
 
 /// Shakes hands with `to` as `node`, which isn't running: the test confirms the call at its
 /// address.
 pub async fn dial_as(node: NodeId, cluster: &Cluster, to: NodeId) -> Result<Link, LinkError> {
     let listener = TcpListener::bind(cluster.address(node).expect("it stands in the cluster file")).await?;
-    let hello = Hello { call: rand::random(), ..Hello::new(node, to, cluster) };
+    let hello = Hello { call: host::random(), ..Hello::new(node, to, cluster) };
     tokio::select! {
         link = synod_link::dial(cluster, &hello, TIMEOUT) => link,
         error = vouch(cluster, &listener, &hello) => Err(error),

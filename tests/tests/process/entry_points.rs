@@ -2,101 +2,33 @@
 //!
 //! `calls` says what can be asked, and `library`, `command` and `gateway` ask it. `site` is a
 //! cluster with two hosts, each with all three entry points. `verdict` judges the answers. Each of
-//! the other files holds one property, for all entry points.
+//! the other files holds one property, for all entry points. What lies in `shared` runs in
+//! virtual time too, with many seeds and without the command.
 
+#[path = "../shared/entry_points/calls.rs"]
 mod calls;
 mod cancellation;
 mod command;
-mod compacting;
+#[path = "../shared/entry_points/exclusion.rs"]
 mod exclusion;
 mod faults;
+#[path = "../shared/entry_points/gateway.rs"]
 mod gateway;
+#[path = "../shared/entry_points/interface.rs"]
+mod interface;
 mod lagging;
 mod leaks;
 mod lease_renewal;
+#[path = "../shared/entry_points/library.rs"]
 mod library;
 mod queue;
 mod racing;
 mod site;
+#[path = "../shared/entry_points/verdict.rs"]
 mod verdict;
+#[path = "../shared/entry_points/visitors.rs"]
+mod visitors;
+#[path = "../shared/entry_points/waiting.rs"]
+mod waiting;
 
-use std::time::Duration;
-
-use futures::future::LocalBoxFuture;
-use futures::stream::LocalBoxStream;
-use synod_tests::DEADLINE;
-
-use calls::{Answer, Call, Change, Span, Unanswered};
-
-/// Time before something that has failed is tried again.
-const AGAIN: Duration = Duration::from_millis(50);
-
-/// A client interface. Dropping a future or a stream cancels the call, as a user would.
-trait EntryPoint {
-    fn name(&self) -> &'static str;
-
-    fn call<'a>(&'a self, call: &'a Call) -> LocalBoxFuture<'a, Result<Answer, Unanswered>>;
-
-    /// What happens after a revision. The stream ends if the watch breaks.
-    fn watch(&self, keys: Span, after: u64) -> LocalBoxStream<'_, Heard>;
-
-    /// Waits to be the first in a wait queue, with a lease that is renewed. `None` if that fails.
-    fn hold<'a>(&'a self, line: Line, name: &'a str, ttl_s: u64) -> LocalBoxFuture<'a, Option<Hold>>;
-}
-
-#[derive(Debug, PartialEq)]
-enum Heard {
-    Change(Change),
-    /// All changes up to this revision are delivered.
-    Upto(u64),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Line {
-    Lock,
-    Election,
-}
-
-const LINES: [Line; 2] = [Line::Lock, Line::Election];
-
-/// A held lock or leadership: the first ticket of a wait queue.
-struct Hold {
-    token: u64,
-    end: Box<dyn FnOnce(End) -> LocalBoxFuture<'static, ()>>,
-}
-
-enum End {
-    /// If this fails, the ticket goes with its lease.
-    GiveUp,
-    /// Wait until the entry point says that the ticket is lost.
-    HearOfLoss,
-}
-
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("waited {DEADLINE:?} for {what}"))
-}
-
-/// Asks until there is an answer.
-async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    in_time(what, async {
-        loop {
-            match ask().await {
-                Some(answer) => return answer,
-                None => tokio::time::sleep(AGAIN).await,
-            }
-        }
-    })
-    .await
-}
-
-/// How many times longer than usual the tests of `faults` and `leaks` run.
-fn times() -> usize {
-    // The second variable is the released name.
-    std::env::var("SYNOD_ENTRY_POINTS_TIMES")
-        .or_else(|_| std::env::var("SYNOD_DOORS_TIMES"))
-        .map_or(1, |times| times.parse().unwrap())
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into()
-}
+use interface::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, text, times, until};

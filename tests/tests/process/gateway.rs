@@ -1,14 +1,12 @@
 //! The gateway answers as etcd does: to written calls whose answers a real etcd gave, and to random
-//! ones beside a real etcd, where one is installed. `kube` has the calls of Kubernetes while
-//! processes are killed, `together` what mustn't come apart, and `moving` the migration from an
-//! etcd and back.
+//! ones beside a real etcd, where one is installed. `moving` has the migration from an etcd and
+//! back.
 
 mod compaction;
 mod credentials;
 mod edges;
 mod fair_scheduling;
 mod fields;
-mod kube;
 mod memory;
 mod moving;
 mod outages;
@@ -17,8 +15,6 @@ mod parts;
 mod random;
 pub(crate) mod servers;
 mod standing_in;
-mod streams;
-mod together;
 mod users;
 
 use std::collections::BTreeMap;

@@ -7,6 +7,18 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
+/// Makes tests of async functions that run in virtual time too.
+macro_rules! in_both_programs {
+    ($($name:ident),* $(,)?) => {
+        $(mod $name {
+            #[tokio::test]
+            async fn with_real_programs() {
+                super::$name().await;
+            }
+        })*
+    };
+}
+
 mod anything_fails;
 mod archives;
 mod backups;
@@ -16,7 +28,6 @@ mod cluster_version;
 mod command;
 mod console;
 mod data_directory;
-mod data_model;
 mod disk_engine;
 mod earlier;
 mod encrypted;
@@ -28,15 +39,15 @@ mod extremes;
 mod frames;
 mod full_disk;
 mod gateway;
-mod healing;
 mod help_examples;
 mod history;
 mod identity;
 mod impostors;
 mod io_errors;
+#[path = "../shared/json.rs"]
+mod json;
 mod learners;
 mod leases;
-mod links;
 mod locks;
 mod lossy;
 mod lost_disks;
@@ -53,9 +64,12 @@ mod replaced;
 mod service;
 mod shell;
 mod sites;
+#[path = "../shared/steady.rs"]
 mod steady;
 mod strangers;
 mod supervisor;
 mod three_hosts;
 mod updates;
 mod votes;
+
+use synod_tests::{Daemons, small_caps};

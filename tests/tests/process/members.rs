@@ -1,14 +1,11 @@
-//! Members change while clients write and read without pause: all are replaced, and processes are
-//! killed meanwhile.
+//! Members change while clients write and read without pause: all are replaced, and all
+//! move.
 
-use std::time::Duration;
-
-use synod::membership;
 use synod::membership::{Edit, MemberAddress};
 use synod_client::{Client, Options};
 use synod_protocol::message::Status;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
-use synod_tests::{DEADLINE, Daemons};
+use synod_tests::Daemons;
 
 use crate::steady::Steady;
 
@@ -121,66 +118,4 @@ async fn all_members_get_new_addresses_at_once() {
     client.put("after", "all").await.unwrap();
     daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
     client.put("after", "the change").await.unwrap();
-}
-
-/// What the leader logs at each step of a reconfiguration.
-const STEPS: [&str; 4] = [
-    "brings new members up to date",
-    "counts votes in old and new members",
-    "asks acceptors to vote for new members",
-    "new members are in force",
-];
-
-/// Who fails at a step.
-#[derive(Clone, Copy, Debug)]
-enum Victim {
-    Command,
-    Leader,
-    Newcomer,
-    Leaver,
-}
-
-/// How often proposers have taken a step.
-fn taken(daemons: &Daemons, step: &str) -> usize {
-    [1, 2].map(|id| daemons.log(ProposerId(id)).matches(step).count()).iter().sum()
-}
-
-#[tokio::test]
-async fn after_a_kill_at_any_step_the_same_command_finishes_the_reconfiguration() {
-    let mut daemons = Daemons::formed("members-interrupted", (3, 2, 1)).await;
-    let clients = Steady::start(&daemons).await;
-    let victims = [Victim::Command, Victim::Leader, Victim::Newcomer, Victim::Leaver];
-    let cases = STEPS.into_iter().flat_map(|step| victims.map(|victim| (step, victim)));
-    // Of four names, one is always free for the next newcomer.
-    let mut names = std::collections::VecDeque::from([1, 2, 3, 4]);
-    for (step, victim) in cases {
-        let (leaver, newcomer) = (names[0], names[3]);
-        names.rotate_left(1);
-        let edit = replace(leaver, daemons.start_new(AcceptorId(newcomer)));
-        let before = taken(&daemons, step);
-        let reached = async {
-            while taken(&daemons, step) == before {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::select! {
-            changed = membership::reconfigure(&daemons.cluster, &edit, DEADLINE, |_| {}) => drop(changed.unwrap()),
-            () = reached => {}
-        }
-        let victim = match victim {
-            Victim::Command => None,
-            Victim::Leader => Some(NodeId::from(daemons.wait_for_leader().await.0)),
-            Victim::Newcomer => Some(AcceptorId(newcomer).into()),
-            Victim::Leaver => Some(AcceptorId(leaver).into()),
-        };
-        // A removed acceptor may have ended already.
-        if let Some(victim) = victim.filter(|victim| daemons.pids().contains_key(victim)) {
-            daemons.kill(victim);
-            daemons.start(victim);
-        }
-        daemons.change(&edit).await;
-        is_removed(&mut daemons, AcceptorId(leaver)).await;
-        clients.go_on(&daemons, 20).await;
-    }
-    clients.finish_well().await;
 }

@@ -4,72 +4,26 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{StreamExt, stream};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use synod_client::{KeyRange, LeaseId};
+use synod_client::LeaseId;
 use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
-use synod_gateway::api::{etcdserverpb as api, v3electionpb as election, v3lockpb as lock};
+use synod_gateway::api::{etcdserverpb as api, v3electionpb as election};
 use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;
 
 use super::calls::{Call, span};
-use super::gateway::grant;
-use super::library::tickets;
 use super::site::{HOSTS, Site};
-use super::{AGAIN, End, Heard, LINES, in_time, until};
-
-/// No lease expires during a test, so a ticket goes only because its call is cancelled.
-const TTL_S: u64 = 3_600;
+use super::waiting::TTL;
+use super::{AGAIN, Heard, in_time};
 
 /// Grants the lease whose key in a queue is `NAME/1`.
 async fn first_lease(site: &Site) -> LeaseId {
     let lease = LeaseId(NonZeroU64::MIN);
-    site.operator.grant_as(lease, Duration::from_secs(TTL_S)).await.unwrap();
+    site.operator.grant_as(lease, TTL).await.unwrap();
     lease
-}
-
-/// Polls a future until the wait queue has so many tickets.
-pub(super) async fn wait_for_tickets<T>(
-    site: &Site,
-    name: &str,
-    count: usize,
-    waiting: impl Future<Output = T>,
-) {
-    tokio::select! {
-        _ = waiting => panic!("{name}: it doesn't wait"),
-        () = until(name, async || (tickets(&site.operator, name).await.len() == count).then_some(())) => {}
-    }
-}
-
-#[tokio::test]
-async fn a_cancelled_waiter_at_any_entry_point_blocks_nobody() {
-    let site = Site::open(Daemons::prepare("leaving-lines", (1, 1, 1), "")).await;
-    let host = site.host(0, DEADLINE).await;
-    for (entry_point, line) in
-        host.entry_points().into_iter().flat_map(|entry_point| LINES.map(|line| (entry_point, line)))
-    {
-        let name = format!("{}-{line:?}", entry_point.name());
-        let first = in_time(&name, entry_point.hold(line, &name, TTL_S)).await.unwrap();
-        let mut second = entry_point.hold(line, &name, TTL_S);
-        wait_for_tickets(&site, &name, 2, &mut second).await;
-        let mut third = entry_point.hold(line, &name, TTL_S);
-        wait_for_tickets(&site, &name, 3, &mut third).await;
-        drop(second);
-        wait_for_tickets(&site, &name, 2, &mut third).await;
-        assert!(timeout(2 * AGAIN, &mut third).await.is_err(), "{name}: two holders");
-        in_time(&name, (first.end)(End::GiveUp)).await;
-        in_time(&name, third).await.unwrap();
-    }
-
-    // The ticket is created, but the gateway hasn't got the reply.
-    let _first = site.operator.lock("early", DEADLINE * 10).await.unwrap();
-    let lease = grant(&host.gateway, 0, TTL_S as i64).await.unwrap();
-    site.hears(HOSTS[0], Conditions { delay_ms: 250, ..Conditions::default() });
-    let request = lock::LockRequest { name: "early".into(), lease };
-    wait_for_tickets(&site, "early", 2, host.gateway.unary::<_, ()>("/v3lockpb.Lock/Lock", request)).await;
-    wait_for_tickets(&site, "early", 1, std::future::pending::<()>()).await;
 }
 
 #[tokio::test]
@@ -124,55 +78,5 @@ async fn calls_and_streams_that_are_left_at_any_entry_point_stop_no_others() {
         }
         let reply = in_time("a watch", watches.message()).await.unwrap().unwrap();
         assert_eq!((reply.watch_id, reply.canceled, reply.events.len()), right);
-    }
-}
-
-/// As in a loop around `select!`: each future is dropped at its first wait, then at its second, ...
-async fn impatiently<T>(what: &str, mut ask: impl AsyncFnMut() -> T) -> T {
-    let mut polls = 0;
-    until(what, async || {
-        polls += 1;
-        let mut asked = std::pin::pin!(ask());
-        for _ in 0..polls {
-            tokio::time::sleep(AGAIN / 5).await;
-            if let Some(answer) = asked.as_mut().now_or_never() {
-                return Some(answer);
-            }
-        }
-        None
-    })
-    .await
-}
-
-#[tokio::test]
-async fn lists_watches_and_observers_lose_nothing_when_a_wait_is_left() {
-    let site = Site::open(Daemons::prepare(
-        "impatient",
-        (1, 1, 1),
-        "[tuning]\nchunk_bytes = 100\nsegment_bytes = 65536",
-    ))
-    .await;
-    let (client, lease) = (&site.operator, first_lease(&site).await);
-    let (mut watch, mut quiet, mut observer) =
-        (client.watch(KeyRange::all()), client.watch(KeyRange::one("quiet")), client.observe("line"));
-    tokio::try_join!(watch.begin(), quiet.begin()).unwrap();
-    for value in ["a", "b", "c"] {
-        assert!(
-            timeout(AGAIN, async { tokio::join!(watch.next(), quiet.next(), observer.next()) })
-                .await
-                .is_err()
-        );
-        let put = client.put_leased("line/1", value, lease).await.unwrap().value;
-        assert_eq!(impatiently("a change", async || watch.next().await).await.unwrap().revision, put);
-        assert_eq!(impatiently("a leader", async || observer.next().await).await.unwrap().value, value);
-        // A watch of keys that never change must not fall behind the learners' history.
-        assert_eq!(impatiently("progress", async || quiet.next_batch(true).await).await.unwrap(), []);
-        assert_eq!(quiet.cursor().unwrap().revision, put);
-    }
-    let keys = ["k1", "k2", "k3"];
-    join_all(keys.map(|key| client.put(key, "").map(Result::unwrap))).await;
-    let mut list = client.list(KeyRange::prefix("k"));
-    for key in keys {
-        assert_eq!(impatiently("a key", async || list.next().await).await.unwrap().unwrap().key, key);
     }
 }

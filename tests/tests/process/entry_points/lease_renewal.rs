@@ -1,9 +1,8 @@
 //! A lease that is renewed outlasts its time to live, and its holder is notified when it ends
 //! (D24).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use synod_client::Client;
@@ -14,49 +13,9 @@ use synod_tests::{DEADLINE, Daemons, command};
 use super::calls::Call;
 use super::command::Running;
 use super::gateway::{grant, renewals};
-use super::library::tickets;
-use super::site::Site;
-use super::{End, EntryPoint, LINES, in_time, until};
+use super::waiting::{SHORT_TTL_S, outlast};
+use super::{EntryPoint, in_time, until};
 use crate::gateway::servers::{self, Gateway, Server};
-
-const TTL_S: u64 = 4;
-
-/// Waits until all leases have ended that are renewed at most once more.
-pub(super) async fn outlast(client: &Client) {
-    let (began, ttl) = (Instant::now(), Duration::from_secs(TTL_S) * 3 / 2);
-    let lease = client.grant(ttl).await.unwrap();
-    until("a lease to end", async || client.granted(lease).await.unwrap().is_none().then_some(())).await;
-    assert!(began.elapsed() >= ttl, "D24: a lease has ended early");
-}
-
-#[tokio::test]
-async fn d24_at_every_entry_point_a_holder_outlasts_its_lease_and_hears_of_its_loss() {
-    let _caps = synod_tests::small_caps();
-    let site = Site::open(Daemons::prepare("lasting", (1, 1, 1), "")).await;
-    let (host, operator) = (site.host(0, DEADLINE).await, &site.operator);
-    let ways = host.entry_points().into_iter().flat_map(|entry_point| LINES.map(|line| (entry_point, line)));
-    join_all(ways.map(async |(entry_point, line)| {
-        let name = format!("{}-{line:?}", entry_point.name());
-        let first = in_time(&name, entry_point.hold(line, &name, TTL_S)).await.unwrap();
-        let (mut second, mut lost) = (entry_point.hold(line, &name, TTL_S), (first.end)(End::HearOfLoss));
-        tokio::select! {
-            _ = &mut second => panic!("D24: {name}: the second waits no more"),
-            () = &mut lost => panic!("D24: {name}: lost, though it is renewed"),
-            () = outlast(operator) => {}
-        }
-        let leader = operator.wait_queue(&name).leader().await.unwrap().0.unwrap().record;
-        assert_eq!(leader.stamp.created.0, first.token, "{name}");
-        let lease = operator.granted(leader.lease.unwrap()).await.unwrap().unwrap();
-        assert_eq!(lease.ttl_ms, 1_000 * TTL_S, "{name}");
-        operator.revoke(lease.lease).await.unwrap();
-        let (second, ()) =
-            in_time(&format!("{name} to hear of its loss"), async { tokio::join!(second, lost) }).await;
-        assert_eq!(tickets(operator, &name).await, [second.as_ref().unwrap().token], "{name}");
-        (second.unwrap().end)(End::GiveUp).await;
-        assert_eq!(tickets(operator, &name).await, [0; 0], "{name}");
-    }))
-    .await;
-}
 
 /// Leases end and are granted anew at one server, and are renewed in one stream at another.
 async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
@@ -104,7 +63,7 @@ async fn d24_an_import_keeps_copied_leases_for_as_long_as_it_runs() {
     let has = async |key: &str| !here.call(&Call::Get(key.into())).await.unwrap().found.unwrap().is_empty();
     let (mut leases, mut import) = (Vec::new(), None);
     for key in ["copied", "followed"] {
-        let lease = there.lease(Duration::from_secs(TTL_S)).await.unwrap();
+        let lease = there.lease(Duration::from_secs(SHORT_TTL_S)).await.unwrap();
         there.put_leased(key, "", lease.id()).await.unwrap();
         leases.push(lease);
         let mut command = command("synod-gateway");

@@ -3,11 +3,10 @@
 
 use futures::future::join_all;
 use synod_client::KeyRange;
-use synod_gateway::api::{etcdserverpb as api, v3electionpb as election};
+use synod_gateway::api::etcdserverpb as api;
 use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
 
-use super::gateway::grant;
 use super::site::{HOSTS, Site};
 use super::{in_time, text};
 
@@ -42,40 +41,4 @@ async fn counters_and_puts_that_keep_a_value_bring_no_older_one_back() {
     }
     sums.dedup();
     assert_eq!(sums, Vec::from_iter(1..=55));
-}
-
-#[tokio::test]
-async fn a_leader_of_before_changes_nothing_of_its_successor() {
-    let site = Site::open(Daemons::prepare("successor", (1, 1, 1), "")).await;
-    let gateway = site.host(0, DEADLINE).await.gateway;
-    let lease = grant(&gateway, 0, 3_600).await.unwrap();
-    let campaign = async |value: &'static str| {
-        let ask = election::CampaignRequest { name: "e".into(), lease, value: value.into() };
-        gateway
-            .unary::<_, election::CampaignResponse>("/v3electionpb.Election/Campaign", ask)
-            .await
-            .unwrap()
-            .leader
-    };
-    let resign =
-        |leader| gateway.unary::<_, ()>("/v3electionpb.Election/Resign", election::ResignRequest { leader });
-    let proclaim = |leader| {
-        gateway.unary::<_, ()>(
-            "/v3electionpb.Election/Proclaim",
-            election::ProclaimRequest { leader, value: "news".into() },
-        )
-    };
-    let leads = async |value: &str| {
-        let record = site.operator.wait_queue("e").leader().await.unwrap().0.unwrap().record;
-        assert_eq!((text(&record.value), record.lease.is_some()), (value.into(), true));
-    };
-    let old = campaign("first").await;
-    resign(old.clone()).await.unwrap();
-    let new = campaign("second").await;
-    assert_eq!(campaign("third").await, new, "a repeated campaign keeps its ticket");
-    proclaim(old.clone()).await.unwrap_err();
-    resign(old).await.unwrap();
-    leads("third").await;
-    proclaim(new).await.unwrap();
-    leads("news").await;
 }

@@ -5,21 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use synod_client::rights::{Access, Change};
-use synod_client::{Client, Cluster, KeyRange, NodeId, Options, Protection};
+use synod_client::{Client, Cluster, NodeId, Options, Protection};
 use synod_gateway::etcd_client;
 use synod_gateway::etcd_client::EtcdClient;
 use synod_protocol::ClientId;
 use synod_supervisor::network::{ADMIN_HOST, Conditions, Network};
 use synod_tests::{Block, DEADLINE, Daemons, command};
 
-use super::calls::RIGHTS;
+use super::calls::{USERS, add_users};
 use super::command::{Running, Synod};
 use super::{EntryPoint, in_time};
 
 pub(super) const HOSTS: [NodeId; 2] = [NodeId::Client(ClientId(1)), NodeId::Client(ClientId(2))];
-/// Who works at each host if the cluster is encrypted.
-const USERS: [&str; 2] = ["root", "app"];
 
 pub(super) struct Site {
     pub(super) gateways: Vec<Running>,
@@ -77,29 +74,15 @@ impl Site {
         site
     }
 
-    fn is_encrypted(&self) -> bool {
+    pub(super) fn is_encrypted(&self) -> bool {
         matches!(self.daemons.cluster.protection, Protection::Tls(_))
     }
 
     async fn add_users(&self) {
-        let (role, (reads, writes)) = (|| USERS[1].to_string(), RIGHTS);
-        let mut changes = vec![Change::AddRole { role: role() }];
-        for (keys, access) in [
-            (KeyRange::range("k", reads), Access::Read),
-            (KeyRange::range("k", writes), Access::Write),
-            (KeyRange::prefix("line/"), Access::ReadWrite),
-        ] {
-            changes.push(Change::Grant { role: role(), keys, access });
-        }
         for user in USERS {
-            changes.push(Change::AddUser { user: user.into(), password: None });
-            changes.push(Change::Give { user: user.into(), role: user.into() });
             self.synod().prints(&format!("admin certificates keys --user {user}")).await.unwrap();
         }
-        for change in changes {
-            self.operator.change_rights(change).await.unwrap();
-        }
-        self.operator.require_login(true).await.unwrap();
+        add_users(&self.operator).await;
     }
 
     /// The operator's command.

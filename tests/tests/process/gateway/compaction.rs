@@ -1,7 +1,7 @@
 //! D9: after a compaction, no way of reading history shows the values from before it.
 
 use serde_json::json;
-use synod_client::{CallError, Failure, KeyRange, Revision};
+use synod_client::{KeyRange, Revision};
 use synod_protocol::LearnerId;
 use synod_tests::Daemons;
 
@@ -57,54 +57,6 @@ async fn d9_nothing_shows_a_compacted_value_even_after_a_restart() {
         assert!(!after.concat().contains(SECRET), "D9: after {restart}: {after:#?}");
         assert!(after[1..3].iter().all(|text| text.contains("new")), "the last change is gone: {after:#?}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn d9_a_list_under_way_outlasts_a_compaction_but_lets_no_other_begin() {
-    let tuning = "[tuning]\nsegment_bytes = 1048576\nsnapshot_keep_ms = 600000";
-    let mut daemons = Daemons::prepare("compacted-list", (1, 1, 1), tuning);
-    daemons.start_all();
-    daemons.form().await;
-    let client = client(&daemons);
-    for key in ["a", "b", "c"] {
-        client.put(key, vec![0; 600_000]).await.unwrap();
-    }
-    let mut list = client.list(KeyRange::all());
-    list.next().await.unwrap();
-    client.delete("a").await.unwrap();
-    client.compact(Revision(4)).await.unwrap();
-    let again = client.list(KeyRange::one("a")).at(Revision(3)).next().await.map(|found| found.is_some());
-    assert_eq!(again, Err(CallError::Failed(Failure::Compacted { oldest: Revision(4) })), "D9");
-    for key in ["b", "c"] {
-        assert_eq!(list.next().await.unwrap().unwrap().key, key);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_download_that_stalls_outlasts_a_compaction() {
-    use std::io::{Read, Write};
-
-    let tuning = "[tuning]\nsegment_bytes = 1048576\nsnapshot_keep_ms = 5000";
-    let mut daemons = Daemons::prepare("stalled-snapshot", (1, 1, 1), tuning);
-    daemons.start_all();
-    daemons.form().await;
-    let (client, gateway) = (client(&daemons), Gateway::start(&daemons.file));
-    for key in 0..24 {
-        client.put(format!("k{key}"), vec![0; 1_000_000]).await.unwrap();
-    }
-    let mut download = std::net::TcpStream::connect(gateway.address()).unwrap();
-    let head = "POST /v3/maintenance/snapshot HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
-    write!(download, "{head}Content-Length: 2\r\n\r\n{{}}").unwrap();
-    download.read_exact(&mut [0; 10_000]).unwrap();
-    client.put("k9", "later").await.unwrap();
-    client.compact(client.put("k9", "still later").await.unwrap().value).await.unwrap();
-    // A snapshot that nobody reads is dropped within twice `snapshot_keep_ms`. A link between
-    // Synod's own processes ends if it isn't read for 10 s.
-    tokio::time::sleep(std::time::Duration::from_secs(14)).await;
-    let mut rest = Vec::new();
-    download.read_to_end(&mut rest).unwrap();
-    let end = String::from_utf8_lossy(&rest[rest.len() - 300..]);
-    assert!(rest.len() > 32_000_000 && !end.contains("error"), "{} bytes, and then {end}", rest.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]

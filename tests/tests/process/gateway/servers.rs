@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 use synod_tests::{Block, DEADLINE, command, new_folder};
+
+use crate::json::{request_text, strip};
 
 /// A server of etcd's protocol.
 pub(crate) trait Server {
@@ -60,72 +60,15 @@ impl Iterator for Stream {
     }
 }
 
-fn post(address: &str, token: &str, call: &str, mut ask: Value) -> ureq::http::Response<ureq::Body> {
+fn post(address: &str, token: &str, call: &str, ask: Value) -> ureq::http::Response<ureq::Body> {
     let config =
         ureq::Agent::config_builder().http_status_as_error(false).timeout_recv_response(Some(DEADLINE));
     let asked = format!("{address}: {call} {ask}");
-    // Users and roles have names in letters.
-    let name = ask.get("name").filter(|_| call.starts_with("auth/")).cloned();
-    bytes(&mut ask, &|text| BASE64_STANDARD.encode(text));
-    if let Some(name) = name {
-        ask["name"] = name;
-    }
+    let text = request_text(call, ask);
     let agent = ureq::Agent::new_with_config(config.build());
     let call = agent.post(format!("http://{address}/v3/{call}"));
-    // A list stands for several requests in one stream.
-    let text: String =
-        ask.as_array().map_or_else(|| ask.to_string(), |all| all.iter().map(Value::to_string).collect());
     let answer = if token.is_empty() { call } else { call.header("authorization", token) }.send(text);
     answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
-}
-
-/// Rewrites all fields that hold bytes: between text and base64.
-fn bytes(json: &mut Value, rewrite: &dyn Fn(&str) -> String) {
-    match json {
-        Value::Object(fields) => {
-            for (name, field) in fields {
-                match field {
-                    Value::String(text)
-                        if ["key", "range_end", "rangeEnd", "value", "name"].contains(&&name[..]) =>
-                    {
-                        *text = rewrite(text);
-                    }
-                    Value::Array(all) if name == "keys" => all.iter_mut().for_each(|key| {
-                        *key = rewrite(key.as_str().unwrap()).into();
-                    }),
-                    // Their names are in letters.
-                    _ if name == "members" || name == "member" => {}
-                    field => bytes(field, rewrite),
-                }
-            }
-        }
-        Value::Array(all) => all.iter_mut().for_each(|one| bytes(one, rewrite)),
-        _ => {}
-    }
-}
-
-/// Removes what differs from cluster to cluster, and from second to second.
-fn strip(json: &mut Value) {
-    bytes(json, &|text| String::from_utf8(BASE64_STANDARD.decode(text).unwrap()).unwrap());
-    let json = if json["result"].is_object() { &mut json["result"] } else { json };
-    if let Some(header) = json["header"].as_object_mut() {
-        ["cluster_id", "member_id", "raft_term"].iter().for_each(|id| drop(header.remove(*id)));
-    }
-    // Etcd lists the keys of a lease in any order.
-    if let Some(keys) = json.get_mut("keys").and_then(Value::as_array_mut) {
-        keys.sort_by_key(Value::to_string);
-    }
-    if !json["grantedTTL"].is_null() && json["TTL"] != "-1" {
-        json["TTL"] = json!("some");
-    }
-    if json.is_object() && json["grantedTTL"].is_null() {
-        let fields = json.as_object_mut().unwrap();
-        ["header", "grantedTTL", "TTL", "result"].iter().for_each(|name| {
-            if fields.get(*name).is_some_and(Value::is_null) {
-                fields.remove(*name);
-            }
-        });
-    }
 }
 
 /// A gateway.

@@ -19,10 +19,11 @@ use synod_gateway::api::etcdserverpb::{
 };
 use synod_gateway::etcd_client::EtcdClient;
 use synod_protocol::LearnerId;
-use synod_tests::{DEADLINE, Daemons};
+use synod_tests::DEADLINE;
 use tokio::time::timeout;
 
-use super::servers::{Gateway, Server};
+use super::server::Gateway;
+use crate::{Daemons, for_seeds};
 
 const OBJECTS: usize = 5;
 const WRITERS: usize = 4;
@@ -235,61 +236,66 @@ async fn compact(api: &mut Api, count: i64, revision: i64) -> i64 {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn kubernetes_loses_nothing_while_processes_are_killed() {
-    let mut daemons = Daemons::formed("kube", (3, 2, 3)).await;
-    let mut gateways: Vec<Gateway> = (0..3).map(|_| Gateway::start(&daemons.file)).collect();
-    let mut api = Api { gateways: Vec::new(), at: 0 };
-    for gateway in &gateways {
-        api.gateways.push(EtcdClient::connect(gateway.address()).await.unwrap());
-    }
-    let begin = api.ask::<_, RangeResponse>(
-        "/etcdserverpb.KV/Range",
-        RangeRequest { key: "x".into(), ..Default::default() },
-    );
-    let begin = begin.await.header.unwrap().revision;
-    let follower = tokio::spawn(follow(api.clone(), begin));
-    let grant = LeaseGrantRequest { ttl: 2, id: 0 };
-    let LeaseGrantResponse { id, .. } = api.ask("/etcdserverpb.Lease/LeaseGrant", grant).await;
-    let event = |number: usize| {
-        let put =
-            PutRequest { key: format!("{PREFIX}events/{number}").into(), lease: id, ..Default::default() };
-        RequestOp { request: Some(Request::RequestPut(put)) }
-    };
-    let events = TxnRequest { success: (0..EXPIRING).map(event).collect(), ..Default::default() };
-    api.ask::<_, TxnResponse>("/etcdserverpb.KV/Txn", events).await;
-    let is_over = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = (0..WRITERS)
-        .map(|writer| {
-            let mut api = api.clone();
-            api.at = writer % api.gateways.len();
-            tokio::spawn(write(api, writer, Arc::clone(&is_over)))
-        })
-        .collect();
+#[test]
+fn kubernetes_loses_nothing_while_processes_are_killed() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("kube", (3, 2, 3)).await;
+        let mut gateways = futures::future::join_all((0..3).map(|_| Gateway::start(&daemons))).await;
+        let mut api = Api { gateways: Vec::new(), at: 0 };
+        for gateway in &gateways {
+            api.gateways.push(EtcdClient::connect(gateway.address()).await.unwrap());
+        }
+        let begin = api.ask::<_, RangeResponse>(
+            "/etcdserverpb.KV/Range",
+            RangeRequest { key: "x".into(), ..Default::default() },
+        );
+        let begin = begin.await.header.unwrap().revision;
+        let follower = tokio::spawn(follow(api.clone(), begin));
+        let grant = LeaseGrantRequest { ttl: 2, id: 0 };
+        let LeaseGrantResponse { id, .. } = api.ask("/etcdserverpb.Lease/LeaseGrant", grant).await;
+        let event = |number: usize| {
+            let put = PutRequest {
+                key: format!("{PREFIX}events/{number}").into(),
+                lease: id,
+                ..Default::default()
+            };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        let events = TxnRequest { success: (0..EXPIRING).map(event).collect(), ..Default::default() };
+        api.ask::<_, TxnResponse>("/etcdserverpb.KV/Txn", events).await;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let writers: Vec<_> = (0..WRITERS)
+            .map(|writer| {
+                let mut api = api.clone();
+                api.at = writer % api.gateways.len();
+                tokio::spawn(write(api, writer, Arc::clone(&is_over)))
+            })
+            .collect();
 
-    let (leader, _) = daemons.wait_for_leader().await;
-    daemons.kill(leader);
-    daemons.wait_for_leader().await;
-    daemons.start(leader);
-    drop(gateways.remove(0));
-    daemons.kill(LearnerId(1));
-    daemons.start(LearnerId(1));
-    daemons.wait_until_serving().await;
-    is_over.store(true, Ordering::Relaxed);
+        let (leader, _) = daemons.wait_for_leader().await;
+        daemons.kill(leader);
+        daemons.wait_for_leader().await;
+        daemons.start(leader);
+        drop(gateways.remove(0));
+        daemons.kill(LearnerId(1));
+        daemons.start(LearnerId(1));
+        daemons.wait_until_serving().await;
+        is_over.store(true, Ordering::Relaxed);
 
-    let mut done = Vec::new();
-    for writer in writers {
-        done.push(writer.await.unwrap());
-    }
-    let last = PutRequest { key: LAST.into(), ..Default::default() };
-    api.at = 1;
-    api.ask::<_, synod_gateway::api::etcdserverpb::PutResponse>("/etcdserverpb.KV/Put", last).await;
-    let status: StatusResponse = api.ask("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
-    assert!(status.db_size > 0, "{status:?}");
-    let (heard, expired) = timeout(DEADLINE, follower).await.expect("the watch delivers all").unwrap();
-    assert_eq!(expired, EXPIRING, "events that expired");
-    let objects: Vec<_> = heard.values().filter(|kv| kv.key.starts_with(b"/registry/pods/")).collect();
-    let sums: Vec<u64> =
-        (0..WRITERS).map(|writer| objects.iter().map(|kv| counts(Some(kv))[writer]).sum()).collect();
-    assert_eq!(sums, done, "changes of each writer");
+        let mut done = Vec::new();
+        for writer in writers {
+            done.push(writer.await.unwrap());
+        }
+        let last = PutRequest { key: LAST.into(), ..Default::default() };
+        api.at = 1;
+        api.ask::<_, synod_gateway::api::etcdserverpb::PutResponse>("/etcdserverpb.KV/Put", last).await;
+        let status: StatusResponse = api.ask("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+        assert!(status.db_size > 0, "{status:?}");
+        let (heard, expired) = timeout(DEADLINE, follower).await.expect("the watch delivers all").unwrap();
+        assert_eq!(expired, EXPIRING, "events that expired");
+        let objects: Vec<_> = heard.values().filter(|kv| kv.key.starts_with(b"/registry/pods/")).collect();
+        let sums: Vec<u64> =
+            (0..WRITERS).map(|writer| objects.iter().map(|kv| counts(Some(kv))[writer]).sum()).collect();
+        assert_eq!(sums, done, "changes of each writer");
+    });
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
+use synod_client::{Client, KeyRange, rights};
 
 /// The keys from one up to another.
 pub(super) type Span = Range<String>;
@@ -11,6 +12,31 @@ pub(super) type Span = Range<String>;
 /// Calls are about the keys `k0` to `k8`. A user may read those below the first of these, and write
 /// those below the second.
 pub(super) const RIGHTS: (&str, &str) = ("k8", "k7");
+/// Who works at each host if the cluster is encrypted.
+pub(super) const USERS: [&str; 2] = ["root", "app"];
+
+/// Adds the users with their rights, and switches logins on.
+pub(super) async fn add_users(operator: &Client) {
+    use rights::{Access, Change};
+
+    let (role, (reads, writes)) = (|| USERS[1].to_string(), RIGHTS);
+    let mut changes = vec![Change::AddRole { role: role() }];
+    for (keys, access) in [
+        (KeyRange::range("k", reads), Access::Read),
+        (KeyRange::range("k", writes), Access::Write),
+        (KeyRange::prefix("line/"), Access::ReadWrite),
+    ] {
+        changes.push(Change::Grant { role: role(), keys, access });
+    }
+    for user in USERS {
+        changes.push(Change::AddUser { user: user.into(), password: None });
+        changes.push(Change::Give { user: user.into(), role: user.into() });
+    }
+    for change in changes {
+        operator.change_rights(change).await.unwrap();
+    }
+    operator.require_login(true).await.unwrap();
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum Call {

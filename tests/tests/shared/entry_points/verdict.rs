@@ -5,16 +5,22 @@
 //! behind all calls that had ended when it began. If there is any order, this finds one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::calls::{Answer, Call, Change, Entry, Unanswered};
+
+/// A number that is higher than each earlier one. Unlike a paused clock, it orders all events.
+pub(super) fn now() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::SeqCst)
+}
 
 #[derive(Debug)]
 pub(super) struct Made {
     pub(super) entry_point: &'static str,
     pub(super) call: Call,
-    pub(super) began: Instant,
-    pub(super) ended: Instant,
+    pub(super) began: u64,
+    pub(super) ended: u64,
     pub(super) answer: Result<Answer, Unanswered>,
 }
 
@@ -27,7 +33,7 @@ struct History(Vec<State>);
 pub(super) fn judge(mut calls: Vec<Made>, changes: &[Change]) -> Result<(), String> {
     let history = History::of(changes)?;
     let mut unexplained = BTreeSet::from_iter(changes.iter().map(|change| change.revision));
-    let (mut placed, mut unknown) = (Vec::<(Instant, u64)>::new(), Vec::new());
+    let (mut placed, mut unknown) = (Vec::<(u64, u64)>::new(), Vec::new());
     calls.sort_by_key(|made| made.began);
     for Made { entry_point, call, began, ended, answer } in &calls {
         let earliest = placed.iter().filter(|(ended, _)| ended < began).map(|(_, at)| *at).max().unwrap_or(0);
@@ -135,12 +141,9 @@ impl History {
 
 #[test]
 fn old_reads_and_writes_that_are_lost_repeated_or_disowned_are_found() {
-    let start = Instant::now();
     let is_right = |put, times: u64, count, read_at| {
-        let made = |call, answer, at: u64| {
-            let [began, ended] = [at, at + 2].map(|at| start + std::time::Duration::from_secs(at));
-            Made { entry_point: "test", call, began, ended, answer }
-        };
+        let made =
+            |call, answer, at: u64| Made { entry_point: "test", call, began: at, ended: at + 2, answer };
         let counted = Ok(Answer { count: Some(count), ..Answer::default() });
         let calls = vec![
             made(Call::Put("k".into(), "v".into()), put, 5),

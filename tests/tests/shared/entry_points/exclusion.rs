@@ -1,4 +1,4 @@
-//! One lock, contended at all six entry points by callers that cancel, time out and repeat their
+//! One lock, contended at all entry points by callers that cancel, time out and repeat their
 //! calls, while keys are deleted and leases are revoked behind the holder's back.
 //!
 //! Nobody may get the lock while another holder's key is untouched, and a holder whose key was
@@ -15,14 +15,15 @@ use rand::{RngExt, SeedableRng};
 use synod_client::{Client, KeyValue};
 use synod_gateway::etcd_client::EtcdClient;
 use synod_supervisor::network::Conditions;
-use synod_tests::{DEADLINE, Daemons};
+use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};
 
 use super::gateway::grant;
 use super::library::tickets;
-use super::queue::{TTL_S, acquire};
-use super::site::{HOSTS, Site};
+use super::site::{HOSTS, Host, Site};
+use super::waiting::{TTL_S, acquire};
 use super::{End, EntryPoint, LINES, in_time, times, until};
+use crate::Daemons;
 
 const NAME: &str = "job";
 /// A library call waits fewer times than this until it is in the queue and watches it.
@@ -128,7 +129,6 @@ async fn repeat(referee: &Referee<'_>, gateways: [&EtcdClient; 2], mut random: S
     }
 }
 
-#[tokio::test]
 async fn a_lock_has_one_holder_however_calls_are_cancelled_repeated_or_undone() {
     let site = Site::open(Daemons::prepare("exclusion", (1, 1, 1), "")).await;
     let (mut random, operator) = (StdRng::seed_from_u64(site.daemons.seed), &site.operator);
@@ -143,7 +143,7 @@ async fn a_lock_has_one_holder_however_calls_are_cancelled_repeated_or_undone() 
     contend(&referee, &hosts[0].library, StdRng::from_rng(&mut random)).await;
     repeat(&referee, gateways, StdRng::from_rng(&mut random)).await;
 
-    let entry_points = hosts.iter().flat_map(|host| [&host.library as &dyn EntryPoint, &host.command]);
+    let entry_points = hosts.iter().flat_map(Host::entry_points).filter(|it| it.name() != "gateway");
     let own_leases = join_all(
         entry_points.map(|entry_point| contend(&referee, entry_point, StdRng::from_rng(&mut random))),
     );
@@ -151,3 +151,5 @@ async fn a_lock_has_one_holder_however_calls_are_cancelled_repeated_or_undone() 
     tokio::join!(own_leases, one_lease);
     until("an empty queue", async || tickets(operator, NAME).await.is_empty().then_some(())).await;
 }
+
+in_both_programs!(a_lock_has_one_holder_however_calls_are_cancelled_repeated_or_undone);

@@ -3,7 +3,7 @@
 //! current one. Calls stay linearizable, and each watch keeps etcd's guarantees (D9, D18).
 
 use std::cell::{Cell, RefCell};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, channel::mpsc};
@@ -16,10 +16,12 @@ use synod_gateway::etcd_client::EtcdClient;
 use tokio::time::{sleep, timeout_at};
 
 use super::calls::{Call, Change};
-use super::faults::{CALL, FULL_LOAD, inject_faults, is_complete, last_call, prepare};
+use super::faults::inject_faults;
 use super::site::Site;
-use super::verdict::{Made, judge};
+use super::verdict::{Made, judge, now};
+use super::visitors::{CALL, is_complete, last_call, prepare};
 use super::{AGAIN, EntryPoint, Heard, gateway, in_time, library, until};
+use crate::for_seeds;
 
 /// What all callers share. Revisions are in etcd's numbering.
 #[derive(Default)]
@@ -37,46 +39,53 @@ struct Traffic {
 /// One watch, and its responses, each with the highest compaction that may have preceded it.
 struct Watched(WatchCreateRequest, Vec<(WatchResponse, i64)>);
 
-#[tokio::test]
-async fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails() {
-    let _alone = FULL_LOAD.lock().await;
-    // No small caps: they would make every range a long one, which a compaction may overtake.
-    let mut random = StdRng::seed_from_u64(synod_tests::seed());
-    let mut site = Site::open(prepare("compacting", &mut random)).await;
-    let gateways = [site.host(0, CALL).await.gateway, site.host(1, CALL).await.gateway];
-    let (traffic, operator, answered) =
-        (Traffic::default(), site.operator.clone(), <[Cell<u32>; 2]>::default());
-    let mut fork = |count| Vec::from_iter((0..count).map(|number| (number % 2, random.random::<u64>())));
-    let (callers, watchers, compactor) = (fork(4), fork(6), fork(1)[0].1);
+#[test]
+fn d9_d18_watches_keep_their_guarantees_under_compactions_whatever_fails() {
+    for_seeds(async || {
+        // No small caps: they would make every range a long one, which a compaction may overtake.
+        let mut random = StdRng::seed_from_u64(crate::seed());
+        let mut site = Site::open(prepare("compacting", &mut random)).await;
+        let gateways = [site.host(0, CALL).await.gateway, site.host(1, CALL).await.gateway];
+        let (traffic, operator, answered) =
+            (Traffic::default(), site.operator.clone(), <[Cell<u32>; 2]>::default());
+        let mut fork = |count| Vec::from_iter((0..count).map(|number| (number % 2, random.random::<u64>())));
+        let (callers, watchers, compactor) = (fork(4), fork(6), fork(1)[0].1);
 
-    let record = async {
-        let mut all = operator.watch(KeyRange::prefix("k")).after(Default::default());
-        while !is_complete(&traffic.changes.borrow()) {
-            let next = in_time("all changes", all.next()).await.unwrap();
-            traffic.changes.borrow_mut().push(library::change(next));
-        }
-    };
-    let work = async {
-        let calls =
-            join_all(callers.iter().map(|(at, seed)| traffic.call(&gateways[*at], &answered[*at], *seed)));
-        let watches = join_all(watchers.iter().map(|(at, seed)| traffic.watch(&gateways[*at], *seed)));
-        let faults = async {
-            inject_faults(&mut site, &answered.each_ref().map(|count| ("gateway", count)), &mut random).await;
-            let has_both = || traffic.events.get() > 0 && traffic.cancelled.get() > 0;
-            until("an event and a compacted watch", async || has_both().then_some(())).await;
-            traffic.is_over.set(true);
+        let record = async {
+            let mut all = operator.watch(KeyRange::prefix("k")).after(Default::default());
+            while !is_complete(&traffic.changes.borrow()) {
+                let next = in_time("all changes", all.next()).await.unwrap();
+                traffic.changes.borrow_mut().push(library::change(next));
+            }
         };
-        let (calls, watches, ..) =
-            tokio::join!(calls, watches, faults, traffic.compact(&gateways, compactor));
-        (Vec::from_iter(calls.into_iter().flatten().chain([last_call(&operator).await])), watches)
-    };
-    let ((calls, watches), ()) = tokio::join!(work, record);
+        let work = async {
+            let calls = join_all(
+                callers.iter().map(|(at, seed)| traffic.call(&gateways[*at], &answered[*at], *seed)),
+            );
+            let watches = join_all(watchers.iter().map(|(at, seed)| traffic.watch(&gateways[*at], *seed)));
+            let faults = async {
+                inject_faults(&mut site, &answered.each_ref().map(|count| ("gateway", count)), &mut random)
+                    .await;
+                let has_both = || traffic.events.get() > 0 && traffic.cancelled.get() > 0;
+                until("an event and a compacted watch", async || has_both().then_some(())).await;
+                traffic.is_over.set(true);
+            };
+            let (calls, watches, ..) =
+                tokio::join!(calls, watches, faults, traffic.compact(&gateways, compactor));
+            (Vec::from_iter(calls.into_iter().flatten().chain([last_call(&operator).await])), watches)
+        };
+        let ((calls, watches), ()) = tokio::join!(work, record);
 
-    let (changes, watches) = (traffic.changes.take(), Vec::from_iter(watches.into_iter().flatten()));
-    let (events, cancelled) = (traffic.events.get(), traffic.cancelled.get());
-    println!("{} calls, {} watches with {events} events; {cancelled} compacted", calls.len(), watches.len());
-    judge(calls, &changes).unwrap_or_else(|why| panic!("{why}"));
-    watches.into_iter().for_each(|watched| watched.check(&changes));
+        let (changes, watches) = (traffic.changes.take(), Vec::from_iter(watches.into_iter().flatten()));
+        let (events, cancelled) = (traffic.events.get(), traffic.cancelled.get());
+        println!(
+            "{} calls, {} watches with {events} events; {cancelled} compacted",
+            calls.len(),
+            watches.len()
+        );
+        judge(calls, &changes).unwrap_or_else(|why| panic!("{why}"));
+        watches.into_iter().for_each(|watched| watched.check(&changes));
+    });
 }
 
 impl Traffic {
@@ -88,11 +97,10 @@ impl Traffic {
         let (mut random, mut calls) = (StdRng::seed_from_u64(seed), Vec::new());
         while !self.is_over.get() {
             // All calls read the current revision, so none may fail as compacted.
-            let (call, began) =
-                (Call::draw(&mut random, &format!("{seed:x}-{}", calls.len()), 0), Instant::now());
+            let (call, began) = (Call::draw(&mut random, &format!("{seed:x}-{}", calls.len()), 0), now());
             let answer = in_time("a call to end", etcd.call(&call)).await;
             answered.update(|count| count + u32::from(answer.is_ok()));
-            calls.push(Made { entry_point: "gateway", call, began, ended: Instant::now(), answer });
+            calls.push(Made { entry_point: "gateway", call, began, ended: now(), answer });
             sleep(Duration::from_millis(random.random_range(0..30))).await;
         }
         calls

@@ -6,11 +6,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use synod_client::{CallError, Client, Options};
-use synod_tests::Daemons;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::Daemons;
 
 /// Time that one call may take. It is long, so that the faults of these tests don't end a call.
 const CALL: Duration = Duration::from_secs(25);

@@ -1,0 +1,76 @@
+//! What the client's caches and leases claim while their links are slow or cut.
+
+use std::time::Duration;
+
+use synod_client::Client;
+use synod_client::txn::{Action, Txn};
+use synod_protocol::ClientId;
+use synod_tests::DEADLINE;
+use tokio::time::{sleep, timeout};
+
+use crate::{Daemons, for_seeds};
+
+const APP: ClientId = ClientId(1);
+const KEYS: usize = 30;
+
+/// A cluster whose watches get a few keys at a time.
+async fn with_small_pages() -> Daemons {
+    Daemons::prepare("pages", (1, 1, 1), "[tuning]\nchunk_bytes = 512\nsegment_bytes = 65536").serving().await
+}
+
+/// Sets all keys in one revision.
+async fn put_all(client: &Client, value: u8) {
+    let puts = (0..KEYS).map(|key| Action::put(format!("all/{key}"), vec![value; 200]));
+    client.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+}
+
+#[test]
+fn a_cache_shows_a_transaction_of_many_pages_whole() {
+    for_seeds(async || {
+        let daemons = with_small_pages().await;
+        let mut cache = daemons.client().namespace("all/").cache().await.unwrap();
+        let writer = daemons.client();
+        let count = async {
+            cache.changed().await.unwrap();
+            cache.entries().len()
+        };
+        assert_eq!(tokio::join!(count, put_all(&writer, 1)).0, KEYS, "I18: a part of a transaction");
+    });
+}
+
+#[test]
+fn a_cache_that_was_cut_off_is_stale_and_reports_what_was_compacted_meanwhile() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("relisted", (1, 1, 1)).await;
+        let writer = daemons.client();
+        writer.put("all/old", "").await.unwrap();
+        let mut cache = daemons.hosts.client_on(APP).namespace("all/").cache().await.unwrap();
+        daemons.hosts.isolate(APP);
+        // Its connections end, so no change waits in them.
+        sleep(Duration::from_secs(11)).await;
+        assert!(cache.is_stale() && cache.get("old").unwrap().is_some());
+        writer.delete("all/old").await.unwrap();
+        writer.put("all/new", "").await.unwrap();
+        writer.compact(writer.put("other", "").await.unwrap().value).await.unwrap();
+        daemons.hosts.heal();
+        timeout(DEADLINE, cache.changed()).await.expect("a change is reported").unwrap();
+        assert!(cache.get("old").unwrap().is_none() && cache.get("new").unwrap().is_some());
+        assert!(!cache.is_stale());
+    });
+}
+
+#[test]
+fn d24_a_lease_counts_its_time_from_the_request_and_not_from_the_reply() {
+    for_seeds(async || {
+        let (ttl, delay) = (Duration::from_secs(6), Duration::from_millis(200));
+        let daemons = Daemons::formed("slow-replies", (1, 1, 1)).await;
+        daemons.nodes().into_iter().for_each(|node| _ = daemons.hosts.link(node, APP).delay(delay));
+        let client = daemons.hosts.client_on(APP);
+        let lease = client.lease(ttl).await.unwrap();
+        for _ in 0..160 {
+            assert!(!lease.is_lost());
+            assert!(lease.remaining() <= ttl - delay, "D24: it claims {:?} more", lease.remaining());
+            sleep(delay / 4).await;
+        }
+    });
+}

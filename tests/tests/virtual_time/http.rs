@@ -1,0 +1,33 @@
+//! HTTP/1.1 over the network in memory, with a connection for each request.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use synod_link::{Socket, host};
+use synod_protocol::NodeId;
+
+use crate::Daemons;
+
+pub(crate) async fn send(
+    address: &str,
+    request: hyper::http::request::Builder,
+    body: String,
+) -> Response<Incoming> {
+    let stream = Socket::connect(address).await.unwrap().into_stream().unwrap();
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
+    host::spawn(connection);
+    let request = request.header("host", "localhost").body(Full::new(Bytes::from(body)));
+    sender.send_request(request.unwrap()).await.unwrap()
+}
+
+pub(crate) async fn text(response: Response<Incoming>) -> String {
+    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+}
+
+/// The status code and the text of one of a member's pages.
+pub(crate) async fn get(daemons: &Daemons, node: NodeId, path: &str) -> (u16, String) {
+    let response = send(daemons.cluster.address(node).unwrap(), Request::get(path), String::new()).await;
+    (response.status().as_u16(), text(response).await)
+}

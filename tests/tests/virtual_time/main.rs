@@ -1,0 +1,43 @@
+//! What Synod promises, shown on the whole stack in virtual time: event loops, links, disks, client
+//! library, operator commands and gateways run on one thread, over a network in memory.
+//!
+//! Each test takes seeds, and a seed's run repeats exactly, whatever else loads the machine.
+//! [`seeds`] says how to run one seed again, or many.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+/// Makes tests of async functions that the process tests run too.
+macro_rules! in_both_programs {
+    ($($name:ident),* $(,)?) => {
+        mod seeded {
+            $(#[test]
+            fn $name() {
+                crate::for_seeds(super::$name);
+            })*
+        }
+    };
+}
+
+mod client;
+mod daemons;
+mod data_model;
+mod disk_engine;
+mod entry_points;
+mod gateway;
+mod healing;
+mod http;
+#[path = "../shared/json.rs"]
+mod json;
+#[path = "../shared/learners.rs"]
+mod learners;
+mod leases;
+mod links;
+mod lost_disks;
+mod members;
+mod operator;
+mod seeds;
+#[path = "../shared/steady.rs"]
+mod steady;
+
+use daemons::Daemons;
+use seeds::{for_seeds, seed, small_caps};
