@@ -72,6 +72,8 @@ pub(crate) struct Driver {
     last_discovery_at: Option<Instant>,
     /// The identity of the cluster that has answered last.
     cluster_id: Option<ClusterId>,
+    /// The cluster whose roster was adopted last.
+    roster_cluster_id: Option<ClusterId>,
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
@@ -112,6 +114,7 @@ impl Driver {
             configured: Arc::clone(&cluster),
             cluster,
             cluster_id: None,
+            roster_cluster_id: None,
             discovery: None,
             last_discovery_at: None,
             start: Instant::now(),
@@ -234,6 +237,7 @@ impl Driver {
                 if self.cluster_id.replace(cluster).is_some_and(|known| known != cluster) {
                     self.shared.cluster_generation.fetch_add(1, Ordering::Relaxed);
                     self.session.on_cluster_replaced(now);
+                    self.discover_members();
                 }
             }
             Event::Up(mut outbox) => {
@@ -303,11 +307,13 @@ impl Driver {
     }
 
     fn on_members(&mut self, members: Option<Members>) {
-        let Some(Members { rosters, .. }) =
-            members.filter(|members| members.rosters.now.number > self.cluster.members)
-        else {
+        let Some(Members { cluster, rosters }) = members else { return };
+        // A restored or recovered cluster numbers its rosters anew.
+        let is_replaced = self.roster_cluster_id.zip(cluster).is_some_and(|(known, found)| known != found);
+        if rosters.now.number <= self.cluster.members && !is_replaced {
             return;
-        };
+        }
+        self.roster_cluster_id = cluster;
         debug!(number = rosters.now.number, "adopts a newer roster");
         self.cluster = Arc::new(self.configured.with_rosters(&rosters, None));
         let now = self.now();

@@ -103,7 +103,16 @@ impl CallError {
     /// Whether the call has had no effect, and may succeed if it is made again later. That is
     /// false for [`CallError::Unknown`], since a second write might take effect beside the first.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy | Failure::TooManySessions))
+        self.is_loading()
+            || matches!(
+                self,
+                CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy | Failure::TooManySessions)
+            )
+    }
+
+    /// Whether the call was refused at once, because a backup is being restored.
+    pub(crate) fn is_loading(&self) -> bool {
+        matches!(self, CallError::Failed(Failure::Refused(Refusal::Restoring)))
     }
 
     /// Whether the write may have taken effect, or may still do so. See
@@ -119,7 +128,11 @@ impl CallError {
 
     /// Whether an idempotent task may succeed if it starts over.
     pub(crate) fn is_transient(&self) -> bool {
-        !matches!(self, CallError::Failed(Failure::Closed | Failure::Mismatch { .. } | Failure::Refused(_)))
+        self.is_loading()
+            || !matches!(
+                self,
+                CallError::Failed(Failure::Closed | Failure::Mismatch { .. } | Failure::Refused(_))
+            )
     }
 }
 

@@ -3,9 +3,16 @@
 //! Lists, watches and observers don't implement the trait themselves: where `StreamExt` is in
 //! scope, its `count` would shadow that of a list.
 
-use futures::stream::{self, BoxStream, StreamExt};
+use std::time::Duration;
 
+use futures::stream::{self, BoxStream, StreamExt};
+use tokio::time::Instant;
+
+use crate::clock::sleep_until;
 use crate::outcome::CallError;
+
+/// The time between two errors of a stream while a backup is being restored.
+const LOADING_PAUSE: Duration = Duration::from_millis(500);
 
 /// The items that `next` takes from `source`. The stream ends after the last one, or after an error
 /// of which `goes_on` says no. It keeps the call in flight, so its `next` is cancel-safe.
@@ -23,6 +30,10 @@ where
         let call = source.map(&next);
         async move {
             let (item, source) = call?.await;
+            // Unlike other errors after which a stream goes on, this one hasn't taken a deadline.
+            if item.as_ref().is_err_and(|error| error.is_loading() && goes_on(error)) {
+                sleep_until(Instant::now() + LOADING_PAUSE).await;
+            }
             let source = item.as_ref().err().is_none_or(goes_on).then_some(source);
             Some((item.transpose()?, source))
         }

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use crate::data_dir::open::disk_wait;
 use crate::inbox::{Chore, InboxHandle};
 use crate::metrics::{self, MetricsSnapshot};
-use crate::readiness::READ_TIMEOUT;
+use crate::readiness::{NO_READ, READ_TIMEOUT};
 
 /// Answers one request. `hosts` are names of this host beside those in the cluster file.
 pub(crate) async fn serve(
@@ -97,6 +97,8 @@ async fn not_ready(snapshot: &MetricsSnapshot, inputs: &InboxHandle) -> Option<&
     }
     let (sender, receiver) = oneshot::channel();
     inputs.chore(Chore::TryRead(sender));
-    let has_read = matches!(tokio::time::timeout(READ_TIMEOUT, receiver).await, Ok(Ok(true)));
-    (!has_read).then_some("it can't serve a linearizable read within a second")
+    match tokio::time::timeout(READ_TIMEOUT, receiver).await {
+        Ok(Ok(readiness)) => readiness.err(),
+        Ok(Err(_)) | Err(_) => Some(NO_READ),
+    }
 }

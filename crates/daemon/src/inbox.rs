@@ -61,7 +61,7 @@ pub(crate) enum Chore {
     /// An HTTP probe or scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
     /// A readiness probe asks whether a linearizable read succeeds.
-    TryRead(oneshot::Sender<bool>),
+    TryRead(oneshot::Sender<crate::readiness::Readiness>),
     /// An inbound connection was closed during its handshake, for this reason.
     Refused(String),
     /// A user has asked for what only the cluster's own certificate for clients allows.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use synod_link::host;
+use synod_protocol::command::Refusal;
 use synod_protocol::message::{Message, QueryResult, RangeQuery, ToClient, ToLearner};
 use synod_protocol::{ClientId, NodeId};
 use tokio::sync::oneshot;
@@ -13,13 +14,19 @@ use tokio::sync::oneshot;
 /// How long a probe waits for the read.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
+pub(crate) const NO_READ: &str = "it can't serve a linearizable read within a second";
+const LOADING: &str = "a backup is being restored into its cluster; `synod status` says what to do";
+
+/// The result of a probe, with the reason if the learner isn't ready.
+pub(crate) type Readiness = Result<(), &'static str>;
+
 /// The read in flight, and the probes that wait for it.
 pub(crate) struct ReadinessRead {
     /// The client in whose name the daemon reads. It is random, so no real client has it.
     client: NodeId,
     /// When the read in flight began.
     began_at: Option<Duration>,
-    probes: Vec<oneshot::Sender<bool>>,
+    probes: Vec<oneshot::Sender<Readiness>>,
 }
 
 impl ReadinessRead {
@@ -31,7 +38,7 @@ impl ReadinessRead {
     pub(crate) fn on_probe(
         &mut self,
         now: Duration,
-        probe: oneshot::Sender<bool>,
+        probe: oneshot::Sender<Readiness>,
     ) -> Option<(NodeId, Message)> {
         self.probes.retain(|probe| !probe.is_closed());
         self.probes.push(probe);
@@ -49,7 +56,11 @@ impl ReadinessRead {
             self.began_at = None;
             for probe in self.probes.drain(..) {
                 // The probe may have timed out.
-                let _gone = probe.send(matches!(reply.sight, QueryResult::Part(_)));
+                let _gone = probe.send(match reply.sight {
+                    QueryResult::Part(_) => Ok(()),
+                    QueryResult::Refused(Refusal::Restoring) => Err(LOADING),
+                    _ => Err(NO_READ),
+                });
             }
         }
     }

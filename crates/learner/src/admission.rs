@@ -4,8 +4,10 @@
 //! [`Admission::admit`] makes these checks, in this order, as far as they apply to the [`Request`]:
 //!
 //! 1. **Divergence** (S7). A state that may be wrong is revealed to nobody.
-//! 2. **Rights** (A7), as they are in the state from which the reply is built.
-//! 3. **Backpressure** (I14) on the memory for replies. This comes after the rights, so that a
+//! 2. **Loading**. Neither is a state that is restored only in part. Reads are refused with that
+//!    reason; watches and archivers, which have no deadline, wait.
+//! 3. **Rights** (A7), as they are in the state from which the reply is built.
+//! 4. **Backpressure** (I14) on the memory for replies. This comes after the rights, so that a
 //!    client isn't asked to retry what it will be refused.
 //!
 //! Before that, **fair scheduling** (A8) decides when a request is served: see
@@ -16,7 +18,7 @@ mod rights;
 
 use synod_protocol::command::{Refusal, SessionId};
 use synod_protocol::fair_scheduling::CallerId;
-use synod_protocol::message::{HistoryRequest, KeyRange, QueryResult, RangeQuery};
+use synod_protocol::message::{HistoryRequest, KeyRange, QueryKind, QueryResult, RangeQuery};
 use synod_protocol::rights::{Access, Actor, Rights};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::tuning::Tuning;
@@ -39,7 +41,9 @@ pub(crate) enum Request<'a> {
     /// Attaching to a session. Whether the client owns it is part of the reply: see
     /// [`Admission::may_attach`].
     Attach,
-    /// The get of this key is answered.
+    /// A group of gets is answered.
+    Gets,
+    /// The get of this key is answered, in a group that was admitted.
     Get(&'a [u8]),
     /// A range query is answered.
     RangeQuery(&'a RangeQuery),
@@ -60,6 +64,8 @@ pub(crate) enum Request<'a> {
 pub(crate) enum Rejection {
     /// This learner suspects that its state has diverged (S7).
     SuspectedDivergence,
+    /// The cluster is loading, and the request has to wait.
+    Loading,
     /// The caller has used up its reply memory (I14).
     Throttled {
         /// Milliseconds after which the client should retry.
@@ -101,6 +107,9 @@ impl Admission {
         if request.reveals_state() && !may_serve(state) {
             return Err(Rejection::SuspectedDivergence);
         }
+        if request.reveals_keys() && state.is_loading() {
+            return Err(request.rejection_while_loading());
+        }
         self.check_rights(client, request, &state.machine).map_err(Rejection::Denied)?;
         if request.needs_reply_memory() && !self.scheduler.has_reply_memory(client) {
             return Err(Rejection::Throttled { retry_ms: RETRY_MS });
@@ -131,7 +140,7 @@ impl Admission {
             Request::HistoryFetch(HistoryRequest::Page { .. } | HistoryRequest::Hold { .. }) => {
                 if identities.is_restricted(client) { Err(Refusal::Denied) } else { Ok(()) }
             }
-            Request::Attach | Request::RangeDeleteResults | Request::ReplySpace => Ok(()),
+            Request::Attach | Request::Gets | Request::RangeDeleteResults | Request::ReplySpace => Ok(()),
         }
     }
 
@@ -284,14 +293,37 @@ impl Request<'_> {
     /// Whether the client is about to learn something about the replicated state.
     #[inline(always)]
     fn reveals_state(self) -> bool {
-        !matches!(self, Request::ReplySpace)
+        !matches!(self, Request::ReplySpace | Request::Get(_))
+    }
+
+    /// Whether the client is about to learn something about keys, leases or users. Events need a
+    /// change, and there is none while the cluster is loading.
+    #[inline(always)]
+    fn reveals_keys(self) -> bool {
+        match self {
+            Request::Gets | Request::Watch(_) => true,
+            Request::RangeQuery(query) => query.want != QueryKind::Gateways,
+            Request::HistoryFetch(request) => !matches!(request, HistoryRequest::Hold { .. }),
+            Request::Attach
+            | Request::Get(_)
+            | Request::RangeDeleteResults
+            | Request::WatchEvents(_)
+            | Request::ReplySpace => false,
+        }
+    }
+
+    fn rejection_while_loading(self) -> Rejection {
+        match self {
+            Request::Watch(_) | Request::HistoryFetch(HistoryRequest::Page { .. }) => Rejection::Loading,
+            _ => Rejection::Denied(Refusal::Restoring),
+        }
     }
 
     /// Whether a reply of any size may be built next. Gets and watch events ask for
     /// [`Request::ReplySpace`] separately, a few at a time.
     #[inline(always)]
     fn needs_reply_memory(self) -> bool {
-        !matches!(self, Request::Attach | Request::Get(_) | Request::WatchEvents(_))
+        !matches!(self, Request::Attach | Request::Gets | Request::Get(_) | Request::WatchEvents(_))
     }
 }
 
@@ -300,14 +332,16 @@ impl Rejection {
     pub(crate) fn retry_ms<S: Storage>(self, state: &State<S>) -> u64 {
         match self {
             Rejection::Throttled { retry_ms } => retry_ms,
-            Rejection::SuspectedDivergence | Rejection::Denied(_) => state.config.tuning.times.busy_retry_ms,
+            Rejection::SuspectedDivergence | Rejection::Loading | Rejection::Denied(_) => {
+                state.config.tuning.times.busy_retry_ms
+            }
         }
     }
 
     /// The result of a range query or a watch that was rejected.
     pub(crate) fn into_result<S: Storage>(self, state: &State<S>) -> QueryResult {
         match self {
-            Rejection::SuspectedDivergence => busy(state),
+            Rejection::SuspectedDivergence | Rejection::Loading => busy(state),
             Rejection::Throttled { retry_ms } => QueryResult::Busy { retry_ms },
             Rejection::Denied(refusal) => QueryResult::Refused(refusal),
         }

@@ -500,6 +500,10 @@ impl<S: Storage> Role for Learner<S> {
                     .send_control(from, Control::Freshness(restart::freshness(&self.state, &self.history)));
                 return Ok(());
             }
+            Control::AskKeylessState => {
+                snapshot::send_keyless_state(from, &self.admission, &self.state, effects);
+                return Ok(());
+            }
             Control::SerializableReads => {
                 self.quorum_reads.on_gateway(from);
                 self.sessions.on_gateway(from);

@@ -47,3 +47,9 @@ pub(crate) fn report_range_delete(client: ClientId, effects: &mut Out) {
     let report = StallReport::new("range_delete", "it is still removing the keys of a large delete");
     effects.send_control(client, Control::Stall(report));
 }
+
+/// Tells a backup or an archiver that its request has to wait for the end of a restore.
+pub(crate) fn report_loading(client: ClientId, effects: &mut Out) {
+    let report = StallReport::new("loading", "a backup is being restored into the cluster");
+    effects.send_control(client, Control::Stall(report));
+}

@@ -28,5 +28,7 @@ pub(crate) fn freshness<S: Storage>(state: &State<S>, history: &History) -> Fres
     freshness.cluster = state.cluster;
     (freshness.applied, freshness.revision) = (state.machine.applied(), state.machine.revision());
     freshness.time_us = state.machine.time_us().unwrap_or(history.end_position().time_us);
+    freshness.stage = Some(state.stage());
+    freshness.lineage = state.machine.lineage();
     freshness
 }

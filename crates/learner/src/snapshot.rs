@@ -6,10 +6,12 @@
 //! new learner. The [sender] keeps a snapshot for each transfer, and [pins the log](log_pins)
 //! that receivers need after the snapshot. A snapshot is the whole state of its slot (I10).
 
+mod keyless;
 mod log_pins;
 mod rate_limit;
 mod receiver;
 mod sender;
 
+pub(crate) use keyless::send_keyless_state;
 pub(crate) use receiver::SnapshotReceiver;
 pub(crate) use sender::SnapshotSender;

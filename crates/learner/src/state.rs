@@ -10,7 +10,10 @@ use std::collections::BTreeSet;
 use synod_protocol::message::{AsOf, ToLearner};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Ballot, ClusterId, ClusterVersion, LearnerId, NodeId, ProposerId, Rosters};
+use synod_protocol::{
+    Ballot, ClusterId, ClusterVersion, LearnerId, NodeId, ProposerId, Revision, Rosters, Slot, Stage,
+    is_formed_for_load,
+};
 use synod_store::{StateMachine, Storage};
 
 use crate::config::Config;
@@ -61,6 +64,28 @@ impl<S: Storage> State<S> {
     /// The applied slot and revision.
     pub(crate) fn as_of(&self) -> AsOf {
         AsOf { slot: self.machine.applied(), revision: self.machine.revision() }
+    }
+
+    /// How far the state is. Until its first slot is applied, and below cluster version 4, only the
+    /// roster says that a cluster was formed to be loaded.
+    pub(crate) fn stage(&self) -> Stage {
+        match self.machine.stage() {
+            Stage::New if is_formed_for_load(&self.rosters.now) => Stage::AwaitingLoad,
+            stage => stage,
+        }
+    }
+
+    /// Whether this learner has applied nothing and knows no cluster. Its stale reads wait too: the
+    /// cluster may be formed to be loaded, and then its empty store is no state that ever existed.
+    #[inline]
+    pub(crate) fn is_blank(&self) -> bool {
+        !self.rosters.now.is_known() && self.machine.applied() == Slot::ZERO
+    }
+
+    /// Whether the state is incomplete, because a backup is being restored.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.machine.revision() == Revision::ZERO && self.stage().is_loading()
     }
 
     /// The leader, if it is connected.

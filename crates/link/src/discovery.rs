@@ -1,13 +1,13 @@
 //! Member discovery for clients: finds the current members of a cluster that may have been
 //! reconfigured since its file was written.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join_all, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_protocol::transport::handshake::{Hello, Members};
-use synod_protocol::{AcceptorId, ClientId, Cluster, NodeId, Rosters};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, NodeId, Rosters};
 
 use crate::connection::Link;
 use crate::error::LinkError;
@@ -18,26 +18,40 @@ const HEAD_START: Duration = Duration::from_millis(50);
 
 /// Asks every process of `cluster` for its roster. Returns the newest, once a Phase-1 quorum of its
 /// acceptors has replied, or else all that reply within `timeout`. `None` if no process knows one.
+///
+/// Members of a cluster that was restored or recovered may answer too, and their roster's number
+/// says nothing of the new one. The cluster that replaces the other counts, or else the one with
+/// more acceptors.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
     let ask = |node| async move { (node, fetch_members(cluster, from, node, timeout).await) };
     let mut replies: FuturesUnordered<_> = cluster.nodes().map(|(node, _)| ask(node)).collect();
-    let (mut newest, mut replied) = (None::<Members>, BTreeSet::<AcceptorId>::new());
+    let (mut rosters, mut replied) =
+        (Vec::<Members>::new(), BTreeMap::<AcceptorId, Option<ClusterId>>::new());
+    let mut best = None;
     while let Some((node, reply)) = replies.next().await {
         let Ok(reported) = reply else { continue };
         if let NodeId::Acceptor(acceptor) = node {
-            replied.insert(acceptor);
+            replied.insert(acceptor, reported.cluster);
         }
-        let is_newer = |known: &Members| reported.rosters.now.number > known.rosters.now.number;
-        if reported.rosters.now.is_known() && newest.as_ref().is_none_or(is_newer) {
-            newest = Some(reported);
+        if reported.rosters.now.is_known() {
+            rosters.push(reported);
         }
-        let quorums = newest.as_ref().map(|known| &known.rosters.now.quorums);
-        let counts = |acceptor: &&AcceptorId| quorums.is_some_and(|quorums| quorums.contains(**acceptor));
-        if quorums.is_some_and(|quorums| replied.iter().filter(counts).count() >= quorums.phase1()) {
+        let rank = |members: &&Members| {
+            let is_replaced =
+                members.cluster.is_some_and(|id| rosters.iter().any(|other| other.supersedes(id).is_some()));
+            let acceptors = replied.values().filter(|id| **id == members.cluster).count();
+            (!is_replaced, acceptors, members.rosters.now.number)
+        };
+        best = rosters.iter().rev().max_by_key(rank).cloned();
+        let Some(Members { cluster, rosters: Rosters { now, .. } }) = &best else { continue };
+        let counts = |(acceptor, id): &(&AcceptorId, &Option<ClusterId>)| {
+            now.quorums.contains(**acceptor) && (id.is_none() || *id == cluster)
+        };
+        if replied.iter().filter(counts).count() >= now.quorums.phase1() {
             break;
         }
     }
-    newest
+    best
 }
 
 /// Connects a client to `to`, at its address in the cluster `file` or among the `current` members,

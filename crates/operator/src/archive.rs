@@ -9,6 +9,7 @@
 
 mod files;
 mod history_stream;
+mod keyless;
 mod recovery;
 mod retention;
 mod timeline;
@@ -34,6 +35,10 @@ use crate::source::{DISCOVERY_TIMEOUT, Source};
 use crate::waiter::Waiter;
 use files::Files;
 use history_stream::HistoryStream;
+#[doc(hidden)]
+pub use keyless::KeylessState;
+#[doc(hidden)]
+pub use recovery::exact_moment;
 pub use recovery::{RecoveryWindow, recover_to, salvage, verify};
 
 /// Time between two polls for new changes.
@@ -162,7 +167,9 @@ pub async fn run(
         () = stop => {}
         result = work => drop(result?),
     }
-    if !matches!(timeout(SHUTDOWN_TIMEOUT, stream.catch_up(true)).await, Ok(Ok(()))) {
+    // The first attempt may find a connection that a learner has closed meanwhile.
+    let last_changes = async { stream.catch_up(true).await.is_ok() || stream.catch_up(true).await.is_ok() };
+    if timeout(SHUTDOWN_TIMEOUT, last_changes).await != Ok(true) {
         report("the latest changes may be missing: learners keep them for the next start");
     }
     stream.finish_file()?;

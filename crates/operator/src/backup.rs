@@ -20,7 +20,7 @@ use synod_client::{CallError, Client};
 use synod_link::LinkError;
 use synod_link::host;
 use synod_protocol::message::Consistency;
-use synod_protocol::{Cluster, LearnerId, Revision, Slot};
+use synod_protocol::{Cluster, LearnerId, Revision, Slot, Stage};
 use synod_store::{SnapshotReader, SnapshotSummary};
 use tokio::time::Instant;
 
@@ -29,6 +29,8 @@ pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
 use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
+#[doc(hidden)]
+pub use reader::Unpacked;
 pub use reader::{ReadError, Reader, Verified, verify};
 use snapshot_transfer::{ChunkReply, SnapshotTransfer};
 pub use target::Target;
@@ -305,6 +307,16 @@ impl<R: FnMut(&str)> Download<R> {
     async fn wait(&mut self, replies: Rejected<SnapshotTransfer>) -> Result<(), BackUpError> {
         let reason = self.describe(&replies);
         let is_deferred = replies.keys().any(|learner| self.source.has_deferred(*learner));
+        if is_deferred
+            && self
+                .source
+                .freshness(self.min_slot)
+                .await
+                .and_then(|it| it.stage)
+                .is_some_and(Stage::is_loading)
+        {
+            return Err(BackUpError::Restoring);
+        }
         if self.source.is_catching_up(self.min_slot) || is_deferred {
             self.waiter.extend();
         }

@@ -15,7 +15,8 @@ use synod_link::host;
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{
-    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Roster,
+    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Roster, disk_for_load,
+    is_for_load,
 };
 
 pub use crate::membership::AcceptorList;
@@ -204,6 +205,37 @@ pub async fn form_successor(
     settings: &Settings,
     old: Option<ClusterId>,
     timeout: Duration,
+    report: impl FnMut(AcceptorId, &str),
+) -> Result<Formed, FormError> {
+    let disk = |_, _| loop {
+        let disk = old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
+        if !is_for_load(disk) {
+            break disk;
+        }
+    };
+    form_on_disks(cluster, settings, disk, timeout, report).await
+}
+
+/// Like [`form_successor`], for a cluster that serves nothing until a backup is restored into it.
+pub(crate) async fn form_for_load(
+    cluster: &Cluster,
+    settings: &Settings,
+    old: Option<ClusterId>,
+    report: impl FnMut(AcceptorId, &str),
+) -> Result<Formed, FormError> {
+    let disk = |formation: u128, acceptor: NodeId| {
+        let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
+        disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
+    };
+    form_on_disks(cluster, settings, disk, STARTUP_TIMEOUT, report).await
+}
+
+/// Forms the cluster. `disk` gives an acceptor's disk its id in a formation.
+async fn form_on_disks(
+    cluster: &Cluster,
+    settings: &Settings,
+    disk: impl Fn(u128, NodeId) -> DiskId,
+    timeout: Duration,
     mut report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
     let acceptors = cluster.acceptors.keys().copied().map(NodeId::from);
@@ -219,14 +251,12 @@ pub async fn form_successor(
     // cluster.
     for _ in 0..3 {
         let states =
-            send_step(cluster, || FormStep::Query, cluster.acceptors.keys().copied().collect(), &mut report)
+            send_step(cluster, |_| FormStep::Query, cluster.acceptors.keys().copied().collect(), &mut report)
                 .await?;
         match plan(cluster, &states, new_formation)? {
             Plan::Formed(cluster) => return Ok(Formed { cluster, already }),
             Plan::Prepare { formation, empty } => {
-                let disk =
-                    || old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
-                let step = || FormStep::Prepare { formation, disk: disk() };
+                let step = |acceptor| FormStep::Prepare { formation, disk: disk(formation, acceptor) };
                 send_step(cluster, step, empty, &mut report).await?;
             }
             Plan::Open { formation, first, prepared } => {
@@ -234,7 +264,7 @@ pub async fn form_successor(
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;
                 }
-                let step = || FormStep::Open { formation, first: Box::new(first.clone()) };
+                let step = |_| FormStep::Open { formation, first: Box::new(first.clone()) };
                 send_step(cluster, step, prepared, &mut report).await?;
             }
         }
@@ -282,12 +312,12 @@ async fn set_version(
 /// Sends a formation step to each of `acceptors`, and returns their states afterwards.
 async fn send_step(
     cluster: &Cluster,
-    step: impl Fn() -> FormStep,
+    step: impl Fn(NodeId) -> FormStep,
     acceptors: Vec<AcceptorId>,
     report: &mut impl FnMut(AcceptorId, &str),
 ) -> Result<BTreeMap<AcceptorId, Formation>, FormError> {
     let request = |mut connection: Connection| {
-        let step = step();
+        let step = step(connection.peer());
         async move { connection.form(step).await }
     };
     collect_states(StatusPoller::new(cluster, acceptors, RPC_TIMEOUT).once(request).await, report)

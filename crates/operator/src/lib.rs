@@ -47,5 +47,5 @@ pub use handover::{MoveError, current_leader, move_leader};
 pub use placement::{PlaceError, SiteTolerance, edit_placement, place, placement};
 pub use poller::{PollHandler, StatusPoller};
 pub use status::diagnosis::{Diagnosis, Finding};
-pub use status::versions::{Overview, Versions, gateway_card, overview};
+pub use status::versions::{Loading, Overview, Versions, gateway_card, overview};
 pub use upgrade::{UpgradeError, upgrade};

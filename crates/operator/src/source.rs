@@ -9,15 +9,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use synod_client::Client;
 use synod_protocol::message::{LearnerStatus, Status};
-use synod_protocol::{Cluster, ClusterId, LearnerId, Slot};
+use synod_protocol::{Cluster, ClusterId, Freshness, LearnerId, NodeId, Slot};
 use tokio::time::Instant;
 
 use crate::chunk_fetcher::{ChunkFetcher, ChunkRequest, Rejected};
 use crate::membership;
 use crate::poller::StatusPoller;
-use crate::rpc::STATUS_TIMEOUT;
+use crate::rpc::{self, STATUS_TIMEOUT};
 
 /// Timeout for connecting, and then for the next bytes of a chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -127,6 +128,21 @@ impl Source {
     pub(crate) async fn broadcast<R: ChunkRequest>(&mut self, request: &mut R) -> bool {
         let replies = self.fetcher.fetch_from_any(&self.cluster, request, |_| None::<()>).await;
         replies.err().is_some_and(|replies| replies.values().all(Result::is_ok))
+    }
+
+    /// The stage and lineage of the first located learner that answers, and has applied `min_slot`.
+    pub(crate) async fn freshness(&self, min_slot: Slot) -> Option<Freshness> {
+        let ask = |learner: &LearnerId| {
+            let learner = NodeId::from(*learner);
+            async move { rpc::connect(&self.cluster, learner, STATUS_TIMEOUT).await.ok()?.freshness().await.ok()? }
+        };
+        let mut replies: FuturesUnordered<_> = self.statuses.keys().map(ask).collect();
+        while let Some(reply) = replies.next().await {
+            if reply.is_some_and(|it| it.applied >= min_slot && it.stage.is_some()) {
+                return reply;
+            }
+        }
+        None
     }
 
     /// Receives the chunks that are on their way. Cancel-safe.

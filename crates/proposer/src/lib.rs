@@ -244,7 +244,12 @@ impl Proposer {
         self.step_down(effects);
     }
 
-    fn become_leader(&mut self, ballot: Ballot, result: Phase1Result, effects: &mut Out) {
+    fn become_leader(&mut self, ballot: Ballot, mut result: Phase1Result, effects: &mut Out) {
+        if self.version.known() >= Some(ClusterVersion::V4)
+            && synod_protocol::is_formed_for_load(&result.rosters.now)
+        {
+            result.inheritance.fill_first_slot(synod_protocol::first_value());
+        }
         let leader = Box::new(Leader::new(ballot, result, &self.config.tuning));
         leader.log_elected();
         self.phase = Phase::Leading(leader);

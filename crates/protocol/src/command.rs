@@ -12,6 +12,7 @@
 mod admin;
 mod batch;
 mod fast_put;
+pub(crate) mod first_slot;
 mod header;
 mod operation;
 mod refusal;

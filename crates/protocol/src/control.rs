@@ -17,6 +17,7 @@ use crate::health::HealthReport;
 use crate::ids::{ClusterId, LearnerId, ProposerId, Revision, Slot};
 use crate::keys::KeyMetadata;
 use crate::limits::Limits;
+use crate::lineage::{Lineage, Stage};
 use crate::membership::placement::PlacementEdits;
 use crate::version::ClusterVersion;
 
@@ -114,6 +115,11 @@ pub enum Control {
     /// others for it. It precedes a reply that misses the history.
     #[doc(hidden)]
     Compacted(Revision),
+    /// An archiver asks a learner for its replicated state without the keys.
+    AskKeylessState,
+    /// A chunk of that state, and whether more follow. An empty one says that the learner can't
+    /// send its state at the moment.
+    KeylessState(Bytes, bool),
 }
 
 impl Control {
@@ -124,6 +130,7 @@ impl Control {
             Control::AskVersions
                 | Control::AskClientSettings
                 | Control::AskHealth
+                | Control::AskFreshness
                 | Control::AskSlotTime(_)
                 | Control::Receiving
                 | Control::SerializableReads
@@ -160,6 +167,10 @@ pub struct Freshness {
     pub revision: Revision,
     /// The time of that slot, in microseconds since 1970; 0 if unknown.
     pub time_us: u64,
+    /// How far the state is. Release 0.1.1 doesn't say.
+    pub stage: Option<Stage>,
+    /// What the state is loaded from, if it records that.
+    pub lineage: Option<Lineage>,
 }
 
 /// What a daemon reports of its release and its cluster version.

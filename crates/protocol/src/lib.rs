@@ -33,6 +33,7 @@ mod health;
 pub mod ids;
 mod keys;
 mod limits;
+mod lineage;
 pub mod membership;
 pub mod message;
 pub mod metamorphic;
@@ -51,6 +52,8 @@ pub mod wire;
 
 pub use backoff::Backoff;
 pub use cluster::Cluster;
+#[doc(hidden)]
+pub use command::first_slot::{LOAD_SESSION, first_value};
 pub use compat::*;
 #[doc(hidden)]
 pub use control::Receipt;
@@ -61,6 +64,9 @@ pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,
 };
+pub use lineage::{Lineage, Stage};
+#[doc(hidden)]
+pub use lineage::{disk_for_load, is_for_load, is_formed_for_load};
 pub use membership::disk_positions::{DiskPosition, DiskPositions};
 pub use membership::placement::{Location, Placement, PlacementEdits, Site};
 pub use membership::roster::{Roster, Rosters, Voter};

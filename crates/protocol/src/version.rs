@@ -69,7 +69,11 @@ impl ClusterVersion {
                 "refusal of older releases",
                 "switching logins on ends old tokens",
             ],
-            4 => &["refusal of release 0.1.1", "replicated compaction revision"],
+            4 => &[
+                "refusal of release 0.1.1",
+                "replicated compaction revision",
+                "lineage of restores and recoveries",
+            ],
             _ => &[],
         }
     }
@@ -107,6 +111,8 @@ impl BatchVersion {
     ///
     /// * Acceptors, proposers and learners of release 0.1.1 are refused.
     /// * The state has the revision of the latest compaction.
+    /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed to be loaded
+    ///   takes no write from its first slot on, and no loading one changes leases or users.
     pub const V4: BatchVersion = BatchVersion(3);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V4;

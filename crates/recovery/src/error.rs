@@ -4,8 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use synod_operator::bootstrap::FormError;
-use synod_operator::restore::RestoreError;
+use synod_operator::restore::{LoadError, RestoreError};
 use synod_protocol::Slot;
+use synod_protocol::command::Refusal;
 
 /// Why no cluster was recovered. No error changes a survivor.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +66,8 @@ pub enum RecoveryError {
     NoState(String),
     /// The old cluster was being restored itself.
     #[error(
-        "a backup was being restored into the old cluster, so its keys are incomplete; nothing was changed; restore that backup"
+        "a backup was being restored into the cluster of these survivors, so its keys are incomplete; nothing was changed. If that is the \
+         new cluster, start all its processes and run this again; otherwise restore that backup into a new cluster"
     )]
     Restoring,
     /// A slot needs a newer release.
@@ -75,10 +77,25 @@ pub enum RecoveryError {
     Newer(Slot),
     /// Processes at the new cluster's addresses have data.
     #[error(
-        "{0} of the new cluster must be restarted with empty data directories, but run with old data; nothing was changed. If they \
-         are survivors, first rescue what they have with --save FILE, or name other addresses with --into"
+        "{0} run at the new cluster's addresses, but have data; nothing was changed. If their cluster only lacks processes, start those: \
+         see `synod status`. If it is lost for good, first rescue what they have with --save FILE, or name other addresses with --into"
     )]
     Occupied(String),
+    /// Survivors that aren't used are newer than the result.
+    #[error("{what}; nothing was changed. {advice} To give up what they have, add --without {names}")]
+    PassedOver {
+        /// The survivors, each with the reason.
+        what: String,
+        /// How to use them.
+        advice: &'static str,
+        /// Their names, separated by commas.
+        names: String,
+    },
+    /// A survivor that is to be left out doesn't exist.
+    #[error(
+        "--without {0} names neither a process, such as a1 or l2, nor a path that exists; nothing was changed"
+    )]
+    NoSurvivor(String),
     /// The new cluster can't be formed.
     #[error(transparent)]
     Form(#[from] FormError),
@@ -87,4 +104,24 @@ pub enum RecoveryError {
         "the new cluster is formed, but the keys weren't restored; run this again with the same survivors"
     )]
     Restore(#[from] RestoreError),
+    /// The new cluster has stopped answering at the very end.
+    #[error("the keys were restored, but the new cluster doesn't answer any more: see `synod status`")]
+    Unconfirmed,
+    /// The new cluster has another lineage.
+    #[error(transparent)]
+    Load(LoadError),
+}
+
+impl From<LoadError> for RecoveryError {
+    fn from(error: LoadError) -> RecoveryError {
+        match error {
+            LoadError::Form(error) => RecoveryError::Form(error),
+            LoadError::Restore(
+                error @ (RestoreError::Refused(Refusal::NotEmpty { .. } | Refusal::OtherBackup { .. })
+                | RestoreError::TooLong { .. }),
+            ) => RecoveryError::Load(error.into()),
+            LoadError::Restore(error) => RecoveryError::Restore(error),
+            error => RecoveryError::Load(error),
+        }
+    }
 }

@@ -1,20 +1,24 @@
 //! The report for the operator: what was found, up to where everything is certain, what was perhaps
 //! never acknowledged, and what may be missing.
 //!
-//! A saved backup has its report beside it, in a file whose first line names the backup's checksum
-//! and the old cluster. So a recovery in two steps knows as much as one in a single step. The
-//! backup itself is marked as rescued, so that nothing in it counts as certain without that file.
+//! A saved backup has its report beside it, in a file whose first line names the backup's checksum.
+//! So a recovery in two steps knows as much as one in a single step. The backup itself names the
+//! old cluster, and is marked as rescued, so that nothing in it counts as certain without that
+//! file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use synod_operator::text::escape;
-use synod_protocol::command::{Command, Operation, commands};
+use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
-use synod_protocol::{AcceptorId, ClusterId, Revision, Slot, Value, wire};
+use synod_protocol::{AcceptorId, ClusterId, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
 
-use crate::survivors::{Earlier, Survivors};
+use crate::error::RecoveryError;
+use crate::generations::{Generation, REVISION_BUMP, Stranger};
+use crate::survivors::{Earlier, LEFT_OUT, PassedOver, Survivors};
 use crate::votes::{Choice, known_positions};
 
 /// The lines of a list of commands that are shown unless all are wanted.
@@ -23,6 +27,7 @@ const SHOWN_COMMANDS: usize = 10;
 const RESULT_LABELS: [&str; 2] = ["certain ", "earlier "];
 /// The words before the certain point.
 const CERTAIN_UP_TO: &str = "everything up to ";
+const NOTHING_MISSING: &str = "nothing: a quorum of the acceptors has survived";
 
 /// A position in the old cluster's history.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +63,14 @@ pub(crate) struct Findings {
     pub(crate) doubt: Option<&'static str>,
     /// The running acceptors, each with its floor.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
-    /// Whether the base lacks its sessions.
-    pub(crate) is_archive: bool,
+    /// Why the votes may have had other outcomes in the old cluster.
+    pub(crate) replay_doubt: Option<&'static str>,
+    /// The calls that were refused in such a replay.
+    pub(crate) refused: Vec<String>,
+    /// The line about the sites and priorities that the new cluster won't have.
+    pub(crate) placement: String,
+    /// The revisions that the new cluster skips.
+    pub(crate) skip: u64,
     /// The findings of the earlier recovery that saved the base.
     pub(crate) earlier: Option<String>,
     pub(crate) choice: Choice,
@@ -92,7 +103,79 @@ pub(crate) fn list(survivors: &Survivors) -> String {
             if acceptor.is_whole && acceptor.is_rolled_back(&known) { "; it was rolled back" } else { "" };
         text += &line("votes", format!("{name}: up to slot {highest}, chosen up to {}{flaw}", acceptor.held));
     }
+    for members in &survivors.new_members {
+        text +=
+            &line("new", format!("{members}: their cluster is new or loading, and has nothing to rescue"));
+    }
     text
+}
+
+/// The line about a survivor of another cluster than that of `result`.
+pub(crate) fn describe_stranger(stranger: &Stranger, result: Option<&Generation>) -> String {
+    let why = match result {
+        _ if stranger.remaining.is_empty() => LEFT_OUT,
+        Some(result) if stranger.generation.is_recovered_from(result) => {
+            "this recovery has made their cluster"
+        }
+        Some(result) if result.descends_from(&stranger.generation) => {
+            "it belongs to another cluster, the earlier one from which this one was loaded"
+        }
+        Some(_) | None => "it belongs to another cluster",
+    };
+    describe_unused(&format!("{}: {why}", stranger.name))
+}
+
+/// The error about survivors of the old cluster that reach beyond the result's slot `last`.
+pub(crate) fn newer_survivors(survivors: &[&PassedOver], last: Slot) -> RecoveryError {
+    let each = Vec::from_iter(survivors.iter().map(|it| format!("{} (slot {})", it.text, it.slot)));
+    let labels = BTreeSet::from_iter(survivors.iter().map(|it| it.label.as_str()));
+    RecoveryError::PassedOver {
+        what: format!(
+            "the result ends at slot {last}, but survivors that aren't used are newer: {}",
+            each.join("; ")
+        ),
+        advice: "Mend that, and run this again.",
+        names: Vec::from_iter(labels).join(","),
+    }
+}
+
+/// The error about survivors of other clusters that have gone on after the result.
+pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
+    let describe = |it: &&Stranger| {
+        let revision =
+            it.generation.revision.map_or(String::new(), |revision| format!(", at revision {revision}"));
+        format!("{}: another cluster, which is newer than the result{revision}", it.name)
+    };
+    let advice = if strangers.iter().all(|it| it.is_healthy) {
+        "That cluster runs, and needs no recovery."
+    } else {
+        "If that cluster only lacks processes, start those. If it is lost in turn, run this again with only its own survivors."
+    };
+    RecoveryError::PassedOver {
+        what: Vec::from_iter(strangers.iter().map(describe)).join("; "),
+        advice,
+        names: Vec::from_iter(strangers.iter().flat_map(|it| it.remaining.clone())).join(","),
+    }
+}
+
+/// The line about what `synod admin place` has set, if anything.
+pub(crate) fn describe_placement(edits: &PlacementEdits) -> String {
+    let describe = |(node, location): (NodeId, &Location)| {
+        let site = location.site.as_ref().map_or(String::new(), |site| format!(" site {site}"));
+        let priority = location.priority.map_or(String::new(), |priority| format!(" priority {priority}"));
+        format!("{node}{site}{priority}")
+    };
+    let each = Vec::from_iter(edits.overrides().map(describe));
+    if each.is_empty() {
+        return String::new();
+    }
+    line(
+        "dropped",
+        format!(
+            "the sites and priorities that `synod admin place` has set; set them again: {}",
+            each.join(", ")
+        ),
+    )
 }
 
 /// A line for each survivor that can't be used.
@@ -134,6 +217,12 @@ impl Findings {
         if self.is_unidentified {
             text += &line("", "This backup doesn't name its cluster: make sure that it is the right one.");
         }
+        if self.skip > REVISION_BUMP {
+            text += &line(
+                "skips",
+                format!("{} revisions, so that none of a later cluster is used again", self.skip),
+            );
+        }
         let keys = line("result", format!("{} keys at {last}", self.keys));
         match &self.earlier {
             Some(earlier) if choice.values.is_empty() && choice.chosen <= *base => return text + earlier,
@@ -152,15 +241,18 @@ impl Findings {
             line("uncertain", if self.earlier.is_some() { "nothing more" } else { "nothing" })
         } else {
             let how = if last.slot == voted { "applied" } else { "left out" };
-            let why = match self.is_archive {
-                true => {
-                    "an archive has no sessions, so a retry may count twice, and the last writes were perhaps never acknowledged"
-                }
-                false => "perhaps never acknowledged",
-            };
+            let why = self.replay_doubt.unwrap_or("perhaps never acknowledged");
             line("uncertain", format!("{}, {how}: {why}", slots(certain.slot.next(), voted)))
                 + &list_commands(uncertain, is_full)
         };
+        if !self.refused.is_empty() {
+            let count = self.refused.len();
+            text += &line(
+                "refused",
+                format!("{count} calls were refused here, but may have succeeded in the old cluster"),
+            );
+            text += &list_lines(self.refused.iter().cloned(), is_full);
+        }
         text += &describe_gap(voted, choice, &self.floors).unwrap_or_default();
         if let Some(((first, _), (end, _))) = choice.stranded.first().zip(choice.stranded.last()) {
             text +=
@@ -173,21 +265,47 @@ impl Findings {
                 format!("the writes after {last}; slots up to {} at least were chosen", choice.chosen),
             )
         } else if choice.is_complete && last.slot == voted {
-            line("missing", "nothing: a quorum of the acceptors has survived")
+            line("missing", NOTHING_MISSING)
+        } else if self.replay_doubt.is_some() && last.slot > *base {
+            line(
+                "missing",
+                format!("perhaps writes after {certain}, since what the later votes did can't be verified"),
+            )
         } else {
             line("missing", format!("perhaps writes after {certain}, if only lost processes had them"))
         };
-        text + &keys
+        text + &self.placement + &keys
     }
 }
 
 /// A line for each command of these slots that may change the keys, the leases or the users.
 fn list_commands<'a>(values: impl Iterator<Item = (Slot, &'a Value)>, is_full: bool) -> String {
-    let mut lines = values.flat_map(|(slot, value)| {
+    let lines = values.flat_map(|(slot, value)| {
         let commands = commands(value.bytes()).flatten().filter_map(Command::unsigned);
-        commands
-            .filter_map(move |(_, command)| Some(line("", format!("slot {slot}: {}", describe(command)?))))
+        commands.filter_map(move |(_, command)| Some(format!("slot {slot}: {}", describe(command)?)))
     });
+    list_lines(lines, is_full)
+}
+
+/// Each call of a slot that may change something, and that these replies refuse.
+pub(crate) fn describe_refused(slot: Slot, value: &Value, replies: &[Reply]) -> Vec<String> {
+    let refusals = replies.iter().filter_map(|reply| match reply.outcome {
+        Outcome::Refused(refusal) => Some(((reply.session, reply.sequence), refusal)),
+        _ => None,
+    });
+    let refusals = BTreeMap::from_iter(refusals);
+    let refused =
+        commands(value.bytes()).flatten().filter_map(Command::unsigned).filter_map(|(_, command)| {
+            let Command::Call(call) = command else { return None };
+            let refusal = refusals.get(&(call.session, call.sequence))?;
+            Some(format!("slot {slot}: {}: {refusal}", describe(command)?))
+        });
+    refused.collect()
+}
+
+/// Indents a list, which is cut short unless `is_full`.
+fn list_lines(lines: impl Iterator<Item = String>, is_full: bool) -> String {
+    let mut lines = lines.map(|text| line("", text));
     let shown: String = lines.by_ref().take(if is_full { usize::MAX } else { SHOWN_COMMANDS }).collect();
     match lines.count() {
         0 => shown,
@@ -250,6 +368,12 @@ pub(crate) fn read_saved(backup: &Path, checksum: u64) -> Option<(Option<Cluster
     // The lists of commands are indented, and may be long.
     let result = result.filter(|line| !line.starts_with(' '));
     let text: String = result.flat_map(|line| [line, "\n"]).collect();
+    // Release 0.1.1 says that nothing is missing even if it has replayed votes on an archive.
+    let text = if text.contains("an archive has no sessions") {
+        text.replace(NOTHING_MISSING, "perhaps writes that the replay on the archive has refused")
+    } else {
+        text
+    };
     let point = text.split_once(CERTAIN_UP_TO).and_then(|(_, point)| point.split_once("(slot "));
     let certain = point.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok());
     // The last line of a report that isn't cut short is the result.

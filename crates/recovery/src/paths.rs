@@ -2,23 +2,27 @@
 //! them, so they may lie on a read-only volume.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use synod_engine::checkpoint_files::{self, CheckpointError};
 use synod_engine::lsm;
 use synod_journal::directory::read_only::ReadOnly;
-use synod_operator::archive::salvage;
+use synod_operator::archive::{exact_moment, salvage};
 use synod_operator::backup;
-use synod_protocol::Slot;
+use synod_protocol::{PlacementEdits, Slot};
 
 use crate::error::RecoveryError;
-use crate::survivors::{Candidate, Earlier, Source, Survivors};
+use crate::generations::{ClusterName, Generation, Stranger};
+use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
 use crate::{findings, journal};
 
 /// The files by which a learner marks a state that may be wrong (S7).
 const DIVERGENCE_MARKS: [&str; 2] = ["declared-wrong", "suspected-divergence"];
+
+/// The file in a data directory with the sites and priorities that operators have set.
+const PLACEMENT_FILE: &str = "placement";
 
 /// How many levels of subdirectories are searched for survivors.
 const SEARCH_DEPTH: u32 = 3;
@@ -57,19 +61,29 @@ pub(crate) fn read_states(
     let mut journals = Vec::new();
     for (path, kind) in found {
         let name = path.display().to_string();
-        let mark = DIVERGENCE_MARKS.into_iter().find(|mark| path.join(mark).exists());
-        let outcome = match (kind, mark) {
-            (_, Some(mark)) => Err(format!("its state may be wrong, since it has the file {mark}")),
-            (None, _) => read_backup(survivors, &path, &name)?,
-            (Some(Kind::Journal), _) => {
-                journals.push(path);
+        let before = survivors.states.len();
+        let outcome = match kind {
+            None => read_backup(survivors, &path, &name)?,
+            Some(_) if survivors.leaves_out_path(&path) => Err(LEFT_OUT.into()),
+            Some(Kind::Journal) => {
+                journals.push(path.clone());
                 Ok(())
             }
-            (Some(Kind::Checkpoints), _) => read_checkpoints(survivors, &path, &name)?,
-            (Some(Kind::Store), _) => read_store(survivors, &path, &name)?,
-            (Some(Kind::Archive(digits)), _) => read_archive(survivors, &path, &name, digits),
+            Some(Kind::Checkpoints) => read_checkpoints(survivors, &path, &name)?,
+            Some(Kind::Store) => read_store(survivors, &path, &name)?,
+            Some(Kind::Archive(digits)) => read_archive(survivors, &path, &name, digits),
         };
         outcome.unwrap_or_else(|why| survivors.skip(&name, why));
+        survivors.states[before..].iter_mut().for_each(|state| state.label = name.clone());
+        if let Some(mark) = DIVERGENCE_MARKS.into_iter().find(|mark| path.join(mark).exists()) {
+            for state in survivors.states.split_off(before) {
+                let why = format!("its state may be wrong, since it has the file {mark}");
+                survivors.pass_over((&name, &name), state.slot, why);
+            }
+        }
+        let edits =
+            fs::read(path.join(PLACEMENT_FILE)).ok().and_then(|file| PlacementEdits::from_file(&file));
+        edits.iter().for_each(|edits| _ = survivors.placement.merge(edits));
     }
     Ok(journals)
 }
@@ -95,8 +109,8 @@ fn search(
                 Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
                 Err(error) => survivors.skip(&name, error),
             }
-        } else if kind.is_none() && name.ends_with(".backup") {
-            survivors.skip(&name, "a backup is used only if it is named itself");
+        } else if kind.is_none() && [".backup", ".backup.gz"].iter().any(|end| name.ends_with(end)) {
+            survivors.unnamed_backups.push(path.clone());
         }
     }
 }
@@ -146,6 +160,7 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
         return Ok(Err("has no checkpoint that can be used".into()));
     };
     survivors.identify(name, cluster)?;
+    survivors.stopped.insert(learner.into());
     let state =
         Candidate::new(format!("{learner} in {name}"), Source::Checkpoints(path.into()), verified.applied);
     let state = Candidate { hash: Some(verified.chain), time_us: written_us(&path.join(file)), ..state };
@@ -171,6 +186,7 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         Err(error) => return Ok(Err(error.to_string())),
     };
     survivors.identify(name, owner.cluster)?;
+    survivors.stopped.insert(owner.learner.into());
     let (slot, hash, date) = (machine.applied(), Some(machine.state_hash()), machine.time_us());
     let state =
         Candidate::new(format!("{} in {name}", owner.learner), Source::Store(Box::new(machine)), slot);
@@ -195,47 +211,100 @@ fn copy_store(from: &Path, to: &Path, has_tables: bool) -> io::Result<()> {
     Ok(())
 }
 
+/// What a backup says of its cluster, once its first record was read.
+fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
+    let origin = reader.origin();
+    Generation {
+        cluster: origin.cluster.map(|digits| ClusterName { digits, id: origin.cluster_id }),
+        lineage: reader.lineage(),
+        is_restored: reader.is_restored(),
+        time_us: reader.moment().1,
+        ..Generation::default()
+    }
+}
+
+/// Verifies a backup, which becomes a state with this name.
+fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std::error::Error>> {
+    file.rewind()?;
+    let mut reader = backup::Reader::new(&file)?;
+    while reader.records()?.is_some() {}
+    let (generation, origin, quota_bytes) = (generation_of(&reader), reader.origin(), reader.total_bytes());
+    let backup::Verified { summary, bytes, checksum, .. } = reader.finish()?;
+    let generation = Generation { checksums: vec![checksum], revision: Some(summary.revision), ..generation };
+    let state = Candidate::new(name, Source::Backup(file, bytes), summary.applied);
+    Ok(Candidate { generation, origin, quota_bytes, ..state })
+}
+
 fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let file = File::open(path).map_err(|error| RecoveryError::File(path.into(), error))?;
-    let verify = || {
-        let mut reader = backup::Reader::new(&file)?;
-        while reader.records()?.is_some() {}
-        let origin = reader.origin();
-        reader.finish().map(|verified| (verified, origin))
-    };
-    let (verified, origin) = match verify() {
-        Ok(verified) => verified,
+    let mut state = match verify_backup(file, format!("the backup {name}")) {
+        Ok(state) => state,
         Err(error) => return Ok(Err(error.to_string())),
     };
-    let (cluster, earlier) = findings::read_saved(path, verified.checksum).unzip();
-    if let Some(cluster) = cluster.flatten() {
-        survivors.identify(name, cluster)?;
+    // Release 0.1.1 names the whole cluster only in the report.
+    let (cluster, earlier) = findings::read_saved(path, state.generation.checksums[0]).unzip();
+    state.generation.cluster = cluster.flatten().map(ClusterName::from).or(state.generation.cluster);
+    if survivors.leaves_out_path(path) {
+        let Candidate { name, generation, .. } = state;
+        survivors.strangers.push(Stranger {
+            name,
+            remaining: Vec::new(),
+            generation,
+            is_running: false,
+            is_healthy: false,
+        });
+        return Ok(Ok(()));
     }
-    let state = Candidate::new(format!("the backup {name}"), Source::Backup(file), verified.summary.applied);
-    let earlier = earlier.or(origin.is_rescued.then_some(Earlier { text: None, certain: Slot::ZERO }));
-    let (digits, time_us) = (origin.cluster, written_us(path));
-    let is_identified = cluster.flatten().is_some() || digits.is_some();
-    survivors.states.push(Candidate { time_us, is_identified, digits, earlier, ..state });
+    let earlier = earlier.or(state.origin.is_rescued.then_some(Earlier { text: None, certain: Slot::ZERO }));
+    let is_identified = state.generation.cluster.is_some();
+    survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });
     Ok(Ok(()))
 }
 
-/// An archive has two states: its newest base, which is exact, and its end, which lacks the
-/// sessions.
+/// Notes the backups that a search has come upon. Only their beginning is read.
+pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<ClusterName>) {
+    const WHY: &str = "a backup is used only if it is named itself";
+    for path in std::mem::take(&mut survivors.unnamed_backups) {
+        let name = path.display().to_string();
+        let own_slot = || {
+            let mut reader = backup::Reader::open(&path).ok()?;
+            while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
+            let is_own = generation_of(&reader).cluster?.matches(cluster?) && !reader.origin().is_rescued;
+            is_own.then_some(reader.moment().0)
+        };
+        match own_slot().filter(|_| !survivors.leaves_out_path(&path)) {
+            Some(slot) => survivors.pass_over((&name, &name), slot, WHY),
+            None if survivors.states.iter().any(|state| state.label == name) => {}
+            None => survivors.skip(&name, WHY),
+        }
+    }
+}
+
+/// An archive has up to three states: its newest base and its newest keyless snapshot, which are
+/// exact, and its end.
 fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32) -> Result<(), String> {
     let on_flaw = |flaw| survivors.skip(&format!("a part of {name}"), flaw);
     let (file, replay) = salvage(path, on_flaw).map_err(|error| error.to_string())?;
-    let base = backup::verify(&file).map_err(|error| error.to_string())?.summary.applied;
-    let (end, time_us) = (replay.reached.spot.0.previous(), replay.reached.time_us);
-    survivors.archives.push((name.into(), digits));
-    let same_file = file.try_clone().map_err(|error| error.to_string())?;
-    let state =
-        Candidate::new(format!("the last base of the archive {name}"), Source::Backup(same_file), base);
-    let date = Some(time_us).filter(|time_us| *time_us > 0);
-    survivors.states.push(state.dated(date.filter(|_| end <= base)));
-    if end > base {
+    let same_file = || file.try_clone().map_err(|error| error.to_string());
+    let base = verify_backup(same_file()?, format!("the last base of the archive {name}"))
+        .map_err(|error| error.to_string())?;
+    let (base_slot, mut quota_bytes) = (base.slot, base.quota_bytes);
+    let end = replay.reached.spot.0.previous();
+    let date = Some(replay.reached.time_us).filter(|time_us| *time_us > 0);
+    survivors.archives.push((name.into(), ClusterName { digits, id: base.origin.cluster_id }));
+    let generation = Generation { lineage: base.generation.lineage, ..Generation::default() };
+    survivors.states.push(base.dated(date.filter(|_| end <= base_slot)));
+    let mut exact_slot = base_slot;
+    if let Some((keyless, replay)) = exact_moment(path, base_slot, end) {
+        (exact_slot, quota_bytes) = (keyless.slot, keyless.quota_bytes);
+        let source = Source::ExactArchive(same_file()?, replay.into(), keyless);
+        let state = Candidate::new(format!("the archive {name}, with its state file"), source, exact_slot);
+        survivors.states.push(state.dated(date.filter(|_| end <= exact_slot)));
+    }
+    if end > exact_slot {
         let state =
             Candidate::new(format!("the archive {name}"), Source::Archive(file, Box::new(replay)), end);
-        survivors.states.push(state.dated(date));
+        survivors.states.push(Candidate { generation, quota_bytes, ..state }.dated(date));
     }
     Ok(())
 }
@@ -263,6 +332,7 @@ pub(crate) fn read_journals(
             return Err(RecoveryError::OtherLimits(name));
         }
         head.formation.cluster().map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
+        survivors.stopped.insert(head.acceptor.into());
         survivors.add_votes(format!("{} in {name}", head.acceptor), votes);
     }
     Ok(())
@@ -290,6 +360,7 @@ mod tests {
             found
                 == [(root.join("far"), Some(Kind::Archive(10))), (root.join("host/a1"), Some(Kind::Journal))]
         );
+        note_unnamed_backups(&mut survivors, None);
         assert!(matches!(&survivors.unused[..], [line] if line.contains("20261226-0300.backup")));
     }
 }

@@ -3,25 +3,28 @@
 //! next best is taken.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek};
+use std::io::{self, BufWriter, Seek};
 
 use synod_engine::{checkpoint_files, lsm};
 use synod_journal::directory::read_only::ReadOnly;
-use synod_operator::backup::{self, Reader, Target};
+use synod_operator::archive::KeylessState;
+use synod_operator::backup::{self, Reader, Target, Unpacked};
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{BatchHeader, Command, SessionId, commands};
+use synod_protocol::command::{BatchHeader, Call, Command, Operation, SessionId, commands};
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::{ClusterVersion, Slot, Value};
+use synod_protocol::{ClusterVersion, Revision, Slot, Value};
 use synod_store::history::Replay;
 use synod_store::{
     ArchiveLoader, AssumedSessions, BackupReader, BackupWriter, Cursor, MemoryStorage, SnapshotLoader,
-    StateMachine, Storage,
+    SnapshotOrigin, StateMachine, Storage,
 };
 
 use crate::ancestry::{Ancestry, compare_keys, compare_states};
 use crate::base::choose_base;
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings, Point};
+use crate::generations::{ClusterName, Generation, REVISION_BUMP, Stranger};
+use crate::paths;
 use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
 use crate::votes::{AcceptorVotes, choose, has_quorum};
@@ -36,6 +39,13 @@ const CLOCK_TOLERANCE_US: u64 = 5_000_000;
 const UNTIED: &str = "the backup doesn't name its cluster, and nothing ties it to the other survivors: make sure that it is this cluster's";
 const NO_REPORT: &str = "a recovery has saved this backup, and only its report says how much is certain: put that beside it, as FILE.report";
 
+/// Why votes may have other outcomes here than they had in the old cluster.
+const INFERRED: &str = "the archive lacks the sessions, the size limit and the leases' owners of its last moment, so a retried or refused \
+                        write may count; and the last ones were perhaps never acknowledged";
+const UNLINKED: &str =
+    "nothing shows that these votes continue the base, and not a second history after a rollback";
+const NO_OWNERS: &str = "the base lacks the leases' owners, on which they depend";
+
 /// Why a base wasn't used.
 type Unusable = Box<dyn std::error::Error + Send + Sync>;
 
@@ -45,10 +55,19 @@ enum Loaded {
     Disk(Box<StateMachine<lsm::DiskStorage>>),
 }
 
+/// A base with the votes applied.
+struct Rebuilt {
+    findings: Findings,
+    generation: Generation,
+    /// The state as a backup, with the origin that it is given.
+    write: Box<dyn FnOnce(SnapshotOrigin) -> io::Result<(File, u64)> + Send>,
+}
+
 pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Result<Rescue, RecoveryError> {
     let is_alone = survivors.states.len() == 1 && survivors.cluster.is_none();
-    let digits = survivors.check_cluster()?;
+    let cluster = survivors.check_cluster()?;
     survivors.check_history()?;
+    paths::note_unnamed_backups(&mut survivors, cluster);
     let found = findings::list(&survivors);
     let mut states = std::mem::take(&mut survivors.states);
     if !choose(Slot::ZERO, &survivors.acceptors).values.is_empty() {
@@ -60,36 +79,104 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
         choose_base(&Vec::from_iter(states.iter().map(Candidate::as_base)), &survivors.acceptors)
     {
         let mut base = states.remove(best);
+        let original = match &base.source {
+            Source::Backup(file, _) => Some(file.try_clone().map_err(RecoveryError::Scratch)?),
+            _ => None,
+        };
         let loaded = load(&mut base, &survivors).await;
-        let plan = Plan { base: &base, survivors: &survivors, dates: &dates, digits, is_alone, certain_only };
+        let plan =
+            Plan { base: &base, survivors: &survivors, dates: &dates, cluster, is_alone, certain_only };
         let result = match loaded {
             Ok(Loaded::Memory(machine)) => plan.run(*machine, &mut states).await?,
             Ok(Loaded::Disk(machine)) => plan.run(*machine, &mut states).await?,
-            Err(why) => Err(why),
-        };
-        match result {
-            Ok((mut findings, file, checksum)) => {
-                for state in states.iter().filter(|state| state.slot > findings.last.slot) {
-                    let why = "it reaches further than the result, but less of it is certain; to use it, name it alone";
-                    survivors.skip(&state.name, why);
-                }
-                findings.choice.chosen = findings.choice.chosen.max(applied.unwrap_or_default());
-                findings.survivors = found + &findings::list_unused(&survivors) + &findings.survivors;
-                return Ok(Rescue::new(survivors.cluster_id(), findings, file, checksum));
+            Err(why) => {
+                survivors.pass_over((&base.name, &base.label), base.slot, why);
+                continue;
             }
-            Err(why) => survivors.skip(&base.name, why),
+        };
+        let mut rebuilt = match result {
+            Ok(rebuilt) => rebuilt,
+            Err(why) => {
+                survivors.skip(&base.name, why);
+                continue;
+            }
+        };
+        let findings = &mut rebuilt.findings;
+        for state in states.iter().filter(|state| state.slot > findings.last.slot) {
+            let why =
+                "it reaches further than the result, but less of it is certain; to use it, name it alone";
+            if certain_only {
+                survivors.skip(&state.name, why);
+            } else {
+                survivors.pass_over((&state.name, &state.label), state.slot, why);
+            }
         }
+        findings.choice.chosen = findings.choice.chosen.max(applied.unwrap_or_default());
+        let original = original.filter(|_| findings.last.slot == base.slot);
+        return conclude(survivors, found, rebuilt, &base, original);
     }
     let gap =
         findings::describe_gap(Slot::ZERO, &choose(Slot::ZERO, &survivors.acceptors), &survivors.floors);
-    let text = found + &findings::list_unused(&survivors) + &gap.unwrap_or_default();
+    let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, None));
+    let text =
+        found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &gap.unwrap_or_default();
     Err(RecoveryError::NoState(text.trim_end().into()))
+}
+
+/// Writes the result, unless a survivor that isn't used is newer. `found` lists those that are.
+/// `original` is the base's file, if no vote was applied to it.
+fn conclude(
+    survivors: Survivors,
+    found: String,
+    Rebuilt { mut findings, mut generation, write }: Rebuilt,
+    base: &Candidate,
+    original: Option<File>,
+) -> Result<Rescue, RecoveryError> {
+    let voted = base.slot.plus(findings.choice.values.len() as u64);
+    let further = Vec::from_iter(survivors.passed_over.iter().filter(|it| it.slot > voted));
+    if !further.is_empty() {
+        return Err(findings::newer_survivors(&further, voted));
+    }
+    let is_newer = |it: &&Stranger, result: &Generation| it.generation.is_newer_than(result, it.is_running);
+    let is_own = |it: &&Stranger| {
+        it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
+    };
+    let given_up = survivors
+        .strangers
+        .iter()
+        .filter(|it| it.remaining.is_empty() && !is_own(it) && is_newer(it, &generation));
+    let skips = given_up.map(|it| it.generation.skip_after(findings.last.revision));
+    let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
+
+    let mut origin = SnapshotOrigin::default();
+    origin.cluster = generation.cluster.map(|name| name.digits);
+    origin.cluster_id = generation.cluster.and_then(|name| name.id);
+    origin.is_rescued = true;
+    origin.lacks_sessions = base.lacks_sessions();
+    origin.skip = skip;
+    let (backup, checksum) = write(origin).map_err(RecoveryError::Scratch)?;
+    generation.checksums.push(checksum);
+    generation.checksums.extend(base.generation.checksums.iter().filter(|_| original.is_some()));
+
+    let newer = survivors.strangers.iter().filter(|it| !it.remaining.is_empty() && is_newer(it, &generation));
+    let (successors, newer): (Vec<_>, Vec<_>) =
+        newer.partition(|it| it.is_healthy && it.generation.is_recovered_from(&generation));
+    if !newer.is_empty() {
+        return Err(findings::newer_clusters(&newer));
+    }
+    let loaded = Revision(findings.last.revision.0.saturating_add(skip));
+    let successor = successors.into_iter().find(|it| it.generation.revision > Some(loaded)).cloned();
+    let strangers = survivors.strangers.iter().map(|it| findings::describe_stranger(it, Some(&generation)));
+    findings.survivors =
+        found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
+    findings.skip = skip;
+    Ok(Rescue { generation, findings, backup, checksum, original, skip, successor })
 }
 
 /// Loads a state, which uses up its source.
 async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Unusable> {
     let (limits, scratch) = (survivors.limits, survivors.scratch.path());
-    let (mut file, replay) = match std::mem::replace(&mut state.source, Source::Empty) {
+    let (mut file, bytes, changes) = match std::mem::replace(&mut state.source, Source::Empty) {
         Source::Empty => {
             return Ok(Loaded::Memory(StateMachine::new(limits, MemoryStorage::default()).into()));
         }
@@ -100,41 +187,50 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
         Source::Running(cluster) => {
             let path = scratch.join("learner.backup");
             backup::back_up(&cluster, Target::file(&path, true)?, state.slot, |_| {}).await?;
-            (File::open(path)?, None)
+            (File::open(path)?, 0, None)
         }
-        Source::Backup(file) => (file, None),
-        Source::Archive(file, replay) => (file, Some(*replay)),
+        Source::Backup(file, bytes) => (file, bytes, None),
+        Source::ExactArchive(file, replay, keyless) => (file, 0, Some((*replay, Some(keyless)))),
+        Source::Archive(file, replay) => (file, 0, Some((*replay, None))),
     };
     file.rewind()?;
-    if file.metadata()?.len() > MAX_IN_MEMORY_BYTES.get() {
+    if file.metadata()?.len().max(bytes) > MAX_IN_MEMORY_BYTES.get() {
         match lsm::open(&tempfile::tempdir_in(scratch)?.keep(), limits, lsm::Options::default()) {
             Err(lsm::EngineError::KeysTooLong { .. }) => {}
-            empty => return Ok(Loaded::Disk(read(&file, replay, limits, empty?.into_storage())?.into())),
+            empty => return Ok(Loaded::Disk(read(&file, changes, limits, empty?.into_storage())?.into())),
         }
     }
-    Ok(Loaded::Memory(read(&file, replay, limits, MemoryStorage::default())?.into()))
+    Ok(Loaded::Memory(read(&file, changes, limits, MemoryStorage::default())?.into()))
 }
 
-/// Reads a backup into an empty storage, with the changes of an archive, if any.
+/// Reads a backup into an empty storage, with the changes of an archive, if any, and with the rest
+/// of the state at their end, if the archive has that.
 fn read<S: Storage>(
     file: &File,
-    replay: Option<Replay>,
+    changes: Option<(Replay, Option<KeylessState>)>,
     limits: Limits,
     storage: S,
 ) -> Result<StateMachine<S>, Unusable> {
-    if let Some(replay) = replay {
-        let end = (replay.reached.spot.0.previous(), replay.reached.revision);
+    if let Some((replay, keyless)) = changes {
+        let (slot, revision) = (replay.reached.spot.0.previous(), replay.reached.revision);
         let mut reader = Reader::new(file)?.with_replay(Some(replay));
         let mut loader = ArchiveLoader::new(storage, &reader.leases());
         while let Some(records) = reader.records()? {
             records.iter().for_each(|(key, record)| loader.push(key, record));
         }
-        let machine = loader.finish(limits, end, reader.rights().clone(), reader.total_bytes());
+        let machine = match keyless {
+            Some(keyless) => loader.finish_exactly(limits, &keyless.chunks)?,
+            // The size quota may have been raised. In doubt, a write is kept.
+            None => loader.finish(limits, (slot, revision), reader.rights().clone(), None),
+        };
         reader.finish()?;
+        if machine.revision() != revision {
+            return Err("its state file has another revision than its changes".into());
+        }
         return Ok(machine);
     }
     let (mut reader, mut loader) =
-        (BackupReader::new(BufReader::new(file))?, SnapshotLoader::new(limits, storage));
+        (BackupReader::new(Unpacked::new(file)?)?, SnapshotLoader::new(limits, storage));
     while let Some(chunk) = reader.chunk()? {
         loader.push_chunk(&chunk)?;
         if loader.is_full() {
@@ -150,8 +246,8 @@ struct Plan<'a> {
     survivors: &'a Survivors,
     /// Slots of the old cluster, each with a time at which it had no later one.
     dates: &'a [(Slot, u64)],
-    /// The digits of the old cluster, if a survivor names it.
-    digits: Option<u32>,
+    /// The old cluster, if a survivor names it.
+    cluster: Option<ClusterName>,
     /// Whether nothing but the base has survived.
     is_alone: bool,
     certain_only: bool,
@@ -160,11 +256,11 @@ struct Plan<'a> {
 impl Plan<'_> {
     /// Checks the base against the other survivors, and applies the votes. The inner error only
     /// rules out this base. Otherwise the sources of `others` are used up.
-    async fn run<S: Storage>(
+    async fn run<S: Storage + Send + 'static>(
         &self,
         machine: StateMachine<S>,
         others: &mut [Candidate],
-    ) -> Result<Result<(Findings, File, u64), Unusable>, RecoveryError> {
+    ) -> Result<Result<Rebuilt, Unusable>, RecoveryError> {
         if !self.base.is_identified && self.is_foreign(&machine) {
             return Ok(Err(
                 "it doesn't fit the acceptors' votes, so it is another cluster's, or they were rolled back"
@@ -189,30 +285,47 @@ impl Plan<'_> {
         if !is_tied && others.iter().any(|other| other.is_identified) {
             return Err(RecoveryError::Untied(self.base.name.clone()));
         }
-        let mut compared = String::new();
+        let (mut compared, mut is_proven) = (String::new(), false);
         if is_certain {
             self.check_last_vote(self.base, &machine)?;
-            compared = self.compare(&machine, others).await?;
+            (compared, is_proven) = self.compare(&machine, others).await?;
         }
-        let (findings, machine) = self.apply(machine, is_certain, doubt)?;
-        let (file, checksum) =
-            write(&machine, self.digits.filter(|_| is_tied)).map_err(RecoveryError::Scratch)?;
-        Ok(Ok((Findings { survivors: compared, ..findings }, file, checksum)))
+        let replay_doubt = if self.base.lacks_sessions() {
+            Some(INFERRED)
+        } else if self.base.is_exact() && !is_proven && !self.is_continued(&machine) {
+            Some(UNLINKED)
+        } else {
+            None
+        };
+        let (findings, machine) = self.apply(machine, is_certain, doubt, replay_doubt)?;
+        let generation = Generation {
+            cluster: self.cluster.filter(|_| is_tied),
+            lineage: machine.lineage().or(self.base.generation.lineage),
+            disks: self.survivors.acceptors.iter().map(|acceptor| acceptor.disk.id).collect(),
+            revision: Some(machine.revision()),
+            // Below cluster version 3, the time may be that of a file.
+            time_us: machine.time_us().or(self.base.is_dated.then_some(findings.last.time_us)),
+            ..Generation::default()
+        };
+        let write = Box::new(move |origin| write(&machine, origin));
+        Ok(Ok(Rebuilt { findings: Findings { survivors: compared, ..findings }, generation, write }))
     }
 
     /// Checks that the cluster's older states are ancestors of the base. Returns the report's lines
-    /// about those for which that can't be proven.
+    /// about those for which that can't be proven, and whether the votes lead from any to the base.
     async fn compare<S: Storage>(
         &self,
         base: &StateMachine<S>,
         others: &mut [Candidate],
-    ) -> Result<String, RecoveryError> {
+    ) -> Result<(String, bool), RecoveryError> {
         let is_due = |other: &&mut Candidate| {
             let is_same = other.hash == Some(base.state_hash());
-            let is_older = (Slot::FIRST..=base.applied()).contains(&other.slot);
+            // The log from the first slot is worth its replay only where no time links the votes.
+            let is_older =
+                other.slot <= base.applied() && (other.slot > Slot::ZERO || base.time_us().is_none());
             other.is_identified && other.certain_slot() >= other.slot && is_older && !is_same
         };
-        let mut lines = String::new();
+        let (mut lines, mut is_proven) = (String::new(), false);
         for other in others.iter_mut().filter(is_due) {
             let ancestry = match load(other, self.survivors).await {
                 Ok(Loaded::Memory(machine)) => self.ancestry(other, *machine, base)?,
@@ -224,16 +337,22 @@ impl Plan<'_> {
             };
             match ancestry {
                 Ancestry::Refuted => {
-                    return Err(RecoveryError::TwoHistories(other.name.clone(), self.base.name.clone()));
+                    let name = if other.slot == Slot::ZERO {
+                        self.survivors.acceptor_names.join(", ")
+                    } else {
+                        other.name.clone()
+                    };
+                    return Err(RecoveryError::TwoHistories(name, self.base.name.clone()));
                 }
                 // It is usual that the votes don't reach back to a backup.
                 Ancestry::Possible if other.hash.is_some() => {
                     lines += &findings::describe_unlinked(&other.name)
                 }
-                Ancestry::Possible | Ancestry::Proven => {}
+                Ancestry::Possible => {}
+                Ancestry::Proven => is_proven |= other.slot < base.applied(),
             }
         }
-        Ok(lines)
+        Ok((lines, is_proven))
     }
 
     fn ancestry<S: Storage, T: Storage>(
@@ -265,30 +384,33 @@ impl Plan<'_> {
     }
 
     /// Applies the votes. `is_certain` says whether all of the base is, and `doubt` why none is.
+    /// `replay_doubt` says why the votes may have had other outcomes than they have here.
     fn apply<S: Storage>(
         &self,
         mut machine: StateMachine<S>,
         is_certain: bool,
         doubt: Option<&'static str>,
+        mut replay_doubt: Option<&'static str>,
     ) -> Result<(Findings, StateMachine<S>), RecoveryError> {
         let base = machine.applied();
         let mut choice = choose(base, &self.survivors.acceptors);
         // A quorum that lacks the base's slot was rolled back. An uncertain slot of the base may
         // stand where another value was chosen.
         choice.is_complete &= self.is_voted(base) && is_certain;
-        let mut sessions = self.base.is_archive.then(|| AssumedSessions::new(base));
+        let mut sessions = self.base.lacks_sessions().then(|| AssumedSessions::new(base));
         if let Some(sessions) = &mut sessions {
             let first = (1..=base.0).rev().map(Slot).take_while(|slot| self.held(*slot).is_some()).last();
             for slot in (first.unwrap_or(base.next()).0..=base.0).map(Slot) {
                 self.held(slot).into_iter().for_each(|value| sessions.infer(&mut machine, slot, value));
             }
         }
-        if !self.base.is_exact() || doubt.is_some() {
+        if !self.base.is_exact() || doubt.or(replay_doubt).is_some() {
             choice.certain = base;
         }
         let time_us = machine.time_us().or(self.held(base).and_then(time_of)).unwrap_or(self.base.time_us);
         let mut last = Point { slot: base, revision: machine.revision(), time_us };
         let mut certain = last;
+        let mut refused = Vec::new();
         for value in &choice.values {
             let slot = last.slot.next();
             if machine.version_of(value) > ClusterVersion::NEWEST {
@@ -296,12 +418,16 @@ impl Plan<'_> {
             }
             if !machine.can_apply(value) {
                 choice.certain = choice.certain.min(last.slot);
+                replay_doubt = replay_doubt.or(Some(NO_OWNERS));
             }
             if self.certain_only && slot > choice.certain {
                 break;
             }
             sessions.iter_mut().for_each(|sessions| sessions.infer(&mut machine, slot, value));
-            machine.apply(slot, value);
+            let replies = machine.apply(slot, value).replies;
+            if replay_doubt.is_some() || !self.base.is_exact() {
+                refused.extend(findings::describe_refused(slot, value, &replies));
+            }
             last =
                 Point { slot, revision: machine.revision(), time_us: time_of(value).unwrap_or(last.time_us) };
             if slot <= choice.certain {
@@ -311,13 +437,21 @@ impl Plan<'_> {
         if machine.is_restoring() {
             return Err(RecoveryError::Restoring);
         }
+        if self.base.is_archive {
+            self.keep_quota(&mut machine, &choice.values[..(last.slot.0 - base.0) as usize]);
+        }
+        // A vote whose outcome here may differ doesn't show that nothing is missing.
+        choice.is_complete &= replay_doubt.is_none() && (self.base.is_exact() || choice.values.is_empty());
         let findings = Findings {
             survivors: String::new(),
             base: (self.base.name.clone(), base),
             is_unidentified: self.is_alone && !self.base.is_identified,
             doubt,
             floors: self.survivors.floors.clone(),
-            is_archive: self.base.is_archive,
+            replay_doubt,
+            refused,
+            placement: findings::describe_placement(&self.survivors.placement),
+            skip: REVISION_BUMP,
             earlier: self
                 .base
                 .earlier
@@ -330,6 +464,44 @@ impl Plan<'_> {
             choice,
         };
         Ok((findings, machine))
+    }
+
+    /// Gives the end of an archive the last size quota that is known, unless one of the `applied`
+    /// values has set it.
+    fn keep_quota<S: Storage>(&self, machine: &mut StateMachine<S>, applied: &[Value]) {
+        let quota_in = |value: &Value| {
+            let calls = commands(value.bytes()).flatten().filter_map(Command::unsigned);
+            let quotas = calls.filter_map(|(actor, command)| match command {
+                Command::Call(Call { operation: Operation::Limit { total_bytes }, .. }) => actor
+                    .is_none_or(|actor| machine.authorizer().is_operator(&actor.owned()))
+                    .then_some(total_bytes),
+                _ => None,
+            });
+            quotas.last()
+        };
+        if applied.iter().all(|value| quota_in(value).is_none()) {
+            let archived =
+                (1..=self.base.slot.0).rev().map_while(|slot| self.held(Slot(slot))).find_map(quota_in);
+            machine.assume_quota(archived.or(self.base.quota_bytes).filter(|bytes| *bytes > 0));
+        }
+    }
+
+    /// Whether the votes continue the state's own history, as far as they overlap with it: the last
+    /// commands that both have show the same time, or a call whose reply the state has kept.
+    fn is_continued<S: Storage>(&self, machine: &StateMachine<S>) -> bool {
+        let mut overlap =
+            (1..=machine.applied().0).rev().map_while(|slot| Some((Slot(slot), self.held(Slot(slot))?)));
+        let Some((slot, value)) = overlap.find(|(_, value)| !value.is_noop()) else { return true };
+        let time_us = machine.time_us().or(self.base.is_dated.then_some(self.base.time_us));
+        let is_applied = |(_, command)| match command {
+            Command::Call(call) => {
+                machine.cached_replies(call.session, &[call.sequence]).any(|it| it.slot == slot)
+            }
+            Command::Open { nonce } => machine.session_of(nonce).is_some_and(|session| session.slot == slot),
+            Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. } => false,
+        };
+        time_of(value).is_some_and(|voted| Some(voted) == time_us)
+            || commands(value.bytes()).flatten().filter_map(Command::unsigned).any(is_applied)
     }
 
     /// Whether a session of the state was opened by a surviving vote. Its nonce is random, and no
@@ -408,10 +580,9 @@ fn time_of(value: &Value) -> Option<u64> {
     BatchHeader::parse(value.bytes()).map(|header| header.time_us).filter(|time_us| *time_us > 0)
 }
 
-/// Writes the state as a backup of the cluster with these digits, into a file without a name.
-/// Returns that and its checksum.
-fn write<S: Storage>(machine: &StateMachine<S>, digits: Option<u32>) -> io::Result<(File, u64)> {
-    let (snapshot, mut next) = (machine.snapshot().of_cluster(digits).rescued(), Some(Cursor::start()));
+/// Writes the state as a backup, into a file without a name. Returns that and its checksum.
+fn write<S: Storage>(machine: &StateMachine<S>, origin: SnapshotOrigin) -> io::Result<(File, u64)> {
+    let (snapshot, mut next) = (machine.snapshot().with_origin(origin), Some(Cursor::start()));
     let mut writer = BackupWriter::new(BufWriter::new(tempfile::tempfile()?))?;
     while let Some(cursor) = next {
         let chunk = snapshot.chunk(&cursor, CHUNK_BYTES);

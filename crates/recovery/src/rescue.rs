@@ -4,52 +4,70 @@
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use synod_client::Client;
-use synod_operator::bootstrap::{self, STARTUP_TIMEOUT};
-use synod_operator::restore::{RestoreOptions, restore_with};
+use synod_operator::membership;
+use synod_operator::restore::{self, LoadOptions};
 use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, ClusterId, Revision};
 use tempfile::NamedTempFile;
 
 use crate::error::RecoveryError;
 use crate::findings::{self, Findings};
-use crate::running::{self, Process};
+use crate::generations::{ClusterName, Generation, Stranger};
+use crate::running;
 
-/// The revisions that the new cluster skips, so that it reuses none that was lost: more than 100
-/// days of 100,000 writes per second.
-pub const REVISION_BUMP: u64 = 1_000_000_000_000;
+/// Timeout for asking the new cluster for its id.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The recovered state, in a temporary file.
 #[derive(Debug)]
 pub struct Rescue {
-    /// The old cluster, if a survivor has named it.
-    old: Option<ClusterId>,
-    findings: Findings,
-    backup: File,
-    checksum: u64,
+    pub(crate) generation: Generation,
+    pub(crate) findings: Findings,
+    /// The state as a backup that is marked as rescued, and its checksum.
+    pub(crate) backup: File,
+    pub(crate) checksum: u64,
+    /// The operator's backup, if the result is just that. It is loaded in place of the copy, so
+    /// that a restore and a recovery can finish each other's work.
+    pub(crate) original: Option<File>,
+    /// The revisions that the new cluster skips.
+    pub(crate) skip: u64,
+    /// The running cluster that this very recovery has made, if it has been written to since.
+    pub(crate) successor: Option<Stranger>,
 }
 
 impl Rescue {
-    pub(crate) fn new(old: Option<ClusterId>, findings: Findings, backup: File, checksum: u64) -> Rescue {
-        Rescue { old, findings, backup, checksum }
-    }
-
     /// The report for the operator.
     pub fn report(&self) -> String {
         self.findings.text(false)
+    }
+
+    /// Checks that [`Rescue::save`] could write to `path`, before the survivors are read.
+    ///
+    /// # Errors
+    /// If one of its files exists, or their directory can't be written.
+    pub fn check_destination(path: &Path) -> Result<(), RecoveryError> {
+        let report = findings::report_path(path);
+        if let Some(taken) = [path, &report].into_iter().find(|path| path.symlink_metadata().is_ok()) {
+            return Err(RecoveryError::File(taken.into(), io::Error::other("it exists: name another file")));
+        }
+        tempfile::tempfile_in(directory_of(path))
+            .map(drop)
+            .map_err(|error| RecoveryError::File(path.into(), error))
     }
 
     /// Writes the state as a backup, and the full report beside it, whose path is returned. It
     /// replaces no file.
     ///
     /// # Errors
-    /// If one of the files exists, or can't be written.
+    /// If one of the files exists or can't be written, or if a cluster that was recovered from this
+    /// state has gone on.
     pub fn save(mut self, path: &Path) -> Result<PathBuf, RecoveryError> {
+        Rescue::check_destination(path)?;
+        self.check_successor()?;
         let report = findings::report_path(path);
-        if let Some(taken) = [path, &report].into_iter().find(|path| path.symlink_metadata().is_ok()) {
-            return Err(RecoveryError::File(taken.into(), io::Error::other("it exists: name another file")));
-        }
         self.backup.rewind().map_err(RecoveryError::Scratch)?;
         let text = findings::saved_heading(self.checksum) + &self.findings.text(true);
         // The report comes first, so that no backup lacks it.
@@ -61,16 +79,35 @@ impl Rescue {
         Ok(report)
     }
 
+    fn check_successor(&self) -> Result<(), RecoveryError> {
+        self.successor.as_ref().map_or(Ok(()), |successor| Err(findings::newer_clusters(&[successor])))
+    }
+
+    /// The id and the revision of the cluster that runs at the addresses of `new`, if this recovery
+    /// has made it, and has finished. Changes nothing.
+    pub async fn finished_in(&self, new: &Cluster) -> Option<(ClusterId, Revision)> {
+        running::survey(new).await.0.iter().find_map(|group| {
+            let generation = group.generation();
+            let is_finished = group.is_healthy() && generation.is_recovered_from(&self.generation);
+            group.cluster.zip(generation.revision).filter(|_| is_finished)
+        })
+    }
+
     /// Checks that no process of the new cluster runs with old data. Changes nothing.
     ///
     /// # Errors
-    /// If one does.
+    /// If one does, or if a cluster that was recovered from this state has gone on.
     pub async fn check_target(&self, new: &Cluster) -> Result<(), RecoveryError> {
-        let processes = running::survey(new).await.into_iter().filter_map(|(_, reply)| reply.ok());
-        let is_old =
-            |process: &Process| process.has_keys() || (self.old.is_some() && process.cluster == self.old);
-        let old = Vec::from_iter(processes.filter(is_old).map(|process| process.node.to_string()));
-        if old.is_empty() { Ok(()) } else { Err(RecoveryError::Occupied(old.join(", "))) }
+        self.check_successor()?;
+        let mut occupied = Vec::new();
+        for group in running::survey(new).await.0 {
+            let is_old =
+                group.cluster.zip(self.generation.cluster).is_some_and(|(id, old)| old.matches(id.into()));
+            occupied.extend(
+                group.processes.iter().filter(|it| is_old || it.has_keys()).map(|it| it.node.to_string()),
+            );
+        }
+        if occupied.is_empty() { Ok(()) } else { Err(RecoveryError::Occupied(occupied.join(", "))) }
     }
 
     /// Forms the new cluster, and restores the state through `client`, which must be one of that
@@ -82,19 +119,27 @@ impl Rescue {
         self,
         (new, settings): (&Cluster, &Settings),
         client: &Client,
-        mut report: impl FnMut(&str),
+        report: impl FnMut(&str),
     ) -> Result<(ClusterId, Revision), RecoveryError> {
-        let step = |acceptor, line: &str| report(&format!("{acceptor}: {line}"));
-        let formed = bootstrap::form_successor(new, settings, self.old, STARTUP_TIMEOUT, step).await?;
-        let options = RestoreOptions { skipped_revisions: REVISION_BUMP, ..RestoreOptions::default() };
-        let restored = restore_with(client, &new.limits, self.backup, options, report).await?;
-        Ok((formed.cluster, restored.summary.revision))
+        let mut options = LoadOptions::default();
+        options.settings = Some(settings.clone());
+        options.is_recovery = true;
+        options.replaces = self.generation.cluster.map(ClusterName::replaced_id);
+        options.restore.skipped_revisions = self.skip;
+        let loaded =
+            restore::load(client, &new.limits, self.original.unwrap_or(self.backup), options, report).await?;
+        let members = membership::discover(new, DISCOVERY_TIMEOUT).await;
+        Ok((members.map_err(|_| RecoveryError::Unconfirmed)?.id, loaded.backup.summary.revision))
     }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Writes a file that gets its name once it is whole and synced.
 fn create(path: &Path, mut content: impl Read) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = directory_of(path);
     let mut file = NamedTempFile::new_in(directory)?;
     io::copy(&mut content, &mut file)?;
     file.as_file().sync_all()?;

@@ -1,16 +1,19 @@
-//! Asks the survivors that still run, and tells them from the processes of the new cluster, which
-//! may run at the same addresses.
+//! Asks the processes that still run, and tells the survivors from the processes of other clusters
+//! at the same addresses: the new one, or one that an earlier recovery has made.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use synod_operator::rpc::{self, Connection, RpcError};
 use synod_operator::{StatusPoller, membership};
-use synod_protocol::message::Status;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, Revision, Slot};
+use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
+use synod_protocol::{
+    AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, PlacementEdits, Revision, Slot,
+};
 
 use crate::error::RecoveryError;
-use crate::survivors::{Candidate, Source, Survivors};
+use crate::generations::{ClusterName, Generation, Stranger};
+use crate::survivors::{Candidate, LEFT_OUT, Source, Survivors};
 use crate::votes::{AcceptorVotes, has_quorum};
 
 /// Timeout for connecting, and then for each reply.
@@ -19,94 +22,255 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A process that answers.
 pub(crate) struct Process {
     pub(crate) node: NodeId,
-    /// The cluster of its data, or else the one that it has adopted.
-    pub(crate) cluster: Option<ClusterId>,
+    /// The cluster file that has its address.
+    file: Cluster,
     status: Status,
     freshness: Option<Freshness>,
+    placement: PlacementEdits,
 }
 
 impl Process {
+    fn name(&self) -> String {
+        format!("{} at {}", self.node, self.file.address(self.node).unwrap_or_default())
+    }
+
     /// Whether it is a learner that has applied a write.
     pub(crate) fn has_keys(&self) -> bool {
         let Status::Learner(status) = &self.status else { return false };
         self.freshness.map_or(status.keys > 0, |freshness| freshness.revision > Revision::ZERO)
     }
+
+    /// Whether it has votes or a state.
+    fn has_data(&self) -> bool {
+        match &self.status {
+            Status::Acceptor(status) => status.formation.cluster().is_some(),
+            Status::Learner(status) => status.applied > Slot::ZERO,
+            Status::Proposer(_) => false,
+        }
+    }
 }
 
-/// Asks every process of `cluster`.
-pub(crate) async fn survey(cluster: &Cluster) -> Vec<(NodeId, Result<Process, RpcError>)> {
+/// The running processes of one cluster.
+pub(crate) struct Group {
+    /// Absent for those that belong to no cluster yet, or whose release doesn't say.
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) processes: Vec<Process>,
+}
+
+impl Group {
+    fn acceptors(&self) -> impl Iterator<Item = &AcceptorStatus> {
+        self.processes
+            .iter()
+            .filter_map(|it| if let Status::Acceptor(status) = &it.status { Some(status) } else { None })
+    }
+
+    fn learners(&self) -> impl Iterator<Item = &LearnerStatus> {
+        self.processes
+            .iter()
+            .filter_map(|it| if let Status::Learner(status) = &it.status { Some(status) } else { None })
+    }
+
+    fn has_current_learner(&self) -> bool {
+        let floor = self.acceptors().map(|status| status.floor).max().unwrap_or_default();
+        self.learners().any(|it| it.applied > Slot::ZERO && it.applied.next() >= floor && !it.in_doubt)
+    }
+
+    /// Whether it has a quorum of acceptors, and a learner with the keys.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let quorum =
+            self.processes.last().map_or(1, |it| it.file.quorums.phase1().max(it.file.quorums.phase2()));
+        self.acceptors().count() >= quorum && self.has_current_learner()
+    }
+
+    /// Whether the cluster is new or loading, so that it has nothing to rescue. A learner's word
+    /// for that counts only if no chosen slot is out of its reach.
+    fn is_unwritten(&self) -> bool {
+        let highest = self.acceptors().map(|status| status.highest).max();
+        let has_leader = self
+            .processes
+            .iter()
+            .any(|it| matches!(&it.status, Status::Proposer(it) if it.chosen > Slot::ZERO));
+        let applied = self.learners().map(|status| status.applied).max().unwrap_or_default();
+        !self.processes.iter().any(Process::has_keys)
+            && highest.is_some_and(|highest| applied >= highest || has_leader && self.has_current_learner())
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        let newest = self.processes.iter().filter_map(|it| it.freshness).max_by_key(|it| it.applied);
+        Generation {
+            cluster: self.cluster.map(Into::into),
+            lineage: newest.and_then(|it| it.lineage),
+            disks: self.acceptors().filter_map(|status| status.formation.disk()).collect(),
+            revision: newest.map(|it| it.revision).filter(|revision| *revision > Revision::ZERO),
+            time_us: newest.map(|it| it.time_us).filter(|time_us| *time_us > 0),
+            ..Generation::default()
+        }
+    }
+
+    /// The processes with votes or a state.
+    fn holders(&self) -> impl Iterator<Item = &Process> {
+        self.processes.iter().filter(|process| process.has_data())
+    }
+
+    fn name(&self) -> String {
+        Vec::from_iter(self.holders().map(Process::name)).join(", ")
+    }
+}
+
+/// Why no answer came from each process at each address.
+type Silent = BTreeMap<(NodeId, String), RpcError>;
+
+/// Asks the processes of the cluster file, and those that a reconfiguration has added or moved
+/// since it was written.
+pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let ask = |mut connection: Connection| async move {
         let status = connection.status().await?;
         let freshness =
             if matches!(status, Status::Learner(_)) { connection.freshness().await? } else { None };
-        Ok((freshness.and_then(|it| it.cluster).or(connection.cluster()), status, freshness))
+        let placement = connection.health().await?.map(|report| report.edits).unwrap_or_default();
+        Ok((freshness.and_then(|it| it.cluster).or(connection.cluster()), status, freshness, placement))
     };
-    let replies = StatusPoller::members_and_observers(cluster, TIMEOUT).once(ask).await;
-    let process = |node, (cluster, status, freshness)| Process { node, cluster, status, freshness };
-    replies.into_iter().map(|(node, reply)| (node, reply.map(|reply| process(node, reply)))).collect()
-}
-
-/// Adds the running survivors: those of the cluster file, and those that a reconfiguration has
-/// added or moved since it was written.
-pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<(), RecoveryError> {
+    let (mut found, mut silent) = (BTreeMap::new(), Silent::new());
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
-    let (mut found, mut silent) = (BTreeMap::new(), BTreeMap::new());
-    for file in &files {
-        for (node, reply) in survey(file).await {
-            let address = file.address(node).unwrap_or_default();
+    for file in files {
+        for (node, reply) in StatusPoller::members_and_observers(&file, TIMEOUT).once(ask).await {
+            let place = (node, file.address(node).unwrap_or_default().to_string());
             match reply {
-                Ok(process) => drop(found.insert((node, address), (process, file))),
-                Err(error) => drop(silent.insert((node, address), error)),
+                Ok((cluster, status, freshness, placement)) => {
+                    found.insert(
+                        place,
+                        (cluster, Process { node, file: file.clone(), status, freshness, placement }),
+                    );
+                }
+                Err(error) => drop(silent.insert(place, error)),
             }
         }
     }
-    let is_down = |error: &RpcError| !error.is_mismatch() && !matches!(error, RpcError::Silent(_));
-    let down =
-        Vec::from_iter(silent.iter().filter(|(_, why)| is_down(why)).map(|((node, _), _)| node.to_string()));
+    let mut groups = BTreeMap::<_, Group>::new();
+    for (cluster, process) in found.into_values() {
+        groups.entry(cluster).or_insert(Group { cluster, processes: Vec::new() }).processes.push(process);
+    }
+    (groups.into_values().collect(), silent)
+}
+
+/// Adds the running survivors, and notes the processes of other clusters.
+pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<(), RecoveryError> {
+    let (mut groups, silent) = survey(file).await;
+    note_silent(survivors, silent);
+    groups.retain(|group| group.holders().next().is_some());
+    let own = choose_cluster(survivors, &groups);
+    for group in groups {
+        if group.cluster.is_none() || group.cluster == own {
+            read_group(survivors, group).await?;
+        } else if group.is_unwritten() {
+            survivors.new_members.push(group.name());
+        } else {
+            let remaining =
+                group.holders().map(|it| it.node).filter(|node| !survivors.leaves_out_node(*node));
+            survivors.strangers.push(Stranger {
+                name: group.name(),
+                remaining: remaining.map(|node| node.to_string()).collect(),
+                generation: group.generation(),
+                is_running: true,
+                is_healthy: group.is_healthy(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn note_silent(survivors: &mut Survivors, silent: Silent) {
+    let mut down = Vec::new();
+    for ((node, address), error) in silent {
+        if error.is_mismatch() || matches!(error, RpcError::Silent(_)) {
+            survivors.skip(&format!("{node} at {address}"), error);
+        } else if !matches!(node, NodeId::Proposer(_)) && !survivors.stopped.contains(&node) {
+            down.push(node.to_string());
+        }
+    }
+    down.dedup();
     if !down.is_empty() {
         survivors.skip(&down.join(", "), "can't be reached");
     }
-    for ((node, address), error) in silent.iter().filter(|(_, why)| !is_down(why)) {
-        survivors.skip(&format!("{node} at {address}"), error);
+}
+
+/// Which of the running clusters is the one to recover, if any. Directories and archives decide
+/// that. A backup may be from an earlier generation than the cluster that is lost now.
+fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> {
+    let is_named = |group: &&Group| group.holders().any(|process| !survivors.leaves_out_node(process.node));
+    let is_of = |group: &Group, name| group.cluster.is_some_and(|id| ClusterName::from(id).matches(name));
+    if let Some(named) = survivors.named_cluster() {
+        return groups.iter().find(|group| is_of(group, named))?.cluster;
     }
-    let (named, new) = (survivors.cluster_id(), new_cluster(found.values().map(|(process, _)| process)));
+    let backups = Vec::from_iter(survivors.states.iter().filter(|state| state.generation.cluster.is_some()));
+    let is_backed_up =
+        |group: &Group| backups.iter().filter_map(|it| it.generation.cluster).any(|name| is_of(group, name));
+    let is_replaced = |group: &Group| {
+        groups
+            .iter()
+            .any(|other| !other.is_unwritten() && other.generation().descends_from(&group.generation()))
+    };
+    let is_lost = |group: &&Group| {
+        let generation = group.generation();
+        let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
+        if group.is_unwritten() || is_replaced(group) {
+            false
+        } else if group.is_healthy() {
+            // It is either this recovery's result, or needs none.
+            backups.is_empty() && !survivors.states.iter().any(has_loaded)
+        } else {
+            // The result of a recovery names the cluster that is meant.
+            backups.iter().all(|backup| backup.earlier.is_none() || has_loaded(backup))
+        }
+    };
+    let mut named = groups.iter().filter(|group| group.cluster.is_some()).filter(is_named);
+    named.clone().find(|group| is_backed_up(group)).or_else(|| named.find(is_lost))?.cluster
+}
+
+/// Adds the states and votes of the old cluster's processes.
+async fn read_group(survivors: &mut Survivors, group: Group) -> Result<(), RecoveryError> {
     let mut acceptors = Vec::new();
-    for ((node, address), (process, file)) in found {
-        let name = format!("{node} at {address}");
-        let is_other =
-            process.cluster.is_some_and(|cluster| named.map_or(new == Some(cluster), |old| old != cluster));
-        match (node, &process.status) {
-            _ if is_other => {}
+    for process in group.holders() {
+        let (name, label) = (process.name(), process.node.to_string());
+        if survivors.leaves_out_node(process.node) {
+            survivors.skip(&name, LEFT_OUT);
+            continue;
+        }
+        group.cluster.map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
+        survivors.placement.merge(&process.placement);
+        match (process.node, &process.status) {
             (NodeId::Learner(_), Status::Learner(status)) if status.in_doubt => {
-                survivors.skip(&name, "it suspects that its state is wrong");
+                survivors.pass_over((&name, &label), status.applied, "it suspects that its state is wrong");
             }
-            (NodeId::Learner(id), Status::Learner(status)) if status.applied > Slot::ZERO => {
-                process.cluster.map_or(Ok(()), |cluster| survivors.identify(&name, cluster))?;
-                let state =
-                    Candidate::new(name, Source::Running(Box::new(only(id, address, file))), status.applied);
+            (NodeId::Learner(id), Status::Learner(status)) => {
+                let address = process.file.address(process.node).unwrap_or_default();
+                let source = Source::Running(Box::new(only(id, address, &process.file)));
+                let state = Candidate {
+                    hash: Some(status.chain),
+                    label,
+                    ..Candidate::new(name, source, status.applied)
+                };
                 let time_us = process.freshness.map(|freshness| freshness.time_us).filter(|it| *it > 0);
-                survivors.states.push(Candidate { hash: Some(status.chain), ..state }.dated(time_us));
+                survivors.states.push(state.dated(time_us));
             }
-            (NodeId::Acceptor(id), Status::Acceptor(status)) => {
-                let Some(cluster) = process.cluster else { continue };
-                survivors.identify(&name, cluster)?;
-                acceptors.push((id, name, file, status.floor));
-            }
+            (NodeId::Acceptor(id), Status::Acceptor(status)) => acceptors.push((id, process, status)),
             _ => {}
         }
     }
     let (before, mut floor) = (survivors.acceptors.len(), Slot::FIRST);
-    for (id, name, file, own_floor) in acceptors {
-        floor = floor.max(own_floor);
-        match fetch_votes(file, id, survivors.votes_needed_after()).await {
+    for (id, process, status) in acceptors {
+        floor = floor.max(status.floor);
+        let why = match fetch_votes(&process.file, id, survivors.votes_needed_after()).await {
             Ok(Some(votes)) => {
-                survivors.add_votes(name, votes);
-                survivors.floors.push((id, own_floor));
+                survivors.add_votes(process.name(), votes);
+                survivors.floors.push((id, status.floor));
+                continue;
             }
-            Ok(None) => survivors.skip(&name, "runs an older release: stop it, and name its data directory"),
-            Err(error) => survivors.skip(&name, error),
-        }
+            Ok(None) => "runs an older release: stop it, and name its data directory".into(),
+            Err(error) => error.to_string(),
+        };
+        survivors.pass_over((&process.name(), &id.to_string()), status.held, why);
     }
     let can_go_on =
         |state: &Candidate| matches!(state.source, Source::Running(_)) && state.slot.next() >= floor;
@@ -114,28 +278,6 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
         return Err(RecoveryError::NotLost);
     }
     Ok(())
-}
-
-/// The cluster among `processes` that has never completed a write, if there is one. It was formed
-/// for this recovery, or by an earlier attempt.
-fn new_cluster<'a>(processes: impl Iterator<Item = &'a Process> + Clone) -> Option<ClusterId> {
-    let mut clusters = processes.clone().filter_map(|process| process.cluster);
-    clusters.find(|cluster| {
-        let (mut highest, mut floor, mut applied) = (Slot::ZERO, Slot::FIRST, Slot::ZERO);
-        let own = processes.clone().filter(|process| process.cluster == Some(*cluster));
-        for process in own.clone() {
-            match &process.status {
-                Status::Acceptor(it) => (highest, floor) = (highest.max(it.highest), floor.max(it.floor)),
-                Status::Learner(it) => applied = applied.max(it.applied),
-                Status::Proposer(_) => {}
-            }
-        }
-        let has_leader =
-            own.clone().any(|it| matches!(&it.status, Status::Proposer(it) if it.chosen > Slot::ZERO));
-        let is_followed = has_leader && applied > Slot::ZERO && applied.next() >= floor;
-        let has_acceptor = own.clone().any(|process| matches!(process.status, Status::Acceptor(_)));
-        has_acceptor && !own.clone().any(Process::has_keys) && (highest == Slot::ZERO || is_followed)
-    })
 }
 
 /// A cluster file in which `learner` is the only one, unless it is an observer.

@@ -1,19 +1,25 @@
 //! The survivors that were found: the states that may serve as the base, and the acceptors' votes.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use synod_engine::DiskStorage;
+use synod_operator::archive::KeylessState;
 use synod_protocol::cluster::Limits;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, Slot};
-use synod_store::StateMachine;
+use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, PlacementEdits, Slot};
 use synod_store::history::Replay;
+use synod_store::{SnapshotOrigin, StateMachine};
 use tempfile::TempDir;
 
 use crate::base::Base;
 use crate::error::RecoveryError;
+use crate::generations::{ClusterName, Generation, Stranger};
 use crate::votes::{AcceptorVotes, find_dispute};
+
+/// Why a survivor isn't used that the operator has named.
+pub(crate) const LEFT_OUT: &str = "left out by --without";
 
 /// Where a state comes from.
 pub(crate) enum Source {
@@ -25,8 +31,11 @@ pub(crate) enum Source {
     Store(Box<StateMachine<DiskStorage>>),
     /// A running learner of this cluster file.
     Running(Box<Cluster>),
-    /// A backup, or the newest base of an archive.
-    Backup(File),
+    /// A backup or the newest base of an archive, with its size in bytes when it is unpacked.
+    Backup(File, u64),
+    /// An archive up to a slot of which it has the whole state: its newest base, the changes after
+    /// it, and the rest.
+    ExactArchive(File, Box<Replay>, KeylessState),
     /// The end of an archive: its newest base, and the changes after it.
     Archive(File, Box<Replay>),
 }
@@ -48,8 +57,14 @@ pub(crate) struct Candidate {
     pub(crate) is_dated: bool,
     /// Whether its cluster is known. A backup from below cluster version 3 doesn't name one.
     pub(crate) is_identified: bool,
-    /// The digits of the cluster that a backup names.
-    pub(crate) digits: Option<u32>,
+    /// What a backup or an archive says of its cluster.
+    pub(crate) generation: Generation,
+    /// What a backup says of how it was made.
+    pub(crate) origin: SnapshotOrigin,
+    /// The last size quota that an archive knows, in bytes.
+    pub(crate) quota_bytes: Option<u64>,
+    /// What `--without` calls it.
+    pub(crate) label: String,
     /// The findings of the earlier recovery that saved it.
     pub(crate) earlier: Option<Earlier>,
 }
@@ -67,6 +82,7 @@ impl Candidate {
     /// A state of the old cluster, of which no more is known.
     pub(crate) fn new(name: String, source: Source, slot: Slot) -> Candidate {
         Candidate {
+            label: name.clone(),
             name,
             is_archive: matches!(source, Source::Archive(..)),
             source,
@@ -75,7 +91,9 @@ impl Candidate {
             time_us: 0,
             is_dated: false,
             is_identified: true,
-            digits: None,
+            generation: Generation::default(),
+            origin: SnapshotOrigin::default(),
+            quota_bytes: None,
             earlier: None,
         }
     }
@@ -96,10 +114,24 @@ impl Candidate {
         !self.is_archive && self.earlier.is_none()
     }
 
+    /// Whether the sessions must be inferred from the log.
+    pub(crate) fn lacks_sessions(&self) -> bool {
+        self.is_archive || self.origin.lacks_sessions
+    }
+
     pub(crate) fn as_base(&self) -> Base {
         let max_certain = (!self.is_exact()).then(|| self.certain_slot());
         Base { slot: self.slot, max_certain, is_identified: self.is_identified }
     }
+}
+
+/// A survivor of the old cluster that isn't used.
+pub(crate) struct PassedOver {
+    /// What `--without` calls it.
+    pub(crate) label: String,
+    /// Its line in the report.
+    pub(crate) text: String,
+    pub(crate) slot: Slot,
 }
 
 pub(crate) struct Survivors {
@@ -112,8 +144,24 @@ pub(crate) struct Survivors {
     pub(crate) acceptor_names: Vec<String>,
     /// The running acceptors, each with its floor: they send no vote below it.
     pub(crate) floors: Vec<(AcceptorId, Slot)>,
-    /// The archives, each with the digits of its cluster that its files' names have.
-    pub(crate) archives: Vec<(String, u32)>,
+    /// The archives, each with its cluster.
+    pub(crate) archives: Vec<(String, ClusterName)>,
+    /// The processes whose directories were read.
+    pub(crate) stopped: BTreeSet<NodeId>,
+    /// The sites and priorities that operators have set on the old cluster.
+    pub(crate) placement: PlacementEdits,
+    /// The survivors of other clusters.
+    pub(crate) strangers: Vec<Stranger>,
+    /// The processes of the new cluster, if it is formed.
+    pub(crate) new_members: Vec<String>,
+    /// The old cluster's survivors that aren't used, although it is known how far they reach.
+    pub(crate) passed_over: Vec<PassedOver>,
+    /// The backups in the directories that were searched.
+    pub(crate) unnamed_backups: Vec<PathBuf>,
+    /// The names and paths that the operator has left out.
+    without: Vec<String>,
+    /// The revisions that the operator wants the new cluster to skip.
+    pub(crate) skip_revisions: u64,
     /// What isn't used, each with the reason.
     pub(crate) unused: Vec<String>,
     /// The directory for temporary files. It comes last, so that it outlives the stores in it.
@@ -132,6 +180,14 @@ impl Survivors {
             acceptor_names: Vec::new(),
             floors: Vec::new(),
             archives: Vec::new(),
+            stopped: BTreeSet::new(),
+            placement: PlacementEdits::default(),
+            strangers: Vec::new(),
+            new_members: Vec::new(),
+            passed_over: Vec::new(),
+            unnamed_backups: Vec::new(),
+            without: Vec::new(),
+            skip_revisions: 0,
             unused: Vec::new(),
             scratch: scratch.map_err(RecoveryError::Scratch)?,
         })
@@ -156,31 +212,77 @@ impl Survivors {
         self.unused.push(format!("{name}: {why}"));
     }
 
-    /// The slot above which votes are needed. The vote for a learner's own slot gives its time.
-    /// All votes are needed to check a backup, and to infer the sessions of an archive.
+    /// Like [`Survivors::skip`], for a survivor of the old cluster that reaches `slot`.
+    pub(crate) fn pass_over(&mut self, (name, label): (&str, &str), slot: Slot, why: impl std::fmt::Display) {
+        self.passed_over.push(PassedOver { label: label.into(), text: format!("{name}: {why}"), slot });
+        self.skip(name, why);
+    }
+
+    /// Sets the names of running processes, and the paths, that are left out.
+    pub(crate) fn leave_out(&mut self, names: Vec<String>) -> Result<(), RecoveryError> {
+        let is_node =
+            |name: &str| name.strip_prefix(['a', 'p', 'l']).is_some_and(|id| id.parse::<u16>().is_ok());
+        if let Some(name) = names.iter().find(|name| !is_node(name) && !Path::new(name).exists()) {
+            return Err(RecoveryError::NoSurvivor(name.clone()));
+        }
+        self.without = names;
+        Ok(())
+    }
+
+    pub(crate) fn leaves_out_node(&self, node: NodeId) -> bool {
+        self.without.contains(&node.to_string())
+    }
+
+    pub(crate) fn leaves_out_path(&self, path: &Path) -> bool {
+        let Ok(path) = path.canonicalize() else { return false };
+        self.without.iter().any(|name| Path::new(name).canonicalize().is_ok_and(|named| named == path))
+    }
+
+    /// The slot above which votes are needed. The vote for a learner's own slot is compared with
+    /// its time. All votes are needed to check any other state, and to infer an archive's sessions.
     pub(crate) fn votes_needed_after(&self) -> Slot {
-        let needed =
-            |state: &Candidate| if state.hash.is_some() { state.slot.previous() } else { Slot::ZERO };
+        let needed = |state: &Candidate| {
+            if state.hash.is_some() && state.is_dated { state.slot.previous() } else { Slot::ZERO }
+        };
         self.states.iter().map(needed).min().unwrap_or_default()
     }
 
-    /// Checks that the archives belong to the old cluster, and leaves out the backups of others.
-    /// If there are only backups, they must name one cluster. Returns its digits, if any are known.
-    pub(crate) fn check_cluster(&mut self) -> Result<Option<u32>, RecoveryError> {
-        let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), cluster.0 as u32));
+    /// The cluster that directories, running processes or archives have named so far.
+    pub(crate) fn named_cluster(&self) -> Option<ClusterName> {
+        self.cluster_id().map(ClusterName::from).or(self.archives.first().map(|(_, name)| *name))
+    }
+
+    /// Checks that the archives belong to the old cluster, and sets the backups of others aside.
+    /// If there are only backups, they must name one cluster. Returns it, if any survivor names it.
+    pub(crate) fn check_cluster(&mut self) -> Result<Option<ClusterName>, RecoveryError> {
+        let named = self.cluster.as_ref().map(|(cluster, name)| (name.clone(), ClusterName::from(*cluster)));
         let mut named = Vec::from_iter(named.into_iter().chain(self.archives.iter().cloned()));
+        let in_files = |state: &Candidate| Some((state.name.clone(), state.generation.cluster?));
         if named.is_empty() {
-            named.extend(self.states.iter().filter_map(|state| Some((state.name.clone(), state.digits?))));
+            named.extend(self.states.iter().filter_map(in_files));
         }
+        named.sort_by_key(|(_, name)| name.id.is_none());
         let Some((first, own)) = named.first().cloned() else { return Ok(None) };
-        if let Some((name, _)) = named.into_iter().find(|(_, digits)| *digits != own) {
+        if let Some((name, _)) = named.into_iter().find(|(_, name)| !name.matches(own)) {
             return Err(RecoveryError::TwoClusters(first, name));
         }
-        let is_foreign = |state: &mut Candidate| state.digits.is_some_and(|digits| digits != own);
-        for state in Vec::from_iter(self.states.extract_if(.., is_foreign)) {
-            self.skip(&state.name, format!("it belongs to another cluster than {first}"));
+        let is_foreign =
+            |state: &mut Candidate| state.generation.cluster.is_some_and(|name| !name.matches(own));
+        for Candidate { name, label, generation, .. } in
+            Vec::from_iter(self.states.extract_if(.., is_foreign))
+        {
+            let remaining = vec![label];
+            self.strangers.push(Stranger {
+                name,
+                remaining,
+                generation,
+                is_running: false,
+                is_healthy: false,
+            });
         }
-        Ok(Some(own))
+        let id = own.id.or(self.states.iter().find_map(|state| state.generation.cluster?.id));
+        self.cluster = self.cluster.take().or(id.map(|id| (id, first)));
+        Ok(Some(ClusterName { id, ..own }))
     }
 
     /// Checks that the learners at one slot agree (S7), and the acceptors (S12).

@@ -1,8 +1,8 @@
 //! The scalar part of the replicated state: applied slot, state hash, revision, cluster version,
-//! time, and restore. Commands update it, and every snapshot carries it (I10).
+//! time, stage and lineage. Commands update it, and every snapshot carries it (I10).
 
 use synod_protocol::command::KeyMetadata;
-use synod_protocol::{ClusterVersion, Revision, Slot};
+use synod_protocol::{ClusterVersion, Lineage, Revision, Slot, Stage};
 
 /// The highest revision that a backup may have. Later mutations have the other half.
 pub(crate) const MAX_RESTORED_REVISION: Revision = Revision(u64::MAX / 2);
@@ -25,6 +25,8 @@ pub(crate) struct ApplyState {
     pub(crate) version: Option<ClusterVersion>,
     /// Whether the cluster began with a restore that ended at cluster version 3 or higher.
     pub(crate) is_restored: bool,
+    /// What the cluster is loaded from, from cluster version 4 on.
+    pub(crate) lineage: Option<Lineage>,
     /// The time of the last slot that had one, in microseconds since 1970. It is 0 below cluster
     /// version 3. No command depends on it.
     pub(crate) time_us: u64,
@@ -38,6 +40,15 @@ impl ApplyState {
     pub(crate) fn time(&self) -> Option<u64> {
         (self.time_us > 0).then_some(self.time_us)
     }
+
+    pub(crate) fn stage(&self) -> Stage {
+        match self.restoring {
+            Some(RestoreState::AWAITED) => Stage::AwaitingLoad,
+            Some(restoring) => Stage::Loading(restoring.backup),
+            None if self.revision == Revision::ZERO && !self.is_restored => Stage::New,
+            None => Stage::Serving,
+        }
+    }
 }
 
 /// A restore under way.
@@ -47,6 +58,11 @@ pub(crate) struct RestoreState {
     pub(crate) backup: u64,
     /// The highest revision set so far.
     pub(crate) highest: Revision,
+}
+
+impl RestoreState {
+    /// The cluster was formed to be loaded, and takes whichever backup comes first.
+    pub(crate) const AWAITED: RestoreState = RestoreState { backup: u64::MAX, highest: Revision::ZERO };
 }
 
 /// Whether some log could have produced this key metadata.

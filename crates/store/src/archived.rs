@@ -1,14 +1,18 @@
 //! A state machine that continues from the end of an archive, for disaster recovery.
 //!
-//! An archive has keys, leases and users, but neither sessions nor the renewals of leases, and the
-//! outcome of a command depends on those. They are inferred from the log: a session that makes a
-//! call is open, and a lease that a learner proposes to expire wasn't renewed. The slots before the
-//! archive's end, as far as they survive, show which later calls are retries. The result is right
-//! unless a retry or an expiry spans the whole surviving log, so it is never called certain.
+//! An archive's changes have keys, leases and users. The outcome of a command also depends on the
+//! sessions, the leases' renewals and owners, the size quota and the cluster version. At a slot for
+//! which the archive has a keyless snapshot too, the state is exactly that of the learners.
+//!
+//! At any other slot, the rest is inferred from the log: a session that makes a call is open, and a
+//! lease that a learner proposes to expire wasn't renewed. The slots before the archive's end, as
+//! far as they survive, show which later calls are retries. That may be wrong, so the result is
+//! never called certain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{
     BatchVersion, Command, Operation, Outcome, Record, SessionId, commands, decode_lease_ids,
@@ -19,8 +23,10 @@ use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, Value, wire};
 use crate::apply_state::ApplyState;
 use crate::auth::Authorizer;
 use crate::lease::Leases;
+use crate::lease::owners::OPERATOR;
 use crate::quota::Quota;
 use crate::session::{CachedReply, Dedup, ReplyCache, Session};
+use crate::snapshot::{SnapshotError, SnapshotLoader};
 use crate::state_machine::{Parts, StateMachine};
 use crate::storage::Storage;
 
@@ -53,14 +59,36 @@ impl<S: Storage> ArchiveLoader<S> {
         }
     }
 
-    /// The state after the slot `applied`, without sessions.
+    /// The exact state: these keys with the chunks of a keyless snapshot of the same slot.
+    #[doc(hidden)]
+    pub fn finish_exactly(self, limits: Limits, chunks: &[Bytes]) -> Result<StateMachine<S>, SnapshotError> {
+        let mut loader = SnapshotLoader::with_stored_keys(limits, self.storage);
+        chunks.iter().try_for_each(|chunk| loader.push_chunk(chunk))?;
+        let mut machine = loader.finish()?;
+        let leases = machine.sessions_and_leases().1;
+        let granted =
+            |leases: &Leases| Vec::from_iter(leases.iter_after(None).map(|(id, it)| (id, it.ttl_ms)));
+        if granted(leases) != granted(&self.leases) {
+            return Err(SnapshotError::Impossible { item: 0, what: "other leases than the archive has" });
+        }
+        self.leases.keys_after(None).for_each(|(key, lease)| leases.attach(key, Some(lease)));
+        Ok(machine)
+    }
+
+    /// The state after the slot `applied`, without sessions. If there are users, the leases count
+    /// as the operator's: any user may attach keys to those, and none may end one without keys.
     pub fn finish(
-        self,
+        mut self,
         limits: Limits,
         (applied, revision): (Slot, Revision),
         rights: Rights,
         quota_bytes: Option<u64>,
     ) -> StateMachine<S> {
+        if !rights.users.is_empty() {
+            for (lease, _) in self.leases.clone().iter_after(None) {
+                self.leases.owners_mut().set(lease, OPERATOR);
+            }
+        }
         let mut authorizer = Authorizer::new(rights);
         authorizer.set_quota(quota_bytes.map(|bytes| Quota::new(bytes, None)));
         let parts = Parts {
@@ -109,7 +137,7 @@ impl AssumedSessions {
                 Command::Call(call)
                     if call.session.slot <= self.end && call.operation.is_supported_at(version) =>
                 {
-                    if self.seen.insert(call.session) {
+                    if self.seen.insert(call.session) && sessions.get(call.session).is_none() {
                         let (nonce, replies) = (wire::hash_of(&call.session), ReplyCache::default());
                         let actor = actor.map(|actor| Arc::new(actor.owned()));
                         sessions.set(

@@ -75,14 +75,17 @@ impl<S: Storage> ApplyContext<'_, S> {
             Operation::RestoreLease { lease, ttl_ms, backup } => self.restore_lease(lease, ttl_ms, backup),
             Operation::RestoreAttached { key, lease, backup } => self.restore_attached(key, lease, backup),
             Operation::Grant { lease, ttl_ms } => {
+                self.check_not_loading()?;
                 let outcome = self.grant(lease, ttl_ms).inspect(|_| self.record_owner(lease, actor))?;
                 Ok(self.with_receipt((session, sequence), outcome))
             }
             Operation::Renew { leases } => {
+                self.check_not_loading()?;
                 self.report_ttls((session, sequence), leases);
                 Ok(self.renew(leases))
             }
             Operation::Revoke { lease } => {
+                self.check_not_loading()?;
                 let outcome = self.revoke(lease)?;
                 Ok(self.with_receipt((session, sequence), outcome))
             }

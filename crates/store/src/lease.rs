@@ -102,6 +102,11 @@ impl Leases {
         &mut self.owners
     }
 
+    /// Drops the attachments, for a snapshot that is written without them.
+    pub(crate) fn forget_keys(&mut self) {
+        (self.by_key, self.attached) = Default::default();
+    }
+
     /// The lease with the highest id.
     pub(crate) fn last(&self) -> Option<LeaseId> {
         self.granted.get_max().map(|(id, _)| *id)

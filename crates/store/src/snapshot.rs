@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use synod_protocol::command::SessionId;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Rights;
-use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
+use synod_protocol::{ClusterId, ClusterVersion, LeaseId, Revision, Slot, wire};
 
 use crate::apply_state::ApplyState;
 use crate::lease::owners::owner_candidates;
@@ -97,6 +97,12 @@ pub struct SnapshotOrigin {
     pub cluster: Option<u32>,
     /// Whether a disaster recovery has put it together, so that no learner may ever have had it.
     pub is_rescued: bool,
+    /// Its cluster's whole id: from cluster version 4 on, and in what a recovery writes.
+    pub cluster_id: Option<ClusterId>,
+    /// Whether a recovery has inferred its sessions from the log, so that some may be missing.
+    pub lacks_sessions: bool,
+    /// How many revisions a cluster must skip that is loaded from it, if a recovery has said so.
+    pub skip: u64,
 }
 
 /// The whole state at one slot.
@@ -117,6 +123,23 @@ impl<S: Storage> StateMachine<S> {
         let keys = self.storage().snapshot().unfiltered().clone();
         let origin = SnapshotOrigin::default();
         StateSnapshot { limits: wire::hash_of(self.limits()), parts: self.parts(), keys, origin }
+    }
+
+    /// The state without its keys and their leases, which an archive has already. `None` while a
+    /// range tombstone has not been collected.
+    #[doc(hidden)]
+    pub fn keyless_snapshot(&self) -> Option<StateSnapshot<KeylessSnapshot>> {
+        self.storage().is_collected().then(|| {
+            let mut parts = self.parts();
+            parts.leases.forget_keys();
+            let keys = KeylessSnapshot(self.storage().len());
+            StateSnapshot {
+                limits: wire::hash_of(self.limits()),
+                parts,
+                keys,
+                origin: SnapshotOrigin::default(),
+            }
+        })
     }
 
     /// Takes the snapshot for a checkpoint. Call [`StateMachine::checkpoint_done`] once the
@@ -175,6 +198,13 @@ impl<T: Snapshot> StateSnapshot<T> {
     pub fn of_cluster(mut self, cluster: Option<u32>) -> StateSnapshot<T> {
         self.origin.cluster = cluster;
         self
+    }
+
+    /// The snapshot with this origin.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_origin(self, origin: SnapshotOrigin) -> StateSnapshot<T> {
+        StateSnapshot { origin, ..self }
     }
 
     /// The snapshot, marked as [rescued](SnapshotOrigin::is_rescued).

@@ -10,7 +10,7 @@ use std::hash::Hasher;
 
 use synod_protocol::command::{KeyMetadata, Opened, Reply, SessionId};
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Revision, Slot, wire};
+use synod_protocol::{LeaseId, Lineage, Revision, Slot, wire};
 use twox_hash::XxHash3_64;
 use twox_hash::xxhash3_64::{DEFAULT_SECRET_LENGTH, RawHasher, SecretBuffer};
 
@@ -35,6 +35,7 @@ pub(crate) mod kind {
     pub(crate) const ATTACH: u8 = 10;
     pub(crate) const RIGHTS: u8 = 11;
     pub(crate) const QUOTA: u8 = 16;
+    pub(crate) const LINEAGE: u8 = 17;
 }
 
 /// The hash of one slot, while the slot is applied.
@@ -118,6 +119,11 @@ impl SlotHasher {
     /// A restore has ended.
     pub(crate) fn restore_end(&mut self, revision: Revision) {
         self.parts([&[kind::RESTORE_END], &revision.0.to_le_bytes()]);
+    }
+
+    /// A restore has begun, or was resumed.
+    pub(crate) fn lineage(&mut self, lineage: &Lineage) {
+        self.parts([&[kind::LINEAGE], &lineage.checksum.to_le_bytes(), &lineage.skip.to_le_bytes()]);
     }
 
     /// Users or roles have changed.

@@ -14,9 +14,9 @@ use synod_protocol::command::{
     BatchHeader, BatchVersion, Call, Command, Opened, Outcome, Record, Refusal, Reply, SessionId, commands,
 };
 use synod_protocol::rights::Actor;
-use synod_protocol::{ClusterVersion, Revision, Slot, Value};
+use synod_protocol::{ClusterVersion, LOAD_SESSION, Lineage, Revision, Slot, Stage, Value};
 
-use crate::apply_state::{ApplyState, MAX_TIME_US};
+use crate::apply_state::{ApplyState, MAX_TIME_US, RestoreState};
 use crate::auth::Authorizer;
 use crate::command::lease_ownership::depends_on_owners;
 use crate::command::txn::txn_prefetch_keys;
@@ -24,6 +24,7 @@ use crate::command::{ApplyContext, charge_request, prefetch_key};
 use crate::history::History;
 use crate::lease::Leases;
 use crate::observer::ApplyObserver;
+use crate::quota::Quota;
 use crate::range_delete::RangeDeleteStorage;
 use crate::session::{CachedReply, Dedup, Sessions};
 use crate::state_hash::SlotHasher;
@@ -85,6 +86,12 @@ impl<S: Storage> StateMachine<S> {
     pub(crate) fn into_parts(self) -> (Limits, Parts, S) {
         let StateMachine { limits, storage, sessions, leases, authorizer, apply_state } = self;
         (limits, Parts { apply_state, sessions, leases, authorizer }, storage.into_engine())
+    }
+
+    /// Sets the size quota outside the log, for a state whose own isn't known.
+    #[doc(hidden)]
+    pub fn assume_quota(&mut self, max_bytes: Option<u64>) {
+        Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
     /// The tables that an archive doesn't have in full.
@@ -180,6 +187,10 @@ impl<S: Storage> StateMachine<S> {
                     applied.opened.push(opened);
                 }
                 Some(Command::Expire { session, renewed }) => {
+                    let is_first = slot == Slot::FIRST && self.apply_state.stage() == Stage::New;
+                    if session == LOAD_SESSION && is_first && batch_version >= BatchVersion::V4 {
+                        self.apply_state.restoring = Some(RestoreState::AWAITED);
+                    }
                     let expired = self.sessions.expire(session, renewed);
                     hash.expire(session, expired);
                     if expired {
@@ -313,6 +324,16 @@ impl<S: Storage> StateMachine<S> {
     /// Whether a backup is being restored. Then the state isn't complete yet.
     pub fn is_restoring(&self) -> bool {
         self.apply_state.restoring.is_some()
+    }
+
+    /// How far the state is.
+    pub fn stage(&self) -> Stage {
+        self.apply_state.stage()
+    }
+
+    /// What the cluster is loaded from, if that began or ended at cluster version 4 or higher.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.apply_state.lineage
     }
 
     /// Whether the cluster began with a restore, at cluster version 3 or higher.

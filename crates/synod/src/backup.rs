@@ -15,7 +15,7 @@ use synod_console::{Output, Shutdown, eprintln, println};
 use synod_operator::archive::{ArchiveError, Moment, Replay, recover_to};
 use synod_operator::backup::{self, BackupInfo, Reader, Target, Verified};
 use synod_operator::history::slot_time;
-use synod_operator::restore::{self, RestoreOptions};
+use synod_operator::restore::{self, LoadOptions, RestoreOptions};
 use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::{Revision, Slot};
 
@@ -47,13 +47,14 @@ pub(crate) struct Backup {
 
 /// Restore a backup, or any point in time of an archive, into a new cluster
 ///
-/// The cluster must be formed and must never have taken a write. The whole file is verified before
-/// anything is sent. Every key keeps its revisions and its version. If the restore is interrupted,
-/// run it again with the same file to resume; until it has finished, the cluster takes no writes
-/// and no other backup.
+/// Start the processes with empty data directories: the command forms the cluster itself. A formed
+/// one must never have taken a write. The whole file is verified before anything is sent. Every key
+/// keeps its revisions and its version. If the restore is interrupted, run it again with the same
+/// file to resume; until it has finished, the cluster serves no client and takes no other backup.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup, an archive's directory, or - for standard input if that is a file
+    /// The backup, which may be packed with gzip; an archive's directory; or - for standard input
+    /// if that is a file
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
     /// host's time zone. By default, the archive's end
@@ -197,15 +198,25 @@ pub(crate) fn read(
 impl Restore {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let ((file, replay), name) = (open_at(&self.file, self.at)?, name(&self.file, "standard input"));
-        let wanted = RestoreOptions {
+        let mut wanted = LoadOptions::default();
+        wanted.settings = invocation.file.is_some().then(|| invocation.settings.clone());
+        wanted.restore = RestoreOptions {
             replay,
             without_leases: self.without_leases,
             skipped_revisions: self.bump_revision,
         };
         let client = invocation.client();
         let report = |line: &str| eprintln!("{line}");
-        let ended = restore::restore_with(&client, &invocation.cluster.limits, file, wanted, report).await;
-        let Verified { summary, .. } = ended.with_context(|| format!("{name} wasn't restored"))?;
+        let ended = restore::load(&client, &invocation.cluster.limits, file, wanted, report).await;
+        let loaded = ended.with_context(|| format!("{name} wasn't restored"))?;
+        let summary = loaded.backup.summary;
+        if loaded.was_finished {
+            eprintln!(
+                "{name} was restored already, at revision {}; nothing was changed, and the cluster takes writes",
+                summary.revision
+            );
+            return Ok(Exit::Ok);
+        }
         eprintln!(
             "restored {name}: {} keys, revision {}; the cluster takes writes",
             summary.keys, summary.revision

@@ -1,5 +1,7 @@
 //! The worst day: the manual's runbook after three disasters, and the smaller faults on the way.
 
+mod generations;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -142,7 +144,7 @@ async fn i25_three_of_five_acceptors_are_lost_and_the_survivors_run_with_tls_and
     assert!(new.rights().await.unwrap().login && new.leases().await.unwrap().len() == 1);
     assert!(new.put("next", "1").await.unwrap().value > Revision(last.0 + 1_000_000_000));
     says(&synod(&daemons, "admin recover --yes", 1).await, &["needs no recovery"]);
-    says(&synod(&daemons, "admin recover old --yes", 1).await, &["run with old data"]);
+    says(&synod(&daemons, "admin recover old --yes", 0).await, &["has finished already"]);
 
     for node in [NodeId::from(A[4]), L[1].into()] {
         daemons.kill(node);
@@ -192,8 +194,14 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     let whole = synod(&daemons, "admin recover early.backup late.backup --save whole.backup", 0).await;
     says(&whole, &[&format!("everything up to revision {last} "), "nothing: a quorum"]);
 
+    // An archive of release 0.1.1 has no state files.
+    let states = contents(&daemons.folder.join("archive")).into_keys();
+    states
+        .filter(|path| path.extension() == Some("state".as_ref()))
+        .for_each(|it| fs::remove_file(it).unwrap());
     let report = runbook(&mut daemons, "archive").await;
     says(&report, &[&format!("everything up to revision {archived} "), "delete key-0", "put after"]);
+    assert!(!report.contains("nothing: a quorum"), "a replay on an archive's end is trusted:\n{report}");
     assert!(all(client(&daemons).list(KeyRange::all())).await == keys);
 
     // The new cluster's backup and archive are not mixed with what is left of the old one.
@@ -205,8 +213,10 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     for files in ["first archive", "old archive", "late.backup new.backup"] {
         says(&synod(&daemons, &format!("admin recover {files}"), 1).await, &["different clusters"]);
     }
-    let mixed = synod(&daemons, "admin recover new.backup early.backup old --save mixed.backup", 0).await;
-    says(&mixed, &["new.backup: it belongs to another cluster", "base       the backup early.backup"]);
+    let mixed = "admin recover new.backup early.backup old --save mixed.backup";
+    says(&synod(&daemons, mixed, 1).await, &["new.backup: another cluster, which is newer"]);
+    let mixed = synod(&daemons, &format!("{mixed} --without new.backup"), 0).await;
+    says(&mixed, &["new.backup: left out", "base       the backup early.backup"]);
     fs::remove_file(daemons.folder.join("rescue.backup.report")).unwrap();
     says(&synod(&daemons, "admin recover rescue.backup", 1).await, &["certain    nothing: a recovery"]);
 

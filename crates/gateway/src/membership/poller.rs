@@ -283,6 +283,9 @@ impl ClusterPoller {
                 if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
                     known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
                     let _polled = rosters.unbounded_send(known.clone());
+                } else {
+                    // A restored cluster may have the file's members again.
+                    known = file.clone();
                 }
                 sleep(DISCOVERY_INTERVAL).await;
                 polls.node_failed.notified().await;

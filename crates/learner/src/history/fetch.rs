@@ -11,7 +11,7 @@ use synod_store::history::{History, HistoryReadError, PageHeader};
 use super::LocalHistory;
 use super::scan::{cursor_after, hide_compacted, max_scan_bytes, unchanged_until};
 use crate::admission::{Admission, Rejection, Request};
-use crate::query::report_range_delete;
+use crate::query::{report_loading, report_range_delete};
 use crate::state::State;
 use crate::timer::Out;
 
@@ -31,6 +31,10 @@ pub(crate) fn on_history_fetch<S: Storage>(
     let refusal = match admission.admit(from, Request::HistoryFetch(&request), state) {
         Ok(()) => None,
         Err(Rejection::Denied(refusal)) => Some(refusal),
+        Err(Rejection::Loading) => {
+            report_loading(from, effects);
+            return effects.send(from, ToClient::Recalled(HistoryReply::Later));
+        }
         Err(Rejection::SuspectedDivergence | Rejection::Throttled { .. }) => {
             return effects.send(from, ToClient::Recalled(HistoryReply::Later));
         }

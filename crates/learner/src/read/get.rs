@@ -49,7 +49,7 @@ impl<'a, S: Storage> GetHandler<'a, S> {
         }
         let capacity = usize::try_from(queue.free_capacity()).unwrap_or(usize::MAX);
         // A gateway reads the empty key only to check a login.
-        let is_delayed = queue.delays_stale_reads(from);
+        let is_delayed = queue.delays_stale_reads(from) || state.is_blank();
         let must_wait = |get: &Read<'_>| is_linearizable(get) || (is_delayed && !get.key.is_empty());
         let (linearizable, stale): (Vec<Read<'_>>, Vec<Read<'_>>) = gets.iter().partition(must_wait);
         if !stale.is_empty() {
@@ -108,6 +108,29 @@ impl<'a, S: Storage> GetHandler<'a, S> {
     }
 
     fn look_up(&mut self, client: ClientId, gets: &[Read<'_>]) {
+        match self.admission.admit(client, Request::Gets, self.state) {
+            Ok(()) => self.look_up_admitted(client, gets),
+            Err(rejection) => self.reject(client, gets, rejection),
+        }
+    }
+
+    /// A loading cluster still answers gets of the empty key, by which a restore of any release
+    /// learns the revision, and a gateway that there is a quorum.
+    #[cold]
+    fn reject(&mut self, client: ClientId, gets: &[Read<'_>], rejection: Rejection) {
+        let (as_of, retry_ms) = (self.state.as_of(), rejection.retry_ms(self.state));
+        for get in gets {
+            match rejection {
+                Rejection::Denied(_) if get.key.is_empty() => self.look_up_admitted(client, &[*get]),
+                Rejection::Denied(refusal) => {
+                    self.outbox.get_replies(client, 1).push_refused(get.id, as_of, refusal)
+                }
+                _ => self.outbox.get_replies(client, 1).push_busy(get.id, as_of, retry_ms),
+            }
+        }
+    }
+
+    fn look_up_admitted(&mut self, client: ClientId, gets: &[Read<'_>]) {
         let (admission, state) = (&mut *self.admission, self.state);
         let (as_of, retry_ms) = (state.as_of(), state.config.tuning.times.busy_retry_ms);
         let replies = self.outbox.get_replies(client, gets.len());

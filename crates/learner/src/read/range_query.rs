@@ -92,7 +92,9 @@ impl<S: Storage> RangeQueries<S> {
         let id = query.id;
         truncate_bounds(&mut query.keys, state);
         let reads_keys = matches!(query.want, QueryKind::Records | QueryKind::Keys | QueryKind::Count);
-        if query.consistency == Consistency::Stale && !(reads_keys && queue.delays_stale_reads(from)) {
+        if query.consistency == Consistency::Stale
+            && !(reads_keys && (queue.delays_stale_reads(from) || state.is_blank()))
+        {
             return Some(query);
         }
         if !queue.try_enqueue_query(from, query, demand) {

@@ -462,7 +462,7 @@ fn log_stuck<S: Storage>(state: &State<S>, download: &mut Download<S>) {
             floor = %download.min_slot.next(),
             "no acceptor keeps the next slot any more, and no connected learner has applied it: can't go on, and tries again. Nothing \
              that was acknowledged is lost while one other learner has its data directory: start that learner. If it runs but suspects \
-             divergence, see `synod admin divergence`. If all of them are gone, restore a backup into a new cluster"
+             divergence, see `synod admin divergence`. If all of them are gone, `synod admin recover` makes a new cluster from a backup or archive and the acceptors' votes"
         );
     }
 }

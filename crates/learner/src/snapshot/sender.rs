@@ -20,11 +20,12 @@ use bytes::Bytes;
 use synod_protocol::command::BatchHeader;
 use synod_protocol::message::{NoSnapshot, SnapshotChunk, SnapshotFetch, ToClient, ToLearner};
 use synod_protocol::role::{Delay, ProtocolViolation};
-use synod_protocol::{ClientId, Control, LearnerId, NodeId, Slot, StallReport, Value, wire};
-use synod_store::{Cursor, StateSnapshot, Storage};
+use synod_protocol::{ClientId, ClusterVersion, Control, LearnerId, NodeId, Slot, StallReport, Value, wire};
+use synod_store::{Cursor, SnapshotOrigin, StateSnapshot, Storage};
 use tracing::{info, warn};
 
 use super::log_pins::LogPins;
+use crate::query::report_loading;
 use crate::state::State;
 use crate::timer::{Out, Timer};
 
@@ -263,6 +264,12 @@ impl<S: Storage> SnapshotSender<S> {
         effects: &mut Out,
     ) -> Option<usize> {
         let (applied, is_peer) = (state.machine.applied(), matches!(from, NodeId::Learner(_)));
+        if let NodeId::Client(client) = from
+            && state.is_loading()
+        {
+            report_loading(client, effects);
+            return None;
+        }
         if let Some(slot) = fetch.slot {
             // In a quiet cluster, any learner can continue a backup.
             let may_take = !is_peer && slot == applied && state.machine.storage().is_collected();
@@ -303,8 +310,10 @@ impl<S: Storage> SnapshotSender<S> {
         info!(slot = %state.machine.applied(), "keeps a snapshot to be fetched");
         // A transfer may go on at another learner, which below version 3 may be of a release that
         // doesn't name the cluster.
-        let cluster = state.machine.cluster_version().and(state.cluster);
-        let snapshot = state.machine.snapshot().of_cluster(cluster.map(|id| id.0 as u32));
+        let (version, mut origin) = (state.machine.cluster_version(), SnapshotOrigin::default());
+        origin.cluster = version.and(state.cluster).map(|id| id.0 as u32);
+        origin.cluster_id = state.cluster.filter(|_| version >= Some(ClusterVersion::V4));
+        let snapshot = state.machine.snapshot().with_origin(origin);
         self.served.push(ServedSnapshot { snapshot, usage: Usage::default() });
         Some(self.served.len() - 1)
     }

@@ -30,7 +30,9 @@ fn divergence_is_checked_first_then_rights_then_reply_memory() {
         (Request::Watch(&keys), true, "denied"),
         (Request::HistoryFetch(&fetch), true, "denied"),
         (Request::RangeDeleteResults, true, "throttled"),
-        (Request::Get(b"k"), true, "denied"),
+        // The gets of a group are checked for divergence together.
+        (Request::Gets, true, "admitted"),
+        (Request::Get(b"k"), false, "denied"),
         (Request::RangeQuery(&query), true, "denied"),
         (Request::WatchEvents(&keys), true, "denied"),
     ] {
@@ -39,6 +41,7 @@ fn divergence_is_checked_first_then_rights_then_reply_memory() {
             let found = match admission.admit(C7, request, state) {
                 Ok(()) => "admitted",
                 Err(Rejection::SuspectedDivergence) => "diverged",
+                Err(Rejection::Loading) => "loading",
                 Err(Rejection::Throttled { .. }) => "throttled",
                 Err(Rejection::Denied(_)) => "denied",
             };

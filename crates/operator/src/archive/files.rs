@@ -6,6 +6,7 @@
 //! | `CLUSTER-SLOT-REVISION-TIME.backup` | a base, which was whole at that time |
 //! | `CLUSTER-SLOT-ENTRY.changes` | pages from that spot on; never changes again |
 //! | `CLUSTER-SLOT-ENTRY.open` | the same while it grows; a crash may tear its last page |
+//! | `CLUSTER-SLOT-ENTRY.state` | a keyless snapshot of a slot up to the end of that file |
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
@@ -22,6 +23,7 @@ use super::ArchiveError;
 pub(super) const BASE: &str = "backup";
 pub(super) const CHANGES: &str = "changes";
 pub(super) const OPEN: &str = "open";
+pub(super) const STATE: &str = "state";
 /// The name prefix of bases that are still being written.
 pub(super) const UNFINISHED: &str = "unfinished-base-";
 
@@ -30,6 +32,7 @@ pub(super) const UNFINISHED: &str = "unfinished-base-";
 pub(super) struct Files {
     pub(super) bases: Vec<(HistoryPosition, PathBuf)>,
     pub(super) changes: Vec<(EntryOffset, PathBuf)>,
+    pub(super) states: Vec<(EntryOffset, PathBuf)>,
 }
 
 impl Files {
@@ -52,6 +55,7 @@ impl Files {
                 (CHANGES | OPEN, &[slot, entries]) => {
                     files.changes.push(((Slot(slot), entries), entry.path()))
                 }
+                (STATE, &[slot, entries]) => files.states.push(((Slot(slot), entries), entry.path())),
                 _ => continue,
             }
             if cluster.get_or_insert_with(|| prefix.into()) != prefix {
@@ -60,6 +64,7 @@ impl Files {
         }
         files.bases.sort_by_key(|(point, _)| (point.spot, point.time_us));
         files.changes.sort();
+        files.states.sort();
         // A copy of the directory may contain both the finished and the open version of a file.
         files.changes.dedup_by_key(|(spot, _)| *spot);
         Ok(files)
@@ -79,8 +84,9 @@ fn parts(name: &str) -> Option<(&str, Vec<u64>, &str)> {
     Some((prefix, numbers.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?, kind))
 }
 
+/// Whether the file may still change.
 pub(super) fn is_open(path: &Path) -> bool {
-    path.extension().is_some_and(|kind| kind == OPEN)
+    path.extension().is_some_and(|kind| kind == OPEN || kind == STATE && path.with_extension(OPEN).exists())
 }
 
 /// Returns the intact pages at the start of a file, and an error if corruption follows them.

@@ -13,9 +13,10 @@ use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, T
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Cluster, Slot};
 use synod_store::history::{EntryOffset, Page, PageHeader};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::files::{self, CHANGES, OPEN, failed};
+use super::files::{self, CHANGES, OPEN, STATE, failed};
+use super::keyless::KeylessFetcher;
 use super::{ArchiveError, Archiver, now_us};
 use crate::backup::sync_directory;
 use crate::chunk_fetcher::{ChunkRequest, Pipeline};
@@ -29,6 +30,10 @@ const FILE_BYTES: Cap<u64> = Cap::size(16 << 20, 100..=2_000);
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for an unreachable learner if the others no longer have the next changes.
 const ABSENT_LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long an archiver that is asked to stop waits for a keyless snapshot, before the last
+/// changes.
+const LAST_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file to which pages are appended.
 struct OpenFile {
@@ -69,6 +74,7 @@ pub(super) struct HistoryStream<'a> {
     archiver: &'a Archiver<'a>,
     learners: Source,
     open: Option<OpenFile>,
+    keyless: KeylessFetcher,
     needs_base: bool,
     /// Whether the stream has logged that it has caught up.
     has_reported_start: bool,
@@ -105,6 +111,7 @@ impl<'a> HistoryStream<'a> {
             archiver,
             learners,
             open,
+            keyless: KeylessFetcher::new(),
             needs_base,
             has_reported_start: false,
             written_at: now,
@@ -121,6 +128,10 @@ impl<'a> HistoryStream<'a> {
             self.open = None;
             archiver.reached.set(archiver.take_base().await?);
             self.needs_base = false;
+        }
+        if self.has_reported_start && (is_last || self.keyless.is_due()) {
+            let fetch = self.keyless.fetch(self.learners.cluster(), archiver.id, self.learners.learner());
+            let _tried = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
         }
         // Even without a quorum, the history that learners have is worth saving.
         let (requested_us, newest) = (now_us(), archiver.linearizable_slot().await);
@@ -166,6 +177,7 @@ impl<'a> HistoryStream<'a> {
                 break;
             }
         }
+        self.save_state()?;
         if !std::mem::replace(&mut self.has_reported_start, true) {
             (archiver.report)(&format!(
                 "archiving: has all up to revision {}, and follows",
@@ -217,7 +229,15 @@ impl<'a> HistoryStream<'a> {
             open.since.get_or_insert(self.written_at);
         }
         self.archiver.reached.set(page.head.to);
-        Ok(())
+        self.save_state()
+    }
+
+    /// Saves the last keyless snapshot beside the open file, once that reaches its slot.
+    fn save_state(&mut self) -> Result<(), ArchiveError> {
+        let Some(path) = self.open.as_ref().map(|open| open.path.with_extension(STATE)) else {
+            return Ok(());
+        };
+        self.keyless.save(self.archiver.reached.get().spot.0, &path).map_err(failed(&path))
     }
 
     /// Finishes the open file, unless it ends where it begins: the next one would get its name.

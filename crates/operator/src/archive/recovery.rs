@@ -10,6 +10,7 @@ use synod_store::history::{HistoryPosition, RecoveryTarget, Replay};
 
 use super::ArchiveError;
 use super::files::{self, Files, failed};
+use super::keyless::KeylessState;
 use super::timeline::{Moment, Timeline};
 use crate::backup::{self, Reader};
 
@@ -73,6 +74,19 @@ pub fn salvage(
         return Ok((File::open(path).map_err(failed(path))?, replay));
     }
     Err(ArchiveError::NoBase)
+}
+
+/// The newest keyless snapshot between the base at `base_slot` and the slot `end`, with the changes
+/// from that base up to it.
+pub fn exact_moment(directory: &Path, base_slot: Slot, end: Slot) -> Option<(KeylessState, Replay)> {
+    let files = Files::list(directory, None).ok()?;
+    let base = files.bases.iter().rfind(|(base, _)| base.spot.0 == base_slot.next())?;
+    let mut states = files.states.iter().rev().filter_map(|(_, path)| KeylessState::read(path));
+    let state = states.find(|state| state.slot <= end).filter(|state| state.slot > base_slot)?;
+    let mut replay = begin_replay(base.0, &base.1, RecoveryTarget::Latest).ok()?.up_to_slot(state.slot);
+    // Damage after that slot does no harm.
+    let _damage = follow(&files, &mut replay);
+    replay.has_reached_target().ok()?.then_some((state, replay))
 }
 
 /// Looks for a time in all changes from `base` on.

@@ -54,6 +54,12 @@ impl Archiver<'_> {
         if let Some(needed) = files.bases.iter().rposition(|(base, _)| age(base) >= keep) {
             self.remove_before(&files, needed)?;
         }
+        // A recovery needs only the newest, or the one before if that is damaged.
+        let outdated = files.states.iter().rev().skip(2).map(|(_, path)| path);
+        for path in outdated.filter(|path| !self.awaits_shipping(path)) {
+            fs::remove_file(path).map_err(failed(path))?;
+            let _absent = fs::remove_file(receipt(path));
+        }
         let Some((newest, path)) = files.bases.last() else { return Ok(()) };
         let bytes = |path: &Path| path.metadata().map_or(0, |file| file.len());
         let since_bytes: u64 =
@@ -88,7 +94,7 @@ impl Archiver<'_> {
     /// order of the history, so that the copies have no gap before their newest base.
     pub(super) async fn ship_files(&self) -> Result<(), ArchiveError> {
         let Some(command) = &self.settings.carry else { return Ok(()) };
-        let Files { bases, changes } = self.files()?;
+        let Files { bases, changes, states } = self.files()?;
         let is_early = |base: &HistoryPosition| {
             self.last_base.get().is_some_and(|(spot, at)| spot == base.spot && at.elapsed() < SHIPPING_DELAY)
                 && changes.last().is_some_and(|(from, path)| {
@@ -96,7 +102,8 @@ impl Archiver<'_> {
                 })
         };
         let bases = bases.iter().filter(|(base, _)| !is_early(base)).map(|(base, path)| (base.spot, path));
-        let mut all: Vec<_> = bases.chain(changes.iter().map(|(from, path)| (*from, path))).collect();
+        let mut all: Vec<_> =
+            bases.chain(changes.iter().chain(&states).map(|(from, path)| (*from, path))).collect();
         all.sort_by_key(|(spot, _)| *spot);
         let all = all.into_iter().map(|(_, path)| path);
         // A file may have been shipped and removed while the command ran for the file before it.

@@ -1,14 +1,16 @@
-//! Reads the records of a backup in key order, and verifies its checksums and totals.
+//! Reads the records of a backup in key order, and verifies its checksums and totals. The backup
+//! may be packed with gzip.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
 use synod_protocol::command::Record;
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, wire};
+use synod_protocol::{LeaseId, Lineage, Slot, wire};
 use synod_store::history::Replay;
 use synod_store::{
     BackupError, BackupReader, SnapshotError, SnapshotOrigin, SnapshotReader, SnapshotSummary,
@@ -53,10 +55,44 @@ pub struct Verified {
     pub longest_value: u64,
 }
 
+/// The bytes of a file, which are unpacked if it is packed with gzip.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Unpacked<R>(Packing<R>);
+
+#[derive(Debug)]
+enum Packing<R> {
+    Plain(BufReader<R>),
+    Gzip(Box<MultiGzDecoder<BufReader<R>>>),
+}
+
+impl<R: Read> Unpacked<R> {
+    /// Begins to read `input`.
+    pub fn new(input: R) -> io::Result<Unpacked<R>> {
+        const GZIP_FIRST_BYTE: u8 = 0x1f;
+        let mut input = BufReader::new(input);
+        if input.fill_buf()?.first() == Some(&GZIP_FIRST_BYTE) {
+            return Ok(Unpacked(Packing::Gzip(MultiGzDecoder::new(input).into())));
+        }
+        Ok(Unpacked(Packing::Plain(input)))
+    }
+}
+
+impl<R: Read> Read for Unpacked<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.0 {
+            Packing::Plain(input) => input.read(buffer),
+            Packing::Gzip(input) => input.read(buffer).map_err(|error| {
+                io::Error::new(error.kind(), format!("gzip: {error}; use another copy of it"))
+            }),
+        }
+    }
+}
+
 /// Reads a backup from its beginning.
 #[derive(Debug)]
 pub struct Reader<R> {
-    reader: BackupReader<BufReader<R>>,
+    reader: BackupReader<Unpacked<R>>,
     contents: SnapshotReader,
     /// The archived changes to apply on top of the backup.
     replay: Option<Replay>,
@@ -75,7 +111,7 @@ impl Reader<File> {
 impl<R: Read> Reader<R> {
     /// Begins to read a backup from `input`.
     pub fn new(input: R) -> Result<Reader<R>, ReadError> {
-        let reader = BackupReader::new(BufReader::new(input))?;
+        let reader = BackupReader::new(Unpacked::new(input).map_err(BackupError::Io)?)?;
         Ok(Reader {
             reader,
             contents: SnapshotReader::new(),
@@ -117,6 +153,23 @@ impl<R: Read> Reader<R> {
     /// Where the backup comes from. It is known before the first record is returned.
     pub fn origin(&self) -> SnapshotOrigin {
         self.contents.origin()
+    }
+
+    /// What the backup's cluster was loaded from. It is known before the first record is returned.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.contents.lineage()
+    }
+
+    /// Whether the backup's cluster began with a restore, from cluster version 3 on. It is known
+    /// before the first record is returned.
+    pub fn is_restored(&self) -> bool {
+        self.contents.is_restored()
+    }
+
+    /// The backup's slot, and from cluster version 3 on its time in microseconds since 1970. They
+    /// are known before the first record is returned.
+    pub fn moment(&self) -> (Slot, Option<u64>) {
+        (self.contents.applied().unwrap_or_default(), self.contents.time_us())
     }
 
     /// Users and roles. They come before the first record.

@@ -1,5 +1,5 @@
 //! The cluster version, and the release that each process and gateway runs. The same replies say
-//! why a learner's apply loop is stalled.
+//! why a learner's apply loop is stalled, and whether the cluster is loading.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -8,12 +8,13 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
 use synod_protocol::message::Status;
-use synod_protocol::{Cluster, ClusterVersion, NodeId, StallReport, VersionReport};
+use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
 use super::{ClusterStatus, State, status_of_members};
 use crate::membership;
 use crate::poller::StatusPoller;
+use crate::restore::how_to_finish;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
 
 /// The only release whose gateways have cards, but don't name their release.
@@ -51,6 +52,19 @@ pub struct Overview {
     /// The learners whose apply loop is stalled, each with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stalls: BTreeMap<String, StallReport>,
+    /// The restore or recovery that is under way, or has broken off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loading: Option<Loading>,
+}
+
+/// How far a restore or a recovery is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Loading {
+    /// The keys so far.
+    pub keys: u64,
+    /// Which command finishes it, for people.
+    pub advice: String,
 }
 
 /// A gateway's card, the record by which it announces itself to learners: etcd's `Member`, plus a
@@ -75,6 +89,8 @@ struct ReleaseReply {
     report: Option<VersionReport>,
     /// Why it applies no slots, if it is a stalled learner.
     stall: Option<StallReport>,
+    /// If it is a learner: its applied slot, and how far it is loaded unless it serves.
+    progress: Option<(Slot, Option<Loading>)>,
     /// Why it couldn't record a new version, or apply a slot of it.
     obstacle: Option<&'static str>,
 }
@@ -83,6 +99,14 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
     let status = connection.status().await?;
     let health = connection.counters().await?.health;
     let (report, stall) = connection.versions_and_stall().await?;
+    let mut progress = None;
+    if let Status::Learner(learner) = &status
+        && report.as_ref().is_some_and(|report| report.supported >= ClusterVersion::V4)
+        && let Some(freshness) = connection.freshness().await?
+    {
+        let loading = || Loading { keys: learner.keys, advice: how_to_finish(freshness.lineage) };
+        progress = Some((freshness.applied, freshness.stage.is_some_and(Stage::is_loading).then(loading)));
+    }
     let obstacle = match status {
         _ if report.as_ref().is_none_or(|it| it.supported < ClusterVersion::NEWEST) => Some("older release"),
         _ if health.is_read_only => Some("read-only disk"),
@@ -94,7 +118,7 @@ async fn query_release(mut connection: Connection) -> Result<ReleaseReply, RpcEr
         Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
     };
     let release = report.as_ref().map_or(health.version, |report| report.release.clone());
-    Ok(ReleaseReply { release, report, stall, obstacle })
+    Ok(ReleaseReply { release, report, stall, progress, obstacle })
 }
 
 /// The cards of the gateways that are connected to this learner.
@@ -107,26 +131,30 @@ async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, R
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
     let cluster = &membership::current_cluster(cluster).await;
-    let ((status, diagnosis), (versions, stalls)) =
+    let ((status, diagnosis), (versions, stalls, loading)) =
         tokio::join!(status_of_members(cluster), versions_and_stalls(cluster));
-    Overview { status, versions, diagnosis, stalls }
+    Overview { status, versions, diagnosis, stalls, loading }
 }
 
 pub(crate) async fn versions_of_members(cluster: &Cluster) -> Versions {
     versions_and_stalls(cluster).await.0
 }
 
-async fn versions_and_stalls(cluster: &Cluster) -> (Versions, BTreeMap<String, StallReport>) {
+async fn versions_and_stalls(
+    cluster: &Cluster,
+) -> (Versions, BTreeMap<String, StallReport>, Option<Loading>) {
     let all = StatusPoller::members_and_observers(cluster, STATUS_TIMEOUT);
     let learners = StatusPoller::new(cluster, cluster.learners.keys().copied(), STATUS_TIMEOUT);
     let (answers, cards) = tokio::join!(all.once(query_release), learners.once(query_gateway_cards));
     let (mut cluster_version, mut upgrade_blocked_by, mut releases) =
         (None, BTreeMap::new(), BTreeMap::new());
     let mut stalls = BTreeMap::new();
+    let mut learners = Vec::new();
     for (node, answer) in answers {
         let is_observer = matches!(node, NodeId::Learner(id) if cluster.observers.contains_key(&id));
         let obstacle = match answer {
-            Ok(ReleaseReply { release, report, stall, obstacle }) => {
+            Ok(ReleaseReply { release, report, stall, progress, obstacle }) => {
+                learners.extend(progress);
                 cluster_version = cluster_version.max(report.and_then(|report| report.known));
                 stalls.extend(stall.map(|stall| (node.to_string(), stall)));
                 releases.insert(node.to_string(), release);
@@ -158,7 +186,11 @@ async fn versions_and_stalls(cluster: &Cluster) -> (Versions, BTreeMap<String, S
     let newest_cluster_version = ClusterVersion::NEWEST;
     let versions =
         Versions { cluster_version, newest_cluster_version, awaiting_upgrade, upgrade_blocked_by, releases };
-    (versions, stalls)
+    (
+        versions,
+        stalls,
+        learners.into_iter().max_by_key(|(applied, _)| *applied).and_then(|(_, loading)| loading),
+    )
 }
 
 /// `a1, a2 (older release); l3 (no answer)`, from pairs of a name and its text.
@@ -210,7 +242,16 @@ impl Display for Overview {
         };
         let line = |(learner, stall): (_, &StallReport)| format!("stalled    {learner}: {}\n", stall.reason);
         let stalls: String = self.stalls.iter().map(line).collect();
-        self.status.write_with(f, &self.diagnosis, &format_args!("{}{warning}{stalls}", self.versions))
+        let loading = self.loading.as_ref().map_or(String::new(), |Loading { keys, advice }| {
+            format!(
+                "loading    a backup is being restored, so the cluster serves no client: {keys} keys so far\n           if that has broken off: {advice}\n"
+            )
+        });
+        self.status.write_with(
+            f,
+            &self.diagnosis,
+            &format_args!("{}{warning}{stalls}{loading}", self.versions),
+        )
     }
 }
 
@@ -229,8 +270,13 @@ mod tests {
             upgrade_blocked_by: BTreeMap::new(),
             releases: BTreeMap::new(),
         };
-        let mut overview =
-            Overview { status, versions, diagnosis: Diagnosis::default(), stalls: BTreeMap::new() };
+        let mut overview = Overview {
+            status,
+            versions,
+            diagnosis: Diagnosis::default(),
+            stalls: BTreeMap::new(),
+            loading: None,
+        };
         let without_stalls = overview.status.to_string();
         assert_eq!(overview.to_string(), without_stalls);
         overview.stalls.insert("l2".into(), StallReport::new("name", "the reason"));

@@ -42,6 +42,22 @@ pub struct Inheritance {
     pub next: Slot,
 }
 
+impl Inheritance {
+    /// Proposes `value` for the first slot, if that is free (step 2). If every leader does so, then
+    /// no other value is ever proposed there.
+    pub(crate) fn fill_first_slot(&mut self, value: Value) {
+        if self.next == Slot::FIRST {
+            self.entries.push(Entry { slot: Slot::FIRST, value });
+            self.next = Slot::FIRST.next();
+        } else if let Some(first) = self.entries.first_mut()
+            && first.slot == Slot::FIRST
+            && first.value.is_noop()
+        {
+            first.value = value;
+        }
+    }
+}
+
 /// Derives what a leader inherits, from the complete promises of a Phase-1 quorum for its ballot.
 /// `known` is the highest prefix that any promise of this ballot, complete or not, called chosen,
 /// or that lies below a floor reported before. The `reports` have every vote above it.
@@ -103,6 +119,19 @@ mod tests {
         let votes =
             votes.iter().map(|(slot, round, text)| (Slot(*slot), (ballot(*round), value(text)))).collect();
         Report { floor: Slot(floor), held: Slot(held), votes }
+    }
+
+    #[test]
+    fn s4_the_first_slot_is_filled_only_if_it_is_free() {
+        let filled = |report: Report| {
+            let mut inheritance = inherit(Slot::ZERO, [report].iter());
+            inheritance.fill_first_slot(value("first"));
+            (texts(&inheritance), inheritance.next.0)
+        };
+        assert_eq!(filled(report(1, 0, &[])), (vec![(1, "first".into())], 2));
+        assert_eq!(filled(report(1, 0, &[(2, 1, "b")])), (vec![(1, "first".into()), (2, "b".into())], 3));
+        assert_eq!(filled(report(1, 0, &[(1, 1, "a")])), (vec![(1, "a".into())], 2));
+        assert_eq!(filled(report(1, 1, &[])), (Vec::new(), 2));
     }
 
     fn texts(inheritance: &Inheritance) -> Vec<(u64, String)> {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::codec;
+use crate::lineage::Lineage;
 use crate::version::ClusterVersion;
 
 const PREFIX: [u8; 4] = [0xff; 4];
@@ -23,6 +24,8 @@ const PREFIX: [u8; 4] = [0xff; 4];
 pub enum AdminCommand {
     /// Changes nothing, and succeeds only in a slot of this cluster version or a newer one.
     ConfirmVersion(ClusterVersion),
+    /// Begins or resumes a restore, and records what the cluster is loaded from.
+    BeginLoad(Lineage),
 }
 
 impl AdminCommand {
@@ -30,6 +33,7 @@ impl AdminCommand {
     pub fn since(&self) -> ClusterVersion {
         match self {
             AdminCommand::ConfirmVersion(version) => ClusterVersion::V3.max(*version),
+            AdminCommand::BeginLoad(_) => ClusterVersion::V4,
         }
     }
 

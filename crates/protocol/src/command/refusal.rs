@@ -29,10 +29,10 @@ pub enum Refusal {
     /// The sequence is below the lowest unacknowledged one, or too far above it.
     #[error("the call's sequence is outside its session's window")]
     OutsideWindow,
-    /// An ordinary write while a backup is being restored.
+    /// A read or an ordinary write while the cluster is [loading](crate::Stage).
     #[error(
-        "a backup is being restored into this cluster: it takes no writes until `synod restore` has ended; if that was broken \
-         off, run it again with the same file"
+        "a backup is being restored into this cluster: it serves no reads and takes no writes until that has ended; if it was broken \
+         off, run the same `synod restore` or `synod admin recover` again; `synod status` shows how far it is"
     )]
     Restoring,
     /// A restore into a cluster that has applied writes, or has been restored.
@@ -49,8 +49,8 @@ pub enum Refusal {
     BadRevision,
     /// Another backup is being restored.
     #[error(
-        "another backup (checksum {backup:016x}) is being restored into this cluster: finish that restore, or restore this file into \
-         another new cluster"
+        "another backup (checksum {backup:016x}) is being restored into this cluster: finish that with the `synod restore` or `synod admin \
+         recover` that began it, with the same files and flags; or restore this file into another new cluster"
     )]
     OtherBackup {
         /// The checksum of the backup that is being restored.

@@ -148,6 +148,13 @@ impl PlacementEdits {
         *self == PlacementEdits::default()
     }
 
+    /// Each member for which something overrides the cluster file.
+    #[doc(hidden)]
+    pub fn overrides(&self) -> impl Iterator<Item = (NodeId, &Location)> {
+        let all = self.members.iter().map(|(node, (_, location))| (*node, location));
+        all.filter(|(_, location)| **location != Location::default())
+    }
+
     /// What overrides the cluster file for `node`.
     pub fn location(&self, node: NodeId) -> Location {
         self.members.get(&node).map(|(_, location)| location.clone()).unwrap_or_default()

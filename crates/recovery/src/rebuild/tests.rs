@@ -5,11 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use synod_protocol::ClusterId;
-use synod_protocol::command::{BatchBuilder, BatchVersion, Call, Operation};
+use synod_protocol::command::{BatchBuilder, BatchVersion};
 use tempfile::TempDir;
 
 use super::*;
-use crate::paths;
 use crate::votes::tests::acceptor;
 
 /// The id of the cluster that is recovered.
@@ -90,8 +89,11 @@ impl Scene {
 
     fn learner(mut self, log: &Log, slot: u64) -> Scene {
         let (file, machine) = (File::open(self.write(log, slot, None)).unwrap(), log.state(slot));
-        let state =
-            Candidate::new(format!("l{}", self.survivors.states.len() + 1), Source::Backup(file), Slot(slot));
+        let state = Candidate::new(
+            format!("l{}", self.survivors.states.len() + 1),
+            Source::Backup(file, 0),
+            Slot(slot),
+        );
         self.survivors
             .states
             .push(Candidate { hash: Some(machine.state_hash()), ..state }.dated(machine.time_us()));
@@ -152,6 +154,30 @@ async fn s12_states_at_different_slots_are_compared_by_their_hashes_or_else_thei
     pair().says(&["unlinked   l1"]).await;
     pair().acceptor(&newer, 3, 3).says(&forked).await;
     Scene::new().backup(&older, 2, Some(OWN)).learner(&own, 4).says(&["different histories"]).await;
+}
+
+#[tokio::test]
+async fn s12_below_cluster_version_3_votes_are_certain_only_if_something_links_them_with_the_state() {
+    let [own, fork] = [[("a", 10), ("b", 20), ("c", 30)], [("a", 10), ("x", 25), ("y", 35)]]
+        .map(|puts| log_at(BatchVersion::V2, 1, &puts));
+    let scene = |votes: &Log, first| Scene::new().learner(&own, 2).quorum(votes, first, 3);
+    scene(&own, 1).says(&["everything up to revision 3 ", "nothing: a quorum"]).await;
+    scene(&fork, 1).says(&["a1, a2 and l1 belong to different histories"]).await;
+    // The state has the reply to the call of its last slot.
+    scene(&own, 2).says(&["everything up to revision 3 "]).await;
+    let mut other_call = Log(fork.0.clone());
+    other_call.0[1] = fork.0[2].clone();
+    scene(&other_call, 2)
+        .says(&["everything up to revision 2 ", "nothing shows that", "perhaps writes after"])
+        .await;
+}
+
+#[tokio::test]
+async fn a_state_that_can_not_be_loaded_stops_a_recovery_if_it_is_newer_than_the_result() {
+    let own = log(&PUTS);
+    let scene = Scene::new().learner(&own, 3).learner(&own, 1);
+    fs::write(scene.folder.path().join("0.backup"), "damaged").unwrap();
+    scene.says(&["the result ends at slot 1", "add --without l1"]).await;
 }
 
 #[tokio::test]
@@ -216,7 +242,7 @@ async fn a_saved_recovery_is_only_as_certain_as_its_report_says() {
     fs::remove_file(&report).unwrap();
     saved().says(&unknown).await;
     saved().says_with(true, &["no survivor has the keys", "FILE.report"]).await;
-    saved().learner(&own, 1).says(&["base       l2", "it reaches further"]).await;
+    saved().learner(&own, 1).says(&["are newer", "it reaches further", "add --without"]).await;
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         match command {
             // `AdminCommand::decode` has compared the versions.
             AdminCommand::ConfirmVersion(_) => Ok(Outcome::RightsChanged),
+            AdminCommand::BeginLoad(lineage) => self.begin_load(*lineage),
             _ => Err(Refusal::Unsound),
         }
     }

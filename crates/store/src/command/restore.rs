@@ -3,9 +3,12 @@
 //! A restore is many commands. The first one needs a state without any mutation; the last one sets
 //! the revision. In between, the state refuses all other mutations, so that no client writes to a
 //! state that is restored only in part. Restored leases neither expire nor lose keys until then.
+//!
+//! From cluster version 4 on, the state also records the restore's lineage, and refuses changes of
+//! leases and users meanwhile.
 
 use synod_protocol::command::{BatchVersion, Outcome, Refusal};
-use synod_protocol::{LeaseId, Revision, Slot};
+use synod_protocol::{LeaseId, Lineage, Revision, Slot};
 
 use super::ApplyContext;
 use crate::apply_state::{MAX_RESTORED_REVISION, RestoreState, is_valid_metadata};
@@ -14,6 +17,18 @@ use crate::state_hash::kind;
 use crate::storage::{RecordRef, Storage};
 
 impl<S: Storage> ApplyContext<'_, S> {
+    pub(super) fn begin_load(&mut self, lineage: Lineage) -> Result<Outcome, Refusal> {
+        self.check_same_restore(lineage.checksum)?;
+        let lineage = self.lineage_of(lineage.checksum).map_or(lineage, |begun| begun.resumed_by(lineage));
+        if lineage.loaded_revision() > MAX_RESTORED_REVISION {
+            return Err(Refusal::BadRevision);
+        }
+        self.note_restored(lineage.checksum, Revision::ZERO);
+        self.apply_state.lineage = Some(lineage);
+        self.hash.lineage(&lineage);
+        Ok(Outcome::RightsChanged)
+    }
+
     pub(super) fn restore(
         &mut self,
         key: &[u8],
@@ -27,9 +42,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.charge_puts([(key, record.value)])?;
         self.storage.put(key, record.value, |_| record.stamp);
         self.hash.record(kind::RESTORE, key, record);
-        let before = self.apply_state.restoring.map_or(Revision::ZERO, |restoring| restoring.highest);
-        self.apply_state.restoring =
-            Some(RestoreState { backup, highest: before.max(record.stamp.modified) });
+        self.note_restored(backup, record.stamp.modified);
         Ok(Outcome::Restored)
     }
 
@@ -52,7 +65,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         if !self.leases.grant(lease, ttl_ms, Slot::ZERO) {
             self.leases.renew(lease, Slot::ZERO);
         }
-        self.apply_state.restoring.get_or_insert(RestoreState { backup, highest: Revision::ZERO });
+        self.note_restored(backup, Revision::ZERO);
         Ok(Outcome::Restored)
     }
 
@@ -76,6 +89,11 @@ impl<S: Storage> ApplyContext<'_, S> {
         if revision < highest || revision > MAX_RESTORED_REVISION {
             return Err(Refusal::BadRevision);
         }
+        // Whichever program ends the restore, it skips the revisions that its beginning has named.
+        let mut lineage = self.lineage_of(backup).unwrap_or(Lineage::new(backup, revision));
+        let revision = revision.max(lineage.loaded_revision());
+        lineage.skip = revision.0 - lineage.revision.0;
+        self.apply_state.lineage = (self.batch_version >= BatchVersion::V4).then_some(lineage);
         self.hash.restore_end(revision);
         for (id, _) in self.leases.clone().iter_after(None).filter(|(_, lease)| is_restored(*lease)) {
             self.leases.renew(id, self.apply_state.applied.next());
@@ -86,6 +104,25 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.raise_compacted(revision);
         self.observer.restored(revision);
         Ok(Outcome::Restored)
+    }
+
+    /// Something of this backup with this revision was restored.
+    fn note_restored(&mut self, backup: u64, revision: Revision) {
+        let before = self.apply_state.restoring.map_or(Revision::ZERO, |restoring| restoring.highest);
+        self.apply_state.lineage = self.lineage_of(backup);
+        self.apply_state.restoring = Some(RestoreState { backup, highest: before.max(revision) });
+    }
+
+    /// The lineage with which the restore of this backup has begun, if it is under way.
+    fn lineage_of(&self, backup: u64) -> Option<Lineage> {
+        let lineage = self.apply_state.restoring.and(self.apply_state.lineage);
+        lineage.filter(|lineage| lineage.checksum == backup)
+    }
+
+    /// Refuses changes of leases and users while a restore is under way: their outcomes would show
+    /// a part of the state, and the restore would overwrite them.
+    pub(super) fn check_not_loading(&self) -> Result<(), Refusal> {
+        if self.batch_version >= BatchVersion::V4 { self.check_no_restore() } else { Ok(()) }
     }
 
     /// Whether a lease waits for the end of its restore.
@@ -105,6 +142,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             return Err(Refusal::NotEmpty { revision });
         }
         match self.apply_state.restoring {
+            Some(RestoreState::AWAITED) if self.batch_version >= BatchVersion::V4 => Ok(()),
             Some(other) if other.backup != backup => Err(Refusal::OtherBackup { backup: other.backup }),
             Some(_) | None => Ok(()),
         }

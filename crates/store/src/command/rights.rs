@@ -15,7 +15,9 @@ impl<S: Storage> ApplyContext<'_, S> {
     pub(super) fn change_rights(&mut self, actor: Option<&Actor>, bytes: &[u8]) -> Result<Outcome, Refusal> {
         let change: RightsChange = wire::decode_opaque(bytes).map_err(|_| Refusal::Unsound)?;
         let revision = self.apply_state.revision;
-        if matches!(change, RightsChange::Restore(_)) && revision != Revision::ZERO {
+        if !matches!(change, RightsChange::Restore(_)) {
+            self.check_not_loading()?;
+        } else if revision != Revision::ZERO {
             return Err(Refusal::NotEmpty { revision });
         }
         let description = format!("{change:?}");

@@ -35,8 +35,12 @@ const RESTORED_SLOT: u64 = VERSION_SLOT + 1;
 /// These two carry the [`SnapshotOrigin`].
 const CLUSTER_SLOT: u64 = VERSION_SLOT + 2;
 const RESCUED_SLOT: u64 = VERSION_SLOT + 3;
-/// Then comes the compacted revision: its high half as an offset from this slot, and its low half as
-/// the position.
+/// Longer records follow, four bytes in each item. A record has [`RECORD_ITEMS`] slots from its own
+/// on, and its last item takes the last of them.
+const RECORD_SLOT: u64 = VERSION_SLOT + RECORD_ITEMS;
+const RECORD_ITEMS: u64 = 256;
+/// Then comes the compacted revision: its high half as an offset from this slot, and its low half
+/// as the position.
 const COMPACTED_SLOT: u64 = TIME_SLOT - (1 << 32);
 /// Then comes the state's time, as an offset from this slot.
 const TIME_SLOT: u64 = OWNER_SLOT - 1 - MAX_TIME_US;
@@ -56,6 +60,13 @@ mod kind {
     pub(super) const USER_SESSION: u8 = 10;
     /// The size quota. Only present if the cluster has one.
     pub(super) const QUOTA: u8 = 11;
+}
+
+/// Kinds of longer records. A reader skips those that it doesn't know.
+pub(crate) mod record {
+    pub(crate) const CLUSTER_ID: u64 = 0;
+    pub(crate) const SKIP: u64 = 1;
+    pub(crate) const LINEAGE: u64 = 2;
 }
 
 /// The first item of a snapshot.
@@ -92,7 +103,15 @@ pub(crate) enum Item<'a> {
     /// The low bits of the cluster's id.
     Cluster(u32),
     /// A disaster recovery has written the snapshot.
-    Rescued,
+    Rescued {
+        lacks_sessions: bool,
+    },
+    /// Four bytes of the longer [`record`] of this kind.
+    RecordPart {
+        kind: u64,
+        bytes: [u8; 4],
+        is_last: bool,
+    },
     /// The revision of the latest compaction.
     Compacted(Revision),
     /// The state's time, in microseconds since 1970.
@@ -115,6 +134,16 @@ pub(crate) enum Item<'a> {
 /// The digest of `item` and of all items before it.
 pub(crate) fn digest(before: u64, item: &[u8]) -> u64 {
     xxh3_64_with_seed(item, before)
+}
+
+/// The slots and positions of the items that carry a longer record. It is padded with zeros.
+fn record_items(kind: u64, bytes: &[u8]) -> Vec<(u64, u32)> {
+    let (first, count) = (RECORD_SLOT + kind * RECORD_ITEMS, bytes.len().div_ceil(4) as u64);
+    let item = |(index, part): (u64, &[u8])| {
+        let offset = if index + 1 == count { RECORD_ITEMS - 1 } else { index };
+        (first + offset, part.iter().rfold(0, |word, byte| word << 8 | u32::from(*byte)))
+    };
+    (0..).zip(bytes.chunks(4)).map(item).collect()
 }
 
 /// The maximum number of bytes that are allocated before a chunk is written.
@@ -172,11 +201,19 @@ impl Encoder {
         let version = state.version.map(|version| (VERSION_SLOT, version.number()));
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
         let cluster = origin.cluster.map(|digits| (CLUSTER_SLOT, digits));
-        let rescued = origin.is_rescued.then_some((RESCUED_SLOT, 0));
         let Revision(compacted) = state.compacted;
         let compacted = (compacted > 0).then_some((COMPACTED_SLOT + (compacted >> 32), compacted as u32));
+        let rescued = origin.is_rescued.then_some((RESCUED_SLOT, origin.lacks_sessions.into()));
         let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
-        for (slot, position) in [version, restored, cluster, rescued, compacted, time].into_iter().flatten() {
+        let records = [
+            origin.cluster_id.map(|id| record_items(record::CLUSTER_ID, &id.0.to_le_bytes())),
+            (origin.skip > 0).then(|| record_items(record::SKIP, &origin.skip.to_le_bytes())),
+            state.lineage.map(|lineage| record_items(record::LINEAGE, &wire::encode_opaque(&lineage))),
+        ];
+        let marks = [version, restored, cluster, rescued].into_iter().flatten();
+        for (slot, position) in
+            marks.chain(records.into_iter().flatten().flatten()).chain(compacted).chain(time)
+        {
             self.first = true;
             self.session_ended(SessionId { slot: Slot(slot), position });
         }

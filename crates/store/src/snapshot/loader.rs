@@ -12,10 +12,10 @@ use std::sync::Arc;
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{SessionId, check_lengths};
 use synod_protocol::wire;
-use synod_protocol::{ClusterVersion, LeaseId, Slot};
+use synod_protocol::{ClusterId, ClusterVersion, LeaseId, Lineage, Slot};
 
 use super::SnapshotOrigin;
-use super::format::{self, Base, Decoder, Header, Item};
+use super::format::{self, Base, Decoder, Header, Item, record};
 use crate::apply_state::{ApplyState, is_valid_metadata};
 use crate::auth::Authorizer;
 use crate::lease::owners::owner_candidates;
@@ -92,6 +92,8 @@ pub struct SnapshotLoader<S> {
     limits: Limits,
     /// Whether to take snapshots that were made under other limits.
     any_limits: bool,
+    /// Whether the snapshot only counts its keys.
+    is_keyless: bool,
     /// The state on which a delta must build. It is the empty state for a full snapshot.
     base: Base,
     sessions: Sessions,
@@ -101,6 +103,8 @@ pub struct SnapshotLoader<S> {
     owner_candidates: Vec<Option<String>>,
     owners: u64,
     origin: SnapshotOrigin,
+    /// The bytes of a longer record that has come in part.
+    record: Vec<u8>,
     storage: S,
     stage: Stage,
     last_key: Option<Vec<u8>>,
@@ -123,6 +127,7 @@ impl<S: Storage> SnapshotLoader<S> {
         SnapshotLoader {
             limits,
             any_limits: false,
+            is_keyless: false,
             base,
             sessions,
             leases: Leases::default(),
@@ -130,6 +135,7 @@ impl<S: Storage> SnapshotLoader<S> {
             owner_candidates: Vec::new(),
             owners: 0,
             origin: SnapshotOrigin::default(),
+            record: Vec::new(),
             storage,
             stage: Stage::Header,
             last_key: None,
@@ -150,6 +156,11 @@ impl<S: Storage> SnapshotLoader<S> {
         let any = u64::MAX;
         let limits = Limits { key_bytes: any, value_bytes: any, sessions: any, session_window: any };
         SnapshotLoader { any_limits: true, ..SnapshotLoader::new(limits, storage) }
+    }
+
+    /// Reads a snapshot that counts its keys, but has none.
+    pub(crate) fn expecting_no_keys(self) -> SnapshotLoader<S> {
+        SnapshotLoader { is_keyless: true, ..self }
     }
 
     /// The leases that have come so far: all of them, once the first key has.
@@ -246,7 +257,14 @@ impl<S: Storage> SnapshotLoader<S> {
             Item::ClusterVersion(version) => self.cluster_version(version),
             Item::Restored => self.extend_header(|state| state.is_restored = true),
             Item::Cluster(digits) => self.extend_origin(|origin| origin.cluster = Some(digits)),
-            Item::Rescued => self.extend_origin(|origin| origin.is_rescued = true),
+            Item::Rescued { lacks_sessions } => self.extend_origin(|origin| {
+                origin.is_rescued = true;
+                origin.lacks_sessions = lacks_sessions;
+            }),
+            Item::RecordPart { kind, bytes, is_last } => {
+                self.record.extend(bytes);
+                if is_last { self.record(kind) } else { Ok(()) }
+            }
             Item::Compacted(revision) => self.extend_header(|state| state.compacted = revision),
             Item::Time(time_us) => self.extend_header(|state| state.time_us = time_us),
             Item::Owner(index) => self.owner(index),
@@ -304,6 +322,27 @@ impl<S: Storage> SnapshotLoader<S> {
         };
         extend(&mut header.apply_state);
         self.check(self.apply_state().version.is_some(), "a time or a restore without a cluster version")
+    }
+
+    /// Takes the longer record whose last part has come.
+    fn record(&mut self, kind: u64) -> Result<(), SnapshotError> {
+        let (bytes, malformed) =
+            (std::mem::take(&mut self.record), SnapshotError::Malformed { item: self.items });
+        match kind {
+            record::CLUSTER_ID => {
+                let id = ClusterId(u128::from_le_bytes(*bytes.first_chunk().ok_or(malformed)?));
+                self.extend_origin(|origin| origin.cluster_id = Some(id))
+            }
+            record::SKIP => {
+                let skip = u64::from_le_bytes(*bytes.first_chunk().ok_or(malformed)?);
+                self.extend_origin(|origin| origin.skip = skip)
+            }
+            record::LINEAGE => {
+                let lineage = Lineage::decode(&bytes).ok_or(malformed)?;
+                self.extend_header(|state| state.lineage = Some(lineage))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn extend_origin(&mut self, extend: impl FnOnce(&mut SnapshotOrigin)) -> Result<(), SnapshotError> {
@@ -401,7 +440,10 @@ impl<S: Storage> SnapshotLoader<S> {
             self.sessions.len() == header.sessions,
             "another number of sessions than the header says",
         )?;
-        self.check(self.storage.len() == header.keys, "another number of keys than the header says")?;
+        self.check(
+            self.storage.len() == if self.is_keyless { 0 } else { header.keys },
+            "another number of keys than the header says",
+        )?;
         self.stage = Stage::Ended(header);
         Ok(())
     }

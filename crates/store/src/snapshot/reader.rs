@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Revision, Slot};
+use synod_protocol::{LeaseId, Lineage, Revision, Slot};
 
 use super::SnapshotOrigin;
 use super::loader::{SnapshotError, SnapshotLoader};
@@ -37,6 +37,12 @@ impl SnapshotReader {
     /// A reader that expects the first chunk.
     pub fn new() -> SnapshotReader {
         SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()))
+    }
+
+    /// Reads a [keyless snapshot](crate::StateMachine::keyless_snapshot) instead.
+    #[doc(hidden)]
+    pub fn keyless() -> SnapshotReader {
+        SnapshotReader(SnapshotLoader::without_limits(RecordSink::default()).expecting_no_keys())
     }
 
     /// Takes the next chunk. Returns its keys and records, in order.
@@ -71,6 +77,18 @@ impl SnapshotReader {
     /// Where the snapshot comes from; known once the first key has come.
     pub fn origin(&self) -> SnapshotOrigin {
         self.0.origin()
+    }
+
+    /// See [`StateMachine::lineage`](crate::StateMachine::lineage); known once the first key has
+    /// come.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.0.apply_state().lineage
+    }
+
+    /// See [`StateMachine::is_restored`](crate::StateMachine::is_restored); known once the first
+    /// key has come.
+    pub fn is_restored(&self) -> bool {
+        self.0.apply_state().is_restored
     }
 
     /// The slot of the state. `None` before the first chunk.

@@ -84,6 +84,9 @@ fn golden_bytes_of_an_origin_which_older_releases_take_for_ended_sessions() {
     assert!(hex.contains(concat!("030200000000000080cdab0000", "03030000000000008000000000")), "{hex}");
     let mut reader = SnapshotReader::new();
     reader.read_chunk(&chunk.bytes).unwrap();
-    assert_eq!(reader.origin(), SnapshotOrigin { cluster: Some(0xabcd), is_rescued: true });
+    assert_eq!(
+        reader.origin(),
+        SnapshotOrigin { cluster: Some(0xabcd), is_rescued: true, ..Default::default() }
+    );
     assert_eq!(reader.finish().unwrap().chain, machine().state_hash());
 }

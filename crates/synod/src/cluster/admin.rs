@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
-use synod_client::CallError;
+use synod_client::{CallError, Failure, Refusal};
 use synod_console::{eprintln, println};
 use synod_operator::certificates::{self, AUTHORITY_KEY};
 use synod_operator::membership::{self, Edit, MemberAddress, parse_node};
@@ -348,7 +348,10 @@ async fn limit(invocation: &Invocation, total_bytes: Option<u64>) -> anyhow::Res
     let done = match total_bytes {
         Some(bytes) => client.limit_total_bytes(bytes).await,
         // A learner that has answered a read knows the newest limit.
-        None => client.rights().await.map(drop),
+        None => match client.rights().await {
+            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => Ok(()),
+            read => read.map(drop),
+        },
     };
     if done == Err(CallError::Unknown) {
         eprintln!("a limit needs cluster version 2 or higher: see `synod status` and `synod admin upgrade`");

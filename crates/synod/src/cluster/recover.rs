@@ -8,6 +8,7 @@ use clap::Args;
 use synod_console::eprintln;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, Settings};
+use synod_recovery::{ExamineOptions, Rescue};
 
 use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
@@ -32,6 +33,14 @@ pub(crate) struct Recover {
     /// Leave out the writes that were perhaps never acknowledged
     #[arg(long)]
     certain_only: bool,
+    /// Leave out these survivors, although they are newer than the result: running processes such
+    /// as l1, or paths
+    #[arg(long, value_name = "NAME|PATH", value_delimiter = ',')]
+    without: Vec<String>,
+    /// Skip this many revisions, if that is more than the usual 1000000000000: for a cluster that
+    /// was recovered from the same state before, and of which nothing is left
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u64).range(..1 << 60))]
+    bump_revision: u64,
     /// Don't ask. Without it, and without a terminal, the command only reports
     #[arg(long)]
     yes: bool,
@@ -41,7 +50,12 @@ impl Recover {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let other = self.into.as_ref().map(|file| other_cluster(file, invocation)).transpose()?;
         let new = other.as_ref().unwrap_or(invocation);
-        let rescue = synod_recovery::examine(&invocation.cluster, &self.paths, self.certain_only).await?;
+        self.save.as_deref().map_or(Ok(()), Rescue::check_destination)?;
+        let mut options = ExamineOptions::default();
+        options.certain_only = self.certain_only;
+        options.without = self.without;
+        options.skipped_revisions = self.bump_revision;
+        let rescue = synod_recovery::examine_with(&invocation.cluster, &self.paths, options).await?;
         crate::output::print_report(rescue.report());
         if let Some(file) = &self.save {
             let report = rescue.save(file)?;
@@ -50,6 +64,12 @@ impl Recover {
                  recover {0}`. {STAY_STOPPED}",
                 file.display(),
                 report.display()
+            );
+            return Ok(Exit::Ok);
+        }
+        if let Some((cluster, revision)) = rescue.finished_in(&new.cluster).await {
+            eprintln!(
+                "this recovery has finished already: cluster {cluster} has its result, and is at revision {revision}; nothing was changed"
             );
             return Ok(Exit::Ok);
         }

@@ -172,6 +172,8 @@ fn controls() -> Vec<Control> {
             ttls_ms: vec![Some(4), None],
         }),
         Control::Compacted(Revision(3)),
+        Control::AskKeylessState,
+        Control::KeylessState(Bytes::from_static(b"k"), true),
     ]
 }
 

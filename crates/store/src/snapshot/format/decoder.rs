@@ -9,8 +9,8 @@ use synod_protocol::rights::Actor;
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 
 use super::{
-    Base, CLUSTER_SLOT, COMPACTED_SLOT, FORMAT_VERSION, Header, Item, OWNER_SLOT, RESCUED_SLOT,
-    RESTORED_SLOT, TIME_SLOT, VERSION_SLOT, kind,
+    Base, CLUSTER_SLOT, COMPACTED_SLOT, FORMAT_VERSION, Header, Item, OWNER_SLOT, RECORD_ITEMS, RECORD_SLOT,
+    RESCUED_SLOT, RESTORED_SLOT, TIME_SLOT, VERSION_SLOT, kind,
 };
 use crate::apply_state::{ApplyState, RestoreState};
 use crate::lease::Lease;
@@ -54,11 +54,16 @@ impl<'a> Decoder<'a> {
                 id if id.slot.0 == VERSION_SLOT => Item::ClusterVersion(ClusterVersion::new(id.position)?),
                 id if id.slot.0 == RESTORED_SLOT => Item::Restored,
                 id if id.slot.0 == CLUSTER_SLOT => Item::Cluster(id.position),
-                id if id.slot.0 == RESCUED_SLOT => Item::Rescued,
+                id if id.slot.0 == RESCUED_SLOT => Item::Rescued { lacks_sessions: id.position > 0 },
                 id if id.slot.0 >= TIME_SLOT => Item::Time(id.slot.0 - TIME_SLOT),
                 id if id.slot.0 >= COMPACTED_SLOT => {
                     Item::Compacted(Revision((id.slot.0 - COMPACTED_SLOT) << 32 | u64::from(id.position)))
                 }
+                id if id.slot.0 >= RECORD_SLOT => Item::RecordPart {
+                    kind: (id.slot.0 - RECORD_SLOT) / RECORD_ITEMS,
+                    bytes: id.position.to_le_bytes(),
+                    is_last: id.slot.0 % RECORD_ITEMS == RECORD_ITEMS - 1,
+                },
                 id => Item::SessionEnded(id),
             },
             kind::QUOTA => Item::Quota(self.encoded()?),

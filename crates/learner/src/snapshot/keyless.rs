@@ -1,0 +1,43 @@
+//! The replicated state without its keys, for archivers. With the changes up to its slot, it is the
+//! whole state, so that a recovery can execute the votes after it as the learners did (I25).
+//!
+//! It is small, so it is encoded and sent at once, and nothing is kept for the archiver.
+
+use bytes::Bytes;
+use synod_protocol::{ClientId, Control};
+use synod_store::{Cursor, Storage};
+
+use crate::admission::{Admission, may_serve};
+use crate::state::State;
+use crate::timer::Out;
+
+/// A larger state isn't sent: encoding it would hold up the learner's clients. In bytes.
+const MAX_BYTES: u64 = 8 << 20;
+
+pub(crate) fn send_keyless_state<S: Storage>(
+    to: ClientId,
+    admission: &Admission,
+    state: &State<S>,
+    effects: &mut Out,
+) {
+    // It has the password hashes, which no user may read (A7).
+    let may_send = may_serve(state) && !state.is_loading() && !admission.is_restricted(to);
+    let chunks = if may_send { encode(state) } else { None }.unwrap_or(vec![Bytes::new()]);
+    let count = chunks.len();
+    for (number, chunk) in (1..).zip(chunks) {
+        effects.send_control(to, Control::KeylessState(chunk, number < count));
+    }
+}
+
+fn encode<S: Storage>(state: &State<S>) -> Option<Vec<Bytes>> {
+    let (snapshot, tuning) = (state.machine.keyless_snapshot()?, &state.config.tuning);
+    let (mut chunks, mut next) = (Vec::new(), Some(Cursor::start()));
+    let mut free_bytes = MAX_BYTES.min(tuning.peer_queue_bytes / 4);
+    while let Some(cursor) = next {
+        let chunk = snapshot.chunk(&cursor, tuning.chunk_bytes);
+        free_bytes = free_bytes.checked_sub(chunk.bytes.len() as u64)?;
+        chunks.push(chunk.bytes);
+        next = chunk.next;
+    }
+    Some(chunks)
+}

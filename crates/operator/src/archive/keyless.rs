@@ -1,0 +1,132 @@
+//! The part of the state that an archive's changes lack: sessions, the leases' renewals and owners,
+//! the size quota, the cluster version and the state hash. With it, a recovery executes the votes
+//! after the archive's end exactly as the learners did (I25).
+//!
+//! The archiver fetches a keyless snapshot about once a second. When the changes have reached its
+//! slot, it replaces the `.state` file beside the open file. A restore needs none of these files.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use synod_link::Received;
+use synod_protocol::{Cluster, ClusterId, ClusterVersion, Control, LearnerId, Slot};
+use synod_store::{BackupReader, BackupWriter, SnapshotReader};
+use tokio::time::Instant;
+
+use super::files::UNFINISHED;
+use crate::rpc::{self, Connection, STATUS_TIMEOUT};
+
+/// The shortest time between two snapshots.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A large snapshot is fetched more rarely, so that it takes at most this many bytes per second.
+const BYTES_PER_S: u32 = 64 << 10;
+/// So is a slow one, so that the changes have the link for this many times as long.
+const PAUSE_FACTOR: u32 = 10;
+
+/// A verified keyless snapshot.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct KeylessState {
+    /// Its slot.
+    pub slot: Slot,
+    /// Its size quota in bytes.
+    pub quota_bytes: Option<u64>,
+    /// Its chunks.
+    pub chunks: Vec<Bytes>,
+}
+
+impl KeylessState {
+    fn verify(chunks: Vec<Bytes>) -> Option<KeylessState> {
+        let mut reader = SnapshotReader::keyless();
+        chunks.iter().try_for_each(|chunk| reader.read_chunk(chunk).map(drop)).ok()?;
+        let quota_bytes = reader.quota_bytes();
+        Some(KeylessState { slot: reader.finish().ok()?.applied, quota_bytes, chunks })
+    }
+
+    /// Reads a `.state` file, unless it is damaged.
+    pub(super) fn read(path: &Path) -> Option<KeylessState> {
+        let mut reader = BackupReader::new(BufReader::new(File::open(path).ok()?)).ok()?;
+        let chunks: Result<_, _> = std::iter::from_fn(|| reader.chunk().transpose()).collect();
+        KeylessState::verify(chunks.ok()?)
+    }
+
+    fn write(&self, path: &Path) -> io::Result<()> {
+        let unfinished = path.with_file_name(format!("{UNFINISHED}state"));
+        let mut options = File::options();
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let mut writer =
+            BackupWriter::new(options.write(true).create(true).truncate(true).open(&unfinished)?)?;
+        self.chunks.iter().try_for_each(|chunk| writer.chunk(chunk))?;
+        writer.finish()?.0.sync_data()?;
+        fs::rename(unfinished, path)
+    }
+}
+
+/// Fetches keyless snapshots, and keeps the last one until it is saved.
+#[derive(Debug)]
+pub(super) struct KeylessFetcher {
+    connection: Option<Connection>,
+    due_at: Instant,
+    unsaved: Option<KeylessState>,
+    saved_slot: Slot,
+}
+
+impl KeylessFetcher {
+    pub(super) fn new() -> KeylessFetcher {
+        KeylessFetcher { connection: None, due_at: Instant::now(), unsaved: None, saved_slot: Slot::ZERO }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        Instant::now() >= self.due_at
+    }
+
+    /// Asks `learner` for a snapshot. A failure only makes a recovery less certain. Cancel-safe.
+    pub(super) async fn fetch(&mut self, cluster: &Cluster, id: ClusterId, learner: LearnerId) {
+        let began = Instant::now();
+        let state = self.request(cluster, id, learner).await.and_then(KeylessState::verify);
+        let bytes: usize = state.iter().flat_map(|state| &state.chunks).map(Bytes::len).sum();
+        let pause = (INTERVAL * bytes as u32 / BYTES_PER_S).max(began.elapsed() * PAUSE_FACTOR);
+        self.due_at = began + pause.max(INTERVAL);
+        self.unsaved = state.filter(|state| state.slot > self.saved_slot).or(self.unsaved.take());
+    }
+
+    async fn request(&mut self, cluster: &Cluster, id: ClusterId, learner: LearnerId) -> Option<Vec<Bytes>> {
+        let mut connection = match self.connection.take().filter(|known| known.peer() == learner.into()) {
+            Some(known) => known,
+            None => {
+                let mut new = rpc::connect(cluster, learner.into(), STATUS_TIMEOUT).await.ok()?;
+                let is_supported = new.versions().await.ok()??.supported >= ClusterVersion::V4;
+                (is_supported && new.cluster() == Some(id)).then_some(new)?
+            }
+        };
+        connection.push_control(&Control::AskKeylessState);
+        let (mut chunks, mut has_more) = (Vec::new(), true);
+        while has_more {
+            let reply = connection.receive(STATUS_TIMEOUT, |received| {
+                let Received::Control(control, _) = received else { return None };
+                if let Control::KeylessState(chunk, has_more) = *control {
+                    Some((chunk, has_more))
+                } else {
+                    None
+                }
+            });
+            let chunk;
+            (chunk, has_more) = reply.await.ok()?;
+            chunks.push(chunk);
+        }
+        self.connection = Some(connection);
+        Some(chunks)
+    }
+
+    /// Writes the last snapshot to `path`, if the archive has all slots before `next`.
+    pub(super) fn save(&mut self, next: Slot, path: &Path) -> io::Result<()> {
+        let Some(state) = self.unsaved.take_if(|state| state.slot < next) else { return Ok(()) };
+        state.write(path)?;
+        self.saved_slot = state.slot;
+        Ok(())
+    }
+}

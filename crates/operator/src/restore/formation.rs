@@ -1,0 +1,71 @@
+//! Forms the cluster of a restore, unless it is formed. Such a cluster is loading from its first
+//! moment, so it never serves an empty store.
+
+use synod_protocol::cluster::Settings;
+use synod_protocol::message::{Formation, Status};
+use synod_protocol::{Cluster, ClusterId, Lineage, Revision, Slot};
+
+use super::LoadError;
+use crate::bootstrap::{form_for_load, form_successor};
+use crate::poller::StatusPoller;
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+use crate::source::DISCOVERY_TIMEOUT;
+use crate::{bootstrap, membership};
+
+/// Forms the cluster for a restore with this lineage. The members of `old` stop when they meet it.
+pub(super) async fn form_if_new(
+    cluster: &Cluster,
+    settings: &Settings,
+    lineage: &Lineage,
+    old: Option<ClusterId>,
+    mut report: impl FnMut(&str),
+) -> Result<(), LoadError> {
+    let ask = |mut connection: Connection| async move { connection.status().await };
+    let poller = StatusPoller::members(cluster, STATUS_TIMEOUT);
+    let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));
+    // The restore's first call says what doesn't match.
+    if replies.iter().all(|(_, reply)| reply.is_err())
+        && replies.iter().any(|(_, it)| it.as_ref().is_err_and(|it| it.is_mismatch()))
+    {
+        return Ok(());
+    }
+    let (mut formations, mut learners) = (Vec::new(), Vec::new());
+    for (node, reply) in replies {
+        match reply {
+            Ok(Status::Acceptor(status)) => formations.push(status.formation),
+            Ok(Status::Learner(status)) if status.applied > Slot::ZERO => learners.push(node.to_string()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    let is_open = formations.iter().any(|formation| formation.cluster().is_some());
+    let is_empty = formations.len() == cluster.acceptors.len() && !is_open;
+    if is_empty && !learners.is_empty() {
+        return Err(LoadError::OldLearners(learners.join(", ")));
+    }
+    // Forming needs every acceptor, but a formed cluster only a quorum. An acceptor that is
+    // prepared later on waits to join.
+    let is_interrupted = formations.iter().any(|formation| matches!(formation, Formation::Prepared { .. }))
+        && members.as_ref().is_ok_and(|members| {
+            formations
+                .iter()
+                .filter_map(Formation::disk)
+                .all(|disk| members.rosters.now.disks.values().any(|it| *it == disk))
+        });
+    if (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted {
+        return Ok(());
+    }
+    // Every step reports every acceptor's state, also if it hasn't changed.
+    let mut reported = std::collections::BTreeSet::new();
+    let step = |acceptor, line: &str| {
+        if reported.insert((acceptor, line.to_string())) {
+            report(&format!("{acceptor}: {line}"));
+        }
+    };
+    // Below cluster version 3, only its revision shows that a cluster was loaded.
+    if lineage.loaded_revision() == Revision::ZERO {
+        form_successor(cluster, settings, old, bootstrap::STARTUP_TIMEOUT, step).await?;
+    } else {
+        form_for_load(cluster, settings, old, step).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! Sends a restore's leases and records in a pipeline, from whichever source they come.
+//!
+//! A call without a reply is retried, because the calls are idempotent. Once the restore has ended,
+//! the state machine refuses late duplicates. If the cluster refuses a call, the restore stops at
+//! once. The bytes in flight follow the replies' latency, as in TCP Vegas: enough to fill a narrow
+//! link, but too few to queue up before it.
+//!
+//! The replies come from the learner that `source` picks, as for a backup: at the start, and
+//! again whenever the restore waits.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use synod_client::{CallError, Client, Failure};
+use synod_protocol::command::{Record, Refusal};
+use synod_protocol::message::Consistency;
+use synod_protocol::metamorphic::Cap;
+use synod_protocol::{Freshness, LeaseId, Revision, Slot};
+use tokio::time::{Instant, timeout};
+
+use super::RestoreError;
+use crate::source::Source;
+use crate::waiter::{STALL_TIMEOUT, Waiter};
+
+/// The maximum number of calls in flight.
+const MAX_IN_FLIGHT_CALLS: Cap<usize> = Cap::size(4_096, 2..=8);
+/// The maximum size of the keys and values in flight, in bytes. Two calls may always be in flight.
+const MAX_IN_FLIGHT_BYTES: Cap<u64> = Cap::size(4 << 20, 1..=2_000);
+/// Bytes that a call takes beside its key and value.
+const CALL_BYTES: u64 = 100;
+/// The maximum number of leases in flight.
+const LEASE_BATCH: usize = 512;
+/// The smallest window, in bytes.
+const MIN_WINDOW_BYTES: u64 = 16 << 10;
+/// The window grows while replies take less than twice the shortest latency, plus this time.
+const QUEUE_DELAY: Duration = Duration::from_millis(50);
+/// A call's deadline is longer by this many microseconds for each byte: its time at 0.5 Mbit/s.
+const DEADLINE_US_PER_BYTE: u64 = 16;
+/// After this long without a reply, the restore looks for the reason.
+const SILENCE: Duration = Duration::from_secs(5);
+/// Time between two progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The progress of a restore.
+pub(super) struct Progress<R> {
+    client: Client,
+    source: Source,
+    /// In a wait, the last slot that was chosen at its start. Learners below it lag.
+    awaited: Option<Slot>,
+    waiter: Waiter,
+    reported_at: Instant,
+    keys: u64,
+    bytes: u64,
+    report: R,
+}
+
+/// How many bytes may be in flight.
+struct Window {
+    bytes: u64,
+    min_latency: Duration,
+}
+
+impl Window {
+    fn on_reply(&mut self, bytes: u64, latency: Duration) {
+        self.min_latency = self.min_latency.min(latency);
+        let is_queueing = latency > self.min_latency * 2 + QUEUE_DELAY;
+        let bytes = if is_queueing { self.bytes.saturating_sub(bytes / 2) } else { self.bytes + bytes };
+        self.bytes = bytes.max(MIN_WINDOW_BYTES).min(MAX_IN_FLIGHT_BYTES.get());
+    }
+}
+
+/// Restores leases, each with its time to live.
+pub(super) async fn grant(
+    client: &Client,
+    backup: u64,
+    leases: &[(LeaseId, u64)],
+    progress: &mut Progress<impl FnMut(&str)>,
+) -> Result<(), RestoreError> {
+    let grant = |&(lease, ttl_ms): &(LeaseId, u64)| client.restore_lease(lease, ttl_ms, backup);
+    for batch in leases.chunks(MAX_IN_FLIGHT_CALLS.get().min(LEASE_BATCH)) {
+        let mut skipped = 0;
+        while let Err(error) = try_join_all(batch.iter().map(grant)).await {
+            // Every release answers this call, which changes nothing.
+            skipped += u32::from(error == CallError::Unknown && client.compact(Revision::ZERO).await.is_ok());
+            if skipped > 1 {
+                return Err(RestoreError::EarlierRelease);
+            }
+            progress.wait_before_retry(error).await?;
+        }
+        progress.on_reply();
+    }
+    Ok(())
+}
+
+/// Restores the records of all chunks.
+pub(super) async fn send(
+    client: &Client,
+    backup: u64,
+    mut next_chunk: impl FnMut() -> Result<Option<Vec<(Bytes, Record)>>, RestoreError>,
+    progress: &mut Progress<impl FnMut(&str)>,
+) -> Result<(), RestoreError> {
+    let (mut waiting, mut is_read, mut failure) = (VecDeque::new(), false, None);
+    let mut window =
+        Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };
+    let (mut calls, mut in_flight_bytes) = (FuturesUnordered::new(), 0);
+    loop {
+        // After a failure, the calls in flight end first. Then one pause serves all their retries.
+        if let Some(error) = failure.take_if(|_| calls.is_empty()) {
+            progress.wait_before_retry(error).await?;
+        }
+        // Calls that begin together share a proposal, and their replies a message.
+        let is_half_empty =
+            calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= window.bytes / 2;
+        let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);
+        while may_send
+            && (calls.len() < 2 || calls.len() < MAX_IN_FLIGHT_CALLS.get() && in_flight_bytes < window.bytes)
+        {
+            match waiting.pop_front() {
+                Some((key, record)) => {
+                    in_flight_bytes += size(&key, &record) + CALL_BYTES;
+                    calls.push(call(client, backup, key, record));
+                }
+                None if is_read => break,
+                None => match next_chunk()? {
+                    Some(records) => waiting.extend(records),
+                    None => is_read = true,
+                },
+            }
+        }
+        let Ok(ended) = timeout(SILENCE, calls.next()).await else {
+            let reason = match client.with_deadline(SILENCE / 5).record("", Consistency::Linearizable).await {
+                Ok(_) => {
+                    format!("the cluster serves reads, but hasn't confirmed the last {} keys", calls.len())
+                }
+                Err(error) => error.to_string(),
+            };
+            let reason = progress.relocate(reason).await;
+            progress.waiter.explain(&reason, &mut progress.report);
+            continue;
+        };
+        let Some((key, record, result)) = ended else { return Ok(()) };
+        let bytes = size(&key, &record);
+        in_flight_bytes -= bytes + CALL_BYTES;
+        match result {
+            Ok(latency) => {
+                window.on_reply(bytes + CALL_BYTES, latency);
+                progress.on_restored(bytes);
+            }
+            Err(error) => {
+                failure = Some(progress.check_retryable(error)?);
+                waiting.push_front((key, record));
+            }
+        }
+    }
+}
+
+fn size(key: &Bytes, record: &Record) -> u64 {
+    (key.len() + record.value.len()) as u64
+}
+
+/// Restores one record. Returns it, and the latency of its reply.
+async fn call(
+    client: &Client,
+    backup: u64,
+    key: Bytes,
+    record: Record,
+) -> (Bytes, Record, Result<Duration, CallError>) {
+    // The session retries what is lost. A new call would repeat what is only slow.
+    let transfer_time = Duration::from_micros(size(&key, &record) * DEADLINE_US_PER_BYTE);
+    let (client, began) = (client.with_deadline(STALL_TIMEOUT + transfer_time), Instant::now());
+    let result = client.restore(key.clone(), record.clone(), backup).await.map(|_| began.elapsed());
+    let result = match (result, record.lease) {
+        (Ok(latency), Some(lease)) => {
+            client.restore_attached(key.clone(), lease, backup).await.map(|()| latency)
+        }
+        (result, _) => result,
+    };
+    (key, record, result)
+}
+
+/// Ends the restore. If a call without a reply has already ended it, the retry is refused in a way
+/// that shows this.
+pub(super) async fn end(
+    client: &Client,
+    backup: u64,
+    revision: Revision,
+    progress: &mut Progress<impl FnMut(&str)>,
+) -> Result<(), RestoreError> {
+    let mut perhaps_ended = false;
+    loop {
+        match client.restore_end(revision, backup).await {
+            Ok(_) => return Ok(()),
+            // The cluster was taking this restore a moment ago. It can only have a revision because
+            // the restore has ended.
+            Err(CallError::Failed(Failure::Refused(Refusal::NotEmpty { revision: found })))
+                if perhaps_ended && found >= revision =>
+            {
+                return Ok(());
+            }
+            Err(error) => {
+                perhaps_ended |= error == CallError::Unknown;
+                progress.wait_before_retry(error).await?;
+            }
+        }
+    }
+}
+
+impl<R: FnMut(&str)> Progress<R> {
+    pub(super) async fn begin(client: &Client, report: R) -> Progress<R> {
+        let mut source = Source::new(client.cluster(), None).with_observers();
+        source.attach(client, Slot::FIRST).await;
+        let (client, waiter, reported_at) = (client.clone(), Waiter::new(), Instant::now());
+        Progress { client, source, awaited: None, waiter, reported_at, keys: 0, bytes: 0, report }
+    }
+
+    /// Makes an idempotent call until it is answered.
+    pub(super) async fn retry<T, F: Future<Output = Result<T, CallError>>>(
+        &mut self,
+        call: impl Fn() -> F,
+    ) -> Result<T, RestoreError> {
+        loop {
+            match call().await {
+                Ok(reply) => {
+                    self.on_reply();
+                    return Ok(reply);
+                }
+                Err(error) => self.wait_before_retry(error).await?,
+            }
+        }
+    }
+
+    /// The cluster's stage and lineage at `slot` or later, unless no learner says.
+    pub(super) async fn freshness(&mut self, slot: Slot) -> Option<Freshness> {
+        self.source.freshness(slot).await
+    }
+
+    /// How many keys were restored, and their bytes.
+    pub(super) fn restored(&self) -> (u64, u64) {
+        (self.keys, self.bytes)
+    }
+
+    pub(super) fn report(&mut self, line: &str) {
+        (self.report)(line);
+    }
+
+    /// The restore waits for this reason: picks its learner anew, and waits longer if one is
+    /// catching up. Returns the reason, with what is wrong with the learners.
+    async fn relocate(&mut self, reason: String) -> String {
+        self.source.attach(&self.client, self.awaited.unwrap_or(self.source.chosen_slot())).await;
+        let awaited = *self.awaited.get_or_insert(self.source.chosen_slot());
+        if self.source.is_catching_up(awaited) {
+            self.waiter.extend();
+        }
+        Vec::from_iter(std::iter::once(reason).chain(self.source.troubles(awaited))).join("; ")
+    }
+
+    fn on_reply(&mut self) {
+        self.awaited = None;
+        self.waiter.on_progress(&mut self.report);
+    }
+
+    /// A record of this size was restored.
+    fn on_restored(&mut self, bytes: u64) {
+        self.on_reply();
+        (self.keys, self.bytes) = (self.keys + 1, self.bytes + bytes);
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
+            (self.report)(&format!("{} keys, {} bytes so far", self.keys, self.bytes));
+        }
+    }
+
+    /// Pauses before a retry. Returns an error if a retry wouldn't help, or the restore has
+    /// stalled.
+    async fn wait_before_retry(&mut self, error: CallError) -> Result<(), RestoreError> {
+        let error = self.check_retryable(error)?;
+        let reason = self.relocate(error.to_string()).await;
+        if self.waiter.has_expired() {
+            return Err(RestoreError::NoAnswer(error));
+        }
+        self.waiter.pause(&reason, &mut self.report).await;
+        Ok(())
+    }
+
+    /// Returns the error of a call if a retry may help.
+    fn check_retryable(&mut self, error: CallError) -> Result<CallError, RestoreError> {
+        match error {
+            // Only one copy of the call was refused, or the session has expired. Try again.
+            CallError::Failed(Failure::Refused(Refusal::NoSession | Refusal::OutsideWindow)) => {}
+            CallError::Failed(Failure::Refused(Refusal::FULL)) => {
+                (self.report)(
+                    "the keys exceed this cluster's size limit: raise it with `synod admin limit`, then run this again",
+                );
+                return Err(RestoreError::Refused(Refusal::FULL));
+            }
+            CallError::Failed(Failure::Refused(refusal)) => return Err(RestoreError::Refused(refusal)),
+            CallError::Failed(Failure::Mismatch { .. }) => return Err(RestoreError::Mismatch(error)),
+            CallError::Failed(
+                Failure::NoQuorum { .. }
+                | Failure::Busy
+                | Failure::TooManySessions
+                | Failure::Compacted { .. }
+                | Failure::Future
+                | Failure::Closed,
+            )
+            | CallError::Unknown => {}
+        }
+        Ok(error)
+    }
+}
