@@ -85,7 +85,7 @@ impl EntryPoint for Synod {
             Some(1) if said.contains("may not") => Err(Unanswered::Denied),
             Some(1) if said.contains("overloaded") => Err(Unanswered::Failed),
             _ => {
-                assert!(!said.contains("synod: "), "{call:?}: {said}");
+                assert!(!said.contains("synod: "), "{call:?}: exit code {code:?}: {said}");
                 let (answer, is_ok) = answer(call, &output, &said);
                 assert_eq!(code, Some(i32::from(!is_ok)), "{call:?}: {output}{said}");
                 Ok(answer)
