@@ -121,6 +121,13 @@ impl Client {
     }
 
     /// The change that [`Client::require_login`] makes.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// client.change_rights(synod_client::Client::login_switch(true)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[doc(hidden)]
     pub fn login_switch(is_required: bool) -> RightsChange {
         let signing_key =
@@ -160,6 +167,13 @@ impl Client {
     }
 
     /// Like [`Client::rights_with`], but the result may lack all roles and all other users.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let rights = client.rights_of("app", synod_client::Consistency::Linearizable).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[doc(hidden)]
     pub async fn rights_of(&self, user: &str, consistency: Consistency) -> Result<Rights, CallError> {
         self.query_rights(RangeQuery::user(user, consistency)).await

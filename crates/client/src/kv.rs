@@ -166,6 +166,15 @@ impl Client {
 
     /// Makes a write that is neither a put nor a transaction. A client that acts for someone also
     /// gets its receipt, unless the learner is of release 0.1.1, or has skipped the write's slot.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let revision = client.put("greeting", "hello").await?.value;
+    /// let compact = synod_protocol::command::Operation::Compact { revision };
+    /// let (_, receipt) = client.write_with_receipt(compact).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     #[doc(hidden)]
     pub async fn write_with_receipt(
         &self,

@@ -231,8 +231,14 @@ impl List {
     #[doc(hidden)]
     #[must_use]
     pub fn fork(&self) -> List {
-        let buffered = self.buffered.clone();
-        List { client: self.client.clone(), query: self.query.clone(), buffered, ..*self }
+        List { buffered: self.buffered.clone(), ..self.bookmark() }
+    }
+
+    /// Like [`List::fork`], from the next page on. That suffices for [`List::keep_alive`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bookmark(&self) -> List {
+        List { client: self.client.clone(), query: self.query.clone(), buffered: VecDeque::new(), ..*self }
     }
 
     /// Counts the keys that [`List::next`] hasn't returned, and skips them. This is cancel-safe.

@@ -74,6 +74,15 @@ impl CallContext {
         operation: Operation<Bytes>,
     ) -> Result<Option<ResponseHeader>, EtcdError> {
         let (outcome, receipt) = self.client.write_with_receipt(operation).await?;
+        self.header_of_write(outcome, receipt).await
+    }
+
+    /// The header of such a write, once the cluster has answered it.
+    pub(crate) async fn header_of_write(
+        &self,
+        outcome: Outcome,
+        receipt: Option<Receipt>,
+    ) -> Result<Option<ResponseHeader>, EtcdError> {
         let revision = match (outcome, receipt) {
             (_, Some(Receipt { was_compacted: true, .. })) => return Err(EtcdError::Compacted),
             (_, Some(Receipt { revision, .. })) | (Outcome::Deleted { revision: Some(revision) }, None) => {
@@ -86,8 +95,8 @@ impl CallContext {
         Ok(self.header(revision))
     }
 
-    /// The memory of a list that is streamed to a client: a page from the learner, and one on its way
-    /// out. A value may exceed each.
+    /// The memory of a list that is streamed to a client: a page from the learner, and one on its
+    /// way out. A value may exceed each.
     pub(crate) fn streamed_list_bytes(&self) -> usize {
         let cluster = self.membership.cluster();
         2 * (cluster.tuning.chunk_bytes + cluster.limits.value_bytes) as usize

@@ -65,6 +65,8 @@ pub(crate) struct CallerLimiter {
     watch_overdrafts: Arc<Semaphore>,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
+    /// The permit for one download to take one of the overdrafts.
+    download_overdraft: Arc<Semaphore>,
     /// Permits for jobs: see [`CallerLimiter::begin_job`] and [`CallerLimiter::offload`].
     jobs: Arc<Semaphore>,
     /// At most two password checks per caller at once, so one caller can't starve other logins.
@@ -98,6 +100,7 @@ impl Limiters {
             overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             watch_overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             txn_overdraft: Semaphore::new(1).into(),
+            download_overdraft: Semaphore::new(1).into(),
             jobs: Semaphore::new(2).into(),
             password_checks: Semaphore::new(2),
             authorized_at: None.into(),

@@ -15,6 +15,7 @@ use tonic::Status;
 
 use crate::error::is_denial;
 use crate::util::lock;
+use crate::watch::progress::ReadProgress;
 
 /// The time in which a pair of user and address is logged once.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,11 +48,17 @@ impl Peer {
 pub(crate) struct Origin {
     peer: Arc<Peer>,
     method: &'static str,
+    /// Only a watch stream has it.
+    progress: Option<ReadProgress>,
 }
 
 impl Origin {
     pub(crate) fn new(peer: &Arc<Peer>, method: &'static str) -> Origin {
-        Origin { peer: Arc::clone(peer), method }
+        Origin { peer: Arc::clone(peer), method, progress: (method == "Watch").then(ReadProgress::new) }
+    }
+
+    pub(crate) fn progress(&self) -> Option<&ReadProgress> {
+        self.progress.as_ref()
     }
 
     /// Logs the status of this user's call if it is a denial. The name is empty for no user.

@@ -1,8 +1,9 @@
 //! etcd's Watch service: one stream multiplexes many watches (D17, D18).
 //!
 //! Each watch has its own task, which fetches more events only once the stream has taken the
-//! earlier ones. With this backpressure, a client that doesn't read costs only what its memory quota
-//! allows. Watches of the same keys [share](crate::shared_watch) their requests to the learner.
+//! earlier ones. With this backpressure, a client that doesn't read costs only what its memory
+//! quota allows. Watches of the same keys [share](crate::shared_watch) their requests to the
+//! learner.
 //!
 //! A progress notification speaks for all watches of a stream: each has sent every event up to its
 //! revision, and none beyond. To get there, all of them pause at the same revision
@@ -11,6 +12,7 @@
 //! As in etcd, watches need no quorum, and wait through any outage: Go's client recreates its
 //! watches after each reconnect, and never revives one that was cancelled.
 
+pub(crate) mod progress;
 mod response_queue;
 mod responses;
 mod watcher;
@@ -103,7 +105,7 @@ pub(crate) fn watch(
         tokio::select! {
             biased;
             () = sender.closed() => {}
-            () = sender.stalled() => origin.evict(),
+            () = sender.stalled(origin.progress()) => origin.evict(),
             () = serve => {}
         }
     });

@@ -274,8 +274,8 @@ impl PendingLink {
 }
 
 /// Accepts a connection to a gateway, which speaks etcd's protocol. Also returns the actor that the
-/// client's certificate names. For a certificate that is neither this cluster's `client.pem` nor one
-/// of its users', that is a user with the empty name, who may do nothing.
+/// client's certificate names. For a certificate that is neither this cluster's `client.pem` nor
+/// one of its users', that is a user with the empty name, who may do nothing.
 pub async fn accept_gateway_client(
     cluster: &Cluster,
     stream: TcpStream,

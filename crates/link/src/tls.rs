@@ -282,7 +282,8 @@ pub enum ClientIdentity {
     User(String),
     /// It has a certificate of the authority in `gateway_tls`, with this common name.
     Subject(Option<String>),
-    /// The cluster's authority has signed its certificate, but for a process or for another cluster.
+    /// The cluster's authority has signed its certificate, but for a process or for another
+    /// cluster.
     Foreign,
 }
 

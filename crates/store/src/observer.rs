@@ -86,7 +86,8 @@ pub trait ApplyObserver {
     /// Delivers the results of a transaction.
     fn done(&mut self, _results: TxnResults) {}
 
-    /// Whether a client waits for the receipts of this session's renewals. They are made only if so.
+    /// Whether a client waits for the receipts of this session's renewals. They are made only if
+    /// so.
     #[doc(hidden)]
     fn awaits_receipts(&self, _session: SessionId) -> bool {
         false

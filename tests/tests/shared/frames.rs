@@ -1,5 +1,7 @@
-//! A gRPC client that sends each message in an HTTP/2 frame of its own, as etcd's Go client does, and
-//! reads only when it is told to.
+//! A gRPC client that sends each message in an HTTP/2 frame of its own, as etcd's Go client does,
+//! and reads only when it is told to.
+
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{Builder, ResponseFuture, SendRequest};
@@ -62,6 +64,14 @@ impl Call {
 
     /// The next response, `None` after the last, or the error of the connection.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, h2::Error> {
+        self.next_slowly(Duration::ZERO).await
+    }
+
+    /// The same, with a pause after each frame.
+    pub(crate) async fn next_slowly<A: Message + Default>(
+        &mut self,
+        pause: Duration,
+    ) -> Result<Option<A>, h2::Error> {
         let body = match &mut self.body {
             Some(body) => body,
             none => none.insert((&mut self.response).await?.into_body()),
@@ -72,6 +82,9 @@ impl Call {
                 return Ok(Some(A::decode(&self.unread.split_to(5 + length)[5..]).unwrap()));
             }
             let Some(data) = body.data().await.transpose()? else { return Ok(None) };
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
             let _closed = body.flow_control().release_capacity(data.len());
             self.unread.extend_from_slice(&data);
         }

@@ -1,8 +1,12 @@
 //! What etcd's clients see at a gateway, through its own HTTP/2 and HTTP/1.1 server.
 
+mod alerts;
+mod bursts;
 mod compaction;
 mod kube;
+mod neighbours;
 mod outages;
+mod receipts;
 pub(crate) mod server;
 mod streams;
 mod together;

@@ -23,6 +23,8 @@ mod daemons;
 mod data_model;
 mod disk_engine;
 mod entry_points;
+#[path = "../shared/frames.rs"]
+mod frames;
 mod gateway;
 mod healing;
 mod http;

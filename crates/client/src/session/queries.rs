@@ -85,7 +85,8 @@ struct Pending<T> {
     /// Whether it is a range query whose latest copy has had no reply.
     is_unanswered: bool,
     misses: HistoryMisses,
-    /// Whether it asks for a later page of a list, which one learner may serve despite a compaction.
+    /// Whether it asks for a later page of a list, which one learner may serve despite a
+    /// compaction.
     continues_list: bool,
 }
 
@@ -459,8 +460,8 @@ impl<T> Queries<T> {
 
     /// A learner's history begins at `oldest`, after the revision that the request needs. The
     /// request waits for the next learner, until `learner_count` of them have missed (D9). Then
-    /// this returns the oldest revision that any of them has. On a compaction all learners agree, so
-    /// one miss is enough.
+    /// this returns the oldest revision that any of them has. On a compaction all learners agree,
+    /// so one miss is enough.
     fn on_history_miss(&mut self, id: u64, oldest: Revision, learner_count: usize) -> Option<Revision> {
         let pending = self.pending.get_mut(&id)?;
         let is_compacted = pending.is_compacted(self.compacted);

@@ -1,8 +1,8 @@
 //! Pagination of range reads, so that a range of any length takes bounded memory.
 //!
 //! The pages are responses that concatenate to the whole one. All are read at one revision (D14).
-//! Only the last has a header, `more` and `count`. It also has the last key, since Kubernetes reads a
-//! stream no further: so a full page looks one key ahead.
+//! Only the last has a header, `more` and `count`. It also has the last key, since Kubernetes reads
+//! a stream no further: so a full page looks one key ahead.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
 use crate::kv::range_options::{is_filtered, limits_before_sorting, matches_filters, read_consistency};
+use crate::list_keeper::ListKeeper;
 use crate::membership::Membership;
 
 /// The size at which a page is full.
@@ -56,6 +57,8 @@ pub(crate) struct RangeCursor {
     last: Option<Bytes>,
     /// The number of keys scanned so far.
     count: u64,
+    /// The number of all keys in the range, once it is counted.
+    total: Option<u64>,
     /// How many more keys the limit allows.
     remaining: u64,
     /// The maximum number of keys in the next page, if pages are the messages of a stream.
@@ -84,12 +87,14 @@ impl RangeCursor {
             header,
             last: None,
             count: 0,
+            total: None,
             remaining,
             chunk_keys: None,
         }
     }
 
-    /// Makes the pages end where etcd ends the messages of a RangeStream, or earlier if they are full.
+    /// Makes the pages end where etcd ends the messages of a RangeStream, or earlier if they are
+    /// full.
     pub(crate) fn cut_for_stream(&mut self) {
         self.chunk_keys = Some(FIRST_CHUNK_KEYS);
     }
@@ -172,6 +177,11 @@ impl KeyOrderPager {
         &self.list
     }
 
+    /// Keeps the pager's place while nobody asks it for a page.
+    pub(crate) fn keeper(&self) -> ListKeeper {
+        ListKeeper::new(self.cursor.membership.cluster(), &self.list)
+    }
+
     /// A second pager over the same remaining pages.
     pub(crate) fn fork(&self) -> KeyOrderPager {
         KeyOrderPager { cursor: self.cursor.clone(), list: self.list.fork(), ahead: self.ahead.clone() }
@@ -249,9 +259,14 @@ impl KeyOrderPager {
         cursor.membership.poller().high_water().raise(revision);
         cursor.request.revision = etcd_revision(revision);
         cursor.header.revision = cursor.header.revision.max(cursor.request.revision);
+        // A count is a list of its own, which couldn't begin after a compaction. So it follows the
+        // first page of a read that may end at its limit.
+        let has_limit = cursor.request.limit > 0 && cursor.remaining <= i64::MAX.cast_unsigned();
+        if cursor.total.is_none() && (page.more || (ahead.is_some() && has_limit)) {
+            cursor.total = Some(cursor.count + cursor.count_unread().await?);
+        }
         if ahead.is_none() {
-            let unread = if page.more { cursor.count_unread().await? } else { 0 };
-            (page.header, page.count) = (Some(cursor.header), to_i64(cursor.count + unread));
+            (page.header, page.count) = (Some(cursor.header), to_i64(cursor.total.unwrap_or(cursor.count)));
         }
         Ok(page)
     }

@@ -20,7 +20,6 @@ use crate::kv::range_options::{
 };
 use crate::kv::sorted_range::SortedPager;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
-use crate::list_keeper::ListKeeper;
 
 /// Maximum bytes of keys and values in a response that is collected in memory.
 const MAX_BYTES: usize = 512 << 20;
@@ -61,13 +60,25 @@ impl RangePager {
         }
     }
 
+    /// The remaining pages. In key order they outlast a compaction, however slowly they are read.
     pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
-        stream::try_unfold(Some(self), |pager| async {
-            let Some(mut pager) = pager else { return Ok(None) };
+        let keeper = self.in_key_order().map(KeyOrderPager::keeper);
+        stream::try_unfold(Some((self, keeper)), |rest| async {
+            let Some((mut pager, keeper)) = rest else { return Ok(None) };
             let page = pager.next().await?;
-            let rest = page.header.is_none().then_some(pager);
+            if let Some((keeper, pager)) = keeper.as_ref().zip(pager.in_key_order()) {
+                keeper.follow(pager.list());
+            }
+            let rest = page.header.is_none().then_some((pager, keeper));
             Ok(Some((page, rest)))
         })
+    }
+
+    fn in_key_order(&self) -> Option<&KeyOrderPager> {
+        match self {
+            RangePager::KeyOrderPager(pager) => Some(pager),
+            RangePager::SortedPager(_) => None,
+        }
     }
 }
 
@@ -196,23 +207,15 @@ impl CallContext {
         Box::pin(async {
             let (first, rest, reservation) = self.begin_range(request).await?;
             let Some(rest) = rest else { return Ok(reservation.attach_to_response(grpc::unary(&first)?)) };
-            let second_pass = rest.second_pass();
+            let second_pass = rest.second_pass().stream();
             let trailing_bytes = rest.stream().try_fold(0, |sum, page| async move {
                 self.limiter.take_turn(PAGE_BYTES.get()).await;
                 Ok(sum + page.encoded_len())
             });
-            let trailing_bytes = match &second_pass {
-                RangePager::KeyOrderPager(pager) => {
-                    ListKeeper::new(self.membership.cluster())
-                        .keep_during(pager.list(), trailing_bytes)
-                        .await?
-                }
-                RangePager::SortedPager(_) => trailing_bytes.await?,
-            };
-            let first = grpc::encode_frame(&first, trailing_bytes)?;
+            let first = grpc::encode_frame(&first, trailing_bytes.await?)?;
             Ok(reservation.attach_to_response(grpc::streaming_frames(
                 stream::iter([Ok(first)])
-                    .chain(second_pass.stream().map_ok(|page| page.encode_to_vec().into()))
+                    .chain(second_pass.map_ok(|page| page.encode_to_vec().into()))
                     .boxed(),
             )))
         })

@@ -1,7 +1,7 @@
 //! Put, DeleteRange and Compact. A plain put goes straight to the cluster; other puts and all
 //! deletes run as transactions.
 
-use synod_client::Consistency;
+use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_protocol::command::Operation;
 
 use crate::api::etcdserverpb::request_op::Request;
@@ -60,6 +60,13 @@ impl CallContext {
             return Err(EtcdError::Compacted);
         }
         let revision = parse_revision(request.revision).unwrap_or_default();
-        Ok(CompactionResponse { header: self.write(Operation::Compact { revision }).await? })
+        // Only if no receipt comes, as from a learner of 0.1.1, does this earlier read decide.
+        let before = Revision(revision.0.saturating_sub(1));
+        let read = self.admin_client.list(KeyRange::none()).at(before).with(Consistency::Stale).next().await;
+        let (outcome, receipt) = self.client.write_with_receipt(Operation::Compact { revision }).await?;
+        if receipt.is_none() && matches!(read, Err(CallError::Failed(Failure::Compacted { .. }))) {
+            return Err(EtcdError::Compacted);
+        }
+        Ok(CompactionResponse { header: self.header_of_write(outcome, receipt).await? })
     }
 }

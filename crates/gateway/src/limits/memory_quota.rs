@@ -63,6 +63,25 @@ impl TxnReservation {
     }
 }
 
+/// The memory of a download. It may stall for long, so a caller's downloads share one overdraft,
+/// and leave the others to its reads.
+pub(crate) struct DownloadReservation {
+    reservation: Reservation,
+    turn: Option<OwnedSemaphorePermit>,
+}
+
+impl DownloadReservation {
+    /// Reserves more memory, or waits for the overdraft.
+    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        if self.turn.is_some() || self.reservation.grow_refetchable(bytes) {
+            return Ok(());
+        }
+        let turn = Arc::clone(&self.reservation.limiter.download_overdraft).acquire_owned();
+        self.turn = tokio::time::timeout(OVERDRAFT_TIMEOUT, turn).await.map_err(|_| EtcdError::Busy)?.ok();
+        self.reservation.wait_for_overdraft().await
+    }
+}
+
 /// Bytes whose reservation lasts for as long as any slice of them is in use.
 struct ReservedBytes<H> {
     bytes: Bytes,
@@ -82,6 +101,10 @@ impl CallerLimiter {
 
     pub(crate) fn txn_reservation(self: &Arc<Self>) -> TxnReservation {
         TxnReservation { reservation: self.empty_reservation(), bytes: 0 }
+    }
+
+    pub(crate) fn download_reservation(self: &Arc<Self>) -> DownloadReservation {
+        DownloadReservation { reservation: self.empty_reservation(), turn: None }
     }
 
     /// The permits with which watch events may exceed the quota.

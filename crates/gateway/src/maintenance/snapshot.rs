@@ -12,7 +12,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, stream};
@@ -20,11 +19,8 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_client::rights::Rights;
 use synod_client::{CallError, KeyRange, LeaseInfo, List};
-use synod_link::host;
 use synod_protocol::Revision;
 use synod_protocol::metamorphic::Cap;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tonic::Status;
 
 use crate::api::authpb::{Role, User, UserAddOptions};
@@ -34,15 +30,13 @@ use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::context::CallContext;
 use crate::convert::{etcd_lease_id, etcd_revision, key_value, permission};
 use crate::error::EtcdError;
-use crate::limits::memory_quota::Reservation;
+use crate::limits::memory_quota::DownloadReservation;
 use crate::list_keeper::ListKeeper;
 use crate::maintenance::bbolt::{Entry, PageWriter, TreeWriter};
 use crate::version::CLUSTER_VERSION;
 
 /// Bytes of the file in one response, as in etcd.
 const CHUNK_BYTES: Cap<usize> = Cap::size(32 << 10, 1_000..=9_000);
-/// How long a download may stall and keep its revision.
-const MAX_STALL: Duration = Duration::from_secs(3_600);
 
 /// Streams the file, and then its checksum.
 pub(crate) async fn snapshot(
@@ -50,9 +44,9 @@ pub(crate) async fn snapshot(
     SnapshotRequest {}: SnapshotRequest,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>>, EtcdError> {
     ctx.check_root().await?;
-    let (responses, mut receiver) = mpsc::channel(1);
-    host::spawn(Sender::begin(ctx).await?.run(responses));
-    Ok(stream::poll_fn(move |context| receiver.poll_recv(context)))
+    Ok(stream::try_unfold(Sender::begin(ctx).await?, |mut sender| async {
+        Ok(sender.next().await?.map(|response| (response, sender)))
+    }))
 }
 
 /// What a file has beside the keys.
@@ -165,30 +159,24 @@ struct Sender {
     checksum: Option<Sha256>,
     /// Bytes of the file that weren't sent yet, without the checksum.
     remaining_bytes: u64,
+    keeper: ListKeeper,
     /// Covers all buffers of the download.
-    _reservation: Reservation,
+    _reservation: DownloadReservation,
 }
 
 impl Sender {
     /// Waits for memory, and lays out the file for the current revision.
     async fn begin(ctx: Arc<CallContext>) -> Result<Sender, EtcdError> {
-        let mut reservation = ctx.limiter.empty_reservation();
-        if !reservation.grow_or_overdraw(ctx.streamed_list_bytes()) {
-            reservation.wait_for_overdraft().await?;
-        }
+        let mut reservation = ctx.limiter.download_reservation();
+        reservation.grow(ctx.streamed_list_bytes()).await?;
         let mut list = ctx.client.list(KeyRange::all());
         let first = list.next().await?;
         let second_list = list.fork();
-        let lay_out = async {
-            let contents = Contents::read(&ctx, list.revision().unwrap_or_default()).await?;
-            if !reservation.grow_or_overdraw(contents.memory_bytes()) {
-                reservation.wait_for_overdraft().await?;
-            }
-            let mut pass = Pass::new(contents.into(), first.clone(), list);
-            while pass.next().await?.is_some() {}
-            Ok::<_, EtcdError>(pass)
-        };
-        let layout = ListKeeper::new(ctx.membership.cluster()).keep_during(&second_list, lay_out).await?;
+        let keeper = ListKeeper::new(ctx.membership.cluster(), &second_list);
+        let contents = Contents::read(&ctx, list.revision().unwrap_or_default()).await?;
+        reservation.grow(contents.memory_bytes()).await?;
+        let mut layout = Pass::new(contents.into(), first.clone(), list);
+        while layout.next().await?.is_some() {}
         Ok(Sender {
             ctx,
             buffered: BytesMut::from(layout.head.as_deref().unwrap_or_default()),
@@ -196,27 +184,9 @@ impl Sender {
             head: layout.head,
             checksum: Some(Sha256::new()),
             remaining_bytes: layout.pages.file_bytes(),
+            keeper,
             _reservation: reservation,
         })
-    }
-
-    /// Sends all responses. While the download stalls, it keeps its list alive.
-    async fn run(mut self, responses: mpsc::Sender<Result<SnapshotResponse, Status>>) {
-        let mut keeper = ListKeeper::new(self.ctx.membership.cluster());
-        loop {
-            let permit =
-                match timeout(MAX_STALL, keeper.keep_during(&self.pass.list, responses.reserve())).await {
-                    Ok(permit) => permit,
-                    Err(_stalled) => responses.reserve().await,
-                };
-            // The download may have been cancelled.
-            let Ok(permit) = permit else { return };
-            match self.next().await {
-                Ok(Some(response)) => permit.send(Ok(response)),
-                Ok(None) => return,
-                Err(error) => return permit.send(Err(error.into())),
-            }
-        }
     }
 
     /// The next response. Returns `None` after the last.
@@ -226,6 +196,7 @@ impl Sender {
         {
             self.buffered.extend_from_slice(&pages);
         }
+        self.keeper.follow(&self.pass.list);
         let Some(mut checksum) = self.checksum.take() else { return Ok(None) };
         let mut blob = self.buffered.split_to(self.buffered.len().min(CHUNK_BYTES.get())).freeze();
         // Only a restore of the cluster gives one revision two states.

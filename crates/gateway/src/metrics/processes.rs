@@ -22,8 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// What is known of one process.
 #[derive(Default)]
 struct Peer {
-    /// Seconds for which it didn't answer, as far as polls show. etcd counts each lost heartbeat, so
-    /// its alert needs a rate that doesn't fall with that of the scrapes.
+    /// Seconds for which it didn't answer, as far as polls show. etcd counts each lost heartbeat,
+    /// so its alert needs a rate that doesn't fall with that of the scrapes.
     failures: u64,
     round_trips: DurationHistogram,
     /// An acceptor's syncs or a learner's steps, as it last reported them.
@@ -72,7 +72,8 @@ impl Processes {
         let replies = StatusPoller::members(&self.cluster, TIMEOUT).once(ask).await;
         let interval_s = self.polled_at.replace(began).map_or(0, |last| (began - last).as_secs()).max(1);
         self.peers.retain(|node, _| replies.iter().any(|(member, _)| member == node));
-        // A firewall may keep gateways from all acceptors, which is no fault while there is a leader.
+        // A firewall may keep gateways from all acceptors, which is no fault while there is a
+        // leader.
         let is_acceptor = |node: &NodeId| matches!(node, NodeId::Acceptor(_));
         self.reaches_acceptors |= replies.iter().any(|(node, reply)| is_acceptor(node) && reply.is_ok());
         let (mut learners, mut free_bytes) = (Vec::new(), None);

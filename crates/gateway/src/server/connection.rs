@@ -26,6 +26,7 @@ use tonic::body::Body;
 
 use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
+use crate::grpc::Paced;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
 use crate::server::ListenConfig;
@@ -44,7 +45,8 @@ use crate::server::router;
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may then take to send its first request, or to complete the HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of an HTTP/1 request's head, and of what waits to be written before a stream pauses.
+/// Maximum size of an HTTP/1 request's head, and of what waits to be written before a stream
+/// pauses.
 const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 /// Maximum number of an HTTP/1 request's headers.
 const HTTP1_MAX_HEADERS: usize = 100;
@@ -219,12 +221,18 @@ impl Connection {
         if let Some(inbox) = inbox.filter(|_| !Arc::ptr_eq(&ctx, &self.anonymous)) {
             inbox.charge_to(&ctx.limiter);
         }
-        match json_method {
+        let response = match json_method {
             None => recorder.observe(router::dispatch(ctx, request, &origin).await),
             Some(method) => {
                 let call = Box::pin(json::transcode_call(ctx, method, *request, &origin, recorder));
                 call.await.unwrap_or_else(|status| json::error_response(&status))
             }
+        };
+        match origin.progress() {
+            Some(progress) if response.extensions().get::<Paced>().is_some() => {
+                response.map(|body| progress.clone().track(body))
+            }
+            Some(_) | None => response,
         }
     }
 }

@@ -27,26 +27,30 @@ use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::server::authority::MAX_FRAME_BYTES;
 use crate::server::inbox::Inbox;
+use crate::server::router::head_bytes;
 
-/// How long a connection may be idle. With HTTP/2 it gets a ping at this interval, and as long again
-/// to answer.
+/// How long a connection may be idle. With HTTP/2 it gets a ping at this interval, and as long
+/// again to answer.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum unread bytes of one call: some 70,000 renewals, or a large value in two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
 /// A connection's window is this many times as large, so a call that reads nothing blocks no other.
+/// It still fits into the memory quota.
 const WINDOWS_PER_CONNECTION: u32 = 16;
 /// Maximum size of a call's headers. A token has about 200 bytes.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
-/// Maximum number of resets of each kind that h2 tracks or tolerates. Clients cancel all their calls
-/// at once when a deadline passes.
+/// Maximum number of resets of each kind that h2 tracks or tolerates. Clients cancel all their
+/// calls at once when a deadline passes.
 const MAX_RESETS: usize = 1 << 16;
 /// How long frames are ignored that a client sent before it learned that their call has ended.
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
 /// The settings of a connection whose caller has this memory quota.
 fn settings(held_bytes: u64) -> Builder {
-    let window = (held_bytes / 4).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
-    // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the client.
+    let window =
+        (held_bytes / u64::from(WINDOWS_PER_CONNECTION)).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
+    // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the
+    // client.
     let max_calls = (held_bytes / SMALL_MESSAGE_BYTES as u64 * 2).clamp(1 << 10, 1 << 20) as u32;
     let mut builder = Builder::new();
     builder
@@ -87,11 +91,12 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
             }
             accepted = connection.accept() => {
                 let Some((request, respond)) = accepted.transpose()? else { return Ok(()) };
+                let head_bytes = head_bytes(&request);
                 let (head, stream) = request.into_parts();
                 let wants_body = head.method != Method::HEAD;
-                let (inbox, body) = Inbox::new(stream, limiter);
+                let (inbox, body) = Inbox::new(stream, head_bytes, limiter);
                 let response = handle(Box::new(Request::from_parts(head, body)), inbox.clone());
-                host::spawn(serve_call(Box::pin(response), inbox, respond, wants_body));
+                host::spawn(serve_call(Box::pin(response), inbox, respond, wants_body, Arc::clone(limiter)));
             }
             () = &mut silence => return Ok(()),
         }
@@ -116,6 +121,7 @@ async fn serve_call(
     inbox: Inbox,
     mut respond: SendResponse<Bytes>,
     wants_body: bool,
+    limiter: Arc<CallerLimiter>,
 ) -> Result<(), h2::Error> {
     let response = poll_fn(|context| {
         inbox.fill(context);
@@ -124,11 +130,12 @@ async fn serve_call(
             Poll::Pending => respond.poll_reset(context).map(was_reset),
         }
     });
-    let (mut head, body) = response.await?.into_parts();
+    let mut response = response.await?;
     drop(handler);
-    if let Some(length @ 1..) = body.size_hint().exact() {
-        head.headers.insert(CONTENT_LENGTH, length.into());
+    if let Some(length @ 1..) = response.body().size_hint().exact() {
+        response = charge_text(response, length, &limiter);
     }
+    let (head, body) = response.into_parts();
     let is_paced = head.extensions.get::<Paced>().is_some();
     let is_complete = !wants_body || body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), is_complete)?;
@@ -141,6 +148,16 @@ async fn serve_call(
         sender.poll(context)
     })
     .await
+}
+
+/// Charges the text of a probe or of an error to the connection's address, since any number of them
+/// may stay unread. At the quota, only the status is sent.
+fn charge_text(mut response: Response<Body>, length: u64, limiter: &Arc<CallerLimiter>) -> Response<Body> {
+    let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES + length as usize) else {
+        return response.map(|_| Body::empty());
+    };
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
+    reservation.attach_to_first_frame(response)
 }
 
 fn was_reset<T>(reset: Result<Reason, h2::Error>) -> Result<T, h2::Error> {

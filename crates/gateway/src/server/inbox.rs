@@ -1,9 +1,9 @@
 //! The body of an HTTP/2 request that has arrived, and that its call hasn't read yet.
 //!
 //! etcd's clients send each renewal and each watch request in a frame of a few bytes, and h2 keeps
-//! some hundred bytes for an unread frame. So frames are taken from h2 at once, and joined here. The
-//! client's window reopens only when the call reads them: flow control bounds the bytes (RFC 9113,
-//! 5.2), and they count against the caller's memory quota (A8).
+//! some hundred bytes for an unread frame. So frames are taken from h2 at once, and joined here.
+//! The client's window reopens only when the call reads them: flow control bounds the bytes (RFC
+//! 9113, 5.2), and they count against the caller's memory quota (A8).
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -35,6 +35,8 @@ struct Unread {
     tail: BytesMut,
     /// The bytes of both.
     bytes: usize,
+    /// The memory of the request's headers, if they are large.
+    head_bytes: usize,
     reservation: Reservation,
     /// How the request has ended, if it has.
     end: Option<Result<(), Status>>,
@@ -47,8 +49,11 @@ struct Reader(Inbox);
 
 impl Inbox {
     /// An inbox that charges its memory to `limiter`, and the body that reads from it.
-    pub(super) fn new(stream: RecvStream, limiter: &Arc<CallerLimiter>) -> (Inbox, Body) {
-        let inbox = Inbox(Arc::new(Mutex::new(Unread {
+    pub(super) fn new(stream: RecvStream, head_bytes: usize, limiter: &Arc<CallerLimiter>) -> (Inbox, Body) {
+        // Large headers keep their read buffers alive too.
+        let head_bytes = if head_bytes > SMALL_MESSAGE_BYTES / 2 { 3 * head_bytes } else { 0 };
+        let mut unread = Unread {
+            head_bytes,
             stream: Some(stream),
             chunks: VecDeque::new(),
             tail: BytesMut::new(),
@@ -56,7 +61,9 @@ impl Inbox {
             reservation: limiter.empty_reservation(),
             end: None,
             reader: None,
-        })));
+        };
+        unread.charge();
+        let inbox = Inbox(Arc::new(Mutex::new(unread)));
         (inbox.clone(), Body::new(Reader(inbox)))
     }
 
@@ -124,7 +131,7 @@ impl Unread {
     /// Makes the reservation cover the unread bytes. At the quota, the request fails.
     fn charge(&mut self) {
         let bytes = if self.bytes > SMALL_MESSAGE_BYTES { self.bytes } else { 0 };
-        if let Err(error) = self.reservation.resize(bytes) {
+        if let Err(error) = self.reservation.resize(self.head_bytes + bytes) {
             self.discard();
             self.end = Some(Err(error.into()));
         }

@@ -189,10 +189,12 @@ async fn transcode_range(
 
 /// Transcodes a message to JSON. Its fields keep etcd's order, because scripts search the text.
 fn to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
+    // Base64 takes a third more. A buffer that had to grow would leave its copies to the allocator.
+    let capacity = message.len() / 2 * 3;
     let message = DynamicMessage::decode(descriptor.clone(), message);
     let message = message.map_err(|error| Status::internal(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut json = serde_json::Serializer::new(Vec::new());
+    let mut json = serde_json::Serializer::new(Vec::with_capacity(capacity));
     message
         .serialize_with_options(&mut json, &options)
         .map_err(|error| Status::internal(error.to_string()))?;
@@ -228,10 +230,10 @@ fn transcode_stream(
                     bytes = BytesMut::new();
                 }
                 let json = match to_json_offloaded(&limiter, descriptor.clone(), message).await {
-                    Ok(result) => format!(r#"{{"result":{result}}}"#),
-                    Err(status) => json!({"error": stream_error(&status)}).to_string(),
+                    Ok(result) => Ok(Frame::data([r#"{"result":"#, &result, "}\n"].concat().into())),
+                    Err(status) => line(&json!({"error": stream_error(&status)})),
                 };
-                return Some((line(&json), Some((limiter, body, bytes, descriptor, final_status))));
+                return Some((json, Some((limiter, body, bytes, descriptor, final_status))));
             }
             match body.frame().await?.map(Frame::into_data) {
                 Ok(Ok(data)) => bytes.extend_from_slice(&data),

@@ -68,8 +68,13 @@ async fn respond(
 
 /// The memory of a call that may last for ever: its tasks, and its headers.
 pub(super) fn lasting_call_bytes<B>(request: &Request<B>) -> usize {
+    LASTING_CALL_BYTES + head_bytes(request)
+}
+
+/// The size of a request's URL and headers.
+pub(super) fn head_bytes<B>(request: &Request<B>) -> usize {
     let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
-    LASTING_CALL_BYTES + request.uri().query().map_or(0, str::len) + headers.sum::<usize>()
+    request.uri().path_and_query().map_or(0, |path| path.as_str().len()) + headers.sum::<usize>()
 }
 
 fn is_one_of(uri: &Uri, calls: &[&str]) -> bool {

@@ -20,6 +20,7 @@ use crate::grpc::JOINED_BYTES;
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::util::lock;
+use crate::watch::progress::ReadProgress;
 
 /// The capacity of a queue. A larger response is queued alone.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
@@ -34,7 +35,8 @@ type Fragments = Result<Vec<WatchResponse>, Status>;
 /// The watch or its stream has ended.
 pub(super) struct Closed;
 
-/// The right to exceed the memory quota with one response. A stream has at most one, and a caller a few.
+/// The right to exceed the memory quota with one response. A stream has at most one, and a caller a
+/// few.
 pub(super) struct Overdraft {
     _of_stream: OwnedMutexGuard<()>,
     _of_caller: Option<OwnedSemaphorePermit>,
@@ -144,10 +146,11 @@ impl ResponseSender {
 
     /// Completes if the client has stopped reading, and its caller's other streams may wait for the
     /// memory that it holds.
-    pub(super) async fn stalled(&self) {
+    pub(super) async fn stalled(&self, progress: Option<&ReadProgress>) {
         loop {
             sleep(MAX_STALL / 2).await;
-            let is_stalled = lock(&self.writing_since).is_some_and(|since| since.elapsed() >= MAX_STALL);
+            let is_stalled = lock(&self.writing_since).is_some_and(|since| since.elapsed() >= MAX_STALL)
+                && progress.is_none_or(|progress| progress.idle_time() >= MAX_STALL);
             if is_stalled && self.limiter.watch_overdrafts().available_permits() == 0 {
                 return;
             }

@@ -20,7 +20,8 @@ const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
 /// The number of the field `events`.
 const EVENTS_FIELD: u32 = 11;
 
-/// The responses for events in the order of their revisions. There is none if filters drop them all.
+/// The responses for events in the order of their revisions. There is none if filters drop them
+/// all.
 pub(super) fn cut_responses(
     events: Vec<WatchEvent>,
     request: &WatchCreateRequest,
@@ -94,7 +95,8 @@ mod tests {
 
     use super::*;
 
-    /// The number of events in each response to deletes at these revisions, and whether more follow.
+    /// The number of events in each response to deletes at these revisions, and whether more
+    /// follow.
     fn cut(revisions: impl IntoIterator<Item = u64>, key_bytes: usize, fragment: bool) -> Vec<(usize, bool)> {
         let key = bytes::Bytes::from(vec![0; key_bytes]);
         let event = |revision| WatchEvent {

@@ -147,19 +147,18 @@ impl Watcher {
                 self.buffer(Err(compacted)).await?;
             }
         }
+        // Previous records from before a compaction are gone. Kubernetes then lists again. This is
+        // asked first, since no events may wait without a reservation (I14).
+        let hides_previous =
+            self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
             if self.fetched < now && reservation.grow_refetchable(self.buffered_bytes()) {
                 self.fetch_batch().await?;
             }
         }
-        // Previous records from before a compaction are gone. Kubernetes then lists again.
-        let first = self.events.partition_point(|event| event.revision <= self.after.next());
-        if first > 0
-            && self.request.prev_kv
-            && self.after < now
-            && self.compaction_of(self.after).await.is_some()
-        {
+        if hides_previous {
+            let first = self.events.partition_point(|event| event.revision <= self.after.next());
             self.events[..first].iter_mut().for_each(|event| event.before = None);
         }
         self.send_all().await

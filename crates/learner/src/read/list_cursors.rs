@@ -2,8 +2,8 @@
 //!
 //! A list that has begun may finish after a compaction, but no other list may begin (D9). So each
 //! page that has a successor leaves a cursor, and only a query from exactly there sees a compacted
-//! revision. A cursor is small and independent of any snapshot, so no list ever displaces another's.
-//! It names no connection, since a client may reconnect between two pages.
+//! revision. A cursor is small and independent of any snapshot, so no list ever displaces
+//! another's. It names no connection, since a client may reconnect between two pages.
 
 use std::collections::BTreeMap;
 

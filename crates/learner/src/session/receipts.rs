@@ -1,4 +1,5 @@
-//! Receipts: what a gateway's write has found when it was applied, for the header of etcd's response.
+//! Receipts: what a gateway's write has found when it was applied, for the header of etcd's
+//! response.
 //!
 //! Replies are frozen, and cached in the replicated state. A receipt is neither: it precedes the
 //! reply as a control message. Every learner remembers the latest ones, so a gateway that fails

@@ -111,8 +111,8 @@ impl UndoScans {
         self.undo_retained(history, keys, revision, slice_bytes, false)
     }
 
-    /// Like [`UndoScans::undo`], also at a compacted revision whose changes are still retained. Only
-    /// a list that began before the compaction may see that (D9).
+    /// Like [`UndoScans::undo`], also at a compacted revision whose changes are still retained.
+    /// Only a list that began before the compaction may see that (D9).
     #[doc(hidden)]
     pub fn undo_retained(
         &mut self,

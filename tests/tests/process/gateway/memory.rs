@@ -20,10 +20,8 @@ use super::servers::{Gateway, Server};
 use crate::backups::client;
 use crate::frames::{Call, Connection};
 
-const HELD_BYTES: u64 = 32 << 20;
-
-async fn cluster(name: &str) -> Daemons {
-    let mut daemons = Daemons::prepare(name, (1, 1, 1), &format!("[tuning]\nheld_bytes = {HELD_BYTES}\n"));
+async fn cluster(name: &str, held_bytes: u64) -> Daemons {
+    let mut daemons = Daemons::prepare(name, (1, 1, 1), &format!("[tuning]\nheld_bytes = {held_bytes}\n"));
     daemons.start_all();
     daemons.form().await;
     daemons
@@ -38,14 +36,18 @@ async fn stays_small<T>(daemons: &Daemons, kind: &str, load: impl AsyncFnOnce(&G
     let _unread = load(&gateway).await;
     // The memory has settled once it hasn't grown for a while.
     let (mut peak, mut quiet) = (before, 0);
-    while quiet < 10 && peak - before < 3 * HELD_BYTES {
+    while quiet < 10 && peak - before < 3 * daemons.cluster.tuning.held_bytes {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let now = resident();
         quiet = if now > peak + (64 << 10) { 0 } else { quiet + 1 };
         peak = peak.max(now);
     }
     println!("{kind}: {} MiB", (peak - before) >> 20);
-    assert!(peak - before < 3 * HELD_BYTES, "I14: {kind} take {} MiB", (peak - before) >> 20);
+    assert!(
+        peak - before < 3 * daemons.cluster.tuning.held_bytes,
+        "I14: {kind} take {} MiB",
+        (peak - before) >> 20
+    );
 }
 
 /// So many calls with one request each, on one connection.
@@ -80,7 +82,7 @@ fn watch(start_revision: i64) -> WatchRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn i14_large_unread_responses_of_each_kind_stay_within_the_quota() {
-    let daemons = cluster("gateway-large-unread").await;
+    let daemons = cluster("gateway-large-unread", 64 << 20).await;
     let client = client(&daemons);
     for key in 0..7 {
         client.put(format!("k{key}"), vec![b'v'; 1_000_000]).await.unwrap();
@@ -91,7 +93,7 @@ async fn i14_large_unread_responses_of_each_kind_stay_within_the_quota() {
     let check = async |kind, count, path, request: &RangeRequest| {
         stays_small(&daemons, kind, async |gateway| calls(gateway, count, path, request.clone()).await).await;
     };
-    check("gets", 200, "/etcdserverpb.KV/Range", &one).await;
+    check("gets", 300, "/etcdserverpb.KV/Range", &one).await;
     check("lists", 30, "/etcdserverpb.KV/Range", &all).await;
     check("streamed lists", 60, "/etcdserverpb.KV/RangeStream", &all).await;
     check("downloads", 60, "/etcdserverpb.Maintenance/Snapshot", &RangeRequest::default()).await;
@@ -109,13 +111,13 @@ async fn i14_large_unread_responses_of_each_kind_stay_within_the_quota() {
     stays_small(&daemons, "watches", watches).await;
     let observe = LeaderRequest { name: "e".into() };
     let observers =
-        async |gateway: &Gateway| calls(gateway, 200, "/v3electionpb.Election/Observe", observe).await;
+        async |gateway: &Gateway| calls(gateway, 300, "/v3electionpb.Election/Observe", observe).await;
     stays_small(&daemons, "observers", observers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
-    let daemons = cluster("gateway-small-unread").await;
+    let daemons = cluster("gateway-small-unread", 32 << 20).await;
     let streams =
         async |gateway: &Gateway| calls(gateway, 8_000, "/etcdserverpb.Watch/Watch", watch(0)).await;
     stays_small(&daemons, "watch streams", streams).await;
@@ -129,6 +131,15 @@ async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
             stream.next::<WatchResponse>().await.unwrap().unwrap();
         }
         stream
+    })
+    .await;
+    stays_small(&daemons, "unfinished calls with large headers", async |gateway| {
+        let (connection, mut calls) = (Connection::open(gateway.address()).await, Vec::new());
+        let padding = "h".repeat(8_000);
+        for _ in 0..4_000 {
+            calls.push(connection.call("/etcdserverpb.KV/Put", &[("padding", &padding)]).await);
+        }
+        calls
     })
     .await;
     stays_small(&daemons, "renewals", async |gateway| {

@@ -1,4 +1,5 @@
-//! A7: a certificate of the same authority that isn't one of this cluster's clients gives no rights.
+//! A7: a certificate of the same authority that isn't one of this cluster's clients gives no
+//! rights.
 
 use std::fs;
 

@@ -1,0 +1,49 @@
+//! Tells a client that reads a watch stream slowly from one that has stopped.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream;
+use http_body_util::StreamBody;
+use hyper::body::{Body as _, Frame};
+use tokio::time::Instant;
+use tonic::body::Body;
+
+use crate::util::lock;
+
+/// Reading this much of a large response counts as progress.
+const SLICE_BYTES: usize = 128 << 10;
+
+/// When a connection has last taken a part of one call's response.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadProgress(Arc<Mutex<Instant>>);
+
+impl ReadProgress {
+    pub(crate) fn new() -> ReadProgress {
+        ReadProgress(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    pub(crate) fn idle_time(&self) -> Duration {
+        lock(&self.0).elapsed()
+    }
+
+    /// Cuts a body into slices, and notes when each is taken.
+    pub(crate) fn track(self, mut body: Body) -> Body {
+        let mut rest = Bytes::new();
+        Body::new(StreamBody::new(stream::poll_fn(move |context| {
+            if rest.is_empty() {
+                match ready!(Pin::new(&mut body).poll_frame(context)) {
+                    Some(Ok(frame)) if frame.is_data() => rest = frame.into_data().unwrap_or_default(),
+                    other => return Poll::Ready(other),
+                }
+            }
+            *lock(&self.0) = Instant::now();
+            let slice =
+                if rest.len() > SLICE_BYTES { rest.split_to(SLICE_BYTES) } else { std::mem::take(&mut rest) };
+            Poll::Ready(Some(Ok(Frame::data(slice))))
+        })))
+    }
+}
