@@ -6,7 +6,7 @@ pub mod synod;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use synod_client::txn::{Action, Is, Test, Txn};
+use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Client, KeyRange};
 
 use bare::Bare;
@@ -37,7 +37,7 @@ impl Service {
 
     pub(crate) async fn swap(&self, key: Bytes, value: Bytes) -> Result<()> {
         let Service::Synod(client) = self else { bail!("`swaps` are measured with Synod alone") };
-        let exists = Test::Version(Is::Greater, 0);
+        let exists = Predicate::Version(Comparison::Greater, 0);
         let txn = Txn::new().when(KeyRange::one(key.clone()), exists).then(Action::put(key, value));
         ensure!(client.txn(txn).await?.value.held, "a key is gone");
         Ok(())

@@ -85,14 +85,14 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
     /// use synod_client::KeyRange;
-    /// use synod_client::rights::{Access, Change};
+    /// use synod_client::rights::{Access, RightsChange};
     ///
     /// let (user, role) = ("app".to_string(), "config-reader".to_string());
-    /// client.change_rights(Change::AddRole { role: role.clone() }).await?;
+    /// client.change_rights(RightsChange::AddRole { role: role.clone() }).await?;
     /// let (keys, access) = (KeyRange::prefix("config/"), Access::Read);
-    /// client.change_rights(Change::Grant { role: role.clone(), keys, access }).await?;
-    /// client.change_rights(Change::AddUser { user: user.clone(), password: None }).await?;
-    /// client.change_rights(Change::Give { user, role }).await?;
+    /// client.change_rights(RightsChange::Grant { role: role.clone(), keys, access }).await?;
+    /// client.change_rights(RightsChange::AddUser { user: user.clone(), password: None }).await?;
+    /// client.change_rights(RightsChange::Give { user, role }).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -106,12 +106,12 @@ impl Client {
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
     /// use synod_client::Password;
-    /// use synod_client::rights::{Change, ROOT};
+    /// use synod_client::rights::{RightsChange, ROOT};
     ///
     /// let (user, role) = (ROOT.to_string(), ROOT.to_string());
     /// let password = Some(Password::new("open sesame").hash());
-    /// client.change_rights(Change::AddUser { user: user.clone(), password }).await?;
-    /// client.change_rights(Change::Give { user, role }).await?;
+    /// client.change_rights(RightsChange::AddUser { user: user.clone(), password }).await?;
+    /// client.change_rights(RightsChange::Give { user, role }).await?;
     /// client.require_login(true).await?;
     /// # Ok(())
     /// # }

@@ -289,7 +289,9 @@ where
                 }
                 Input::Pong(connection) => HostEvent::Answered { connection },
                 Input::Control(peer, control, credit) => {
+                    self.recorder.received_control(peer.0, &control);
                     match *control {
+                        Control::AskControlTrace => self.chores.push(Chore::ReportControls(peer, credit)),
                         Control::AskVersions => self.chores.push(Chore::ReportVersions(peer, credit)),
                         Control::AskClientSettings => self.chores.push(Chore::ReportSettings(peer, credit)),
                         Control::AskHealth => self.chores.push(Chore::ReportHealth(peer, credit)),
@@ -303,7 +305,7 @@ where
                 }
                 Input::Ping(peer) => {
                     if matches!(peer.0, NodeId::Client(_)) && self.process.network.delays_clients() {
-                        self.transport.send_control(peer.0, &Control::Delayed);
+                        self.send_control(peer.0, &Control::Delayed);
                     }
                     self.transport.write(peer, Outbox::push_pong);
                     continue;
@@ -353,7 +355,13 @@ where
             self.transport.execute(order);
         }
         if let Some(controls) = self.process.controls() {
-            controls.iter().for_each(|(to, control)| self.transport.send_control(*to, control));
+            controls.iter().for_each(|(to, control)| self.send_control(*to, control));
+        }
+    }
+
+    fn send_control(&mut self, to: NodeId, control: &Control) {
+        if self.transport.send_control(to, control) {
+            self.recorder.sent_control(to, control);
         }
     }
 
@@ -372,21 +380,24 @@ where
                     }
                 });
             }
+            Chore::ReportControls((node, _), _credit) => {
+                self.send_control(node, &Control::ControlTrace(self.recorder.report_controls()));
+            }
             Chore::ReportVersions((node, _), _credit) => {
                 if self.version_retry_at.is_some() {
                     self.keep_cluster_version(now)?;
                 }
                 if let Some(stall) = self.process.role.stall_report() {
-                    self.transport.send_control(node, &Control::Stall(stall));
+                    self.send_control(node, &Control::Stall(stall));
                 }
                 let report =
                     VersionReport::new(synod_console::RELEASE, self.version, self.version_retry_at.is_none());
-                self.transport.send_control(node, &Control::Versions(report));
+                self.send_control(node, &Control::Versions(report));
             }
             Chore::ReportSettings((node, _), _credit) => {
                 let Cluster { name, limits, tuning, .. } = self.transport.cluster();
                 let (name, limits, session_ttl_ms) = (name.clone(), *limits, tuning.session_ttl_ms);
-                self.transport.send_control(node, &Control::ClientSettings { name, limits, session_ttl_ms });
+                self.send_control(node, &Control::ClientSettings { name, limits, session_ttl_ms });
             }
             Chore::ReportHealth((node, _), _credit) => {
                 let mut report = HealthReport::default();
@@ -395,7 +406,7 @@ where
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
                 let (placement, edits) = self.process.network.placement();
                 (report.placement, report.edits) = (placement.clone(), edits.clone());
-                self.transport.send_control(node, &Control::Health(report.into()));
+                self.send_control(node, &Control::Health(report.into()));
             }
             Chore::Tick(tick) => {
                 let synced = &self.recorder.counts().synced;
@@ -474,8 +485,11 @@ where
             .role
             .on_message(ClientId(0).into(), request, &mut effects)
             .expect("every client may ask this");
-        let released = effects.release(&mut self.disk);
-        let released = released.map_err(|error| self.storage_failure("answer for its status", &error))?;
+        // All but the status is left out: this client has no connection, and its request changes
+        // nothing.
+        let released = effects.release_all(&mut self.disk);
+        let (released, _control) =
+            released.map_err(|error| self.storage_failure("answer for its status", &error))?;
         let status = released.messages.into_iter().find_map(|(_, message)| match message {
             Message::Client(ToClient::Status { status, .. }) => Some(status),
             _ => None,

@@ -3,10 +3,12 @@
 //! It is always on, so the trace is there after a failure. It has two ring buffers of fixed size:
 //! one for events about slots, which lasts for seconds under load, and one for rarer events, which
 //! lasts for hours. So load never evicts an election. [`MessageSummary`] summarizes each message
-//! and selects its ring; keys and values are never recorded.
+//! and selects its ring; keys and values are never recorded. Control messages have a third ring.
 //!
 //! The clock is read once per batch, and once more around its sync, and nothing is allocated per
 //! message. A process that halts exits at once, so its last events are only in its log.
+
+mod controls;
 
 use std::collections::VecDeque;
 
@@ -15,7 +17,7 @@ use synod_protocol::trace::events::{
     Counters, Health, MAX_EVENTS, TraceEvent, TraceEventKind, TraceReply, TraceRequest,
 };
 use synod_protocol::trace::summary::{MessageSummary, Retention, Summarize};
-use synod_protocol::{NodeId, Slot};
+use synod_protocol::{Control, ControlEvent, NodeId, Slot};
 use tokio::time::{Duration, Instant};
 
 /// Capacity of the ring for events about slots.
@@ -42,6 +44,7 @@ pub(crate) struct FlightRecorder {
     seq: u64,
     slot_events: VecDeque<TraceEvent>,
     rare_events: VecDeque<TraceEvent>,
+    controls: controls::ControlRing,
     counts: Counters,
     /// Slots that aren't chosen yet, and when this leader first proposed them.
     in_flight: VecDeque<(Slot, u64)>,
@@ -57,6 +60,7 @@ impl FlightRecorder {
             seq: 0,
             slot_events: VecDeque::with_capacity(SLOT_RING_EVENTS),
             rare_events: VecDeque::with_capacity(RARE_RING_EVENTS),
+            controls: controls::ControlRing::default(),
             counts: Counters::default(),
             in_flight: VecDeque::new(),
         }
@@ -95,6 +99,21 @@ impl FlightRecorder {
             self.count(&summary);
             self.record_message(to, TraceEventKind::Sent(summary), summary);
         });
+    }
+
+    /// Records a received control message.
+    pub(crate) fn received_control(&mut self, from: NodeId, control: &Control) {
+        self.controls.record(self.now_us, from, false, control);
+    }
+
+    /// Records a sent control message.
+    pub(crate) fn sent_control(&mut self, to: NodeId, control: &Control) {
+        self.controls.record(self.now_us, to, true, control);
+    }
+
+    /// Answers a request for the control messages.
+    pub(crate) fn report_controls(&self) -> Vec<ControlEvent> {
+        self.controls.report(self.now_us)
     }
 
     /// Records that a connection came up or ended. Clients' connections are too frequent to record.

@@ -56,6 +56,8 @@ pub(crate) enum Chore {
     ReportSettings(Peer, OwnedSemaphorePermit),
     /// A peer asks for the recent health and the placement.
     ReportHealth(Peer, OwnedSemaphorePermit),
+    /// Send the flight recorder's control messages to this peer.
+    ReportControls(Peer, OwnedSemaphorePermit),
     /// The watchdog measures how promptly the loop runs.
     Tick(Tick),
     /// An HTTP probe or scrape needs a snapshot of the metrics.

@@ -154,15 +154,17 @@ impl<M: Payload + Send + 'static> Transport<M> {
         HostEvent::Ended { connection, why }
     }
 
-    /// Puts a control message into its peer's outbox, or drops it like any message.
-    pub(crate) fn send_control(&mut self, to: NodeId, control: &Control) {
-        let Some(socket) = self.open.get_mut(&to) else { return };
+    /// Puts a control message into its peer's outbox. False if it is dropped, as any may be.
+    pub(crate) fn send_control(&mut self, to: NodeId, control: &Control) -> bool {
+        let Some(socket) = self.open.get_mut(&to) else { return false };
         // Later messages rely on the cluster version, so it is never dropped. It is small and rare.
         let has_space = socket.outbox.queued_bytes() as u64 <= self.cluster.tuning.peer_queue_bytes;
-        if has_space || matches!(control, Control::ClusterVersion(_)) {
+        let is_sent = has_space || matches!(control, Control::ClusterVersion(_));
+        if is_sent {
             socket.outbox.push_control(control);
             socket.mark_dirty(to, &mut self.dirty);
         }
+        is_sent
     }
 
     /// Begins to read a connection.

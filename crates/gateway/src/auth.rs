@@ -3,7 +3,7 @@
 //! The cluster stores the rights and enforces them (A7). The gateway only translates the requests,
 //! hashes passwords and issues tokens; see [`crate::authentication`].
 
-use synod_client::rights::{Access, Change, Rights, Secret};
+use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{CallError, Client, Consistency, Failure, Refusal};
 use synod_protocol::command::Operation;
 use synod_protocol::wire;
@@ -20,7 +20,7 @@ use crate::convert::{key_range, parse_enum, permission};
 use crate::error::EtcdError;
 
 impl CallContext {
-    async fn change_rights(&self, change: Change) -> Result<Option<ResponseHeader>, EtcdError> {
+    async fn change_rights(&self, change: RightsChange) -> Result<Option<ResponseHeader>, EtcdError> {
         self.write(Operation::Rights { change: wire::encode_opaque(&change) }).await
     }
 
@@ -30,7 +30,7 @@ impl CallContext {
     /// Hashing is expensive, so the caller is authorized first, with an invalid change: root is
     /// told that the change is invalid, and every other caller is denied.
     async fn password_hash(&self, password: String, hashed_password: &str) -> Result<Secret, EtcdError> {
-        match self.client.change_rights(Change::AddRole { role: String::new() }).await {
+        match self.client.change_rights(RightsChange::AddRole { role: String::new() }).await {
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Unfit(_)))) => {
                 if password.is_empty() && !hashed_password.is_empty() {
                     return password::from_hashed(hashed_password);
@@ -98,8 +98,9 @@ impl CallContext {
             true => None,
             false => Some(self.password_hash(password, &hashed_password).await?),
         };
-        let header =
-            self.change_rights(Change::AddUser { user: user.clone(), password: password.clone() }).await?;
+        let header = self
+            .change_rights(RightsChange::AddUser { user: user.clone(), password: password.clone() })
+            .await?;
         self.logins.bcrypt_cache().record(&user, password, plaintext).await;
         Ok(api::AuthUserAddResponse { header })
     }
@@ -128,7 +129,7 @@ impl CallContext {
         &self,
         request: api::AuthUserDeleteRequest,
     ) -> Result<api::AuthUserDeleteResponse, EtcdError> {
-        let header = self.change_rights(Change::RemoveUser { user: request.name }).await?;
+        let header = self.change_rights(RightsChange::RemoveUser { user: request.name }).await?;
         Ok(api::AuthUserDeleteResponse { header })
     }
 
@@ -142,7 +143,7 @@ impl CallContext {
             true => None,
             false => Some(self.password_hash(plaintext.clone(), &hashed_password).await?),
         };
-        let change = Change::SetPassword { user: user.clone(), password: password.clone() };
+        let change = RightsChange::SetPassword { user: user.clone(), password: password.clone() };
         let header = self.change_rights(change).await?;
         self.logins.bcrypt_cache().record(&user, password, plaintext).await;
         Ok(api::AuthUserChangePasswordResponse { header })
@@ -152,14 +153,18 @@ impl CallContext {
         &self,
         api::AuthUserGrantRoleRequest { user, role }: api::AuthUserGrantRoleRequest,
     ) -> Result<api::AuthUserGrantRoleResponse, EtcdError> {
-        Ok(api::AuthUserGrantRoleResponse { header: self.change_rights(Change::Give { user, role }).await? })
+        Ok(api::AuthUserGrantRoleResponse {
+            header: self.change_rights(RightsChange::Give { user, role }).await?,
+        })
     }
 
     pub(crate) async fn user_revoke_role(
         &self,
         api::AuthUserRevokeRoleRequest { name: user, role }: api::AuthUserRevokeRoleRequest,
     ) -> Result<api::AuthUserRevokeRoleResponse, EtcdError> {
-        Ok(api::AuthUserRevokeRoleResponse { header: self.change_rights(Change::Take { user, role }).await? })
+        Ok(api::AuthUserRevokeRoleResponse {
+            header: self.change_rights(RightsChange::Take { user, role }).await?,
+        })
     }
 
     pub(crate) async fn role_add(
@@ -167,7 +172,7 @@ impl CallContext {
         request: api::AuthRoleAddRequest,
     ) -> Result<api::AuthRoleAddResponse, EtcdError> {
         Ok(api::AuthRoleAddResponse {
-            header: self.change_rights(Change::AddRole { role: request.name }).await?,
+            header: self.change_rights(RightsChange::AddRole { role: request.name }).await?,
         })
     }
 
@@ -195,7 +200,7 @@ impl CallContext {
         &self,
         request: api::AuthRoleDeleteRequest,
     ) -> Result<api::AuthRoleDeleteResponse, EtcdError> {
-        let header = self.change_rights(Change::RemoveRole { role: request.role }).await?;
+        let header = self.change_rights(RightsChange::RemoveRole { role: request.role }).await?;
         Ok(api::AuthRoleDeleteResponse { header })
     }
 
@@ -210,7 +215,7 @@ impl CallContext {
             Type::Readwrite => Access::ReadWrite,
         };
         let Permission { key, range_end, .. } = perm;
-        let change = Change::Grant { role: request.name, keys: key_range(&key, &range_end), access };
+        let change = RightsChange::Grant { role: request.name, keys: key_range(&key, &range_end), access };
         Ok(api::AuthRoleGrantPermissionResponse { header: self.change_rights(change).await? })
     }
 
@@ -219,7 +224,7 @@ impl CallContext {
         request: api::AuthRoleRevokePermissionRequest,
     ) -> Result<api::AuthRoleRevokePermissionResponse, EtcdError> {
         let api::AuthRoleRevokePermissionRequest { role, key, range_end } = request;
-        let change = Change::Revoke { role, keys: key_range(&key, &range_end) };
+        let change = RightsChange::Revoke { role, keys: key_range(&key, &range_end) };
         Ok(api::AuthRoleRevokePermissionResponse { header: self.change_rights(change).await? })
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::Stream;
-use synod_client::txn::{Action, Is, Test, Txn};
+use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Committed, KeyRange, LeaseId, Record};
 use synod_protocol::message::Consistency;
 use tonic::Status;
@@ -95,7 +95,8 @@ impl CallContext {
         action: Action<bytes::Bytes>,
     ) -> Result<(Option<ResponseHeader>, bool), EtcdError> {
         require_key(&leader.key)?;
-        let created_matches = Test::Created(Is::Equal, parse_revision(leader.rev).unwrap_or_default());
+        let created_matches =
+            Predicate::Created(Comparison::Equal, parse_revision(leader.rev).unwrap_or_default());
         let txn = Txn::new().when(KeyRange::one(leader.key), created_matches).then(action);
         loop {
             let Committed { held: succeeded, revision, seen } = self.client.txn(txn.clone()).await?.value;

@@ -6,7 +6,7 @@ use std::fmt;
 use std::panic::Location;
 use std::sync::Arc;
 
-use synod_client::rights::Unfit;
+use synod_client::rights::RightsError;
 use synod_client::{CallError, Failure, RecipeError};
 use synod_console::eprintln;
 use synod_protocol::command::Refusal;
@@ -153,21 +153,21 @@ impl From<Failure> for EtcdError {
     }
 }
 
-impl From<Unfit> for EtcdError {
-    fn from(error: Unfit) -> EtcdError {
+impl From<RightsError> for EtcdError {
+    fn from(error: RightsError) -> EtcdError {
         let text = match error {
-            Unfit::NoUser => return EtcdError::no_user(),
-            Unfit::NoRole => return EtcdError::no_role(),
-            Unfit::UnnamedUser => return EtcdError::invalid("user name is empty"),
-            Unfit::UnnamedRole => return EtcdError::invalid("role name is empty"),
-            Unfit::RootStays => return EtcdError::invalid("invalid auth management"),
-            Unfit::TooMuch => return EtcdError::Other(Status::resource_exhausted(error.to_string())),
-            Unfit::UserExists => "user name already exists",
-            Unfit::RoleExists => "role name already exists",
-            Unfit::NotGiven => "role is not granted to the user",
-            Unfit::NotGranted => "permission is not granted to the role",
-            Unfit::NoRoot => "root user does not exist",
-            Unfit::RootWithoutRole => "root user does not have root role",
+            RightsError::NoUser => return EtcdError::no_user(),
+            RightsError::NoRole => return EtcdError::no_role(),
+            RightsError::UnnamedUser => return EtcdError::invalid("user name is empty"),
+            RightsError::UnnamedRole => return EtcdError::invalid("role name is empty"),
+            RightsError::RootStays => return EtcdError::invalid("invalid auth management"),
+            RightsError::TooMuch => return EtcdError::Other(Status::resource_exhausted(error.to_string())),
+            RightsError::UserExists => "user name already exists",
+            RightsError::RoleExists => "role name already exists",
+            RightsError::NotGiven => "role is not granted to the user",
+            RightsError::NotGranted => "permission is not granted to the role",
+            RightsError::NoRoot => "root user does not exist",
+            RightsError::RootWithoutRole => "root user does not have root role",
         };
         EtcdError::new(Code::FailedPrecondition, text)
     }

@@ -8,6 +8,7 @@
 //! from its first transmission.
 
 mod clock_offsets;
+mod controls;
 mod last_minute;
 mod text;
 
@@ -25,6 +26,7 @@ pub use crate::compat::explain_aliases::*;
 use crate::poller::StatusPoller;
 use crate::rpc::{Connection, RpcError};
 use clock_offsets::{ClockOffsets, Timestamp};
+pub use controls::{ControlTrace, control_trace};
 pub use last_minute::{LastMinute, MINUTE_US, Outage, RecordedMessage, last_minute};
 
 /// Timeout for connecting to a process, and then for each reply.

@@ -24,6 +24,8 @@ use synod_protocol::{
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The first version of the protocol that has control messages.
 const CONTROL_PROTOCOL: u32 = 15;
+/// The first version of the protocol in which a trace has them.
+const CONTROL_TRACE_PROTOCOL: u32 = 16;
 
 /// Why a request got no reply.
 #[derive(Debug, thiserror::Error)]
@@ -186,6 +188,18 @@ impl Connection {
         }
         let extract = |reply| if let Control::Health(report) = reply { Some(*report) } else { None };
         self.control(&Control::AskHealth, extract).await.map(Some)
+    }
+
+    /// Requests the control messages of the process's trace. Returns `None` if its release is too
+    /// old to record them.
+    pub(crate) async fn control_trace(
+        &mut self,
+    ) -> Result<Option<Vec<synod_protocol::ControlEvent>>, RpcError> {
+        if self.protocol() < CONTROL_TRACE_PROTOCOL {
+            return Ok(None);
+        }
+        let extract = |reply| if let Control::ControlTrace(events) = reply { Some(events) } else { None };
+        self.control(&Control::AskControlTrace, extract).await.map(Some)
     }
 
     /// Asks a learner how new its state is. Returns `None` if its release is too old to say.

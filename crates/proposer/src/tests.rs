@@ -73,7 +73,8 @@ type Sent = Vec<(NodeId, Message)>;
 
 impl World {
     fn step(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Sent {
-        let Ok(released) = role::step(&mut self.proposer, &mut NothingToPersist, event);
+        // Control messages and named timers are left out here; the tests of handovers drive them.
+        let Ok((released, _control)) = role::step_all(&mut self.proposer, &mut NothingToPersist, event);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.push(timer),

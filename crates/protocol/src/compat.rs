@@ -20,6 +20,7 @@ use crate::message::{KeyRange, RangePage, RangeQuery, ReadRepliesBuilder, Snapsh
 use crate::metamorphic::{Cap, SmallCaps};
 use crate::random::Random;
 use crate::rights::{Actor, Rights, RightsChange, RightsError};
+use crate::role::{Effects, Persist, Released};
 use crate::trace::events::TraceEventKind;
 use crate::trace::histogram::DurationHistogram;
 use crate::trace::summary::{MessageSummary, Retention};
@@ -166,9 +167,29 @@ pub(crate) mod in_rights {
 }
 
 pub(crate) mod in_role {
+    use crate::role::{Effects, Persist, Released, Role, step_all};
+
     pub use crate::role::ProtocolViolation as Misdirected;
     pub use crate::role::TimerCommand as TimerOrder;
-    pub use crate::role::step as turn;
+    pub use step as turn;
+
+    /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release.
+    /// It drops control messages and named timers, as [`Effects::release`] does.
+    pub fn step<R: Role, P: Persist<R::Record>>(
+        role: &mut R,
+        disk: &mut P,
+        handle_events: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
+    ) -> Result<Released<R::Timer>, P::Error> {
+        step_all(role, disk, handle_events).map(|(released, _dropped)| released)
+    }
+}
+
+impl<R, T> Effects<R, T> {
+    /// Like [`Effects::release_all`], but drops control messages and named timers. So no leader
+    /// hands over, no learner relays, and an acceptor forgets the votes that wait for disk space.
+    pub fn release<P: Persist<R>>(self, persist: &mut P) -> Result<Released<T>, P::Error> {
+        self.release_all(persist).map(|(released, _dropped)| released)
+    }
 }
 
 pub(crate) mod in_txn {

@@ -14,7 +14,7 @@ use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
 use crate::handover::{HandoverNote, MoveReply};
 use crate::health::HealthReport;
-use crate::ids::{ClusterId, LearnerId, ProposerId, Revision, Slot};
+use crate::ids::{ClusterId, LearnerId, NodeId, ProposerId, Revision, Slot};
 use crate::keys::KeyMetadata;
 use crate::limits::Limits;
 use crate::lineage::{Lineage, Stage};
@@ -120,9 +120,82 @@ pub enum Control {
     /// A chunk of that state, and whether more follow. An empty one says that the learner can't
     /// send its state at the moment.
     KeylessState(Bytes, bool),
+    /// Asks a daemon for its [`Control::ControlTrace`].
+    #[doc(hidden)]
+    AskControlTrace,
+    /// The control messages that a daemon has sent and received lately, oldest first.
+    #[doc(hidden)]
+    ControlTrace(Vec<ControlEvent>),
+}
+
+/// One control message in a daemon's trace, or a run of messages of one kind.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ControlEvent {
+    /// The other process.
+    pub peer: NodeId,
+    /// Whether the daemon sent it, and didn't receive it.
+    pub is_sent: bool,
+    /// Its [`Control::summary`]. As a text, a monitor can show kinds that its release doesn't know.
+    pub summary: String,
+    /// The number of messages in the run.
+    pub count: u64,
+    /// Microseconds since the first message of the run.
+    pub first_ago_us: u64,
+    /// Microseconds since the last one.
+    pub last_ago_us: u64,
 }
 
 impl Control {
+    /// What a trace says of it, without keys or values. `None` for queries that change nothing and
+    /// their replies, with which monitors would fill the trace, and for parts of other replies.
+    #[doc(hidden)]
+    pub fn summary(&self) -> Option<&'static str> {
+        Some(match self {
+            Control::ClusterVersion(_) => "cluster version",
+            Control::Trust(_) => "divergence: trust a learner",
+            Control::AskLeaseAges(_) => "leases: asks for their ages",
+            Control::LeaseAges(..) => "leases: their ages",
+            Control::Stall(_) => "the apply loop is stalled",
+            Control::TxnCosts(..) => "costs of transactions",
+            Control::Placement(_) => "sites and priorities",
+            Control::Relay(_, HandoverNote::Candidate(_)) => "handover: a proposer could lead",
+            Control::Relay(_, HandoverNote::Withdraw) => "handover: a proposer withdraws",
+            Control::Relay(_, HandoverNote::Offer(_)) => "handover: the leader offers the lead",
+            Control::Relay(_, HandoverNote::Ready(_)) => "handover: the successor is ready",
+            Control::Relay(_, HandoverNote::TakeOver { .. }) => "handover: the successor may take over",
+            Control::MoveLeader(_) => "handover: an operator asks for one",
+            Control::LeaderMoved(_) => "handover: its outcome",
+            Control::Receiving => "a transfer is under way",
+            Control::Delayed => "replies wait for a transfer",
+            Control::Follow { wants_stream: false, .. } => "relay: asks who hears the leader",
+            Control::Follow { wants_stream: true, .. } => "relay: asks for the leader's stream",
+            Control::HearsLeader => "relay: hears the leader",
+            Control::AskVotes(_) => "recovery: asks for the votes",
+            Control::SerializableReads => "asks for serializable reads",
+            Control::AskVersions
+            | Control::Versions(_)
+            | Control::AskDivergence
+            | Control::Divergence(_)
+            | Control::AskDigests(_)
+            | Control::Digests(..)
+            | Control::AskClientSettings
+            | Control::ClientSettings { .. }
+            | Control::AskHealth
+            | Control::Health(_)
+            | Control::AskSlotTime(_)
+            | Control::SlotTime(_)
+            | Control::AskFreshness
+            | Control::Freshness(_)
+            | Control::Receipt(_)
+            | Control::Compacted(_)
+            | Control::AskKeylessState
+            | Control::KeylessState(..)
+            | Control::AskControlTrace
+            | Control::ControlTrace(_) => return None,
+        })
+    }
+
     /// Whether a client with a user's certificate may send it.
     pub fn is_for_any_user(&self) -> bool {
         matches!(
@@ -131,6 +204,7 @@ impl Control {
                 | Control::AskClientSettings
                 | Control::AskHealth
                 | Control::AskFreshness
+                | Control::AskControlTrace
                 | Control::AskSlotTime(_)
                 | Control::Receiving
                 | Control::SerializableReads

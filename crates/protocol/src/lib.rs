@@ -55,9 +55,9 @@ pub use cluster::Cluster;
 #[doc(hidden)]
 pub use command::first_slot::{LOAD_SESSION, first_value};
 pub use compat::*;
-#[doc(hidden)]
-pub use control::Receipt;
 pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
+#[doc(hidden)]
+pub use control::{ControlEvent, Receipt};
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 pub use ids::{

@@ -4,8 +4,8 @@
 //! A role is a deterministic state machine, without sockets, files, clocks, threads or random
 //! numbers ("sans I/O"). The host (daemon, simulator or model) hands it events, and the role puts
 //! records, messages and timers into [`Effects`]. The only way to get the messages out is
-//! [`Effects::release`], which first makes the records durable (S2). A batch of many events needs
-//! only one release, which is group commit: one write, one sync, then all replies.
+//! [`Effects::release_all`], which first makes the records durable (S2). A batch of many events
+//! needs only one release, which is group commit: one write, one sync, then all replies.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::wire;
 /// A role's state machine.
 ///
 /// The host calls [`Role::on_start`] once; then, for each batch of events, the handlers,
-/// [`Role::end_of_batch`], and [`Effects::release`]. A new method gets a default.
+/// [`Role::end_of_batch`], and [`Effects::release_all`]. A new method gets a default.
 pub trait Role {
     /// The messages that this role receives.
     type Message;
@@ -175,16 +175,20 @@ pub trait Role {
 /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release. For
 /// hosts that deliver messages and fire timers by hand: the lessons and tests. `synod-process` adds
 /// connections and a clock.
-pub fn step<R: Role, P: Persist<R::Record>>(
+#[doc(hidden)]
+pub fn step_all<R: Role, P: Persist<R::Record>>(
     role: &mut R,
     disk: &mut P,
     handle_events: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
-) -> Result<Released<R::Timer>, P::Error> {
+) -> Result<AllReleased<R::Timer>, P::Error> {
     let mut effects = Effects::default();
     handle_events(role, &mut effects);
     role.end_of_batch(&mut effects);
-    effects.release(disk)
+    effects.release_all(disk)
 }
+
+/// All that leaves a role. A host that leaves out a kind of message or timer says why.
+type AllReleased<T> = (Released<T>, Option<Box<ControlEffects>>);
 
 /// A message that its sender may not send. Its connection is closed, and nothing else changes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -291,7 +295,7 @@ pub struct ControlEffects {
     pub timers: Vec<TimerCommand<NamedTimer>>,
 }
 
-/// What a role wants to happen. Only [`Effects::release`] can take the messages out.
+/// What a role wants to happen. Only [`Effects::release_all`] can take the messages out.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Effects<R, T> {
     records: Vec<R>,
@@ -399,21 +403,12 @@ impl<R, T> Effects<R, T> {
             && self.control.is_none()
     }
 
-    /// Makes the records durable, then returns the messages and timers. After an error, nothing
-    /// leaves.
+    /// Makes the records durable, then returns the messages and timers, with the control messages
+    /// and named timers if there are any. After an error, nothing leaves.
     ///
     /// Holes are filled first, so they get the votes from before this batch.
-    pub fn release<P: Persist<R>>(self, persist: &mut P) -> Result<Released<T>, P::Error> {
-        self.release_all(persist).map(|(released, _)| released)
-    }
-
-    /// Like [`Effects::release`], but returns control messages and named timers too.
     #[inline]
-    #[allow(clippy::type_complexity, reason = "a pair")]
-    pub fn release_all<P: Persist<R>>(
-        mut self,
-        persist: &mut P,
-    ) -> Result<(Released<T>, Option<Box<ControlEffects>>), P::Error> {
+    pub fn release_all<P: Persist<R>>(mut self, persist: &mut P) -> Result<AllReleased<T>, P::Error> {
         if !self.fills.is_empty() {
             self.fill_holes(persist)?;
         }

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdin};
 use anyhow::{Context, ensure};
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
-use synod_client::rights::{Access, Change, Rights, Secret};
+use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{KeyRange, Password};
 use synod_console::eprintln;
 use synod_operator::text;
@@ -113,15 +113,15 @@ impl User {
             }
             User::Add { user, password } => {
                 let password = if password { Some(ask_password(invocation, &user)?) } else { None };
-                Change::AddUser { user, password }
+                RightsChange::AddUser { user, password }
             }
-            User::Remove { user } => Change::RemoveUser { user },
+            User::Remove { user } => RightsChange::RemoveUser { user },
             User::Password { user } => {
                 let password = Some(ask_password(invocation, &user)?);
-                Change::SetPassword { user, password }
+                RightsChange::SetPassword { user, password }
             }
-            User::Give { user, role } => Change::Give { user, role },
-            User::Take { user, role } => Change::Take { user, role },
+            User::Give { user, role } => RightsChange::Give { user, role },
+            User::Take { user, role } => RightsChange::Take { user, role },
             User::Login { required } => {
                 invocation.client().require_login(matches!(required, Switch::On)).await?;
                 eprintln!("done");
@@ -158,18 +158,18 @@ impl Role {
                 }
                 return Ok(Exit::Ok);
             }
-            Role::Add { role } => Change::AddRole { role },
-            Role::Remove { role } => Change::RemoveRole { role },
+            Role::Add { role } => RightsChange::AddRole { role },
+            Role::Remove { role } => RightsChange::RemoveRole { role },
             Role::Grant { role, access, keys } => {
                 let access = match access {
                     Allowed::Read => Access::Read,
                     Allowed::Write => Access::Write,
                     Allowed::ReadWrite => Access::ReadWrite,
                 };
-                Change::Grant { role, keys: keys.named_keys()?, access }
+                RightsChange::Grant { role, keys: keys.named_keys()?, access }
             }
             Role::Revoke { role, keys, listed } => {
-                Change::Revoke { keys: revoked(invocation, &role, keys, listed).await?, role }
+                RightsChange::Revoke { keys: revoked(invocation, &role, keys, listed).await?, role }
             }
         };
         make(invocation, change).await
@@ -212,7 +212,7 @@ async fn rights(invocation: &Invocation) -> anyhow::Result<Rights> {
     Ok(invocation.client().rights().await?)
 }
 
-async fn make(invocation: &Invocation, change: Change) -> anyhow::Result<Exit> {
+async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<Exit> {
     invocation.client().change_rights(change).await?;
     eprintln!("done");
     Ok(Exit::Ok)

@@ -11,6 +11,7 @@ use synod_protocol::message::{Message, Promise, ToAcceptor, ToLearner, ToPropose
 use synod_protocol::role::{Effects, Persist, Released, Role};
 use synod_protocol::{NodeId, Slot, SlotRange, Value};
 
+use crate::control::leave_out;
 use crate::step::{Cell, Fact, Goal, Outcome, Rule};
 use crate::world::Config;
 
@@ -103,7 +104,8 @@ impl AcceptorCell {
         let before = self.durable.clone();
         let grouped = self.absorbed > 1;
         self.role.end_of_batch(&mut self.pending);
-        let released = std::mem::take(&mut self.pending).release(&mut Syncs(&mut self.durable));
+        let released =
+            std::mem::take(&mut self.pending).release_all(&mut Syncs(&mut self.durable)).map(leave_out);
         self.absorbed = 0;
         let (durable, memory, id) = (self.durable.clone(), self.role.durable().clone(), self.id());
         let index = self.index;
@@ -123,7 +125,7 @@ impl AcceptorCell {
         let mut disk = Crashes { durable: &mut self.durable.clone(), kept: 0, records: 0 };
         let mut pending = self.pending.clone();
         self.role.clone().end_of_batch(&mut pending);
-        drop(pending.release(&mut disk));
+        drop(pending.release_all(&mut disk));
         u8::try_from(disk.records).unwrap()
     }
 
@@ -133,7 +135,7 @@ impl AcceptorCell {
         let before = self.durable.clone();
         self.role.end_of_batch(&mut self.pending);
         let mut disk = Crashes { durable: &mut self.durable, kept: usize::from(kept), records: 0 };
-        let released = std::mem::take(&mut self.pending).release(&mut disk);
+        let released = std::mem::take(&mut self.pending).release_all(&mut disk).map(leave_out);
         let (lost, synced) = (disk.records > usize::from(kept), disk.records);
         let id = self.durable.head().acceptor;
         let durable = self.durable.clone();

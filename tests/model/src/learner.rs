@@ -12,6 +12,7 @@ use synod_protocol::role::{Effects, Never, NothingToPersist, Role, TimerCommand}
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Slot};
 use synod_store::MemoryStorage;
 
+use crate::control::leave_out;
 use crate::step::{Cell, Fact, Goal, Outcome, Rule};
 use crate::world::{CLIENT, Config, KEY};
 
@@ -59,7 +60,7 @@ impl LearnerCell {
 
     fn take(&mut self, mut effects: Out) -> Vec<(NodeId, Message)> {
         self.role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.insert(timer),

@@ -16,6 +16,7 @@ use synod_protocol::{
     SlotRange,
 };
 
+use crate::control::leave_out;
 use crate::step::{Cell, Fact, Goal, Outcome};
 use crate::world::{ANY, CLIENT, Config, LISTENER, Origin, Start, origin_of, value_of};
 
@@ -82,7 +83,7 @@ impl ProposerCell {
         let mut effects = Out::default();
         let ask = ToProposer::Status { request: 0 };
         self.role.clone().on_message(CLIENT.into(), ask, &mut effects).expect("clients ask");
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
         let [(_, Message::Client(ToClient::Status { status: Status::Proposer(status), .. }))] =
             released.messages.as_slice()
         else {
@@ -94,7 +95,7 @@ impl ProposerCell {
     /// Ends a batch of events: sets its timers, and returns its messages.
     fn take(&mut self, mut effects: Out) -> Vec<(NodeId, Message)> {
         self.role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let Ok(released) = effects.release_all(&mut NothingToPersist).map(leave_out);
         for order in released.timers {
             match order {
                 TimerCommand::Set(timer, _) => self.timers.insert(timer),

@@ -56,3 +56,23 @@ async fn a_put_is_explained_and_an_election_is_remembered() {
     }
     assert!(promises >= 2, "{promises} acceptors remember their promise to the new leader");
 }
+
+#[tokio::test]
+async fn a_handover_is_traced_from_the_request_through_the_acceptor_to_the_successor() {
+    let daemons = Daemons::formed("explain-control", (1, 2, 1)).await;
+    let (leader, _) = daemons.wait_for_leader().await;
+    let successor = format!("p{}", 3 - leader.0);
+    let moved = synod(&daemons.file, &["admin", "move-leader", &successor], b"").await;
+    assert!(moved.status.success(), "{moved:?}");
+    let output = synod(&daemons.file, &["explain", "--control"], b"").await;
+    let text = String::from_utf8(output.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+    for line in [
+        format!("{leader} from client handover: an operator asks for one"),
+        format!("{leader} to a1 handover: the leader offers the lead"),
+        format!("a1 to {successor} handover: the leader offers the lead"),
+        format!("{successor} from a1 handover: the successor may take over"),
+        "l1 from a1 cluster version".into(),
+    ] {
+        assert!(text.contains(&line), "{line}: {text}");
+    }
+}

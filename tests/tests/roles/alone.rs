@@ -9,7 +9,7 @@ use synod_protocol::command::{BatchBuilder, Command};
 use synod_protocol::message::{
     Accept, Accepted, Message, PhaseName, Propose, ToAcceptor, ToClient, ToProposer,
 };
-use synod_protocol::role::{Effects, Persist, Role};
+use synod_protocol::role::{Persist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
 use synod_protocol::{
@@ -17,6 +17,8 @@ use synod_protocol::{
 };
 
 use super::proposer::{campaigning, disk, hear, phase, probed, promise, roster};
+
+use crate::host;
 
 /// S11: whatever three learners and two observers report, in any order, the floor is what two
 /// configured learners have synced, within pins and the chosen prefix.
@@ -71,10 +73,9 @@ fn accept(role: &mut Acceptor, round: u64, chosen: u64, floor: u64, slots: &[u64
     let entry = |slot: &u64| Entry { slot: Slot(*slot), value: Value::new(Bytes::from(vec![7; 100])) };
     let entries = slots.iter().map(entry).collect();
     let accept = Accept { ballot, chosen: Slot(chosen), floor: Slot(floor), entries };
-    let mut effects = Effects::default();
-    role.on_message(ProposerId(1).into(), ToAcceptor::Accept(accept), &mut effects).unwrap();
-    role.end_of_batch(&mut effects);
-    let Ok(released) = effects.release(&mut Memory);
+    let released = host::step(role, &mut Memory, |role, effects| {
+        role.on_message(ProposerId(1).into(), ToAcceptor::Accept(accept), effects).unwrap()
+    });
     match released.messages.into_iter().next() {
         Some((_, Message::Proposer(ToProposer::Accepted(accepted)))) => Some(accepted),
         _ => None,

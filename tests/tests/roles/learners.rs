@@ -13,10 +13,12 @@ use synod_protocol::message::{
 };
 use synod_protocol::role::{Effects, NothingToPersist, Released, Role, TimerCommand};
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
-    Slot, Value, role,
+    AcceptorId, Ballot, ClientId, Cluster, ClusterId, Control, DiskId, LearnerId, NodeId, ProposerId, Roster,
+    Rosters, Slot, Value, role,
 };
 use synod_store::MemoryStorage;
+
+use crate::host;
 
 pub(crate) fn cluster() -> Cluster {
     let node = |table, id| format!("[[{table}]]\nid = {id}\naddress = \"{table}:{id}\"\n");
@@ -75,18 +77,32 @@ impl World {
         world
     }
 
+    /// One step of a learner. Its control messages are delivered at once.
     fn step(
         &mut self,
         id: u16,
         event: impl FnOnce(&mut Learner, &mut Effects<role::Never, Timer>),
     ) -> Vec<(NodeId, Message)> {
         let learner = self.learners.get_mut(&id).unwrap();
-        let Released { messages, halt, .. } = role::step(learner, &mut NothingToPersist, event).unwrap();
+        let (Released { messages, halt, .. }, controls) =
+            host::step_with_controls(learner, &mut NothingToPersist, event);
         if let Some(why) = halt {
             self.learners.remove(&id);
             self.halted.insert(id, why);
         }
+        for (to, control) in controls {
+            let NodeId::Learner(LearnerId(to)) = to else { panic!("nobody runs {to}, for {control:?}") };
+            if self.learners.contains_key(&to) {
+                let from = LearnerId(id).into();
+                let sent = self.hear_control(to, from, control);
+                assert_eq!(sent, [], "a control message is answered by control messages");
+            }
+        }
         messages
+    }
+
+    fn hear_control(&mut self, id: u16, from: NodeId, control: Control) -> Vec<(NodeId, Message)> {
+        self.step(id, |learner, effects| learner.on_control(from, control, effects).unwrap())
     }
 
     fn hear(&mut self, id: u16, from: impl Into<NodeId>, message: ToLearner) -> Vec<(NodeId, Message)> {
@@ -304,9 +320,6 @@ fn s11_synced_is_said_when_it_is() {
 #[test]
 fn nobody_leads_for_an_observer_alone() {
     let mut proposer = Proposer::new(synod_proposer::Config::new(ProposerId(1), 9, &cluster()));
-    let mut effects = Effects::default();
-    proposer.on_rosters(&rosters(), &mut effects);
-    proposer.on_start(&mut effects);
     let subscribe = ToProposer::Subscribe(Subscribe {
         next: Slot(1),
         synced: Slot::ZERO,
@@ -317,22 +330,25 @@ fn nobody_leads_for_an_observer_alone() {
         is_full: false,
         used: Default::default(),
     });
-    proposer.on_message(LearnerId(7).into(), subscribe, &mut effects).unwrap();
-    proposer.on_timer(synod_proposer::Timer::Probe, &mut effects);
-    let asked = effects.release(&mut NothingToPersist).unwrap().messages;
-    let probes = asked.iter().filter_map(|(_, message)| match message {
+    let asked = host::step(&mut proposer, &mut NothingToPersist, |proposer, effects| {
+        proposer.on_rosters(&rosters(), effects);
+        proposer.on_start(effects);
+        proposer.on_message(LearnerId(7).into(), subscribe, effects).unwrap();
+        proposer.on_timer(synod_proposer::Timer::Probe, effects);
+    });
+    let probes = asked.messages.iter().filter_map(|(_, message)| match message {
         Message::Acceptor(ToAcceptor::Probe { probe, .. }) => Some(*probe),
         _ => None,
     });
     let probe = probes.last().expect("it probes");
-    let mut effects = Effects::default();
-    for acceptor in 1..=3 {
-        let acceptor = AcceptorId(acceptor);
-        let (promised, disk) = (Ballot::NONE, DiskId(acceptor.0.into()));
-        let reply = ToProposer::ProbeReply { probe, promised, silent: true, disk, news: None };
-        proposer.on_message(acceptor.into(), reply, &mut effects).unwrap();
-    }
-    let timers = effects.release(&mut NothingToPersist).unwrap().timers;
+    let Released { timers, .. } = host::step(&mut proposer, &mut NothingToPersist, |proposer, effects| {
+        for acceptor in 1..=3 {
+            let acceptor = AcceptorId(acceptor);
+            let (promised, disk) = (Ballot::NONE, DiskId(acceptor.0.into()));
+            let reply = ToProposer::ProbeReply { probe, promised, silent: true, disk, news: None };
+            proposer.on_message(acceptor.into(), reply, effects).unwrap();
+        }
+    });
     let campaigns =
         timers.iter().any(|order| matches!(order, TimerCommand::Set(synod_proposer::Timer::Stand, _)));
     assert!(!campaigns, "a proposer stands for the sake of an observer");

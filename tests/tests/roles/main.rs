@@ -4,6 +4,7 @@
 
 mod alone;
 mod client;
+mod host;
 mod learners;
 mod positions;
 mod proposer;

@@ -20,6 +20,8 @@ use synod_protocol::{
 
 use super::proposer::{disk, roster};
 
+use crate::host;
+
 const P1: ProposerId = ProposerId(1);
 const L1: LearnerId = LearnerId(1);
 const A1: AcceptorId = AcceptorId(1);
@@ -66,10 +68,8 @@ fn deliver_to(
     records: &mut Records,
     message: ToAcceptor,
 ) -> (Vec<(NodeId, Message)>, Option<String>) {
-    let mut effects = Effects::default();
-    role.on_message(P1.into(), message, &mut effects).unwrap();
-    role.end_of_batch(&mut effects);
-    let Ok(released) = effects.release(records);
+    let released =
+        host::step(role, records, |role, effects| role.on_message(P1.into(), message, effects).unwrap());
     (released.messages, released.halt)
 }
 
@@ -107,7 +107,7 @@ impl World {
     }
 
     fn propose(&mut self, event: impl FnOnce(&mut Proposer, &mut Effects<role::Never, Timer>)) {
-        let Ok(released) = role::step(&mut self.proposer, &mut NothingToPersist, event);
+        let released = host::step(&mut self.proposer, &mut NothingToPersist, event);
         self.sent.extend(released.messages.into_iter().map(|(to, message)| (P1.into(), to, message)));
     }
 
@@ -152,10 +152,10 @@ impl World {
     }
 
     fn leads(&mut self) -> bool {
-        let mut effects = Effects::default();
         let ask = ToProposer::Status { request: 1 };
-        self.proposer.on_message(ClientId(1).into(), ask, &mut effects).unwrap();
-        let Ok(released) = effects.release(&mut NothingToPersist);
+        let released = host::step(&mut self.proposer, &mut NothingToPersist, |proposer, effects| {
+            proposer.on_message(ClientId(1).into(), ask, effects).unwrap()
+        });
         let [(_, Message::Client(ToClient::Status { status: Status::Proposer(status), .. }))] =
             &released.messages[..]
         else {

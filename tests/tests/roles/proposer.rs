@@ -7,11 +7,13 @@ use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
     Message, PhaseName, Promise, Status, StreamMode, Subscribe, ToAcceptor, ToClient, ToProposer,
 };
-use synod_protocol::role::{self, Effects, Never, NothingToPersist, Role};
+use synod_protocol::role::{Effects, Never, NothingToPersist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, ProposerId, QuorumSystem, Roster, Rosters, Slot,
 };
+
+use crate::host;
 
 pub(crate) const ADMIN: ClientId = ClientId(1);
 
@@ -36,7 +38,7 @@ pub(crate) fn propose(
     proposer: &mut Proposer,
     event: impl FnOnce(&mut Proposer, &mut Effects<Never, Timer>),
 ) -> Sent {
-    let Ok(released) = role::step(proposer, &mut NothingToPersist, event);
+    let released = host::step(proposer, &mut NothingToPersist, event);
     released.messages
 }
 

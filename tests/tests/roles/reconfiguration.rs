@@ -10,7 +10,7 @@ use synod_protocol::message::{
     Accepted, Consistency, Message, Promise, Propose, Read, ReconfigRequest, ToAcceptor, ToClient, ToLearner,
     ToProposer,
 };
-use synod_protocol::role::{self, Effects, NothingToPersist, Persist, Role};
+use synod_protocol::role::{Effects, NothingToPersist, Persist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, ProposerId, QuorumSystem, Roster, Rosters,
@@ -19,6 +19,8 @@ use synod_protocol::{
 use synod_store::MemoryStorage;
 
 use super::proposer::{ADMIN, Sent, campaigning, disk, hear, promise, roster};
+
+use crate::host;
 
 const FIRST: [u16; 3] = [1, 2, 3];
 /// a4 replaces a3.
@@ -114,10 +116,9 @@ fn m2_a_vote_for_a_next_roster_is_like_any_vote() {
     durable.apply(&Record::Joined { disk: disk(id), cluster, limits: 1, rosters });
     let mut role = Acceptor::new(config, durable);
     let mut deliver = |message| {
-        let mut effects = Effects::default();
-        role.on_message(ProposerId(1).into(), message, &mut effects).unwrap();
-        role.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut Memory);
+        let released = host::step(&mut role, &mut Memory, |role, effects| {
+            role.on_message(ProposerId(1).into(), message, effects).unwrap()
+        });
         let refuses =
             matches!(released.messages.first(), Some((_, Message::Proposer(ToProposer::Nack { .. }))));
         (refuses, role.durable().head().rosters.heir.is_some())
@@ -208,7 +209,7 @@ fn m8_a_read_begins_anew_with_other_members() {
     let config = synod_learner::Config::new(LearnerId(1), 100, &cluster);
     let mut learner = Learner::new(config, MemoryStorage::default());
     let mut step = |event: &dyn Fn(&mut Learner, &mut Effects<_, _>)| -> Sent {
-        let Ok(released) = role::step(&mut learner, &mut NothingToPersist, event);
+        let released = host::step(&mut learner, &mut NothingToPersist, event);
         released.messages
     };
     step(&|learner, effects| learner.on_rosters(&Rosters::formed(members(1, FIRST)), effects));

@@ -13,6 +13,8 @@ use synod_store::MemoryStorage;
 
 use super::learners::cluster;
 
+use crate::host;
+
 const USER: ClientId = ClientId(5);
 
 /// A learner with one client, which acts for a user who may read key `a`.
@@ -39,10 +41,10 @@ impl Asked {
     }
 
     fn hear(&mut self, from: impl Into<NodeId>, message: ToLearner) -> Vec<ToClient> {
-        let mut effects = Effects::default();
-        self.learner.on_message(from.into(), message, &mut effects).unwrap();
-        self.learner.end_of_batch(&mut effects);
-        let sent = effects.release(&mut NothingToPersist).unwrap().messages;
+        let sent = host::step(&mut self.learner, &mut NothingToPersist, |role, effects| {
+            role.on_message(from.into(), message, effects).unwrap()
+        })
+        .messages;
         let replies = sent.into_iter().filter_map(|(to, message)| match message {
             Message::Client(message) if to == USER.into() => Some(message),
             _ => None,

@@ -12,7 +12,7 @@ use syn::{Item, Type};
 use crate::files::Files;
 
 /// A path from the crate's root, such as `["watch", "synced"]`.
-type Path = Vec<String>;
+pub(crate) type Path = Vec<String>;
 
 const MAX_IMPL_FILES: usize = 3;
 
@@ -37,7 +37,7 @@ struct Module {
 struct Crate(BTreeMap<Path, Module>);
 
 /// Reads a path or a tree of paths, as in `a::{b, c::d as e}`, into its leaves and their names.
-fn read_paths(tokens: &[TokenTree], mut path: Path, leaves: &mut Vec<(String, Path)>) {
+pub(crate) fn read_paths(tokens: &[TokenTree], mut path: Path, leaves: &mut Vec<(String, Path)>) {
     let is_colon = |token: &TokenTree| token.to_string() == ":";
     let mut rest = tokens;
     loop {

@@ -1,7 +1,7 @@
 //! Learners that keep their state on disk: restarted, without their state, and after large deletes.
 
 use synod_client::KeyRange;
-use synod_client::txn::{Action, Done, Txn};
+use synod_client::txn::{Action, StepResult, Txn};
 use synod_protocol::LearnerId;
 
 use crate::learners::{L3, SIZES, TUNING, put, wait_for_floor, wait_until_level, wait_until_synced};
@@ -89,7 +89,7 @@ fn s7_a_large_delete_is_one_change_with_both_engines_and_outlives_a_kill() {
         wait_until_level(&daemons, L3).await;
         let (many, before) = (KeyRange::prefix("many/"), client.put("other", "").await.unwrap().value);
         let done = client.txn(Txn::new().then(Action::Delete(many.clone()))).await.unwrap().value;
-        assert_eq!(done.seen.unwrap().steps, [Done::Deleted(8_000)]);
+        assert_eq!(done.seen.unwrap().steps, [StepResult::Deleted(8_000)]);
         daemons.kill(L3);
         client.put(key(7_000), "again").await.unwrap();
         daemons.start(L3);

@@ -89,7 +89,8 @@ impl World {
             self.acceptor.on_message(from, message, &mut effects).unwrap();
         }
         self.acceptor.end_of_batch(&mut effects);
-        let Ok(released) = effects.release(&mut Memory(&mut self.durable));
+        // Relayed notes and the timer for disk space are left out: these tests cause neither.
+        let Ok((released, _control)) = effects.release_all(&mut Memory(&mut self.durable));
         released
     }
 

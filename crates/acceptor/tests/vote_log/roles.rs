@@ -91,7 +91,8 @@ impl World {
         let mut effects = Effects::default();
         self.role.on_message(from, message, &mut effects).unwrap();
         self.role.end_of_batch(&mut effects);
-        let released = effects.release(&mut self.vote_log).unwrap();
+        // The timer for disk space is left out: an Accept that waits for it counts as lost.
+        let (released, _control) = effects.release_all(&mut self.vote_log).unwrap();
         self.vote_log.after_batch().unwrap();
         self.vote_log.update_acceptor(&mut self.role).unwrap();
         assert!(released.messages.len() <= 1 && released.halt.is_none(), "{released:?}");

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Advice, fadvise};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use synod_client::txn::{Action, Done, Txn};
+use synod_client::txn::{Action, StepResult, Txn};
 use synod_client::{Client, KeyRange, Revision};
 use synod_console::println;
 use synod_protocol::LearnerId;
@@ -135,7 +135,7 @@ async fn remove(
     let delete = async {
         let done = client.txn(Txn::new().then(Action::Delete(keys.clone()))).await?.value;
         let steps = done.seen.map(|seen| seen.steps);
-        ensure!(steps == Some(vec![Done::Deleted(numbers.len() as u64)]), "a wrong number: {steps:?}");
+        ensure!(steps == Some(vec![StepResult::Deleted(numbers.len() as u64)]), "a wrong number: {steps:?}");
         // The delete is complete when a watch receives the event for the last key.
         let before = Revision(done.revision.context("nothing was deleted")?.0 - 1);
         Ok(client.watch(KeyRange::one(load::key(numbers.end - 1))).after(before).next().await?)

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use clap::ValueEnum;
-use synod_client::rights::{Access, Change};
+use synod_client::rights::{Access, RightsChange};
 use synod_client::{Client, KeyRange};
 use synod_console::println;
 use tokio::sync::oneshot;
@@ -86,10 +86,14 @@ pub async fn run(
 async fn prepare(operator: &Client) -> Result<()> {
     for name in ["ordinary", "greedy"] {
         for change in [
-            Change::AddUser { user: name.into(), password: None },
-            Change::AddRole { role: name.into() },
-            Change::Grant { role: name.into(), keys: KeyRange::prefix(name), access: Access::ReadWrite },
-            Change::Give { user: name.into(), role: name.into() },
+            RightsChange::AddUser { user: name.into(), password: None },
+            RightsChange::AddRole { role: name.into() },
+            RightsChange::Grant {
+                role: name.into(),
+                keys: KeyRange::prefix(name),
+                access: Access::ReadWrite,
+            },
+            RightsChange::Give { user: name.into(), role: name.into() },
         ] {
             operator.change_rights(change).await?;
         }

@@ -2,7 +2,7 @@
 //!
 //! A release refuses a directory whose file has a version that it doesn't support. Release 0.1.0
 //! ignores the file, so from version 3 on the role's own data has a format that 0.1.0 refuses
-//! ([`Upkeep::keep_cluster_version`](synod_process::Maintenance::keep_cluster_version)).
+//! ([`synod_process::Maintenance::keep_cluster_version`]).
 
 use std::fs;
 use std::io::{self, ErrorKind};

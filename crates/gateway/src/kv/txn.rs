@@ -8,7 +8,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use synod_client::txn::{Condition, Is, Test};
+use synod_client::txn::{Comparison, Condition, Predicate};
 use synod_client::{CallError, Failure, KeyRange};
 use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::Consistency;
@@ -161,7 +161,7 @@ impl CallContext {
                 Request::RequestPut(put) if put.ignore_value || put.ignore_lease => {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
-                    let test = Test::Modified(Is::Equal, modified.unwrap_or_default());
+                    let test = Predicate::Modified(Comparison::Equal, modified.unwrap_or_default());
                     guards.push(Condition { keys: KeyRange::one(put.key.clone()), test });
                     let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
                     prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));

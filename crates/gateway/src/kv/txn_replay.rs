@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use synod_client::txn::{Condition, Test};
+use synod_client::txn::{Condition, Predicate};
 use synod_client::{Client, Committed, Consistency, KeyRange, LeaseId, List, Revision};
 use synod_protocol::txn::StepResult;
 use tonic::Status;
@@ -187,7 +187,7 @@ impl<'a> Replay<'a> {
     async fn holds(&self, conditions: &[Condition<Bytes>]) -> Result<bool, EtcdError> {
         for Condition { keys, test } in conditions {
             let (list, mut is_empty) = (self.list(keys.clone()), true);
-            let mut list = if matches!(test, Test::Value(..)) { list } else { list.keys_only() };
+            let mut list = if matches!(test, Predicate::Value(..)) { list } else { list.keys_only() };
             while let Some(synod_client::KeyValue { record, .. }) = list.next().await? {
                 if !test.holds(Some((record.stamp, &record.value)), || record.lease) {
                     return Ok(false);

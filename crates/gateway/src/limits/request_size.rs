@@ -4,7 +4,7 @@
 //! The cluster decides about each key later. Here only those are kept out who may do nothing.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use synod_client::txn::{DEEPEST, MOST_LATER};
+use synod_client::txn::{MAX_TXN_DEPTH, MAX_TXN_OPS};
 use tonic::Status;
 
 use crate::error::EtcdError;
@@ -18,7 +18,7 @@ const ENTRY_BYTES: usize = 1 << 10;
 /// limits.
 pub(crate) fn txn_memory_bytes(txn: &[u8]) -> Result<usize, EtcdError> {
     let mut entries = 0;
-    let is_within_limits = count_entries(txn, DEEPEST, &mut entries);
+    let is_within_limits = count_entries(txn, MAX_TXN_DEPTH, &mut entries);
     if is_within_limits {
         Ok(entries * ENTRY_BYTES)
     } else {
@@ -32,7 +32,7 @@ fn count_entries(txn: &[u8], depth: u8, entries: &mut usize) -> bool {
     fields(txn).all(|(number, entry)| {
         *entries += 1;
         let mut inner = fields(entry).filter(|(kind, _)| matches!((number, kind), (2 | 3, 4)));
-        *entries <= 2 * MOST_LATER
+        *entries <= 2 * MAX_TXN_OPS
             && inner.all(|(_, txn)| depth > 0 && count_entries(txn, depth - 1, entries))
     })
 }

@@ -44,12 +44,12 @@ fn s7_a_slot_of_a_newer_cluster_version_is_not_applied() {
         at(BatchVersion(BatchVersion::NEWEST.0 + 1)),
         at(BatchVersion::NEWEST),
     ];
-    let released = role::step(&mut driver.learner, &mut NothingToPersist, |learner, effects| {
+    let released = role::step_all(&mut driver.learner, &mut NothingToPersist, |learner, effects| {
         let fetched = Fetched { first: Slot(1), values, held: Slot(3), floor: Slot(1) };
         learner.on_message(AcceptorId(1).into(), ToLearner::Fetched(fetched), effects).unwrap();
     });
     let unsupported = format!("slot 2 has cluster version {}", ClusterVersion::NEWEST.number() + 1);
-    assert!(released.unwrap().halt.unwrap().contains(&unsupported));
+    assert!(released.unwrap().0.halt.unwrap().contains(&unsupported));
     assert_eq!((driver.applied(), driver.learner.stall()), (1, Some(Stall::UnsupportedClusterVersion)));
     driver.learner.assert_invariants();
 }

@@ -60,7 +60,8 @@ impl Peers {
         event: impl FnOnce(&mut Learner, &mut Out),
     ) {
         let learner = &mut self.drivers.get_mut(&id).unwrap().learner;
-        let released = role::step(learner, &mut NothingToPersist, event).unwrap();
+        // Control messages and named timers are left out: no comparison of states uses them.
+        let (released, _control) = role::step_all(learner, &mut NothingToPersist, event).unwrap();
         mail.extend(released.messages.into_iter().map(|(to, message)| (id, to, message)));
         if let Some(why) = released.halt {
             self.drivers.remove(&id);

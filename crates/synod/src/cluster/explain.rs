@@ -1,7 +1,7 @@
-//! `synod explain`: prints the distributed trace of one slot.
+//! `synod explain`: prints the distributed trace of one slot, or the recent control messages.
 
 use clap::Args;
-use synod_operator::explain::{Stopwatch, slot_trace};
+use synod_operator::explain::{Stopwatch, control_trace, slot_trace};
 use synod_protocol::Slot;
 
 use crate::exit::Exit;
@@ -15,8 +15,11 @@ use crate::output::Format;
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
     /// The slot
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    slot: u64,
+    #[arg(value_parser = clap::value_parser!(u64).range(1..), required_unless_present = "control")]
+    slot: Option<u64>,
+    /// Instead of a slot, list the recent messages about handovers, relays, upgrades and sites
+    #[arg(long, conflicts_with = "slot")]
+    control: bool,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -24,8 +27,13 @@ pub(crate) struct Explain {
 
 impl Explain {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let trace = slot_trace(&invocation.cluster, Slot(self.slot), Stopwatch::start(), None).await?;
-        self.output.report(&trace)?;
+        let cluster = &invocation.cluster;
+        match self.slot {
+            Some(slot) => {
+                self.output.report(&slot_trace(cluster, Slot(slot), Stopwatch::start(), None).await?)?
+            }
+            None => self.output.report(&control_trace(cluster).await?)?,
+        }
         Ok(Exit::Ok)
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use synod_client::txn::{Action, Done, Is, Test, Txn};
+use synod_client::txn::{Action, Comparison, Predicate, StepResult, Txn};
 use synod_client::{Client, Committed, KeyMetadata, KeyRange, KeyValue, Revision};
 use synod_console::eprintln;
 use synod_operator::text;
@@ -39,13 +39,13 @@ impl Condition {
     }
 
     /// The predicates, all of which must hold.
-    pub(crate) fn tests(&self) -> anyhow::Result<Vec<Test<Bytes>>> {
+    pub(crate) fn tests(&self) -> anyhow::Result<Vec<Predicate<Bytes>>> {
         let value = self.if_value.as_deref().map(|typed| self.value(typed)).transpose()?;
         let tests = [
-            self.if_absent.then_some(Test::ABSENT),
-            value.map(|value| Test::Value(Is::Equal, value)),
-            self.if_revision.map(|revision| Test::Modified(Is::Equal, Revision(revision))),
-            self.if_version.map(|version| Test::Version(Is::Equal, version)),
+            self.if_absent.then_some(Predicate::ABSENT),
+            value.map(|value| Predicate::Value(Comparison::Equal, value)),
+            self.if_revision.map(|revision| Predicate::Modified(Comparison::Equal, Revision(revision))),
+            self.if_version.map(|version| Predicate::Version(Comparison::Equal, version)),
         ];
         Ok(tests.into_iter().flatten().collect())
     }
@@ -55,7 +55,7 @@ impl Condition {
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,
-    tests: Vec<Test<Bytes>>,
+    tests: Vec<Predicate<Bytes>>,
     change: Action<Bytes>,
 ) -> anyhow::Result<Exit> {
     let keys = KeyRange::one(key);
@@ -65,18 +65,20 @@ pub(crate) async fn change_if(
     match (revision, seen.as_ref().map(|seen| &seen.steps[..])) {
         (Some(revision), _) => eprintln!("ok, revision {revision}"),
         _ if held => eprintln!("it wasn't there"),
-        (None, Some([Done::Read(found)])) => eprintln!("nothing was done: {}", how(found.first(), &tests)),
+        (None, Some([StepResult::Read(found)])) => {
+            eprintln!("nothing was done: {}", how(found.first(), &tests))
+        }
         (None, _) => eprintln!("nothing was done: it has another version"),
     }
     Ok(if held { Exit::Ok } else { Exit::Failed })
 }
 
-fn how(found: Option<&KeyValue>, tests: &[Test<Bytes>]) -> String {
+fn how(found: Option<&KeyValue>, tests: &[Predicate<Bytes>]) -> String {
     let Some(KeyValue { record, .. }) = found else { return "it isn't there".into() };
     let KeyMetadata { modified, version, .. } = record.stamp;
     let other = tests.iter().find_map(|test| match test {
-        Test::Value(_, value) if *value != record.value => Some("it has another value".into()),
-        Test::Modified(_, revision) if *revision != modified => {
+        Predicate::Value(_, value) if *value != record.value => Some("it has another value".into()),
+        Predicate::Modified(_, revision) if *revision != modified => {
             Some(format!("it was set by revision {modified}"))
         }
         _ => None,

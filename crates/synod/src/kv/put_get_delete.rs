@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
-use synod_client::txn::{Action, Done, Txn};
+use synod_client::txn::{Action, StepResult, Txn};
 use synod_client::{CallError, Client, Failure, KeyRange, KeyValue, LeaseId, Record};
 use synod_console::{duration, eprintln, println};
 use synod_operator::archive::Moment;
@@ -257,7 +257,7 @@ async fn delete_all(client: &Client, mut keys: KeyRange) -> anyhow::Result<Exit>
         let ended = client.txn(Txn::new().then(Action::Delete(part))).await;
         let committed =
             ended.with_context(|| format!("{deleted} of {all} keys are deleted; try again"))?.value;
-        if let Some([Done::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
+        if let Some([StepResult::Deleted(count)]) = committed.seen.as_ref().map(|seen| &seen.steps[..]) {
             deleted += count;
         }
         if all > MAX_SINGLE_DELETE_KEYS.get() {

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use synod_client::txn::{Action, Condition, Done, Is, Step, Test, Txn};
+use synod_client::txn::{Action, Comparison, Condition, Predicate, Step, StepResult, Txn};
 use synod_client::{Committed, KeyRange};
 use synod_console::eprintln;
 use synod_operator::text;
@@ -72,23 +72,23 @@ impl TxnCommand {
     }
 }
 
-fn print(done: &Done, format: Format) {
+fn print(done: &StepResult, format: Format) {
     match done {
-        Done::Put | Done::Txn(_) => {}
-        Done::Deleted(count) => eprintln!("{count} deleted"),
-        Done::Read(found) => found.iter().for_each(|found| format.found(found, false)),
+        StepResult::Put | StepResult::Txn(_) => {}
+        StepResult::Deleted(count) => eprintln!("{count} deleted"),
+        StepResult::Read(found) => found.iter().for_each(|found| format.found(found, false)),
     }
 }
 
 /// The result of a step, as JSON.
-fn step(done: &Done) -> Value {
+fn step(done: &StepResult) -> Value {
     match done {
-        Done::Put => json!({"put": true}),
-        Done::Deleted(count) => json!({"deleted": count}),
-        Done::Read(found) => {
+        StepResult::Put => json!({"put": true}),
+        StepResult::Deleted(count) => json!({"deleted": count}),
+        StepResult::Read(found) => {
             json!({"found": found.iter().map(|found| object(found, false)).collect::<Vec<_>>()})
         }
-        Done::Txn(held) => json!({"held": held}),
+        StepResult::Txn(held) => json!({"held": held}),
     }
 }
 
@@ -164,18 +164,18 @@ fn check_quotes(line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Test<Bytes>)> {
+fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Predicate<Bytes>)> {
     let (key, test) = match words {
-        [word, key] if word == b"absent" => (key, Test::ABSENT),
-        [word, key] if word == b"present" => (key, Test::Version(Is::Greater, 0)),
-        [key, is, value] => (key, Test::Value(comparison(is)?, value.clone().into())),
+        [word, key] if word == b"absent" => (key, Predicate::ABSENT),
+        [word, key] if word == b"present" => (key, Predicate::Version(Comparison::Greater, 0)),
+        [key, is, value] => (key, Predicate::Value(comparison(is)?, value.clone().into())),
         [what, key, is, number] => {
             let (is, number) = (comparison(is)?, text::excerpt(&text::escape(number)));
             let number: u64 = number.parse().with_context(|| format!("{number:?} is no number"))?;
             let test = match &what[..] {
-                b"version" => Test::Version(is, number),
-                b"created" => Test::Created(is, Revision(number)),
-                b"modified" => Test::Modified(is, Revision(number)),
+                b"version" => Predicate::Version(is, number),
+                b"created" => Predicate::Created(is, Revision(number)),
+                b"modified" => Predicate::Modified(is, Revision(number)),
                 _ => bail!("only `version`, `created` and `modified` are numbers of a key"),
             };
             (key, test)
@@ -185,12 +185,12 @@ fn condition(words: &[Vec<u8>]) -> anyhow::Result<(Vec<u8>, Test<Bytes>)> {
     Ok((key.clone(), test))
 }
 
-fn comparison(word: &[u8]) -> anyhow::Result<Is> {
+fn comparison(word: &[u8]) -> anyhow::Result<Comparison> {
     Ok(match word {
-        b"=" => Is::Equal,
-        b"!=" => Is::Different,
-        b"<" => Is::Less,
-        b">" => Is::Greater,
+        b"=" => Comparison::Equal,
+        b"!=" => Comparison::Different,
+        b"<" => Comparison::Less,
+        b">" => Comparison::Greater,
         _ => bail!("`{}` must be one of = != < >", text::excerpt(&text::escape(word))),
     })
 }
@@ -218,9 +218,9 @@ mod tests {
         let lines =
             "if a = \"x y\"\n\nif version b > 3\nif absent c\nthen put a \\x00\nthen list s/\nelse get a";
         let expected = Txn::new()
-            .when(KeyRange::one("a"), Test::Value(Is::Equal, "x y".into()))
-            .when(KeyRange::one("b"), Test::Version(Is::Greater, 3))
-            .when(KeyRange::one("c"), Test::ABSENT)
+            .when(KeyRange::one("a"), Predicate::Value(Comparison::Equal, "x y".into()))
+            .when(KeyRange::one("b"), Predicate::Version(Comparison::Greater, 3))
+            .when(KeyRange::one("c"), Predicate::ABSENT)
             .then(Action::put("a", "\0"))
             .then(Action::Read(KeyRange::prefix("s/")))
             .otherwise(Action::Read(KeyRange::one("a")));

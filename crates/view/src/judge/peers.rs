@@ -10,7 +10,7 @@ use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
     Accept, Message, Promise, Propose, StreamMode, Subscribe, ToAcceptor, ToProposer,
 };
-use synod_protocol::role::{NothingToPersist, Role, step};
+use synod_protocol::role::{NothingToPersist, Role, step_all};
 use synod_protocol::value::Entry;
 use synod_protocol::{
     AcceptorId, Ballot, ClientId, DiskId, LearnerId, NodeId, ProposerId, Slot, Value, message,
@@ -67,7 +67,8 @@ impl Acceptor {
             }
             _ => ToAcceptor::Prepare { ballot: asked, after: Slot::ZERO },
         };
-        let Ok(released) = step(&mut self.role, &mut self.disk, |role, effects| {
+        // The judge's lines are those of plain Paxos, so control messages and timers are left out.
+        let Ok((released, _control)) = step_all(&mut self.role, &mut self.disk, |role, effects| {
             role.on_message(asked.proposer.into(), message, effects).expect("the ballot is its sender's");
         });
         let (ballot, (_, answer)) = (asked.round, released.messages.into_iter().next()?);
@@ -153,7 +154,8 @@ impl Proposer {
         &mut self,
         happens: impl FnOnce(&mut synod_proposer::Proposer, &mut synod_process::Batch<synod_proposer::Proposer>),
     ) -> bool {
-        let Ok(released) = step(&mut self.role, &mut NothingToPersist, happens);
+        // Control messages and named timers are left out: this proposer hands over to nobody.
+        let Ok((released, _control)) = step_all(&mut self.role, &mut NothingToPersist, happens);
         // It asks all acceptors the same.
         for (_, message) in released.messages.iter().filter(|(to, _)| *to == AcceptorId(1).into()) {
             match message {

@@ -11,7 +11,7 @@ use synod_learner::Learner;
 use synod_process::{Batch, Timers};
 use synod_proposer::Proposer;
 use synod_protocol::message::{Message, ProposerStatus, Status, ToClient, ToLearner, ToProposer};
-use synod_protocol::role::{NothingToPersist, Persist, Role, TimerCommand, step};
+use synod_protocol::role::{NothingToPersist, Persist, Role, TimerCommand, step_all};
 use synod_protocol::{AcceptorId, ClientId, ClusterId, NodeId, Rosters, Slot, Value};
 
 use super::two_phase::{Coordinator, Participant};
@@ -62,7 +62,9 @@ impl<R: Role, P: Persist<R::Record, Error = Infallible>> Running<R, P> {
 
     /// Runs one step of the role. Its records are persisted before its messages are released.
     fn step(&mut self, happens: impl FnOnce(&mut R, &mut Batch<R>)) -> Sent {
-        let Ok(released) = step(&mut self.role, &mut self.disk, happens);
+        // Control messages and named timers are left out. They serve handovers, relays, leases and
+        // disk space, which no lesson is about, and their ticks would bury the timers of Paxos.
+        let Ok((released, _control)) = step_all(&mut self.role, &mut self.disk, happens);
         for order in released.timers {
             self.timers.apply(order, |delay| Duration::from_millis(self.clock_ms + delay.least_ms));
         }

@@ -2,7 +2,7 @@
 //! away again.
 
 use bytes::Bytes;
-use synod_client::rights::{Actor, Change, ROOT};
+use synod_client::rights::{Actor, ROOT, RightsChange};
 use synod_protocol::command::Operation;
 use synod_protocol::message::{KeyRange, Message, ToLearner};
 use synod_protocol::wire::Payload;
@@ -24,9 +24,9 @@ pub(super) fn change(random: &mut Random) -> Operation<Bytes> {
     let change = match random.below(7) {
         5 => return Operation::Limit { total_bytes: random.magnitude(20, 500) },
         6 => return Operation::Limit { total_bytes: 0 },
-        0 => Change::AddUser { user, password: None },
-        1 | 2 => Change::Take { user, role },
-        _ => Change::Give { user, role },
+        0 => RightsChange::AddUser { user, password: None },
+        1 | 2 => RightsChange::Take { user, role },
+        _ => RightsChange::Give { user, role },
     };
     Operation::Rights { change: wire::encode_opaque(&change) }
 }

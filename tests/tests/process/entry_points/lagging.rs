@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{LocalBoxFuture, join_all};
 use futures::{FutureExt, stream};
 use serde_json::{Value, json};
-use synod_client::rights::Change;
+use synod_client::rights::RightsChange;
 use synod_client::{KeyRange, LearnerId, LeaseId};
 use synod_gateway::api::etcdserverpb as api;
 use synod_protocol::message::Status;
@@ -34,8 +34,8 @@ async fn change_all(site: &Site, round: u64) {
     operator.put("k", round.to_string()).await.unwrap();
     operator.put_leased(name.clone(), "", lease(1)).await.unwrap();
     operator.put_leased("line/1", name.clone(), lease(1)).await.unwrap();
-    operator.change_rights(Change::AddRole { role: name.clone() }).await.unwrap();
-    operator.change_rights(Change::AddUser { user: name, password: None }).await.unwrap();
+    operator.change_rights(RightsChange::AddRole { role: name.clone() }).await.unwrap();
+    operator.change_rights(RightsChange::AddUser { user: name, password: None }).await.unwrap();
 }
 
 fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {

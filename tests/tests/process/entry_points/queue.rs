@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use rustix::process::Signal;
-use synod_client::rights::{Change, ROOT};
+use synod_client::rights::{ROOT, RightsChange};
 use synod_client::{Client, Options};
 use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
@@ -36,7 +36,9 @@ async fn waiters_leave_the_queue_when_their_gateway_stops_or_their_rights_end() 
     assert_eq!(tickets(&site.operator, "held").await.len(), 1, "a reported lock outlives its gateway");
 
     let (user, role) = (|| ROOT.to_string(), ROOT.to_string());
-    for change in [Change::AddUser { user: user(), password: None }, Change::Give { user: user(), role }] {
+    for change in
+        [RightsChange::AddUser { user: user(), password: None }, RightsChange::Give { user: user(), role }]
+    {
         site.operator.change_rights(change).await.unwrap();
     }
     site.operator.require_login(true).await.unwrap();

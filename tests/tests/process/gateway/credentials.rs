@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use sha2::Sha256;
 use synod::backup::Reader;
-use synod_client::rights::{Change, ROOT};
+use synod_client::rights::{ROOT, RightsChange};
 
 use site::{OPERATOR, PASSWORD, Site, USERS, key};
 
@@ -102,7 +102,7 @@ impl Trial {
                 self.end_tokens(Some(user));
             }
             Step::ToggleUser(user) if model.users.remove(user).is_some() => {
-                site.change(Change::RemoveUser { user: user.into() }).await;
+                site.change(RightsChange::RemoveUser { user: user.into() }).await;
                 self.end_tokens(Some(user));
             }
             Step::SetPassword(user) | Step::ToggleUser(user) => {
@@ -114,9 +114,9 @@ impl Trial {
                 let (user, role) = (name.into(), name.into());
                 *has_role = !*has_role;
                 site.change(if *has_role {
-                    Change::Give { user, role }
+                    RightsChange::Give { user, role }
                 } else {
-                    Change::Take { user, role }
+                    RightsChange::Take { user, role }
                 })
                 .await;
             }
@@ -250,7 +250,7 @@ async fn a7_a_certificate_binds_beside_an_ended_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certificate() {
     let site = Site::start("routes").await;
-    site.change(Change::RemoveUser { user: USERS[0].into() }).await;
+    site.change(RightsChange::RemoveUser { user: USERS[0].into() }).await;
     let routes = include_str!("../../../../crates/gateway/src/server/json.rs").lines();
     let routes = routes.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next());
     // Anybody may log in, and ask whether that is needed.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, LocalBoxStream};
 use futures::{FutureExt, StreamExt, TryFutureExt};
-use synod_client::txn::{Action, Done, Is, Test, Txn};
+use synod_client::txn::{Action, Comparison, Predicate, StepResult, Txn};
 use synod_client::{
     CallError, Client, Consistency, Failure, KeyMetadata, KeyRange, KeyValue, Refusal, Revision, WatchEvent,
 };
@@ -66,14 +66,15 @@ async fn answer(client: &Client, call: Call) -> Result<Answer, CallError> {
         Call::Put(key, value) => answer.changed = Some(client.put(key, value).await?.value.0),
         Call::Delete(key) => answer.changed = client.delete(key).await?.value.map(|revision| revision.0),
         Call::Txn { key, below, value, clear, read } => {
-            let txn = Txn::new().when(KeyRange::one(key.clone()), Test::Version(Is::Less, below));
+            let txn =
+                Txn::new().when(KeyRange::one(key.clone()), Predicate::Version(Comparison::Less, below));
             let txn = txn.then(Action::Delete(range(clear))).then(Action::put(key, value));
             let read = Action::Read(range(read));
             let done = client.txn(txn.then(read.clone()).otherwise(read)).await?.value;
             assert_eq!(done.held, done.revision.is_some());
             answer.changed = done.revision.map(|revision| revision.0);
             if let Some(mut seen) = done.seen {
-                let Some(Done::Read(found)) = seen.steps.pop() else { panic!("it has read nothing") };
+                let Some(StepResult::Read(found)) = seen.steps.pop() else { panic!("it has read nothing") };
                 (answer.as_of, answer.found) =
                     (Some(seen.revision.0), Some(found.into_iter().map(entry).collect()));
             }

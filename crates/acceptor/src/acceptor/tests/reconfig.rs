@@ -111,7 +111,7 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
     world.restart();
     let mut effects = Effects::default();
     world.acceptor.on_start(&mut effects);
-    let Ok(released) = effects.release(&mut Memory(&mut Vec::new()));
+    let Ok((released, _control)) = effects.release_all(&mut Memory(&mut Vec::new()));
     assert!(released.halt.is_some(), "started again");
     // Its disk was replaced by another one under the same name.
     let mut world = World::open();
@@ -121,7 +121,7 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
     joins.form(FormStep::Join { disk: DISK, cluster, rosters: rosters.into() });
     let mut effects = Effects::default();
     joins.acceptor.on_start(&mut effects);
-    let Ok(released) = effects.release(&mut Memory(&mut Vec::new()));
+    let Ok((released, _control)) = effects.release_all(&mut Memory(&mut Vec::new()));
     assert_eq!(released.halt, None, "it waits to become a member");
     // Another reconfiguration comes first, then its own, then its removal.
     for (number, disk, ends) in [(4, 12, false), (5, 44, false), (6, 13, true)] {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use bytes::Bytes;
-use synod_client::txn::{Action, DEEPEST, Step, Txn};
+use synod_client::txn::{Action, MAX_TXN_DEPTH, Step, Txn};
 use synod_client::{Client, Cluster, KeyRange};
 use tokio::task::JoinSet;
 
@@ -109,7 +109,10 @@ impl NeighbourLoad {
                 let lists = (0..128)
                     .fold(Txn::new(), |txn, _| txn.then(Action::Read(KeyRange::prefix(LARGE_PREFIX))));
                 client
-                    .txn((0..DEEPEST).fold(lists, |txn, _| Txn { then: vec![Step::Txn(txn)], ..Txn::new() }))
+                    .txn(
+                        (0..MAX_TXN_DEPTH)
+                            .fold(lists, |txn, _| Txn { then: vec![Step::Txn(txn)], ..Txn::new() }),
+                    )
                     .await?;
             }
             NeighbourLoad::GatewayWatches if number > 0 => Box::pin(gateway.watch()).await?,

@@ -174,6 +174,15 @@ fn controls() -> Vec<Control> {
         Control::Compacted(Revision(3)),
         Control::AskKeylessState,
         Control::KeylessState(Bytes::from_static(b"k"), true),
+        Control::AskControlTrace,
+        Control::ControlTrace(vec![crate::ControlEvent {
+            peer: p2.into(),
+            is_sent: true,
+            summary: "s".into(),
+            count: 2,
+            first_ago_us: 4,
+            last_ago_us: 3,
+        }]),
     ]
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::stream;
 use prost::Message;
 use serde_json::json;
-use synod_client::rights::{Change, ROOT};
+use synod_client::rights::{ROOT, RightsChange};
 use synod_client::{Consistency, LearnerId};
 use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
@@ -59,9 +59,9 @@ async fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
         match end {
             End::Password => site.set_password(user).await,
             End::AddedAgain => {
-                site.change(Change::RemoveUser { user: user.into() }).await;
+                site.change(RightsChange::RemoveUser { user: user.into() }).await;
                 site.add_user(user).await;
-                site.change(Change::Give { user: user.into(), role: user.into() }).await;
+                site.change(RightsChange::Give { user: user.into(), role: user.into() }).await;
             }
             End::LoginsOffAndOn => {
                 site.client.require_login(false).await.unwrap();

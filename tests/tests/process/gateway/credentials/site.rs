@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::{Value, json};
-use synod_client::rights::{Access, Change, ROOT};
+use synod_client::rights::{Access, ROOT, RightsChange};
 use synod_client::{Client, KeyRange, Options, Password};
 use synod_tests::{DEADLINE, Daemons};
 
@@ -78,17 +78,20 @@ impl Site {
         operate(&self.daemons, arguments, "").await;
     }
 
-    pub(super) async fn change(&self, change: Change) {
+    pub(super) async fn change(&self, change: RightsChange) {
         self.client.change_rights(change).await.unwrap();
     }
 
     pub(super) async fn add_user(&self, user: &str) {
-        self.change(Change::AddUser { user: user.into(), password: Some(Password::new(PASSWORD).hash()) })
-            .await;
+        self.change(RightsChange::AddUser {
+            user: user.into(),
+            password: Some(Password::new(PASSWORD).hash()),
+        })
+        .await;
     }
 
     pub(super) async fn set_password(&self, user: &str) {
-        self.change(Change::SetPassword {
+        self.change(RightsChange::SetPassword {
             user: user.into(),
             password: Some(Password::new(PASSWORD).hash()),
         })
@@ -99,14 +102,14 @@ impl Site {
     pub(super) async fn add_users(&self) {
         for name in [ROOT, USERS[0], USERS[1]] {
             self.add_user(name).await;
-            self.change(Change::AddRole { role: name.into() }).await;
-            self.change(Change::Grant {
+            self.change(RightsChange::AddRole { role: name.into() }).await;
+            self.change(RightsChange::Grant {
                 role: name.into(),
                 keys: KeyRange::one(name),
                 access: Access::ReadWrite,
             })
             .await;
-            self.change(Change::Give { user: name.into(), role: name.into() }).await;
+            self.change(RightsChange::Give { user: name.into(), role: name.into() }).await;
         }
         self.client.require_login(true).await.unwrap();
     }
