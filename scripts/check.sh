@@ -22,20 +22,19 @@ fail() {
     exit 1
 }
 
-# Installs packages of the distribution.
+# Installs packages of the distribution. Calls take turns, since one may run in the background.
 install() {
     command -v apt-get >/dev/null || return 1
     local as_root=()
     [ "$(id -u)" = 0 ] || as_root=(sudo)
-    "${as_root[@]}" apt-get update -q && "${as_root[@]}" apt-get install -qy --no-install-recommends "$@"
+    {
+        # A service that a package starts must not inherit the lock.
+        flock 9 && "${as_root[@]}" apt-get update -q && "${as_root[@]}" apt-get install -qy --no-install-recommends "$@" 9<&-
+    } 9<scripts/check.sh
 }
 
-# The linker, the browser and etcd come from the distribution, formatter and linter through rustup; each only if it is missing.
-prepare() {
-    if ! command -v cc >/dev/null; then
-        say "no C linker: installing gcc"
-        install gcc libc6-dev || fail "gcc could not be installed: install gcc or clang, then run this again"
-    fi
+# What the tests of real processes need of the distribution; each only if it is missing.
+prepare_processes() {
     if ! command -v chromedriver >/dev/null; then
         say "no browser for the tests of synod-view: installing Chromium"
         install chromium chromium-driver || say "Chromium could not be installed: these tests will be skipped, or fail in CI"
@@ -47,6 +46,14 @@ prepare() {
     if ! command -v promtool >/dev/null; then
         say "no promtool to check alerts with: installing Prometheus"
         install prometheus || say "Prometheus could not be installed: these tests will be skipped, or fail in CI"
+    fi
+}
+
+# The linker comes from the distribution, formatter and linter through rustup; each only if it is missing.
+prepare() {
+    if ! command -v cc >/dev/null; then
+        say "no C linker: installing gcc"
+        install gcc libc6-dev || fail "gcc could not be installed: install gcc or clang, then run this again"
     fi
     command -v cargo >/dev/null || fail "no cargo: install Rust (https://rustup.rs), then run this again"
     local component
@@ -131,6 +138,18 @@ page() {
     wasm=$(scripts/page.sh --check) && SYNOD_WASM=$wasm cargo test --locked --workspace --test process page::not_in_ci_ -- --ignored
 }
 
+# Runs tests in one build for all: a copy of the code, with the planted bugs behind switches. Many tests wait, so more run at
+# once than there are cores.
+in_copy() {
+    cargo run --locked --bin synod-mutants -- "$@" --test -- --include-ignored --skip not_in_ci_ \
+        --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
+}
+
+# Waits for this background job, if there is one. The step that needs its result tells its errors.
+finish() {
+    [ -z "$1" ] || wait "$1" || true
+}
+
 step() {
     local name=$1
     shift
@@ -151,11 +170,12 @@ run() {
     clippy) step clippy cargo clippy --locked --workspace --all-targets -- -D warnings ;;
     doc) RUSTDOCFLAGS="-D warnings" step doc cargo doc --locked --workspace --no-deps ;;
     test)
-        # One build: a copy of the code with the planted bugs behind switches. All tests run in it, with
-        # the long proofs and no bug. Beside them, each bug is switched on for its catchers.
-        # Tests of real processes mostly wait: so more run at once than there are cores.
-        SYNOD_SIMULATION_SEEDS=1000 SYNOD_VIRTUAL_TIMES=2 SYNOD_TORTURE_MINUTES=2 step test cargo run --locked --bin synod-mutants -- --bugs --test -- --include-ignored \
-            --skip not_in_ci_ --test-threads $((2 * $(getconf _NPROCESSORS_ONLN)))
+        # The copy's tests, with the long proofs and no bug. Beside them, each bug is switched on for its catchers.
+        finish "${installing:-}"
+        SYNOD_SIMULATION_SEEDS=1000 SYNOD_VIRTUAL_TIMES=2 step test in_copy --bugs --part others
+        # Load changes the outcome of the product's own timeouts, so nothing runs beside real processes.
+        finish "${building:-}"
+        SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
         ;;
     *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page" ;;
     esac
@@ -164,12 +184,21 @@ run() {
 prepare
 [ $# -gt 0 ] || set -- fmt lint deny clippy doc api test count
 steps=("$@")
+if [[ " ${steps[*]} " == *" page "* || ($(id -u) != 0 && " ${steps[*]} " == *" test "*) ]]; then
+    # In the foreground, sudo can ask for a password.
+    prepare_processes
+elif [[ " ${steps[*]} " == *" test "* ]]; then
+    # Downloads leave the cores idle, so the first steps run meanwhile.
+    prepare_processes </dev/null &
+    installing=$!
+fi
 if [[ " ${steps[*]} " == *" test count "* ]]; then
-    # Earlier steps often leave a core idle. This build takes only that time; `count` waits for it, and tells its errors.
+    # Earlier steps often leave a core idle. This build takes only that time; `count` tells its errors.
     set -m
     nice -n 19 "${counted[@]}" </dev/null >/dev/null 2>&1 &
+    building=$!
     set +m
-    trap 'kill %1 2>/dev/null' EXIT
+    trap 'kill -- "-$building" 2>/dev/null' EXIT
 fi
 for name in "${steps[@]}"; do
     run "$name"

@@ -23,6 +23,10 @@ use clap::Parser;
 
 use workshop::{Built, Workshop};
 
+/// Makes `scripts/bounded.sh` leave out the tests of real processes. Cargo can select a program of
+/// tests, but not exclude one.
+const WITHOUT_PROCESSES: &str = "SYNOD_WITHOUT_PROCESSES";
+
 #[derive(Debug, Parser)]
 #[command(
     name = "synod-mutants",
@@ -43,6 +47,9 @@ struct Flags {
     /// Run `cargo test` in the copy with the bugs of bugs.toml, all switched off
     #[arg(long, conflicts_with = "random")]
     test: bool,
+    /// With --test: run only this part of the tests [default: both, one after the other]
+    #[arg(long, value_enum, requires = "test")]
+    part: Option<Part>,
     #[command(flatten)]
     random: random::Flags,
     /// The project's directory
@@ -51,6 +58,14 @@ struct Flags {
     /// With --test: arguments for the tests
     #[arg(last = true, requires = "test")]
     arguments: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    /// The tests whose outcome no load can change; the catchers run beside them
+    Others,
+    /// The tests of real processes; nothing runs beside them
+    Processes,
 }
 
 fn main() -> Result<ExitCode> {
@@ -93,12 +108,19 @@ fn planted(workshop: &Workshop, flags: &Flags) -> Result<bool> {
         }
         return Ok(bugs.iter().all(|(name, bug)| bug.first_seed().is_none() || found.contains_key(name)));
     }
-    let mut cargo = workshop.cargo_test();
-    cargo.args(["--workspace", "--no-fail-fast", "--"]).args(&flags.arguments);
-    // Tests of real processes mostly wait. Meanwhile the catchers use the idle cores.
-    let tests = flags.test.then(|| cargo.spawn()).transpose()?;
+    let runs = |part| flags.test && flags.part.is_none_or(|only| only == part);
+    let cargo_test = |targets: &[&str]| {
+        let mut cargo = workshop.cargo_test();
+        cargo.args(["--workspace", "--no-fail-fast"]).args(targets).arg("--").args(&flags.arguments);
+        cargo
+    };
+    // Cargo runs one program of tests at a time. The catchers use the cores that this leaves idle.
+    let others =
+        runs(Part::Others).then(|| cargo_test(&[]).env(WITHOUT_PROCESSES, "1").spawn()).transpose()?;
     let missed = flags.bugs.is_some().then(|| catch::missed(&bugs, &programs));
-    let passed = tests.map(|mut tests| tests.wait()).transpose()?.is_none_or(|status| status.success());
+    let others = others.map(|mut tests| tests.wait()).transpose()?;
+    let processes = runs(Part::Processes).then(|| cargo_test(&["--test", "process"]).status()).transpose()?;
+    let passed = others.into_iter().chain(processes).all(|status| status.success());
     let Some(missed) = missed.transpose()? else { return Ok(passed) };
     missed.iter().for_each(|line| println!("MISSED {line}"));
     let catchers: usize = bugs.values().map(|bug| bug.caught.len()).sum();

@@ -1,7 +1,7 @@
 //! A copy of the project in which mistakes can be switched on.
 //!
 //! The copy is built in the project's own target directory, so dependencies are compiled once for
-//! both. Cargo keeps the two builds of our crates apart, because the copy's go through a wrapper.
+//! both. Cargo keeps the two builds of our crates apart, because the copy has its own wrapper.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -17,16 +17,9 @@ use crate::trial::Program;
 
 /// Tells tests that they run in the copy, and where the code without switches is.
 pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
-/// Runs the compiler without lints: code with switches isn't pretty. Some other shells drop
-/// variables with a hyphen in their names, and cargo sets such variables.
-///
-/// Tests within our libraries take a minute to optimize and a second to run: they aren't optimized.
+/// Runs the project's own wrapper without lints: code with switches isn't pretty.
 const WRAPPER: &str = r#"#!/usr/bin/env bash
-case " $* " in
-*" synod_checker "* | *" synod_model "*) ;;
-*"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
-esac
-exec "$@" --cap-lints=allow
+exec "${0%/*}/copy/scripts/rustc.sh" "$@" --cap-lints=allow
 "#;
 
 pub(crate) struct Workshop {
