@@ -64,7 +64,7 @@ impl LoginRateLimiter {
         let attempts = self.attempts((limiter.caller.clone(), user.clone()));
         let _attempt_permit = attempts.concurrency.acquire().await;
         if let (count @ FREE_FAILURES.., last) = attempts.failures() {
-            tokio::time::sleep_until((last + delay(count)).into()).await;
+            tokio::time::sleep_until(last + delay(count)).await;
         }
         let _check_permit = limiter.password_checks.acquire().await;
         let is_correct = verify.await?;
