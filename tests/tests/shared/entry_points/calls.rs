@@ -17,20 +17,20 @@ pub(super) const USERS: [&str; 2] = ["root", "app"];
 
 /// Adds the users with their rights, and switches logins on.
 pub(super) async fn add_users(operator: &Client) {
-    use rights::{Access, Change};
+    use rights::{Access, RightsChange};
 
     let (role, (reads, writes)) = (|| USERS[1].to_string(), RIGHTS);
-    let mut changes = vec![Change::AddRole { role: role() }];
+    let mut changes = vec![RightsChange::AddRole { role: role() }];
     for (keys, access) in [
         (KeyRange::range("k", reads), Access::Read),
         (KeyRange::range("k", writes), Access::Write),
         (KeyRange::prefix("line/"), Access::ReadWrite),
     ] {
-        changes.push(Change::Grant { role: role(), keys, access });
+        changes.push(RightsChange::Grant { role: role(), keys, access });
     }
     for user in USERS {
-        changes.push(Change::AddUser { user: user.into(), password: None });
-        changes.push(Change::Give { user: user.into(), role: user.into() });
+        changes.push(RightsChange::AddUser { user: user.into(), password: None });
+        changes.push(RightsChange::Give { user: user.into(), role: user.into() });
     }
     for change in changes {
         operator.change_rights(change).await.unwrap();
