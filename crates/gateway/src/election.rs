@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::Stream;
 use synod_client::txn::{Action, Comparison, Predicate, Txn};
 use synod_client::{Committed, KeyRange, LeaseId, Record};
@@ -92,7 +93,7 @@ impl CallContext {
     async fn update_leader_key(
         &self,
         leader: LeaderKey,
-        action: Action<bytes::Bytes>,
+        action: Action<Bytes>,
     ) -> Result<(Option<ResponseHeader>, bool), EtcdError> {
         require_key(&leader.key)?;
         let created_matches =
@@ -119,16 +120,25 @@ pub(crate) fn observe(
     ctx: Arc<CallContext>,
     request: &LeaderRequest,
 ) -> impl Stream<Item = Result<LeaderResponse, Status>> + use<> {
-    let observer = ctx.client.wait_queue(&request.name).observe();
-    futures::stream::try_unfold((ctx, observer, None), |(ctx, mut observer, written)| async {
+    let name = Bytes::copy_from_slice(&request.name);
+    let observer = ctx.client.wait_queue(&name).observe();
+    futures::stream::try_unfold((ctx, name, observer, None), |(ctx, name, mut observer, written)| async {
         drop(written);
         let mut reservation = ctx.limiter.empty_reservation();
-        let leader = observer.next_ticket().await.map_err(EtcdError::from)?;
         // The value counts until it is written, and the next one is asked for.
-        if !reservation.grow_or_overdraw(leader.record.value.len()) {
+        let leader = loop {
+            let leader = observer.next_ticket().await.map_err(EtcdError::from)?;
+            if reservation.grow_or_overdraw(leader.record.value.len()) {
+                break leader;
+            }
+            drop(leader);
             reservation.wait_for_overdraft().await?;
-        }
+            observer = ctx.client.wait_queue(&name).observe();
+        };
         let header = ctx.header(leader.record.stamp.modified);
-        Ok(Some((LeaderResponse { header, kv: Some(key_value(leader)) }, (ctx, observer, Some(reservation)))))
+        Ok(Some((
+            LeaderResponse { header, kv: Some(key_value(leader)) },
+            (ctx, name, observer, Some(reservation)),
+        )))
     })
 }

@@ -36,6 +36,7 @@ mod maintenance;
 mod membership;
 mod metrics;
 mod origin;
+mod read_progress;
 mod server;
 pub mod settings;
 mod shared_watch;

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::error::is_denial;
+use crate::read_progress::ReadProgress;
 use crate::util::lock;
-use crate::watch::progress::ReadProgress;
 
 /// The time in which a pair of user and address is logged once.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

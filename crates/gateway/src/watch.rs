@@ -12,7 +12,6 @@
 //! As in etcd, watches need no quorum, and wait through any outage: Go's client recreates its
 //! watches after each reconnect, and never revives one that was cancelled.
 
-pub(crate) mod progress;
 mod response_queue;
 mod responses;
 mod watcher;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyValue, WatchEvent};
+use synod_protocol::wire::hash_of;
 
 use super::wait_queue::{Holder, Ticket, WaitQueue};
 use crate::client::Client;
@@ -132,7 +133,7 @@ impl AsRef<Ticket> for Leadership {
 impl WaitQueue {
     /// Observes the first ticket of this queue: the current one, and then each new one.
     pub fn observe(self) -> Observer {
-        Observer { queue: self, last_leader: None, watch: None }
+        Observer { queue: self, last_leader: None, last_ticket: None, watch: None }
     }
 }
 
@@ -146,8 +147,9 @@ impl From<KeyValue> for Leader {
 #[derive(Debug)]
 pub struct Observer {
     queue: WaitQueue,
-    /// The ticket that was returned last.
-    last_leader: Option<KeyValue>,
+    /// The hashes of the last leader and of its whole record, so that an observer keeps no value.
+    last_leader: Option<u128>,
+    last_ticket: Option<u128>,
     /// The changes of the queue since it was last listed.
     watch: Option<Watch>,
 }
@@ -157,10 +159,10 @@ impl Observer {
     /// only for a moment may be skipped. This is cancel-safe: nothing is lost if the future is
     /// dropped.
     pub async fn next(&mut self) -> Result<Leader, CallError> {
-        let last = self.last_leader.clone().map(Leader::from);
+        let last = self.last_leader;
         loop {
             let leader = Leader::from(self.next_ticket().await?);
-            if last.as_ref() != Some(&leader) {
+            if last != self.last_leader {
                 return Ok(leader);
             }
         }
@@ -196,8 +198,9 @@ impl Observer {
             }
             let (leader, revision) = self.queue.leader().await?;
             self.watch = Some(self.queue.watch_after(revision));
-            if let Some(leader) = leader.filter(|leader| self.last_leader.as_ref() != Some(leader)) {
-                self.last_leader = Some(leader.clone());
+            if let Some(leader) = leader.filter(|leader| self.last_ticket != Some(hash_of(leader))) {
+                self.last_ticket = Some(hash_of(&leader));
+                self.last_leader = Some(hash_of(&(&leader.record.value, leader.record.stamp.created)));
                 return Ok(leader);
             }
         }

@@ -19,8 +19,8 @@ use crate::api::etcdserverpb::WatchResponse;
 use crate::grpc::JOINED_BYTES;
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
+use crate::read_progress::ReadProgress;
 use crate::util::lock;
-use crate::watch::progress::ReadProgress;
 
 /// The capacity of a queue. A larger response is queued alone.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);

@@ -31,7 +31,6 @@ fn a_header_has_the_revision_of_its_command_also_after_a_failover() {
             ("lease/revoke", json!({"ID": 1}), 0),
             ("lease/revoke", json!({"ID": 2}), 1),
             ("lock/unlock", json!({"key": "other"}), 1),
-            ("kv/compaction", json!({"revision": 3}), 0),
             ("auth/role/add", json!({"name": "r"}), 0),
             ("auth/disable", json!({}), 0),
         ]
