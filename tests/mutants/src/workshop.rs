@@ -1,7 +1,7 @@
 //! A copy of the project in which mistakes can be switched on.
 //!
 //! The copy is built in the project's own target directory, so dependencies are compiled once for
-//! both. Cargo keeps the two builds of our crates apart, because the copy has its own wrapper.
+//! both. Cargo keeps the two builds of our crates apart, because the copy's go through a wrapper.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -17,13 +17,19 @@ use crate::trial::Program;
 
 /// Tells tests that they run in the copy, and where the code without switches is.
 pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
-/// Runs the project's own wrapper without lints: code with switches isn't pretty.
+/// Runs the compiler without lints: code with switches isn't pretty. Some other shells drop
+/// variables with a hyphen in their names, and cargo sets such variables.
 ///
+/// Tests within our libraries take a minute to optimize and a second to run: they aren't optimized.
 /// Full optimization of the simulator takes a minute more, and saves 40 % of each seed's time. That
 /// pays only here, where thousands of seeds run.
 const WRAPPER: &str = r#"#!/usr/bin/env bash
-case " $* " in *" --crate-name synod_simulator "*) set -- "${@/#opt-level=1/opt-level=3}" ;; esac
-exec "${0%/*}/copy/scripts/rustc.sh" "$@" --cap-lints=allow
+case " $* " in
+*" --crate-name synod_simulator "*) set -- "${@/#opt-level=1/opt-level=3}" ;;
+*" synod_checker "* | *" synod_model "*) ;;
+*"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
+esac
+exec "$@" --cap-lints=allow
 "#;
 
 pub(crate) struct Workshop {
