@@ -71,6 +71,8 @@ pub(crate) struct Findings {
     pub(crate) placement: String,
     /// The revisions that the new cluster skips.
     pub(crate) skip: u64,
+    /// The lines about the later clusters that the operator has left out.
+    pub(crate) given_up: String,
     /// The findings of the earlier recovery that saved the base.
     pub(crate) earlier: Option<String>,
     pub(crate) choice: Choice,
@@ -158,6 +160,20 @@ pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
     }
 }
 
+/// The lines about the survivors of later clusters that are left out.
+pub(crate) fn describe_given_up(strangers: &[&Stranger]) -> String {
+    if strangers.is_empty() {
+        return String::new();
+    }
+    let names = Vec::from_iter(strangers.iter().map(|it| it.name.as_str())).join(", ");
+    let text = line("missing", format!("all writes of the later cluster that is left out: {names}"));
+    if strangers.iter().any(|it| it.generation.revision.is_some()) {
+        return text;
+    }
+    let advice = "its revision is unknown, so fencing tokens may fall: to be sure, add --bump-revision with more than it had reached";
+    text + &line("warning", advice)
+}
+
 /// The line about what `synod admin place` has set, if anything.
 pub(crate) fn describe_placement(edits: &PlacementEdits) -> String {
     let describe = |(node, location): (NodeId, &Location)| {
@@ -212,16 +228,21 @@ pub(crate) fn describe_gap(last: Slot, choice: &Choice, floors: &[(AcceptorId, S
 impl Findings {
     /// The report. Its lists of commands are cut short unless `is_full`.
     pub(crate) fn text(&self, is_full: bool) -> String {
+        let text = self.own_text(is_full);
+        let result = text.rfind("\nresult ").filter(|_| !self.given_up.is_empty());
+        let Some((before, result)) = result.map(|at| text.split_at(at + 1)) else { return text };
+        before.replace(&line("missing", NOTHING_MISSING), "") + &self.given_up + result
+    }
+
+    /// The report, as far as it concerns the recovered cluster.
+    fn own_text(&self, is_full: bool) -> String {
         let Findings { base: (name, base), choice, certain, last, .. } = self;
         let mut text = self.survivors.clone() + &line("base", name);
         if self.is_unidentified {
             text += &line("", "This backup doesn't name its cluster: make sure that it is the right one.");
         }
         if self.skip > REVISION_BUMP {
-            text += &line(
-                "skips",
-                format!("{} revisions, so that none of a later cluster is used again", self.skip),
-            );
+            text += &line("skips", format!("{} revisions", self.skip));
         }
         let keys = line("result", format!("{} keys at {last}", self.keys));
         match &self.earlier {

@@ -12,10 +12,12 @@ use synod_journal::directory::read_only::ReadOnly;
 use synod_operator::archive::{exact_moment, salvage};
 use synod_operator::backup;
 use synod_protocol::{PlacementEdits, Slot};
+use synod_store::{StateMachine, Storage};
 
 use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
 use crate::survivors::{Candidate, Earlier, LEFT_OUT, Source, Survivors};
+use crate::votes::loaded_revision;
 use crate::{findings, journal};
 
 /// The files by which a learner marks a state that may be wrong (S7).
@@ -64,7 +66,7 @@ pub(crate) fn read_states(
         let before = survivors.states.len();
         let outcome = match kind {
             None => read_backup(survivors, &path, &name)?,
-            Some(_) if survivors.leaves_out_path(&path) => Err(LEFT_OUT.into()),
+            Some(kind) if survivors.leaves_out_path(&path) => leave_out(survivors, &path, kind, &name)?,
             Some(Kind::Journal) => {
                 journals.push(path.clone());
                 Ok(())
@@ -86,6 +88,30 @@ pub(crate) fn read_states(
         edits.iter().for_each(|edits| _ = survivors.placement.merge(edits));
     }
     Ok(journals)
+}
+
+/// Reads a directory that is left out, only to learn whose revisions the new cluster must skip.
+fn leave_out(survivors: &mut Survivors, path: &Path, kind: Kind, name: &str) -> Outcome {
+    let mut alone = Survivors::new(survivors.limits)?;
+    // It may be left out because it can't be read.
+    let _unusable = match kind {
+        Kind::Journal => read_journals(&mut alone, &[path.into()], Slot::ZERO).map(Ok),
+        Kind::Checkpoints => read_checkpoints(&mut alone, path, name),
+        Kind::Store => read_store(&mut alone, path, name),
+        Kind::Archive(digits) => Ok(read_archive(&mut alone, path, name, digits)),
+    };
+    let Some(cluster) = alone.named_cluster() else { return Ok(Err(LEFT_OUT.into())) };
+    let states = || alone.states.iter().map(|state| &state.generation);
+    let loaded = alone.acceptors.iter().map(loaded_revision).max().flatten();
+    let generation = Generation {
+        cluster: Some(cluster),
+        lineage: states().find_map(|it| it.lineage),
+        revision: states().map(|it| it.revision).max().flatten().or(loaded),
+        ..Generation::default()
+    };
+    let (name, remaining) = (name.into(), Vec::new());
+    survivors.strangers.push(Stranger { name, remaining, generation, is_running: false, is_healthy: false });
+    Ok(Ok(()))
 }
 
 /// Finds the survivors in and below a directory with these entries, and notes what it passes over.
@@ -147,10 +173,15 @@ fn written_us(path: &Path) -> u64 {
     since.map_or(0, |since| since.as_micros() as u64)
 }
 
+/// What a learner's state says of its cluster, apart from its id.
+fn generation_in<S: Storage>(machine: &StateMachine<S>) -> Generation {
+    Generation { lineage: machine.lineage(), revision: Some(machine.revision()), ..Generation::default() }
+}
+
 fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     let read = ReadOnly::open(path).map(|disk| checkpoint_files::read(disk, survivors.limits));
-    let (time_us, verified) = match read {
-        Ok(Ok((machine, verified))) => (machine.time_us(), verified),
+    let (time_us, generation, verified) = match read {
+        Ok(Ok((machine, verified))) => (machine.time_us(), generation_in(&machine), verified),
         Ok(Err(CheckpointError::OtherLimits)) => return Err(RecoveryError::OtherLimits(name.into())),
         Ok(Err(error)) => return Ok(Err(error.to_string())),
         Err(error) => return Ok(Err(error.to_string())),
@@ -164,7 +195,7 @@ fn read_checkpoints(survivors: &mut Survivors, path: &Path, name: &str) -> Outco
     let state =
         Candidate::new(format!("{learner} in {name}"), Source::Checkpoints(path.into()), verified.applied);
     let state = Candidate { hash: Some(verified.chain), time_us: written_us(&path.join(file)), ..state };
-    survivors.states.push(state.dated(time_us));
+    survivors.states.push(Candidate { generation, ..state }.dated(time_us));
     Ok(Ok(()))
 }
 
@@ -187,10 +218,11 @@ fn read_store(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     };
     survivors.identify(name, owner.cluster)?;
     survivors.stopped.insert(owner.learner.into());
+    let generation = generation_in(&machine);
     let (slot, hash, date) = (machine.applied(), Some(machine.state_hash()), machine.time_us());
     let state =
         Candidate::new(format!("{} in {name}", owner.learner), Source::Store(Box::new(machine)), slot);
-    survivors.states.push(Candidate { hash, time_us, ..state }.dated(date));
+    survivors.states.push(Candidate { hash, time_us, generation, ..state }.dated(date));
     Ok(Ok(()))
 }
 
@@ -261,21 +293,43 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
     Ok(Ok(()))
 }
 
-/// Notes the backups that a search has come upon. Only their beginning is read.
+/// Notes the backups that a search has come upon. Most are read only at their beginning.
 pub(crate) fn note_unnamed_backups(survivors: &mut Survivors, cluster: Option<ClusterName>) {
     const WHY: &str = "a backup is used only if it is named itself";
     for path in std::mem::take(&mut survivors.unnamed_backups) {
         let name = path.display().to_string();
-        let own_slot = || {
+        let title = format!("the backup {name}");
+        if survivors.states.iter().any(|it| it.name == title)
+            || survivors.strangers.iter().any(|it| it.name == title)
+        {
+            continue;
+        }
+        let head = || {
             let mut reader = backup::Reader::open(&path).ok()?;
             while reader.records().ok()?.is_some_and(|records| records.is_empty()) {}
-            let is_own = generation_of(&reader).cluster?.matches(cluster?) && !reader.origin().is_rescued;
-            is_own.then_some(reader.moment().0)
+            let is_own = generation_of(&reader).cluster?.matches(cluster?);
+            Some((is_own, reader.origin().is_rescued, reader.is_restored(), reader.moment().0))
         };
-        match own_slot().filter(|_| !survivors.leaves_out_path(&path)) {
-            Some(slot) => survivors.pass_over((&name, &name), slot, WHY),
-            None if survivors.states.iter().any(|state| state.label == name) => {}
-            None => survivors.skip(&name, WHY),
+        let is_left_out = survivors.leaves_out_path(&path);
+        match head() {
+            Some((true, false, _, slot)) if !is_left_out => survivors.pass_over((&name, &name), slot, WHY),
+            // It may be of a cluster that was made from this one.
+            Some((false, _, true, _)) => {
+                match File::open(&path).ok().and_then(|file| verify_backup(file, title).ok()) {
+                    Some(Candidate { name: title, generation, .. }) => {
+                        let remaining = Vec::from_iter((!is_left_out).then_some(name));
+                        survivors.strangers.push(Stranger {
+                            name: title,
+                            remaining,
+                            generation,
+                            is_running: false,
+                            is_healthy: false,
+                        });
+                    }
+                    None => survivors.skip(&name, WHY),
+                }
+            }
+            Some(_) | None => survivors.skip(&name, WHY),
         }
     }
 }
@@ -292,13 +346,15 @@ fn read_archive(survivors: &mut Survivors, path: &Path, name: &str, digits: u32)
     let end = replay.reached.spot.0.previous();
     let date = Some(replay.reached.time_us).filter(|time_us| *time_us > 0);
     survivors.archives.push((name.into(), ClusterName { digits, id: base.origin.cluster_id }));
-    let generation = Generation { lineage: base.generation.lineage, ..Generation::default() };
+    let revision = Some(replay.reached.revision);
+    let generation = Generation { lineage: base.generation.lineage, revision, ..Generation::default() };
     survivors.states.push(base.dated(date.filter(|_| end <= base_slot)));
     let mut exact_slot = base_slot;
     if let Some((keyless, replay)) = exact_moment(path, base_slot, end) {
         (exact_slot, quota_bytes) = (keyless.slot, keyless.quota_bytes);
         let source = Source::ExactArchive(same_file()?, replay.into(), keyless);
         let state = Candidate::new(format!("the archive {name}, with its state file"), source, exact_slot);
+        let state = Candidate { generation: generation.clone(), ..state };
         survivors.states.push(state.dated(date.filter(|_| end <= exact_slot)));
     }
     if end > exact_slot {

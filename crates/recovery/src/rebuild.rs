@@ -141,11 +141,12 @@ fn conclude(
     let is_own = |it: &&Stranger| {
         it.generation.cluster.zip(generation.cluster).is_some_and(|(it, own)| it.matches(own))
     };
-    let given_up = survivors
-        .strangers
-        .iter()
-        .filter(|it| it.remaining.is_empty() && !is_own(it) && is_newer(it, &generation));
-    let skips = given_up.map(|it| it.generation.skip_after(findings.last.revision));
+    let is_given_up = |it: &&Stranger| {
+        it.remaining.is_empty() && !is_own(it) && it.generation.is_newer_than(&generation, true)
+    };
+    let given_up = Vec::from_iter(survivors.strangers.iter().filter(is_given_up));
+    findings.given_up = findings::describe_given_up(&given_up);
+    let skips = given_up.iter().map(|it| it.generation.skip_after(findings.last.revision));
     let skip = skips.chain([survivors.skip_revisions, base.origin.skip]).fold(REVISION_BUMP, u64::max);
 
     let mut origin = SnapshotOrigin::default();
@@ -452,6 +453,7 @@ impl Plan<'_> {
             refused,
             placement: findings::describe_placement(&self.survivors.placement),
             skip: REVISION_BUMP,
+            given_up: String::new(),
             earlier: self
                 .base
                 .earlier

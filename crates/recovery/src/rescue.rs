@@ -88,7 +88,11 @@ impl Rescue {
     pub async fn finished_in(&self, new: &Cluster) -> Option<(ClusterId, Revision)> {
         running::survey(new).await.0.iter().find_map(|group| {
             let generation = group.generation();
-            let is_finished = group.is_healthy() && generation.is_recovered_from(&self.generation);
+            let loaded =
+                self.generation.revision.map(|revision| Revision(revision.0.saturating_add(self.skip)));
+            let is_finished = group.is_healthy()
+                && generation.revision >= loaded
+                && generation.is_recovered_from(&self.generation);
             group.cluster.zip(generation.revision).filter(|_| is_finished)
         })
     }

@@ -8,13 +8,13 @@ use synod_operator::rpc::{self, Connection, RpcError};
 use synod_operator::{StatusPoller, membership};
 use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
 use synod_protocol::{
-    AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, PlacementEdits, Revision, Slot,
+    AcceptorId, Cluster, ClusterId, Freshness, LearnerId, NodeId, PlacementEdits, Revision, Slot, Stage,
 };
 
 use crate::error::RecoveryError;
 use crate::generations::{ClusterName, Generation, Stranger};
 use crate::survivors::{Candidate, LEFT_OUT, Source, Survivors};
-use crate::votes::{AcceptorVotes, has_quorum};
+use crate::votes::{AcceptorVotes, has_quorum, loaded_revision};
 
 /// Timeout for connecting, and then for each reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -166,12 +166,19 @@ pub(crate) async fn read(survivors: &mut Survivors, file: &Cluster) -> Result<()
         } else if group.is_unwritten() {
             survivors.new_members.push(group.name());
         } else {
+            let mut generation = group.generation();
+            for process in group.holders() {
+                if let (None, NodeId::Acceptor(id)) = (generation.revision, process.node) {
+                    let votes = fetch_votes(&process.file, id, Slot::ZERO).await.ok().flatten();
+                    generation.revision = votes.as_ref().and_then(loaded_revision);
+                }
+            }
             let remaining =
                 group.holders().map(|it| it.node).filter(|node| !survivors.leaves_out_node(*node));
             survivors.strangers.push(Stranger {
                 name: group.name(),
                 remaining: remaining.map(|node| node.to_string()).collect(),
-                generation: group.generation(),
+                generation,
                 is_running: true,
                 is_healthy: group.is_healthy(),
             });
@@ -214,7 +221,16 @@ fn choose_cluster(survivors: &Survivors, groups: &[Group]) -> Option<ClusterId> 
     let is_lost = |group: &&Group| {
         let generation = group.generation();
         let has_loaded = |state: &Candidate| generation.descends_from(&state.generation);
-        if group.is_unwritten() || is_replaced(group) {
+        if group.is_unwritten() {
+            // Users and leases take no revision. If nothing else is named, they are what is meant.
+            let is_new = |it: &Process| {
+                it.freshness.is_some_and(|it| it.stage == Some(Stage::New) && it.applied > Slot::ZERO)
+            };
+            survivors.states.is_empty()
+                && groups.len() == 1
+                && !group.is_healthy()
+                && group.processes.iter().any(is_new)
+        } else if is_replaced(group) {
             false
         } else if group.is_healthy() {
             // It is either this recovery's result, or needs none.

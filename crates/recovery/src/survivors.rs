@@ -235,7 +235,9 @@ impl Survivors {
 
     pub(crate) fn leaves_out_path(&self, path: &Path) -> bool {
         let Ok(path) = path.canonicalize() else { return false };
-        self.without.iter().any(|name| Path::new(name).canonicalize().is_ok_and(|named| named == path))
+        self.without
+            .iter()
+            .any(|name| Path::new(name).canonicalize().is_ok_and(|named| path.starts_with(named)))
     }
 
     /// The slot above which votes are needed. The vote for a learner's own slot is compared with
@@ -259,7 +261,10 @@ impl Survivors {
         let mut named = Vec::from_iter(named.into_iter().chain(self.archives.iter().cloned()));
         let in_files = |state: &Candidate| Some((state.name.clone(), state.generation.cluster?));
         if named.is_empty() {
-            named.extend(self.states.iter().filter_map(in_files));
+            let is_newest = |state: &&Candidate| {
+                !self.states.iter().any(|it| it.generation.descends_from(&state.generation))
+            };
+            named.extend(self.states.iter().filter(is_newest).filter_map(in_files));
         }
         named.sort_by_key(|(_, name)| name.id.is_none());
         let Some((first, own)) = named.first().cloned() else { return Ok(None) };

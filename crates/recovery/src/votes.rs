@@ -7,8 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use synod_protocol::command::{Call, Command, Operation, commands};
 use synod_protocol::message::Promise;
-use synod_protocol::{AcceptorId, Ballot, DiskPosition, DiskPositions, Rosters, Slot, Value, Voter};
+use synod_protocol::{
+    AcceptorId, Ballot, DiskPosition, DiskPositions, Revision, Rosters, Slot, Value, Voter,
+};
 
 /// An acceptor's latest vote for a slot.
 #[derive(Clone, Debug)]
@@ -80,6 +83,19 @@ pub struct Choice {
     pub chosen: Slot,
     /// Whether `values` includes every acknowledged write after the base.
     pub is_complete: bool,
+}
+
+/// The revision at which the acceptor's cluster was loaded, if it still has that vote.
+pub(crate) fn loaded_revision(acceptor: &AcceptorVotes) -> Option<Revision> {
+    let all = acceptor.votes.values().flat_map(|vote| commands(vote.value.bytes()).flatten());
+    let ends = all.filter_map(|command| match command {
+        // A restore asks which one is under way by an end at the highest revision.
+        Command::Call(Call { operation: Operation::RestoreEnd { revision, .. }, .. }) => {
+            Some(revision).filter(|revision| revision.0 < u64::MAX)
+        }
+        _ => None,
+    });
+    ends.max()
 }
 
 /// The positions of all disks, as far as any of `acceptors` knows them.

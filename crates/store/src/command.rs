@@ -89,6 +89,12 @@ impl<S: Storage> ApplyContext<'_, S> {
                 let outcome = self.revoke(lease)?;
                 Ok(self.with_receipt((session, sequence), outcome))
             }
+            // A restore compacts at revision 0, to see whether the cluster answers.
+            Operation::Compact { revision }
+                if revision > Revision::ZERO && self.check_not_loading().is_err() =>
+            {
+                Err(Refusal::Restoring)
+            }
             Operation::Compact { revision } => self.compact((session, sequence), revision),
             Operation::Rights { change } => {
                 let outcome = match AdminCommand::decode(change, self.batch_version.into()) {

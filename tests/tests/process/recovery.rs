@@ -210,9 +210,11 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
     synod(&daemons, "backup new.backup", 0).await;
     crate::archives::archiver(&daemons, &[]).await.kill().await.unwrap();
     daemons.kill_all();
-    for files in ["first archive", "old archive", "late.backup new.backup"] {
+    for files in ["first archive", "old archive"] {
         says(&synod(&daemons, &format!("admin recover {files}"), 1).await, &["different clusters"]);
     }
+    let later = synod(&daemons, "admin recover late.backup new.backup --save later.backup", 0).await;
+    says(&later, &["late.backup: it belongs to another cluster, the earlier one"]);
     let mixed = "admin recover new.backup early.backup old --save mixed.backup";
     says(&synod(&daemons, mixed, 1).await, &["new.backup: another cluster, which is newer"]);
     let mixed = synod(&daemons, &format!("{mixed} --without new.backup"), 0).await;

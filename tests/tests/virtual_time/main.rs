@@ -26,6 +26,7 @@ mod entry_points;
 #[path = "../shared/frames.rs"]
 mod frames;
 mod gateway;
+mod generations;
 mod healing;
 mod http;
 #[path = "../shared/json.rs"]

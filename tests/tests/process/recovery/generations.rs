@@ -94,6 +94,9 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
     says(&synod(&daemons, &format!("{back} --without a1,l1"), 0).await, &["left out by --without", "2 keys"]);
 
     start_anew(&mut daemons, "second").await;
+    let stopped =
+        synod(&daemons, "admin recover --save stopped.backup first second --without second", 0).await;
+    says(&stopped, &["skips      20000000000", "all writes of the later cluster"]);
     synod(&daemons, "admin recover --yes back.backup", 0).await;
     let next = client(&daemons).put("next", "1").await.unwrap().value;
     assert!(next > last, "revision {next} was used by the cluster that was left out");
