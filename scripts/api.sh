@@ -43,12 +43,25 @@ if [ ! -d "$released" ]; then
 fi
 document "$root" "$work/current" --locked
 
+# Prints the report of cargo-semver-checks on the JSON files $1 and $2, and fails if it objects.
+compare() {
+    cargo semver-checks --release-type minor --baseline-rustdoc "$1" --current-rustdoc "$2" 2>&1
+}
+
+# The objections in the report on standard input, without their places.
+objections() {
+    sed -n '/^Failed in:/,/^$/{ s/,\{0,1\} in [^ ]*:[0-9]*$//; /^  /p; }' | sort
+}
+
 failed=0
 bin=$("$root/scripts/build.sh" dev synod-api)
 "$bin/synod-api" "$released" "$work/current" || failed=1
 for json in "$released"/*.json; do
     library=$(basename "$json" .json)
-    if report=$(cargo semver-checks --release-type minor --baseline-rustdoc "$json" --current-rustdoc "$work/current/$library.json" 2>&1); then
+    # The tool confuses methods of one name in several impls of a type. So it objects to them even in the release itself,
+    # and such objections don't count. synod-api tells those impls apart.
+    if report=$(compare "$json" "$work/current/$library.json") ||
+        { found=$(objections <<<"$report") && [ -n "$found" ] && [ "$found" = "$(compare "$json" "$json" | objections)" ]; }; then
         echo "cargo-semver-checks: $library is compatible"
     else
         printf 'cargo-semver-checks: %s is not compatible\n%s\n' "$library" "$report"

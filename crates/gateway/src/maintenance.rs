@@ -7,7 +7,7 @@ mod bbolt;
 mod move_leader;
 pub(crate) mod snapshot;
 
-use synod_client::{At, Consistency, KeyRange, Slot};
+use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -41,9 +41,16 @@ impl CallContext {
         let (At { value: revision, slot: Slot(slot) }, poller) =
             (self.refresh_status().await?, self.membership.poller());
         let (size, has_leader) = (to_i64(poller.bytes()), poller.has_leader());
+        let mut errors = Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message()));
+        // The empty key is the only one that a loading cluster answers.
+        if let Err(CallError::Failed(Failure::Refused(refusal @ Refusal::Restoring))) =
+            self.admin_client.record("\0", Consistency::Stale).await
+        {
+            errors.push(refusal.to_string());
+        }
         Ok(StatusResponse {
             header: self.header(revision),
-            errors: Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message())),
+            errors,
             storage_version: CLUSTER_VERSION.into(),
             downgrade_info: Some(Default::default()),
             version: VERSION.into(),

@@ -146,8 +146,10 @@ impl Sessions {
         effects: &mut Out,
     ) {
         for receipt in all {
-            let attached = self.attachments.client(receipt.session).filter(|_| may_serve(state));
+            let session = receipt.session;
+            let attached = self.attachments.client(session).filter(|_| may_serve(state));
             self.receipts.deliver(receipt, attached, effects);
+            self.receipts.trim(session, &state.machine);
         }
     }
 
@@ -184,7 +186,10 @@ impl Sessions {
         }
         for reply in applied.replies {
             let client = match reply.outcome {
-                Outcome::Closed => self.attachments.detach(reply.session),
+                Outcome::Closed => {
+                    self.receipts.trim(reply.session, &state.machine);
+                    self.attachments.detach(reply.session)
+                }
                 Outcome::Put { .. }
                 | Outcome::Deleted { .. }
                 | Outcome::Restored
@@ -202,6 +207,7 @@ impl Sessions {
         }
         for session in applied.expired {
             info!(%session, %slot, "expired");
+            self.receipts.trim(session, &state.machine);
             if let Some(client) = self.attachments.detach(session).filter(|_| may_serve) {
                 outbox.push_session_end(client, session);
             }
@@ -218,6 +224,7 @@ impl Sessions {
         effects: &mut Out,
     ) {
         let machine = &state.machine;
+        self.receipts.on_installed(machine);
         for (session, client) in self.attachments.opened_up_to(machine.applied()) {
             if admission.may_attach(client, session, state) {
                 machine.all_cached_replies(session).for_each(|reply| outbox.push_reply(client, reply));

@@ -29,8 +29,8 @@ pub use crate::compat::restore_aliases::*;
 use crate::waiter::STALL_TIMEOUT;
 #[doc(hidden)]
 pub use lineage::RECOVERY_SKIP;
-use lineage::Start;
 pub(crate) use lineage::how_to_finish;
+use lineage::{Content, Start};
 use pipeline::Progress;
 
 /// Why a backup wasn't restored.
@@ -224,7 +224,8 @@ pub async fn load(
         formation::form_if_new(client.cluster(), settings, &wanted, old, &mut report).await?;
     }
     let mut progress = Progress::begin(client, report).await;
-    let (backup, lineage) = match lineage::begin(client, wanted, &rights, &mut progress).await? {
+    let content = Content { rights: &rights, leases: &leases };
+    let (backup, lineage) = match lineage::begin(client, wanted, content, &mut progress).await? {
         Start::Load { backup, lineage } => (backup, lineage),
         Start::Finished(revision) => {
             summary.revision = revision;

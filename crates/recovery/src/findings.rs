@@ -14,7 +14,9 @@ use jiff::tz::TimeZone;
 use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
-use synod_protocol::{AcceptorId, ClusterId, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire};
+use synod_protocol::{
+    AcceptorId, ClusterId, Lineage, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire,
+};
 
 use crate::error::RecoveryError;
 use crate::generations::{Generation, REVISION_BUMP, Stranger};
@@ -146,7 +148,15 @@ pub(crate) fn newer_clusters(strangers: &[&Stranger]) -> RecoveryError {
     let describe = |it: &&Stranger| {
         let revision =
             it.generation.revision.map_or(String::new(), |revision| format!(", at revision {revision}"));
-        format!("{}: another cluster, which is newer than the result{revision}", it.name)
+        let is_only_restored = |lineage: Lineage| {
+            !lineage.is_recovery && it.generation.revision == Some(lineage.loaded_revision())
+        };
+        let what = if it.generation.lineage.is_some_and(is_only_restored) {
+            "which `synod restore` has loaded without a recovery's skip of revisions"
+        } else {
+            "which is newer than the result"
+        };
+        format!("{}: another cluster, {what}{revision}", it.name)
     };
     let advice = if strangers.iter().all(|it| it.is_healthy) {
         "That cluster runs, and needs no recovery."

@@ -24,6 +24,7 @@ const BREAKING: &[Case] = &[
     ("result", "pub fn f() -> Option<u8> { None }", "pub fn f() -> Option<i8> { None }"),
     ("our_argument", "pub struct A; pub struct B; pub fn f(_: A) {}", "pub struct A; pub struct B; pub fn f(_: B) {}"),
     ("namesake", "pub fn f(_: std::fmt::Error) {}", "pub fn f(_: std::io::Error) {}"),
+    ("receiver_in_one_impl", "pub struct S<T>(T); impl S<u8> { pub fn f(&self) {} } impl S<i8> { pub fn f(self) {} }", "pub struct S<T>(T); impl S<u8> { pub fn f(self) {} } impl S<i8> { pub fn f(self) {} }"),
     ("receiver", "pub struct S; impl S { pub fn f(&self) {} }", "pub struct S; impl S { pub fn f(&mut self) {} }"),
     ("asynchronous", "pub fn f() {}", "pub async fn f() {}"),
     ("not_const", "pub const fn f() {}", "pub fn f() {}"),

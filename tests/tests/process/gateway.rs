@@ -3,14 +3,12 @@
 //! back.
 
 mod compaction;
-mod credentials;
 mod edges;
 mod fair_scheduling;
 mod fields;
 mod memory;
 mod moving;
 mod outages;
-mod packed;
 mod parts;
 mod random;
 pub(crate) mod servers;

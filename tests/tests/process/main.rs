@@ -34,7 +34,6 @@ mod encrypted;
 mod entry_points;
 mod examples;
 mod explain;
-mod extremes;
 #[path = "../shared/frames.rs"]
 mod frames;
 mod full_disk;

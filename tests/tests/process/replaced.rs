@@ -3,10 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
-use synod::membership;
-use synod::membership::Edit;
 use synod_protocol::membership::disk_positions::POSITION_STEP;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{AcceptorId, NodeId};
@@ -171,21 +168,4 @@ async fn s12_a_disk_restored_from_a_copy_is_refused_though_every_process_has_res
     daemons.kill(A1);
     put(&daemons, "with a3", "4").await;
     assert_eq!(get(&daemons, "without a3").await, "3");
-}
-
-#[tokio::test]
-async fn m2_a_lost_disk_that_was_needed_is_not_replaced() {
-    let mut daemons = Daemons::formed("not-replaced", (1, 1, 1)).await;
-    daemons.kill(A1);
-    std::fs::remove_dir_all(daemons.data_dir(A1)).unwrap();
-    daemons.start(A1);
-    daemons.wait_for("a1 to answer", async |daemons| daemons.status(A1).await).await;
-    let edit = Edit { replace: vec![(A1, None)], ..Edit::default() };
-    let timeout = Duration::from_secs(3);
-    let refused =
-        membership::reconfigure(&daemons.cluster, &edit, timeout, |_| {}).await.unwrap_err().to_string();
-    assert!(
-        refused.contains("only a leader changes members") && refused.contains("restore a backup"),
-        "{refused}"
-    );
 }

@@ -4,6 +4,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
+/// The bcrypt hash of "new", in base64.
+pub(crate) const HASHED: &str =
+    "JDJiJDA0JDkwaVR2M04wVjN0dlBHSGUvOFJFQnV0LkVLYXlMeU01aWV3WUZ5M282RzZIUTh3ZW5HdUFH";
+
 /// The body of a request.
 pub(crate) fn request_text(call: &str, mut ask: Value) -> String {
     // Users and roles have names in letters.

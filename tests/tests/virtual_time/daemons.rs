@@ -2,10 +2,12 @@
 //! tests' cluster, so that both programs can share a test.
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
+use synod::backup::{self, Target};
 use synod::membership::{self, Edit, MemberAddress};
 use synod_client::{Client, Options, Protection};
 use synod_protocol::message::{PhaseName, Status};
@@ -93,6 +95,21 @@ impl Daemons {
     /// A client with a long deadline, on the test's own host.
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.cluster.clone(), Options { deadline: DEADLINE })
+    }
+
+    /// Makes a backup, like `synod backup`.
+    pub(crate) async fn back_up(&self, file: &Path) {
+        let client = self.client();
+        let slot = backup::linearizable_slot(&client).await.unwrap();
+        client.close().await.unwrap();
+        backup::back_up(&self.cluster, Target::file(file, false).unwrap(), slot, |_| {}).await.unwrap();
+    }
+
+    /// Restores a backup, like `synod restore`.
+    pub(crate) async fn restore(&self, file: &Path) {
+        let (client, file) = (self.client(), File::open(file).unwrap());
+        synod::restore::restore(&client, &self.cluster.limits, file, |_| {}).await.unwrap();
+        client.close().await.unwrap();
     }
 
     pub(crate) fn nodes(&self) -> Vec<NodeId> {

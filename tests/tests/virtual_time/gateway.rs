@@ -3,9 +3,13 @@
 mod alerts;
 mod bursts;
 mod compaction;
+mod credentials;
+mod edges;
+mod fair_scheduling;
 mod kube;
 mod neighbours;
 mod outages;
+mod packed;
 mod receipts;
 pub(crate) mod server;
 mod streams;

@@ -13,12 +13,12 @@ use crate::Daemons;
 pub(crate) async fn send(
     address: &str,
     request: hyper::http::request::Builder,
-    body: String,
+    body: impl Into<Bytes>,
 ) -> Response<Incoming> {
     let stream = Socket::connect(address).await.unwrap().into_stream().unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     host::spawn(connection);
-    let request = request.header("host", "localhost").body(Full::new(Bytes::from(body)));
+    let request = request.header("host", "localhost").body(Full::new(body.into()));
     sender.send_request(request.unwrap()).await.unwrap()
 }
 

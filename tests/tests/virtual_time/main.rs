@@ -23,6 +23,7 @@ mod daemons;
 mod data_model;
 mod disk_engine;
 mod entry_points;
+mod extremes;
 #[path = "../shared/frames.rs"]
 mod frames;
 mod gateway;

@@ -74,3 +74,22 @@ fn after_a_kill_at_any_step_the_same_command_finishes_the_reconfiguration() {
         clients.finish_well().await;
     });
 }
+
+#[test]
+fn m2_a_lost_disk_that_was_needed_is_not_replaced() {
+    for_seeds(async || {
+        const A1: AcceptorId = AcceptorId(1);
+        let mut daemons = Daemons::formed("not-replaced", (1, 1, 1)).await;
+        daemons.hosts.wipe(A1);
+        daemons.start(A1);
+        daemons.wait_for("a1 to answer", async |daemons| daemons.status(A1).await).await;
+        let edit = Edit { replace: vec![(A1, None)], ..Edit::default() };
+        let timeout = Duration::from_secs(3);
+        let refused =
+            membership::reconfigure(&daemons.cluster, &edit, timeout, |_| {}).await.unwrap_err().to_string();
+        assert!(
+            refused.contains("only a leader changes members") && refused.contains("`synod admin recover`"),
+            "{refused}"
+        );
+    });
+}

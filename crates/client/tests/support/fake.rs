@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use synod_link::{Frame, FrameReader, LinkError, PendingLink};
+use synod_link::{Frame, FrameReader, LinkError, PendingLink, Received};
 use synod_protocol::command::{Command, SessionId, commands};
 use synod_protocol::message::{
     AcceptorStatus, Attach, AttachState, FormStep, Formation, Message, Propose, ProposeRefusal, ReadOutcome,
@@ -15,7 +15,10 @@ use synod_protocol::message::{
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
-use synod_protocol::{AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Slot};
+use synod_protocol::{
+    AcceptorId, Ballot, Cluster, ClusterId, Control, DiskId, LearnerId, NodeId, ProposerId, Slot,
+    VersionReport,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
@@ -122,9 +125,13 @@ impl Fake {
             tokio::select! {
                 _ = cut.changed() => return,
                 message = receive(&mut link.reader, node) => match message {
-                    Ok(Some(message)) => self.on_message(node, message, &sender),
-                    Ok(None) => {
+                    Ok(Asked::Message(message)) => self.on_message(node, message, &sender),
+                    Ok(Asked::Trace) => {
                         link.outbox.push_trace(&TraceMessage::Events(Box::default()));
+                        let _gone = link.outbox.drain().await;
+                    }
+                    Ok(Asked::Versions) => {
+                        link.outbox.push_control(&Control::Versions(VersionReport::new("fake", None, true)));
                         let _gone = link.outbox.drain().await;
                     }
                     Err(_) => return,
@@ -160,8 +167,14 @@ impl Fake {
     }
 }
 
-/// The next message to `node`, or `None` for a request for its trace events.
-async fn receive(reader: &mut FrameReader, node: NodeId) -> Result<Option<Message>, LinkError> {
+enum Asked {
+    Message(Message),
+    Trace,
+    Versions,
+}
+
+/// The next request to `node`.
+async fn receive(reader: &mut FrameReader, node: NodeId) -> Result<Asked, LinkError> {
     match node {
         NodeId::Acceptor(_) => next(reader, Message::Acceptor).await,
         NodeId::Proposer(_) => next(reader, Message::Proposer).await,
@@ -170,15 +183,13 @@ async fn receive(reader: &mut FrameReader, node: NodeId) -> Result<Option<Messag
     }
 }
 
-async fn next<M: Payload>(
-    reader: &mut FrameReader,
-    message: fn(M) -> Message,
-) -> Result<Option<Message>, LinkError> {
+async fn next<M: Payload>(reader: &mut FrameReader, message: fn(M) -> Message) -> Result<Asked, LinkError> {
     loop {
-        match reader.frame().await? {
-            Frame::Message(body, _) => return Ok(Some(message(body))),
-            Frame::Aside(_) => return Ok(None),
-            Frame::Question | Frame::Answer => {}
+        match reader.receive().await? {
+            Received::Frame(Frame::Message(body, _)) => return Ok(Asked::Message(message(body))),
+            Received::Frame(Frame::Aside(_)) => return Ok(Asked::Trace),
+            Received::Control(control, _) if *control == Control::AskVersions => return Ok(Asked::Versions),
+            _ => {}
         }
     }
 }

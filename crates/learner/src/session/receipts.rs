@@ -2,26 +2,24 @@
 //! response.
 //!
 //! Replies are frozen, and cached in the replicated state. A receipt is neither: it precedes the
-//! reply as a control message. Every learner remembers the latest ones, so a gateway that fails
-//! over gets them with the cached replies.
+//! reply as a control message. Every learner keeps a receipt while its reply is cached, so a
+//! gateway that fails over gets both, and a session has no more receipts than fit its window (I14).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::Receipt;
 use synod_protocol::command::SessionId;
 use synod_protocol::{ClientId, Control};
+use synod_store::{StateMachine, Storage};
 
 use crate::timer::Out;
-
-/// Maximum number of remembered receipts (I14): some seconds of the writes that have one.
-const MAX_RECENT: usize = 1 << 14;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Receipts {
     /// The connections that get receipts.
     gateways: BTreeSet<ClientId>,
-    /// Oldest first. Those of renewals may be large, and aren't among them.
-    recent: VecDeque<Receipt>,
+    /// By session and sequence. Those of renewals may be large, and aren't among them.
+    kept: BTreeMap<(SessionId, u64), Receipt>,
 }
 
 impl Receipts {
@@ -37,28 +35,41 @@ impl Receipts {
         self.gateways.contains(&client)
     }
 
-    /// Remembers a receipt, and sends it to the attached client if that is a gateway.
+    /// Keeps a receipt, and sends it to the attached client if that is a gateway.
     pub(super) fn deliver(&mut self, receipt: Receipt, attached: Option<ClientId>, effects: &mut Out) {
         if receipt.ttls_ms.is_empty() {
-            if self.recent.len() == MAX_RECENT {
-                self.recent.pop_front();
-            }
-            self.recent.push_back(receipt.clone());
+            self.kept.insert((receipt.session, receipt.sequence), receipt.clone());
         }
         if let Some(client) = attached.filter(|client| self.is_gateway(*client)) {
             effects.send_control(client, Control::Receipt(receipt));
         }
     }
 
-    /// Sends a gateway that has just attached the receipts of the calls that it waits for.
-    pub(super) fn resend(&self, client: ClientId, session: SessionId, pending: &[u64], effects: &mut Out) {
-        if pending.is_empty() || !self.is_gateway(client) {
-            return;
-        }
-        let pending = BTreeSet::from_iter(pending);
-        for receipt in self.recent.iter().filter(|it| it.session == session && pending.contains(&it.sequence))
+    /// Drops a session's receipts up to the first whose reply is still cached.
+    #[cold]
+    pub(super) fn trim<S: Storage>(&mut self, session: SessionId, machine: &StateMachine<S>) {
+        while let Some((&call, _)) = self.kept.range((session, 0)..=(session, u64::MAX)).next()
+            && !is_cached(call, machine)
         {
-            effects.send_control(client, Control::Receipt(receipt.clone()));
+            self.kept.remove(&call);
         }
     }
+
+    /// Drops the receipts of calls that have ended in slots which a snapshot has skipped.
+    pub(super) fn on_installed<S: Storage>(&mut self, machine: &StateMachine<S>) {
+        self.kept.retain(|call, _| is_cached(*call, machine));
+    }
+
+    /// Sends a gateway that has just attached the receipts of the calls that it waits for.
+    pub(super) fn resend(&self, client: ClientId, session: SessionId, pending: &[u64], effects: &mut Out) {
+        if self.is_gateway(client) {
+            for receipt in pending.iter().filter_map(|sequence| self.kept.get(&(session, *sequence))) {
+                effects.send_control(client, Control::Receipt(receipt.clone()));
+            }
+        }
+    }
+}
+
+fn is_cached<S: Storage>((session, sequence): (SessionId, u64), machine: &StateMachine<S>) -> bool {
+    machine.cached_replies(session, &[sequence]).next().is_some()
 }

@@ -67,7 +67,10 @@ fn d14_a_long_list_outlives_other_lists_and_a_compaction() {
     driver.choose(12, &[batch(&[Command::Call(Call { session, sequence: 12, lowest: 1, operation })])]);
     let ToLearner::Look(mut rest) = query(2, Consistency::Stale, None) else { unreachable!() };
     assert!(rest.next_page(first));
-    let sent = driver.receive(C7, ToLearner::Look(rest));
-    let [(_, QueryResult::Part(last))] = &seen(&sent, C7)[..] else { panic!("D14: {sent:?}") };
+    // The others have displaced its snapshot, and each request undoes a slice of the history.
+    let mut results =
+        (0..20).map(|_| seen(&driver.receive(C7, ToLearner::Look(rest.clone())), C7).remove(0).1);
+    let last = results.find(|result| *result != query::RETRY_AT_ONCE);
+    let Some(QueryResult::Part(last)) = last else { panic!("D14: {last:?}") };
     assert_eq!(last.found[0].record.value, "1");
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -63,7 +64,8 @@ pub struct Unpacked<R>(Packing<R>);
 #[derive(Debug)]
 enum Packing<R> {
     Plain(BufReader<R>),
-    Gzip(Box<MultiGzDecoder<BufReader<R>>>),
+    /// [`Reader`] is released as unwind safe, and the decoder shares its state with nobody.
+    Gzip(AssertUnwindSafe<Box<MultiGzDecoder<BufReader<R>>>>),
 }
 
 impl<R: Read> Unpacked<R> {
@@ -72,7 +74,7 @@ impl<R: Read> Unpacked<R> {
         const GZIP_FIRST_BYTE: u8 = 0x1f;
         let mut input = BufReader::new(input);
         if input.fill_buf()?.first() == Some(&GZIP_FIRST_BYTE) {
-            return Ok(Unpacked(Packing::Gzip(MultiGzDecoder::new(input).into())));
+            return Ok(Unpacked(Packing::Gzip(AssertUnwindSafe(MultiGzDecoder::new(input).into()))));
         }
         Ok(Unpacked(Packing::Plain(input)))
     }

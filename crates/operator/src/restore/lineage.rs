@@ -8,7 +8,7 @@ use synod_client::Client;
 use synod_protocol::command::{AdminCommand, Refusal};
 use synod_protocol::message::Consistency;
 use synod_protocol::rights::Rights;
-use synod_protocol::{Lineage, Revision, Stage, wire};
+use synod_protocol::{LeaseId, Lineage, Revision, Stage, wire};
 
 use super::pipeline::Progress;
 use super::{LoadError, RestoreError};
@@ -24,11 +24,32 @@ pub(super) enum Start {
     Finished(Revision),
 }
 
-/// Begins or resumes the restore of the backup with the lineage `wanted` and these `rights`.
+/// The part of a backup that changes without taking a revision.
+#[derive(Clone, Copy)]
+pub(super) struct Content<'a> {
+    pub(super) rights: &'a Rights,
+    /// Each with its time to live in milliseconds, in the order of their ids.
+    pub(super) leases: &'a [(LeaseId, u64)],
+}
+
+impl Content<'_> {
+    /// Whether nobody has changed users or roles, or granted a lease. Leases end by themselves.
+    async fn is_unchanged(
+        self,
+        client: &Client,
+        progress: &mut Progress<impl FnMut(&str)>,
+    ) -> Result<bool, RestoreError> {
+        let is_restored = |lease| self.leases.binary_search_by_key(&lease, |(id, _)| *id).is_ok();
+        Ok(is_same(&progress.retry(|| client.rights()).await?, self.rights)
+            && progress.retry(|| client.leases()).await?.iter().all(|found| is_restored(found.lease)))
+    }
+}
+
+/// Begins or resumes the restore of the backup with the lineage `wanted` and this `content`.
 pub(super) async fn begin(
     client: &Client,
     wanted: Lineage,
-    rights: &Rights,
+    content: Content<'_>,
     progress: &mut Progress<impl FnMut(&str)>,
 ) -> Result<Start, LoadError> {
     let read = progress.retry(|| client.record("", Consistency::Linearizable)).await?;
@@ -39,8 +60,7 @@ pub(super) async fn begin(
     if let Some(own) = own
         && found.is_some_and(|found| found.stage == Some(Stage::Serving))
     {
-        // Changes of users and roles take no revision.
-        if revision > own.loaded_revision() || !is_same(&progress.retry(|| client.rights()).await?, rights) {
+        if revision > own.loaded_revision() || !content.is_unchanged(client, progress).await? {
             return Err(LoadError::WrittenSince(revision));
         }
         return if revision < wanted.loaded_revision() {
@@ -112,11 +132,11 @@ pub(crate) fn how_to_finish(lineage: Option<Lineage>) -> String {
     match lineage {
         Some(Lineage { is_recovery: true, revision, .. }) => {
             format!(
-                "to finish it, run `synod admin recover` again with the same survivors, whose result has revision {revision}"
+                "to finish it, run `synod admin recover` again with just the survivors and files that it began with (their result had revision {revision})"
             )
         }
         Some(Lineage { checksum, revision, .. }) => format!(
-            "to finish it, run `synod restore` again with the same backup and flags (revision {revision}, checksum {checksum:016x})"
+            "to finish it, run `synod restore` again with the same backup or archive and the same flags (revision {revision}; a backup file has checksum {checksum:016x})"
         ),
         None => "to finish it, run the same `synod restore` or `synod admin recover` again".into(),
     }

@@ -196,6 +196,21 @@ fn i15_a_slow_process_at_two_addresses_gets_ever_more_time_for_its_hello() {
 }
 
 #[test]
+fn s12_a_client_that_was_told_of_no_cluster_is_disconnected_when_one_is_adopted() {
+    let mut driver = Driver::new(P1, "file");
+    let connect = |driver: &mut Driver, id| {
+        let hello = Greeting::Hello(Hello::new(ClientId(id), P1, &driver.network.file));
+        driver.network.on_inbound(driver.now, ConnectionId::inbound(id), ([127, 0, 0, 1], 1).into(), hello);
+        assert!(driver.network.is_connected(ClientId(id).into()));
+    };
+    connect(&mut driver, 1);
+    let call = driver.next_greeting(hello).0;
+    driver.hello_of_a1(call, 1);
+    assert!(!driver.network.is_connected(ClientId(1).into()));
+    connect(&mut driver, 2);
+}
+
+#[test]
 fn s12_parked_links_are_counted_again_in_a_newer_roster() {
     let mut driver = Driver::new(P1, "file");
     let call = driver.next_greeting(hello).0;

@@ -1,4 +1,4 @@
-//! Calls that few clients make, and the gateway as a program among others.
+//! The gateway as a program among others.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,47 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use synod_tests::{Block, DEADLINE, Daemons, binary, command};
 
-use super::servers::{Gateway, Server};
-
-#[tokio::test(flavor = "multi_thread")]
-async fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
-    let _caps = synod_tests::small_caps();
-    let daemons = Daemons::formed("gateway-edges", (1, 1, 1)).await;
-    let gateway = Gateway::start(&daemons.file);
-    let hash =
-        |revision: u32| gateway.ask("maintenance/hashkv", json!({"revision": revision}))["hash"].take();
-    let hashes = ["a", "a", "b"].map(|key| {
-        gateway.ask("kv/put", json!({"key": key}));
-        hash(0)
-    });
-    assert!(hashes[0] != hashes[1] && hashes[1] != hashes[2] && hashes == [2, 3, 4].map(hash), "{hashes:?}");
-    // A request without a body.
-    assert_eq!(gateway.ask("auth/status", json!([]))["authRevision"], "1");
-
-    let creates = [1, 0, 0, 2, 7, 0].map(|id| json!({"create_request": {"key": "a", "watch_id": id}}));
-    let numbers =
-        gateway.open("watch", json!(creates)).take(6).map(|mut reply| reply["result"]["watch_id"].take());
-    assert_eq!(Value::from_iter(numbers), json!(["1", null, "2", "-1", "7", "3"]));
-
-    for (filter, revision, count) in [
-        ("min_mod_revision", 4, 1),
-        ("max_mod_revision", 3, 1),
-        ("min_create_revision", 2, 2),
-        ("max_create_revision", 2, 1),
-        ("revision", 3, 1),
-    ] {
-        let range = json!({"key": "a", "range_end": "z", filter: revision});
-        let alone = gateway.ask("kv/range", range.clone())["kvs"].take();
-        assert_eq!(alone.as_array().unwrap().len(), count, "{range}");
-        let txn = gateway.ask("kv/txn", json!({"success": [{"request_range": range}]}));
-        assert_eq!(txn["responses"][0]["response_range"]["kvs"], alone, "{range}");
-    }
-    let mut future = gateway.open("kv/rangestream", json!({"key": "a", "range_end": "z", "revision": 99}));
-    assert_eq!(future.next().unwrap()["error"]["code"], 11);
-}
+use super::servers::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_serves_with_a_stuck_log_and_more_callers_than_files() {

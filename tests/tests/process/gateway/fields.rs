@@ -8,10 +8,8 @@ use serde_json::{Value, json};
 use synod_tests::Daemons;
 
 use super::servers::{Etcd, Gateway, Server};
+use crate::json::HASHED;
 
-/// The bcrypt hash of "new", in base64.
-pub(super) const HASHED: &str =
-    "JDJiJDA0JDkwaVR2M04wVjN0dlBHSGUvOFJFQnV0LkVLYXlMeU01aWV3WUZ5M282RzZIUTh3ZW5HdUFH";
 const CALLS: usize = 300;
 const PROTOS: &str = concat!(
     include_str!("../../../../crates/gateway/proto/rpc.proto"),
@@ -236,28 +234,6 @@ async fn every_field_of_auth_lease_lock_and_election_requests_is_answered_as_by_
             }
             "auth/user/delete" => without_password.retain(|name| *name != ask["name"]),
             _ => {}
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_value_of_an_enum_is_refused_and_not_taken_for_the_default() {
-    let daemons = Daemons::formed("gateway-enums", (1, 1, 1)).await;
-    let gateway = Gateway::start(&daemons.file);
-    gateway.ask("auth/role/add", json!({"name": "r"}));
-    assert_eq!(gateway.ask("auth/role/grant", json!({"name": "r"}))["code"], 3, "it has no permission");
-    for unknown in [json!(9), json!("MISSPELT")] {
-        for (route, ask) in [
-            ("auth/role/grant", json!({"name": "r", "perm": {"key": "k", "permType": unknown}})),
-            ("kv/txn", json!({"compare": [{"key": "k", "result": unknown}]})),
-            ("kv/txn", json!({"compare": [{"key": "k", "target": unknown}]})),
-            ("kv/range", json!({"key": "k", "sort_order": unknown})),
-            ("maintenance/alarm", json!({"action": unknown})),
-            ("maintenance/alarm", json!({"alarm": unknown})),
-            ("watch", json!({"create_request": {"key": "k", "filters": [0, 1, 0, unknown]}})),
-        ] {
-            let answer = gateway.open(route, ask.clone()).next().unwrap();
-            assert!(answer["code"] == 3 || answer["result"]["canceled"] == true, "{route} {ask}: {answer}");
         }
     }
 }

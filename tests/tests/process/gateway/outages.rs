@@ -2,10 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use futures::stream;
 use serde_json::json;
-use synod_gateway::api::etcdserverpb::{WatchRequest, WatchResponse};
+use synod_gateway::api::etcdserverpb::{PutRequest, PutResponse, WatchRequest, WatchResponse};
 use synod_gateway::api::grpc::health::v1::HealthCheckResponse;
 use synod_gateway::etcd_client::EtcdClient;
 use synod_protocol::{AcceptorId, LearnerId, ProposerId};
@@ -13,6 +14,31 @@ use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;
 
 use super::servers::{Gateway, Server};
+use crate::frames::Connection;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_whose_clients_give_up_count_as_failed() {
+    let mut daemons = Daemons::formed("gateway-alerts", (1, 1, 1)).await;
+    daemons.kill(AcceptorId(1));
+    let gateway = Gateway::start(&daemons.file);
+    let connection = Connection::open(gateway.address()).await;
+    // The second call waits already for the check of its token.
+    for token in [&[][..], &[("token", "unknown")]] {
+        let headers = [&[("grpc-timeout", "100m")], token].concat();
+        let mut call = connection.call("/etcdserverpb.KV/Put", &headers).await;
+        call.send(&PutRequest { key: "k".into(), ..Default::default() });
+        call.finish();
+        timeout(Duration::from_secs(2), call.next::<PutResponse>()).await.unwrap_err();
+    }
+    let expired = r#"grpc_server_handled_total{grpc_code="DeadlineExceeded",grpc_method="Put""#;
+    let counted = async |_: &Daemons| {
+        let page = ureq::get(format!("http://{}/metrics", gateway.address())).call().ok()?;
+        let page = page.into_body().read_to_string().ok()?;
+        let is_two = |name| page.lines().any(|line| line.starts_with(name) && line.ends_with(" 2"));
+        (is_two("etcd_server_proposals_failed_total") && is_two(expired)).then_some(())
+    };
+    daemons.wait_for("both writes to be counted", counted).await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {

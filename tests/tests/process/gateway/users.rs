@@ -31,7 +31,7 @@ pub(super) async fn operate(daemons: &Daemons, arguments: &[&str], input: &str) 
 }
 
 /// User app may read `config/`, and read and write `own/`.
-pub(super) async fn with_a_user(daemons: &Daemons) {
+async fn with_a_user(daemons: &Daemons) {
     for arguments in [
         &["put", "config/a", "1"][..],
         &["put", "other", "a secret value"],

@@ -4,10 +4,12 @@
 use std::io::Write;
 
 use flate2::write::GzEncoder;
+use serde_json::json;
 use synod_client::{CallError, Consistency, Failure, Refusal};
 use synod_recovery::REVISION_BUMP;
 
 use super::*;
+use crate::gateway::servers::{Gateway, Server};
 
 const LOADING: CallError = CallError::Failed(Failure::Refused(Refusal::Restoring));
 
@@ -51,6 +53,8 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         says(&synod(&daemons, "status", 0).await, &["2 keys so far", "`synod admin recover` again"]);
         says(&synod(&daemons, "backup half.backup", 1).await, &["isn't complete"]);
         says(&synod(&daemons, "admin limit", 0).await, &["of 30 bytes"]);
+        let status = Gateway::start(&daemons.file).ask("maintenance/status", json!({}));
+        assert_eq!(status["errors"], json!([Refusal::Restoring.to_string()]), "{status}");
 
         synod(&daemons, "admin limit --total-bytes off", 0).await;
         synod(&daemons, "restore monday.backup", 0).await;
@@ -137,4 +141,20 @@ async fn i25_votes_after_an_archive_have_their_outcome_under_the_limit_of_their_
         .for_each(|it| fs::remove_file(it).unwrap());
     let doubtful = synod(&daemons, "admin recover --save doubtful.backup far", 0).await;
     says(&doubtful, &["3 keys", "put refused too: the cluster is full", "missing    perhaps"]);
+}
+
+#[tokio::test]
+async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant_and_from_a_recovery() {
+    let mut daemons = prepare("restored-twice", (1, 1, 1), "");
+    form(&mut daemons).await;
+    let writer = put(&daemons, 1, 2).await;
+    writer.grant(Duration::from_secs(600)).await.unwrap();
+    synod(&daemons, "backup monday.backup", 0).await;
+    start_anew(&mut daemons, "old").await;
+    synod(&daemons, "restore monday.backup", 0).await;
+    says(&synod(&daemons, "restore monday.backup", 0).await, &["restored already"]);
+    let refused = synod(&daemons, "admin recover --yes monday.backup", 1).await;
+    says(&refused, &["which `synod restore` has loaded", "needs no recovery"]);
+    client(&daemons).grant(Duration::from_secs(600)).await.unwrap();
+    says(&synod(&daemons, "restore monday.backup", 1).await, &["written to since"]);
 }

@@ -1,14 +1,13 @@
-//! In an outage, the metrics with etcd's names move as etcd's alerts expect.
+//! In an outage, the metrics with etcd's names move as etcd's alerts expect. Counters of calls
+//! belong to the process, so the process tests have them.
 
 use std::time::Duration;
 
 use hyper::Request;
-use synod_gateway::api::etcdserverpb::{PutRequest, PutResponse};
 use synod_protocol::AcceptorId;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::server::Gateway;
-use crate::frames::Connection;
 use crate::{Daemons, for_seeds, http};
 
 /// The sum of the samples that begin with `name`.
@@ -19,25 +18,13 @@ async fn scrape(gateway: &Gateway, name: &str) -> f64 {
 }
 
 #[test]
-fn writes_whose_clients_give_up_count_as_failed_and_lost_acceptors_as_down() {
+fn lost_acceptors_count_as_down() {
     for_seeds(async || {
         let mut daemons = Daemons::formed("alerts", (3, 1, 1)).await;
         [2, 3].into_iter().for_each(|id| daemons.kill(AcceptorId(id)));
         // This gateway has never reached them.
         let gateway = Gateway::start(&daemons).await;
-        let connection = Connection::open(gateway.address()).await;
-        // The second call waits already for the check of its token.
-        for token in [&[][..], &[("token", "unknown")]] {
-            let headers = [&[("grpc-timeout", "2000m")], token].concat();
-            let mut call = connection.call("/etcdserverpb.KV/Put", &headers).await;
-            call.send(&PutRequest { key: "k".into(), ..Default::default() });
-            call.finish();
-            timeout(Duration::from_secs(2), call.next::<PutResponse>()).await.unwrap_err();
-        }
         sleep(Duration::from_secs(10)).await;
-        assert_eq!(scrape(&gateway, "etcd_server_proposals_failed_total").await, 2.0);
-        let expired = r#"grpc_server_handled_total{grpc_code="DeadlineExceeded",grpc_method="Put""#;
-        assert_eq!(scrape(&gateway, expired).await, 2.0);
         assert_eq!(scrape(&gateway, "etcd_server_has_leader").await, 0.0);
         let failures = r#"etcd_network_peer_sent_failures_total{To="a3"}"#;
         let before = scrape(&gateway, failures).await;

@@ -81,6 +81,11 @@ impl Gateway {
         Stream { body: self.post("", call, request_text(call, ask)).await.into_body(), unread: Vec::new() }
     }
 
+    /// The first answers to a call with many.
+    pub(crate) async fn first(&self, count: usize, call: &str, ask: Value) -> Vec<Value> {
+        self.open(call, ask).await.take(count).await
+    }
+
     /// Adds root, and switches logins on. Returns root's token.
     pub(crate) async fn log_in(&self) -> String {
         let root = json!({"name": "root", "password": "p"});
@@ -105,6 +110,14 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
+    pub(crate) async fn take(&mut self, count: usize) -> Vec<Value> {
+        let mut answers = Vec::new();
+        while answers.len() < count {
+            answers.push(self.next().await);
+        }
+        answers
+    }
+
     pub(crate) async fn next(&mut self) -> Value {
         loop {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {

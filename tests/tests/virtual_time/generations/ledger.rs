@@ -165,7 +165,7 @@ impl Ledger {
             "I25: a result lacks a write, and denies it: {state:?}\n{report}"
         );
         if report.contains("the archive lacks") {
-            // With all votes, a replay in doubt loses no put but those that it lists.
+            // With all votes, an uncertain replay loses no put but those that it lists.
             let has_all_votes = report.lines().filter(|line| line.starts_with("votes")).count() == 3;
             let mut lost = acknowledged
                 .difference(&state)
@@ -173,7 +173,7 @@ impl Ledger {
             let is_admitted = !has_all_votes || has_line("gap") || has_line("refused");
             assert!(
                 is_admitted || lost.next().is_none(),
-                "I25: a replay in doubt has lost a put: {state:?}\n{report}"
+                "I25: an uncertain replay has lost a put: {state:?}\n{report}"
             );
             // Its report says that the old cluster may never have had this state.
             self.existed.insert(state);

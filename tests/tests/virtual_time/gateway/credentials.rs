@@ -17,6 +17,8 @@ use sha2::Sha256;
 use synod::backup::Reader;
 use synod_client::rights::{ROOT, RightsChange};
 
+use crate::json::HASHED;
+use crate::{for_seeds, seed};
 use site::{OPERATOR, PASSWORD, Site, USERS, key};
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +95,7 @@ impl Trial {
         let Trial { site, model, .. } = self;
         match step {
             Step::LogIn(user) => {
-                let token = site.log_in(user, PASSWORD);
+                let token = site.log_in(user, PASSWORD).await;
                 assert_eq!(token.is_some(), model.requires_login && model.users.contains_key(user));
                 self.tokens.extend(token.map(|text| Token { text, user: Some(user) }));
             }
@@ -127,7 +129,7 @@ impl Trial {
             }
             Step::Backup => {
                 let file = site.daemons.folder.join(format!("backup-{}", self.steps.len()));
-                site.operate(&["backup", file.to_str().unwrap()]).await;
+                site.daemons.back_up(&file).await;
                 self.tokens.extend(forge(&file).map(|text| Token { text, user: None }));
                 self.backup = Some((file, model.clone()));
             }
@@ -136,7 +138,7 @@ impl Trial {
                 if matches!(step, Step::RestoreAnew) {
                     site.wipe().await;
                 }
-                site.operate(&["restore", file.to_str().unwrap()]).await;
+                site.daemons.restore(&file).await;
                 // A gateway of release 0.1.0 notices a restore only by this number.
                 let since = format!(".{}.", site.client.rights().await.unwrap().users[ROOT].since);
                 assert!(self.tokens.iter().all(|token| !token.text.contains(&since)), "A7: {since} repeats");
@@ -153,7 +155,7 @@ impl Trial {
         }
     }
 
-    fn check(&mut self, random: &mut StdRng) {
+    async fn check(&mut self, random: &mut StdRng) {
         let calls = [
             ("kv/range", key(USERS[0])),
             ("kv/range", key(USERS[1])),
@@ -162,9 +164,12 @@ impl Trial {
         ];
         for token in self.tokens.iter().map(Some).chain([None]) {
             for certificate in [OPERATOR, USERS[0], USERS[1]] {
-                let connection = self.site.connection(random.random_range(0..2), certificate);
+                let connection = self.site.connection(random.random_range(0..2), certificate).await;
                 let text = token.map_or("", |token| &token.text);
-                let answers = calls.each_ref().map(|(call, ask)| connection.ask(text, call, ask));
+                let mut answers = [const { Value::Null }; 4];
+                for ((call, ask), answer) in calls.iter().zip(&mut answers) {
+                    *answer = connection.ask(text, call, ask).await;
+                }
                 let is_decided =
                     |answer: &Value| answer["code"].as_i64().is_none_or(|code| [3, 7, 16].contains(&code));
                 assert!(
@@ -191,7 +196,7 @@ fn forge(backup: &Path) -> [String; 2] {
         let mac = Hmac::<Sha256>::new_from_slice(rights.seal.as_ref().unwrap().0.as_bytes()).unwrap();
         format!("{text}.{}", hex(&mac.chain_update(text).finalize().into_bytes()))
     };
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let now = synod_link::host::unix_time().as_secs();
     let unsigned = sealed(&format!("{}.{}.{now}", hex(ROOT.as_bytes()), rights.users[ROOT].since));
     [sealed(&unsigned), unsigned]
 }
@@ -202,107 +207,128 @@ async fn play(name: &str, steps: impl IntoIterator<Item = Step>) {
     let mut trial = Trial { site, model: Model::new(), tokens: Vec::new(), backup: None, steps: Vec::new() };
     for step in steps {
         trial.step(step).await;
-        trial.check(&mut random);
+        trial.check(&mut random).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_every_credential_ever_issued_does_what_the_model_says() {
-    let mut random = StdRng::seed_from_u64(synod_tests::seed());
-    let steps = std::iter::repeat_with(|| {
-        let user = *USERS.choose(&mut random).unwrap();
-        let anybody = if random.random_ratio(1, 3) { ROOT } else { user };
-        let weighted = [
-            (Step::LogIn(anybody), 8),
-            (Step::SetPassword(anybody), 3),
-            (Step::ToggleUser(user), 3),
-            (Step::ToggleRole(user), 2),
-            (Step::ToggleLogins, 3),
-            (Step::Backup, 2),
-            (Step::Restore, 1),
-            (Step::RestoreAnew, 1),
-            (Step::NewCluster, 1),
-            (Step::RestartGateways(random.random_range(1..=2)), 2),
-        ];
-        weighted.choose_weighted(&mut random, |(_, weight)| *weight).unwrap().0
+#[test]
+fn a7_every_credential_ever_issued_does_what_the_model_says() {
+    for_seeds(async || {
+        let mut random = StdRng::seed_from_u64(seed());
+        let steps = std::iter::repeat_with(|| {
+            let user = *USERS.choose(&mut random).unwrap();
+            let anybody = if random.random_ratio(1, 3) { ROOT } else { user };
+            let weighted = [
+                (Step::LogIn(anybody), 8),
+                (Step::SetPassword(anybody), 3),
+                (Step::ToggleUser(user), 3),
+                (Step::ToggleRole(user), 2),
+                (Step::ToggleLogins, 3),
+                (Step::Backup, 2),
+                (Step::Restore, 1),
+                (Step::RestoreAnew, 1),
+                (Step::NewCluster, 1),
+                (Step::RestartGateways(random.random_range(1..=2)), 2),
+            ];
+            weighted.choose_weighted(&mut random, |(_, weight)| *weight).unwrap().0
+        });
+        play("credentials", Vec::from_iter(steps.take(24))).await;
     });
-    play("credentials", Vec::from_iter(steps.take(24))).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_a_token_outlives_all_gateways_but_not_its_cluster() {
-    play("tokens-wiped", [Step::LogIn(ROOT), Step::RestartGateways(2), Step::NewCluster]).await;
+#[test]
+fn a7_a_token_outlives_all_gateways_but_not_its_cluster() {
+    for_seeds(async || {
+        play("tokens-wiped", [Step::LogIn(ROOT), Step::RestartGateways(2), Step::NewCluster]).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_a_backup_neither_makes_tokens_nor_revives_them() {
-    let (log_in, change) = (Step::LogIn(ROOT), Step::SetPassword(ROOT));
-    play("tokens-restored", [log_in, Step::Backup, change, log_in, Step::Restore, Step::RestoreAnew, change])
+#[test]
+fn a7_a_backup_neither_makes_tokens_nor_revives_them() {
+    for_seeds(async || {
+        let (log_in, change) = (Step::LogIn(ROOT), Step::SetPassword(ROOT));
+        play(
+            "tokens-restored",
+            [log_in, Step::Backup, change, log_in, Step::Restore, Step::RestoreAnew, change],
+        )
         .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_a_certificate_binds_beside_an_ended_token() {
-    let (user, logins) = (USERS[0], Step::ToggleLogins);
-    play("tokens-off", [Step::LogIn(user), Step::LogIn(ROOT), logins, Step::ToggleUser(user), logins]).await;
+#[test]
+fn a7_a_certificate_binds_beside_an_ended_token() {
+    for_seeds(async || {
+        let (user, logins) = (USERS[0], Step::ToggleLogins);
+        play("tokens-off", [Step::LogIn(user), Step::LogIn(ROOT), logins, Step::ToggleUser(user), logins])
+            .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certificate() {
-    let site = Site::start("routes").await;
-    site.change(RightsChange::RemoveUser { user: USERS[0].into() }).await;
-    let routes = include_str!("../../../../crates/gateway/src/server/json.rs").lines();
-    let routes = routes.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next());
-    // Anybody may log in, and ask whether that is needed.
-    let routes = Vec::from_iter(routes.filter(|route| !["auth/authenticate", "auth/status"].contains(route)));
-    assert!(routes.len() > 40, "{routes:?}");
-    // Each request takes the fields that it knows.
-    let mut ask =
-        json!({"key": "Yg==", "name": "YW5u", "ID": 1, "TTL": 9, "create_request": {"key": "Yg=="}});
-    (ask["leader"], ask["perm"]) = (json!({"key": "Yg==", "rev": 2}), json!({"key": "Yg=="}));
-    let mut empty_range = ask.clone();
-    (empty_range["range_end"], empty_range["serializable"]) = ("YQ==".into(), true.into());
-    for route in routes {
-        for (certificate, ask) in
-            [(OPERATOR, &ask), (USERS[0], &ask), (OPERATOR, &empty_range), (USERS[0], &empty_range)]
-        {
-            let mut connection = site.connect(0, certificate);
-            // These two refuse unknown fields.
-            let is_strict = ["auth/user/add", "auth/user/changepw"].contains(&route);
-            let ask = if is_strict { &json!({"name": ask["name"]}) } else { ask };
-            connection.send("", route, ask);
-            let answer = connection.next().to_string();
-            let reasons =
-                ["user name is empty", "permission denied", "members are gateways", "no etcd to downgrade"];
-            assert!(
-                reasons.iter().any(|reason| answer.contains(reason)),
-                "A7: {certificate}: {route} {ask}: {answer}"
+#[test]
+fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certificate() {
+    for_seeds(async || {
+        let site = Site::start("routes").await;
+        site.change(RightsChange::RemoveUser { user: USERS[0].into() }).await;
+        let routes = include_str!("../../../../crates/gateway/src/server/json.rs").lines();
+        let routes = routes.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next());
+        // Anybody may log in, and ask whether that is needed.
+        let routes =
+            Vec::from_iter(routes.filter(|route| !["auth/authenticate", "auth/status"].contains(route)));
+        assert!(routes.len() > 40, "{routes:?}");
+        // Each request takes the fields that it knows.
+        let mut ask =
+            json!({"key": "Yg==", "name": "YW5u", "ID": 1, "TTL": 9, "create_request": {"key": "Yg=="}});
+        (ask["leader"], ask["perm"]) = (json!({"key": "Yg==", "rev": 2}), json!({"key": "Yg=="}));
+        let mut empty_range = ask.clone();
+        (empty_range["range_end"], empty_range["serializable"]) = ("YQ==".into(), true.into());
+        for route in routes {
+            for (certificate, ask) in
+                [(OPERATOR, &ask), (USERS[0], &ask), (OPERATOR, &empty_range), (USERS[0], &empty_range)]
+            {
+                let mut connection = site.connect(0, certificate).await;
+                // These two refuse unknown fields.
+                let is_strict = ["auth/user/add", "auth/user/changepw"].contains(&route);
+                let ask = if is_strict { &json!({"name": ask["name"]}) } else { ask };
+                connection.send("", route, ask).await;
+                let answer = connection.next().await.to_string();
+                let reasons = [
+                    "user name is empty",
+                    "permission denied",
+                    "members are gateways",
+                    "no etcd to downgrade",
+                ];
+                assert!(
+                    reasons.iter().any(|reason| answer.contains(reason)),
+                    "A7: {certificate}: {route} {ask}: {answer}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn a7_a_password_change_without_a_plain_password_sets_no_empty_one() {
+    for_seeds(async || {
+        let mut site = Site::start("hashed").await;
+        let (root, hashed) = (site.log_in(ROOT, PASSWORD).await.unwrap(), HASHED);
+        for (call, ask, code, works) in [
+            ("changepw", json!({"name": "ann", "hashedPassword": "bm8gaGFzaA=="}), json!(3), Some(PASSWORD)),
+            ("changepw", json!({"name": "ann", "hashed_password": hashed}), json!(3), Some(PASSWORD)),
+            ("add", json!({"name": "cy", "hashed_password": hashed}), json!(3), None),
+            ("add", json!({"name": "cy", "options": {"nopassword": true}}), json!(3), None),
+            ("changepw", json!({"name": "ann", "hashedPassword": hashed}), Value::Null, Some("new")),
+            ("changepw", json!({"name": "ann"}), Value::Null, None),
+            ("add", json!({"name": "cy", "hashedPassword": hashed}), Value::Null, Some("new")),
+        ] {
+            assert_eq!(
+                site.ask(OPERATOR, &root, &format!("auth/user/{call}"), &ask).await["code"],
+                code,
+                "{ask}"
             );
+            for password in ["", PASSWORD, "new"] {
+                let gets_in = site.log_in(ask["name"].as_str().unwrap(), password).await.is_some();
+                assert_eq!(gets_in, works == Some(password), "A7: {password:?} after {ask}");
+            }
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a7_a_password_change_without_a_plain_password_sets_no_empty_one() {
-    let mut site = Site::start("hashed").await;
-    let (root, hashed) = (site.log_in(ROOT, PASSWORD).unwrap(), super::fields::HASHED);
-    for (call, ask, code, works) in [
-        ("changepw", json!({"name": "ann", "hashedPassword": "bm8gaGFzaA=="}), json!(3), Some(PASSWORD)),
-        ("changepw", json!({"name": "ann", "hashed_password": hashed}), json!(3), Some(PASSWORD)),
-        ("add", json!({"name": "cy", "hashed_password": hashed}), json!(3), None),
-        ("add", json!({"name": "cy", "options": {"nopassword": true}}), json!(3), None),
-        ("changepw", json!({"name": "ann", "hashedPassword": hashed}), Value::Null, Some("new")),
-        ("changepw", json!({"name": "ann"}), Value::Null, None),
-        ("add", json!({"name": "cy", "hashedPassword": hashed}), Value::Null, Some("new")),
-    ] {
-        assert_eq!(
-            site.connection(0, OPERATOR).ask(&root, &format!("auth/user/{call}"), &ask)["code"],
-            code,
-            "{ask}"
-        );
-        for password in ["", PASSWORD, "new"] {
-            let gets_in = site.log_in(ask["name"].as_str().unwrap(), password).is_some();
-            assert_eq!(gets_in, works == Some(password), "A7: {password:?} after {ask}");
-        }
-    }
+    });
 }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use serde_json::json;
 use synod_client::txn::{Action, Txn};
 use synod_client::{AcceptorId, Bytes, KeyRange, LearnerId};
 use synod_protocol::Cluster;
 use synod_protocol::tuning::Tuning;
-use synod_tests::{DEADLINE, Daemons};
+use synod_tests::DEADLINE;
 
-use crate::backups::{client, synod};
-use crate::gateway::servers::{Gateway, Server};
-use crate::history::all;
+use crate::gateway::server::Gateway;
+use crate::{Daemons, for_seeds};
 
 const LIMITS: [&str; 4] = ["key_bytes", "value_bytes", "session_window", "sessions"];
 /// At their least, these admit one client at a time.
@@ -56,7 +56,7 @@ async fn works(mut values: Vec<(&'static str, i64)>) {
     let mut daemons = Daemons::prepare("extremes", (3, 1, 2), &tables(&values));
     daemons.start_all();
     daemons.form().await;
-    let (limits, client) = (daemons.cluster.limits, client(&daemons));
+    let (limits, client) = (daemons.cluster.limits, daemons.client());
     let key = |letter: u8| Bytes::from(vec![letter; limits.key_bytes as usize]);
     let value = |letter: u8| Bytes::from(vec![letter; limits.value_bytes as usize]);
     let mut watch = client.watch(KeyRange::one(key(b'a')));
@@ -78,47 +78,53 @@ async fn works(mut values: Vec<(&'static str, i64)>) {
     assert!(client.txn(Txn::new().then(Action::put("e", "e"))).await.unwrap().value.held);
     daemons.start(AcceptorId(1));
     daemons.start(LearnerId(2));
-    assert_eq!(all(client.list(KeyRange::all())).await.len(), 5);
+    assert_eq!(client.list(KeyRange::all()).into_stream().try_collect::<Vec<_>>().await.unwrap().len(), 5);
     assert!(client.get(key(b'b')).await.unwrap().value == Some(value(b'b')));
     client.close().await.unwrap();
     if values.iter().any(|(key, value)| CLIENT_COUNTS.contains(key) && *value == 1) {
         return;
     }
 
-    let backup = synod(&daemons, &["backup", daemons.folder.join("backup").to_str().unwrap()]).await;
-    assert!(backup.status.success(), "{}", String::from_utf8_lossy(&backup.stderr));
-    let gateway = Gateway::start(&daemons.file);
-    let mut watch = gateway.open("watch", json!({"create_request": {"key": "g"}}));
-    assert_eq!(watch.next().unwrap()["result"]["created"], true);
-    let put = || gateway.ask("kv/put", json!({"key": "g", "value": "v"}))["header"].is_object();
-    daemons.wait_for("a put at the gateway", async |_| put().then_some(())).await;
-    assert_eq!(watch.next().unwrap()["result"]["events"][0]["kv"]["value"], "v");
-    assert_eq!(gateway.ask("kv/range", json!({"key": "d", "range_end": "h"}))["count"], "3");
+    daemons.back_up(&daemons.folder.join("backup")).await;
+    let gateway = Gateway::start(&daemons).await;
+    let mut watch = gateway.open("watch", json!({"create_request": {"key": "g"}})).await;
+    assert_eq!(watch.next().await["result"]["created"], true);
+    let put = async || gateway.ask("kv/put", json!({"key": "g", "value": "v"})).await["header"].is_object();
+    daemons.wait_for("a put at the gateway", async |_| put().await.then_some(())).await;
+    assert_eq!(watch.next().await["result"]["events"][0]["kv"]["value"], "v");
+    assert_eq!(gateway.ask("kv/range", json!({"key": "d", "range_end": "h"})).await["count"], "3");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_works_with_all_tuning_at_its_least_and_the_largest_values() {
-    // A write that outlasts its session rightly ends as unknown. With the shortest time to live,
-    // this test would assert that the largest value is written within a second.
-    let is_included = |key: &&str| *key != "session_ttl_ms" && !CLIENT_COUNTS.contains(key);
-    let tuning = keys().filter(|key| !LIMITS.contains(key)).filter(is_included);
-    works(tuning.map(|key| extreme(key, false)).chain(LIMITS.map(|key| extreme(key, true))).collect()).await;
+#[test]
+fn a_cluster_works_with_all_tuning_at_its_least_and_the_largest_values() {
+    for_seeds(async || {
+        let is_included = |key: &&str| !CLIENT_COUNTS.contains(key);
+        let tuning = keys().filter(|key| !LIMITS.contains(key)).filter(is_included);
+        works(tuning.map(|key| extreme(key, false)).chain(LIMITS.map(|key| extreme(key, true))).collect())
+            .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[test]
 #[ignore = "it forms 70 clusters; SYNOD_EXTREMES=KEY,KEY tries only those keys"]
-async fn not_in_ci_a_cluster_works_with_each_setting_at_its_least_and_greatest() {
-    let only = std::env::var("SYNOD_EXTREMES").ok();
-    for key in keys().filter(|key| only.as_ref().is_none_or(|only| only.split(',').any(|one| one == *key))) {
-        for is_greatest in [false, true] {
-            works(vec![extreme(key, is_greatest)]).await;
+fn not_in_ci_a_cluster_works_with_each_setting_at_its_least_and_greatest() {
+    for_seeds(async || {
+        let only = std::env::var("SYNOD_EXTREMES").ok();
+        for key in
+            keys().filter(|key| only.as_ref().is_none_or(|only| only.split(',').any(|one| one == *key)))
+        {
+            for is_greatest in [false, true] {
+                works(vec![extreme(key, is_greatest)]).await;
+            }
         }
-    }
+    });
 }
 
 /// The longest election timeout and the largest segment only make the start slow.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_works_with_all_settings_at_their_greatest() {
-    let quick = keys().filter(|key| !["election_timeout_ms", "segment_bytes"].contains(key));
-    works(quick.map(|key| extreme(key, true)).collect()).await;
+#[test]
+fn a_cluster_works_with_all_settings_at_their_greatest() {
+    for_seeds(async || {
+        let quick = keys().filter(|key| !["election_timeout_ms", "segment_bytes"].contains(key));
+        works(quick.map(|key| extreme(key, true)).collect()).await;
+    });
 }

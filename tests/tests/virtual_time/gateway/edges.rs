@@ -1,0 +1,83 @@
+//! Calls that few clients make.
+
+use serde_json::{Value, json};
+
+use super::server::Gateway;
+use crate::{Daemons, for_seeds, small_caps};
+
+#[test]
+fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
+    for_seeds(async || {
+        let _caps = small_caps();
+        let daemons = Daemons::formed("gateway-edges", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        let hash = async |revision: u32| {
+            gateway.ask("maintenance/hashkv", json!({"revision": revision})).await["hash"].take()
+        };
+        let mut hashes = Vec::new();
+        for key in ["a", "a", "b"] {
+            gateway.ask("kv/put", json!({"key": key})).await;
+            hashes.push(hash(0).await);
+        }
+        assert!(hashes[0] != hashes[1] && hashes[1] != hashes[2], "{hashes:?}");
+        assert_eq!(hashes, [hash(2).await, hash(3).await, hash(4).await]);
+        // A request without a body.
+        assert_eq!(gateway.ask("auth/status", json!([])).await["authRevision"], "1");
+
+        let creates = [1, 0, 0, 2, 7, 0].map(|id| json!({"create_request": {"key": "a", "watch_id": id}}));
+        let numbers = gateway
+            .first(6, "watch", json!(creates))
+            .await
+            .into_iter()
+            .map(|mut reply| reply["result"]["watch_id"].take());
+        assert_eq!(Value::from_iter(numbers), json!(["1", null, "2", "-1", "7", "3"]));
+
+        for (filter, revision, count) in [
+            ("min_mod_revision", 4, 1),
+            ("max_mod_revision", 3, 1),
+            ("min_create_revision", 2, 2),
+            ("max_create_revision", 2, 1),
+            ("revision", 3, 1),
+        ] {
+            let range = json!({"key": "a", "range_end": "z", filter: revision});
+            let alone = gateway.ask("kv/range", range.clone()).await["kvs"].take();
+            assert_eq!(alone.as_array().unwrap().len(), count, "{range}");
+            let txn = gateway.ask("kv/txn", json!({"success": [{"request_range": range}]})).await;
+            assert_eq!(txn["responses"][0]["response_range"]["kvs"], alone, "{range}");
+        }
+        let mut future =
+            gateway.open("kv/rangestream", json!({"key": "a", "range_end": "z", "revision": 99})).await;
+        assert_eq!(future.next().await["error"]["code"], 11);
+    });
+}
+
+#[test]
+fn an_unknown_value_of_an_enum_is_refused_and_not_taken_for_the_default() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("gateway-enums", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        gateway.ask("auth/role/add", json!({"name": "r"})).await;
+        assert_eq!(
+            gateway.ask("auth/role/grant", json!({"name": "r"})).await["code"],
+            3,
+            "it has no permission"
+        );
+        for unknown in [json!(9), json!("MISSPELT")] {
+            for (route, ask) in [
+                ("auth/role/grant", json!({"name": "r", "perm": {"key": "k", "permType": unknown}})),
+                ("kv/txn", json!({"compare": [{"key": "k", "result": unknown}]})),
+                ("kv/txn", json!({"compare": [{"key": "k", "target": unknown}]})),
+                ("kv/range", json!({"key": "k", "sort_order": unknown})),
+                ("maintenance/alarm", json!({"action": unknown})),
+                ("maintenance/alarm", json!({"alarm": unknown})),
+                ("watch", json!({"create_request": {"key": "k", "filters": [0, 1, 0, unknown]}})),
+            ] {
+                let answer = gateway.open(route, ask.clone()).await.next().await;
+                assert!(
+                    answer["code"] == 3 || answer["result"]["canceled"] == true,
+                    "{route} {ask}: {answer}"
+                );
+            }
+        }
+    });
+}
