@@ -46,8 +46,8 @@ use synod_protocol::command::BatchVersion;
 use synod_protocol::fair_scheduling::{CALL_BYTES, CallerId};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{
-    Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, Subscribe, ToClient, ToLearner,
-    ToProposer,
+    Attach, Chosen, Consistency, Fetched, QueryKind, StateHashes, Status, StreamMode, Subscribe, ToClient,
+    ToLearner, ToProposer,
 };
 use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
@@ -324,6 +324,10 @@ impl<S: Storage> Role for Learner<S> {
     type Message = ToLearner;
     type Record = Never;
     type Timer = Timer;
+
+    fn names_session(message: &ToLearner) -> bool {
+        matches!(message, ToLearner::Attach(Attach::Session { .. }) | ToLearner::Forward(_))
+    }
 
     fn on_start(&mut self, effects: &mut Out) {
         let (id, next) = (self.state.config.id, self.replication.log().next());

@@ -163,6 +163,12 @@ impl<R: Role> Process<R> {
         match event {
             HostEvent::Message { connection, message } => {
                 let Some(from) = network.peer_of(connection) else { return ignore_closed(connection) };
+                if network.has_early_clients()
+                    && R::names_session(&message)
+                    && !network.admit_session(now, from)
+                {
+                    return self.notify_role(batch);
+                }
                 let Err(violation) = self.role.on_message(from, message, batch) else { return };
                 network.on_violation(now, connection, &violation);
             }

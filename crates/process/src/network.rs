@@ -40,7 +40,7 @@ use tracing::{debug, info, warn};
 
 use crate::error_counters::ErrorCounters;
 use crate::host::{ConnectionId, HostCommand};
-use adoption::{Adoption, Verdict};
+use adoption::{Adoption, EARLY_SESSION, Verdict};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
 use dialer::Dial;
@@ -336,10 +336,29 @@ impl Network {
     pub(crate) fn open(&mut self, now: Duration, node: NodeId, connection: ConnectionId) {
         self.disconnect(now, node, "connected again");
         self.peers.insert(now, node, connection);
+        if let (NodeId::Proposer(_) | NodeId::Learner(_), NodeId::Client(_)) = (self.node, node) {
+            self.adoption.on_client(node);
+        }
         self.commands.push_back(HostCommand::Open { connection, node });
         self.send_cluster_version(node);
         self.send_placement(node);
         self.notifications.push_back(Notification::Link(node, true));
+    }
+
+    /// Whether a client is connected that wasn't told this process's cluster.
+    #[inline]
+    pub(crate) fn has_early_clients(&self) -> bool {
+        self.adoption.has_early_clients()
+    }
+
+    /// Whether `peer` may name a session (S12). If not, it is disconnected.
+    #[cold]
+    pub(crate) fn admit_session(&mut self, now: Duration, peer: NodeId) -> bool {
+        let is_admitted = self.adoption.on_session(peer);
+        if !is_admitted {
+            self.disconnect(now, peer, EARLY_SESSION);
+        }
+        is_admitted
     }
 
     /// Closes the open connection of `peer`, if it has one.
@@ -348,6 +367,7 @@ impl Network {
             return;
         }
         debug!(%peer, %why, "connection closed");
+        self.adoption.on_disconnect(peer);
         self.commands.push_back(HostCommand::HangUp(peer));
         self.notifications
             .extend(self.peers.end_transfer(peer).then_some(Notification::Transfer(peer, false)));

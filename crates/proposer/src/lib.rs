@@ -499,6 +499,10 @@ impl Role for Proposer {
     type Record = Never;
     type Timer = Timer;
 
+    fn names_session(message: &ToProposer) -> bool {
+        matches!(message, ToProposer::Propose(_))
+    }
+
     fn on_start(&mut self, effects: &mut Out) {
         effects.set_timer(Timer::Probe, Delay::between(1, self.config.tuning.times.probe_ms));
         Handover::set_tick(self.config.tuning.times, effects);

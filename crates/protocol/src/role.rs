@@ -49,6 +49,15 @@ pub trait Role {
         effects: &mut Effects<Self::Record, Self::Timer>,
     ) -> Result<(), ProtocolViolation>;
 
+    /// Whether this message may name a session, whose id means something in only one cluster.
+    #[doc(hidden)]
+    fn names_session(_message: &Self::Message) -> bool
+    where
+        Self: Sized,
+    {
+        false
+    }
+
     /// A quorum of acceptors has reported this cluster id. Called once, before any
     /// [`Role::on_link`].
     fn on_cluster(&mut self, _cluster: ClusterId, _effects: &mut Effects<Self::Record, Self::Timer>) {}

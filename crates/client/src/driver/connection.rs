@@ -88,7 +88,7 @@ pub(super) async fn connect(
 }
 
 /// Polls a node that didn't know its cluster at the handshake, with exponential backoff, until it
-/// does. A node of release 0.1.1 needs that; later ones close the connection then.
+/// does.
 async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, timeout: Duration) -> ClusterId {
     let mut pause = Duration::from_millis(cluster.tuning.reconnect_min_ms);
     let backoff = Backoff::new(pause, Duration::from_millis(cluster.tuning.reconnect_max_ms));

@@ -6,13 +6,20 @@
 //! then they take part in nothing. It is a Phase-1 quorum because they need one for anything they
 //! do, and because two formations of the same acceptors can't both have a majority.
 //!
+//! A client that connects before that is *early*: its hello names no cluster. If it has outlived a
+//! restore, it holds a session of the former cluster, whose id may be somebody else's in this one.
+//! So it has to connect again before it uses a session here.
+//!
 //! The highest journal position reported for each disk, by its acceptor or by others, is
 //! remembered. A hello with a lower position comes from a disk that was rolled back.
 
 use std::collections::BTreeMap;
 
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
-use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, Rosters, Voter};
+use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Rosters, Voter};
+
+/// Why an early client is disconnected.
+pub(super) const EARLY_SESSION: &str = "it names a session, and wasn't told of which cluster this process is";
 
 /// What follows from an acceptor's hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +48,8 @@ pub(super) struct Adoption {
     seen: BTreeMap<DiskId, DiskHistory>,
     /// The highest disk positions that the role knew whenever an acceptor was dialed.
     positions: DiskPositions,
+    /// The early clients that are connected, each with whether it has named a session.
+    early_clients: BTreeMap<NodeId, bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +64,32 @@ struct DiskHistory {
 impl Adoption {
     pub(super) fn adopted(&self) -> Option<ClusterId> {
         self.adopted
+    }
+
+    pub(super) fn on_client(&mut self, client: NodeId) {
+        if self.adopted.is_none() {
+            self.early_clients.insert(client, false);
+        }
+    }
+
+    pub(super) fn on_disconnect(&mut self, peer: NodeId) {
+        self.early_clients.remove(&peer);
+    }
+
+    #[inline]
+    pub(super) fn has_early_clients(&self) -> bool {
+        !self.early_clients.is_empty()
+    }
+
+    /// A peer names a session. Returns whether it may: without a cluster, no session exists yet.
+    pub(super) fn on_session(&mut self, peer: NodeId) -> bool {
+        self.early_clients.get_mut(&peer).map(|has_named| *has_named = true).is_none()
+            || self.adopted.is_none()
+    }
+
+    /// The early clients that have named a session.
+    pub(super) fn early_sessions(&self) -> Vec<NodeId> {
+        self.early_clients.iter().filter(|(_, has_named)| **has_named).map(|(client, _)| *client).collect()
     }
 
     /// A process has reported the members of its cluster.

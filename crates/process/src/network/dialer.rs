@@ -21,6 +21,7 @@ use synod_protocol::transport::handshake::{
 use synod_protocol::{Backoff, ClusterId, DiskPositions, NodeId, Rosters};
 use tracing::{error, info, warn};
 
+use super::adoption::EARLY_SESSION;
 use super::adoption::Verdict;
 use super::handshakes::{Purpose, Reply, failure_reason};
 use super::{Network, Notification};
@@ -260,15 +261,10 @@ impl Network {
     }
 
     /// The cluster is adopted: notifies the role, and then opens the links that waited for that.
-    ///
-    /// Clients that came earlier got a hello without a cluster, and must connect again (S12). One
-    /// that has outlived a restore holds a session of the former cluster, and that session's id
-    /// may be somebody else's in this one.
     pub(super) fn on_adopted(&mut self, now: Duration, cluster: ClusterId, rosters: Rosters) {
         info!(%cluster, "a quorum of acceptors belongs to this cluster; takes part");
-        let clients = Vec::from_iter(self.peers.nodes().filter(|peer| matches!(peer, NodeId::Client(_))));
-        for client in clients {
-            self.disconnect(now, client, "it wasn't told of which cluster this process is");
+        for client in self.adoption.early_sessions() {
+            self.disconnect(now, client, EARLY_SESSION);
         }
         self.notifications.extend([Notification::Rosters(rosters), Notification::Cluster(cluster)]);
         for to in self.dials.keys().copied().collect::<Vec<_>>() {

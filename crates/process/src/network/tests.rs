@@ -196,18 +196,23 @@ fn i15_a_slow_process_at_two_addresses_gets_ever_more_time_for_its_hello() {
 }
 
 #[test]
-fn s12_a_client_that_was_told_of_no_cluster_is_disconnected_when_one_is_adopted() {
+fn s12_a_client_that_was_told_of_no_cluster_uses_no_session_in_the_adopted_one() {
     let mut driver = Driver::new(P1, "file");
     let connect = |driver: &mut Driver, id| {
         let hello = Greeting::Hello(Hello::new(ClientId(id), P1, &driver.network.file));
         driver.network.on_inbound(driver.now, ConnectionId::inbound(id), ([127, 0, 0, 1], 1).into(), hello);
         assert!(driver.network.is_connected(ClientId(id).into()));
     };
-    connect(&mut driver, 1);
+    let [attached, idle, late] = [1, 2, 3].map(|id| NodeId::from(ClientId(id)));
+    (1..=2).for_each(|id| connect(&mut driver, id));
+    assert!(driver.network.admit_session(driver.now, attached));
     let call = driver.next_greeting(hello).0;
     driver.hello_of_a1(call, 1);
-    assert!(!driver.network.is_connected(ClientId(1).into()));
-    connect(&mut driver, 2);
+    connect(&mut driver, 3);
+    let Driver { network, now } = &mut driver;
+    assert_eq!([attached, idle].map(|client| network.is_connected(client)), [false, true]);
+    assert!(network.admit_session(*now, late) && !network.admit_session(*now, idle));
+    assert!(!network.is_connected(idle) && !network.has_early_clients());
 }
 
 #[test]
