@@ -2,7 +2,7 @@
 # Runs test suites of etcd's clients against Synod. They come from their registries. etcd-excused.txt names the tests that may fail.
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
-#                                           storage patroni kubernetes)
+#                                           storage moving patroni kubernetes)
 #   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists cases and flags
 #   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
@@ -129,7 +129,7 @@ go() {
     sed -i '/t.Skip("Debian-disabled.*")$/d' $(find "${etcd%/*}" -name '*.go')
     mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
     cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
-    rm -rf "$sources/outside"/{bench,sites} && cp -r "$ours"/{bench,sites} "$sources/outside"
+    rm -rf "$sources/outside"/{bench,sites,moving} && cp -r "$ours"/{bench,sites,moving} "$sources/outside"
     mkdir "$sources/outside/sites/main" && mv "$sources/outside/sites/main.go" "$sources/outside/sites/main"
     cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
     # With this file, Go finds packages whose names have a version.
@@ -161,6 +161,12 @@ go_suite() {
     done
     cd "$root"
     judge "$name: $passed passed, ${#failed[@]} failed, $skipped skipped ($work/$name.log)" "${failed[@]}"
+}
+
+# etcd's own client lives through both ways of moving from a real etcd.
+moving() {
+    go build -tags etcd_client -o "$work/moving" outside/moving
+    TMPDIR=$work/tmp "$work/moving" "$bin" "$debian/usr/bin/etcd" || status=1
 }
 
 # Waits until a command succeeds.
@@ -241,14 +247,19 @@ END
     echo "patroni: $rows rows were written while Synod's proposers were killed; then PostgreSQL's leader was killed, and the other took over"
 }
 
-# Kubernetes' API server, controllers and scheduler work under load, while Synod's processes are killed in turns. Then a new API
-# server, which knows only what Synod tells it, must have every object as it was acknowledged.
+# Kubernetes' API server, controllers and scheduler begin on a real etcd, and move to Synod with a restart of the API server alone.
+# They work under load, while Synod's processes are killed in turns. Then a new API server, which knows only what Synod tells it,
+# must have every object as it was acknowledged.
 kubernetes() {
-    local folder=$work/kubernetes kinds=(proposer learner acceptor gateway) killed=0 program api load result
+    local folder=$work/kubernetes kinds=(proposer learner acceptor gateway) killed=0 program api load result etcd import
     command -v kube-apiserver >/dev/null || fail "kube-apiserver not found; conda-forge has it in kubernetes-server"
+    command -v etcd >/dev/null || fail "etcd not found; install Debian's package etcd-server"
     start synod-supervisor up --cluster "$root/deploy/local.toml"
     rm -rf "$folder"
     mkdir -p "$folder"
+    etcd --data-dir "$folder/etcd" --{listen,advertise}-client-urls=http://127.0.0.1:12379 --listen-peer-urls http://127.0.0.1:12380 \
+        >"$folder/etcd.log" 2>&1 &
+    etcd=$! clients+=($!)
     openssl genrsa -out "$folder/accounts.key" 2>/dev/null
     echo 'admin,admin,admin,system:masters' >"$folder/tokens"
     cat >"$folder/config" <<END
@@ -262,7 +273,7 @@ END
     is_ready() { curl -skf -o /dev/null -H 'Authorization: Bearer admin' https://127.0.0.1:6443/readyz; }
     start_api() {
         # It refuses to advertise loopback. This address is reserved for examples, and nobody calls it.
-        kube-apiserver --etcd-servers http://127.0.0.1:2379 --etcd-compaction-interval 15s --advertise-address 192.0.2.1 \
+        kube-apiserver --etcd-servers "http://127.0.0.1:$1" --etcd-compaction-interval 15s --advertise-address 192.0.2.1 \
             --bind-address 127.0.0.1 --secure-port 6443 --cert-dir "$folder" \
             --service-account-issuer https://kubernetes.default.svc --service-account-key-file "$folder/accounts.key" \
             --service-account-signing-key-file "$folder/accounts.key" --service-cluster-ip-range 10.0.0.0/24 \
@@ -270,11 +281,20 @@ END
         api=$! clients+=($!)
         soon is_ready
     }
-    start_api
+    start_api 12379
     for program in controller-manager scheduler; do
         "kube-$program" --kubeconfig "$folder/config" --secure-port 0 >"$folder/$program.log" 2>&1 &
         clients+=($!)
     done
+    python3 "$root/scripts/etcd-kubernetes.py" deploy || fail "kubernetes: no pods on etcd; $folder has the logs"
+    "$bin/synod-gateway" --cluster "$root/deploy/local.toml" import 127.0.0.1:12379 >"$folder/import.log" 2>&1 &
+    import=$! clients+=($!)
+    soon grep -q '^level' "$folder/import.log"
+    { kill -KILL "$api" && wait "$api"; } 2>/dev/null || true
+    kill -INT "$import" && wait "$import"
+    "$bin/synod-gateway" --cluster "$root/deploy/local.toml" compare 127.0.0.1:12379 || fail "kubernetes: $folder has the logs"
+    kill -TERM "$etcd"
+    start_api 2379
     python3 "$root/scripts/etcd-kubernetes.py" load "$folder/acknowledged" 2>"$folder/load.log" &
     load=$! clients+=($!)
     while sleep 2.5 && kill -0 "$load" 2>/dev/null; do
@@ -282,14 +302,15 @@ END
     done
     wait "$load" || fail "kubernetes: $(tail -1 "$folder/load.log"); $folder has the logs"
     { kill -KILL "$api" && wait "$api"; } 2>/dev/null || true
-    start_api
+    start_api 2379
     result=$(python3 "$root/scripts/etcd-kubernetes.py" check "$folder/acknowledged") || fail "kubernetes: $folder has the logs"
     stop
-    echo "kubernetes: $result; Synod's processes were killed $killed times"
+    echo "kubernetes: after a move from etcd, $result; Synod's processes were killed $killed times"
 }
 
 run() {
     case $1 in
+    moving) moving ;;
     patroni) patroni ;;
     kubernetes) kubernetes ;;
     etcd-client) rust ;;
@@ -301,7 +322,7 @@ run() {
     e2e) go_suite e2e '^Test(CtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role|Compact|Endpoint|MakeMirror)|V3Curl[A-Z]|DeleteEvent|StartWatcher)' \
         go.etcd.io/etcd/tests/e2e ;;
     storage) go_suite storage . k8s.io/apiserver/pkg/storage/etcd3 ;;
-    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, patroni and kubernetes" ;;
+    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, moving, patroni and kubernetes" ;;
     esac
 }
 
@@ -315,7 +336,7 @@ if [ "${1:-}" = sites ]; then
     "$debian/usr/bin/etcd" --version | sed -n 1p
     TMPDIR=$work/tmp exec "$work/sites" "${@:2}" "$bin" "$debian/usr/bin/etcd"
 fi
-[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage patroni kubernetes
+[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage moving patroni kubernetes
 for name in "$@"; do
     run "$name"
 done

@@ -1,5 +1,6 @@
 """The load for `etcd-clients.sh kubernetes`, on the API server at 127.0.0.1:6443.
 
+deploy      makes a deployment, and removes it once its pods have a node
 load FILE   changes objects until a deployment has come and gone, and notes in FILE what was acknowledged
 check FILE  compares every object with that
 """
@@ -118,7 +119,9 @@ def check(may, done):
     print(f"{len(may)} objects are as {done} acknowledged writes left them ({failed} failed); {PODS} pods came and went")
 
 
-if sys.argv[1] == "load":
+if sys.argv[1] == "deploy":
+    deploy()
+elif sys.argv[1] == "load":
     with open(sys.argv[2], "w") as file:
         json.dump(load(), file)
 else:

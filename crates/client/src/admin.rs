@@ -3,7 +3,7 @@
 use synod_protocol::command::{AdminCommand, Operation};
 
 use crate::client::Client;
-use crate::outcome::CallError;
+use crate::outcome::{At, CallError};
 
 impl Client {
     /// Runs an administrative command. If the cluster version is below the command's, it fails with
@@ -20,6 +20,21 @@ impl Client {
     /// ```
     pub async fn administer(&self, command: &AdminCommand) -> Result<(), CallError> {
         self.driver().write(command.operation()).await.map(drop)
+    }
+
+    /// Runs an administrative command that has a number for its result.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let command = synod_protocol::command::AdminCommand::Prolong(Vec::new());
+    /// assert_eq!(client.administer_for_number(&command).await?.value, 0);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(hidden)]
+    pub async fn administer_for_number(&self, command: &AdminCommand) -> Result<At<u64>, CallError> {
+        let At { value, slot } = self.driver().write(command.operation()).await?;
+        Ok(At { value: value.as_number().unwrap_or(0), slot })
     }
 
     /// Sets the storage quota: the limit on the bytes of all keys and values together, or 0 for

@@ -75,6 +75,14 @@ pub(crate) fn key_value(StoredKeyValue { key, record }: StoredKeyValue) -> KeyVa
     }
 }
 
+/// The inverse of [`key_value`].
+pub(crate) fn stored_key_value(kv: KeyValue) -> StoredKeyValue {
+    let [created, modified] =
+        [kv.create_revision, kv.mod_revision].map(|it| parse_revision(it).unwrap_or_default());
+    let stamp = KeyMetadata { created, modified, version: kv.version.unsigned_abs() };
+    StoredKeyValue { key: kv.key, record: Record { stamp, value: kv.value, lease: parse_lease_id(kv.lease) } }
+}
+
 /// A count as the signed integer of etcd's messages.
 pub(crate) fn to_i64(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)

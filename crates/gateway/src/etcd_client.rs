@@ -3,8 +3,6 @@
 
 mod options;
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
@@ -20,8 +18,8 @@ use tonic_prost::ProstCodec;
 
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchProgressRequest, WatchRequest, WatchResponse,
 };
 pub use options::ConnectOptions;
 
@@ -123,14 +121,6 @@ impl EtcdClient {
         let (key, range_end) = etcd_key_range(keys);
         let request = RangeRequest { key, range_end, ..template };
         self.unary("/etcdserverpb.KV/Range", request).await
-    }
-
-    /// The TTL that a lease was granted with, or `None` if the lease has ended.
-    pub(crate) async fn ttl(&self, id: i64) -> Result<Option<Duration>> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        let response: LeaseTimeToLiveResponse =
-            self.unary("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
-        Ok(u64::try_from(response.granted_ttl).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs))
     }
 
     /// Watches keys.

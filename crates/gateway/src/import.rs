@@ -1,54 +1,61 @@
 //! Live migration from etcd: copies the keys at one revision, then follows etcd's watch stream
 //! until the clients have moved.
+//!
+//! A whole store is loaded like a backup, and then followed revision by revision, so that all
+//! numbers that clients remember stay right. Where that can't be, the keys are written anew, and
+//! Synod first skips to a revision far above etcd's.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, PoisonError};
+mod attachments;
+mod compare;
+mod copy;
+mod destination;
+mod follower;
+mod following;
+mod leases;
+mod source;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use futures::future::join_all;
-use synod_client::txn::{Action, Txn};
-use synod_client::{CallError, Client, Failure, KeyRange, KeyValue as StoredKeyValue, LeaseId, Options};
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
+use synod_operator::restore::RestoreError;
 use synod_protocol::Cluster;
-use synod_protocol::command::Refusal;
-use synod_protocol::metamorphic::Cap;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep, sleep_until};
-use tonic::{Code, Status};
+use synod_protocol::command::AdminCommand;
+use tokio::time::{sleep, timeout};
 
-use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest, WatchCreateRequest};
-use crate::convert::to_i64;
-use crate::etcd_client::{EtcdClient, etcd_key_range};
+use crate::api::etcdserverpb::RangeRequest;
+use crate::convert::{etcd_revision, parse_revision};
+use crate::etcd_client::EtcdClient;
+use attachments::Attachments;
+#[doc(hidden)]
+pub use compare::compare;
+use compare::compare_keys;
+use destination::{PAUSE, wait_for_synod};
+use follower::Follower;
+use following::{Following, Signals};
+use leases::LeaseCopies;
+use source::{Pages, range_of};
 
-/// How long a call to Synod may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Keys per page of the initial copy.
-const PAGE_KEYS: Cap<i64> = Cap::size(1_000, 2..=9);
-/// Maximum number of changes in one transaction.
-const MAX_TXN_CHANGES: usize = 256;
-/// How often leases are renewed, and the import checks whether it has caught up. etcd's shortest
-/// lease lasts 2 seconds.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long an import that is to stop may take for etcd's last changes.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How far above etcd's revision Synod goes on, if it can't keep them: etcd takes more than a day
+/// at 10,000 writes a second to get there.
+const REVISION_MARGIN: u64 = 1_000_000_000;
 
-/// How far an import has come.
+/// What an import does next.
 #[derive(Debug)]
-struct Progress {
-    /// The keys that weren't copied yet.
-    remaining: Option<KeyRange>,
-    copied: usize,
-    /// All other keys are in Synod as they were in etcd at this revision. 0 at the start.
-    revision: i64,
-}
-
-impl Progress {
-    fn new(keys: &KeyRange) -> Progress {
-        Progress { remaining: Some(keys.clone()), copied: 0, revision: 0 }
-    }
+enum Phase {
+    /// Loads the whole store.
+    Load,
+    /// Checks whether Synod is still an exact copy.
+    Resume,
+    /// Writes the keys anew, for this reason. `None` once it was said.
+    Overwrite(Option<String>),
+    Follow(Box<Follower>),
 }
 
 /// A running import.
@@ -57,13 +64,12 @@ pub struct Import {
     client: Client,
     source: EtcdClient,
     keys: KeyRange,
-    progress: Progress,
-    /// Synod's copy of each of etcd's leases. The copies are renewed for as long as the import
-    /// runs: when a lease expires in etcd, the deletes of its keys arrive through the watch.
-    leases: BTreeMap<i64, Option<LeaseId>>,
-    /// The leases that the background task renews.
-    renewed: Arc<Mutex<Vec<LeaseId>>>,
-    _renewal: JoinSet<()>,
+    /// Whether the cluster takes the import's administrative commands.
+    can_administer: bool,
+    leases: Arc<LeaseCopies>,
+    phase: Phase,
+    /// Whether the copy has been exact.
+    was_exact: bool,
 }
 
 impl Import {
@@ -86,28 +92,56 @@ impl Import {
         prefix: Bytes,
         resumes: bool,
     ) -> Result<Import> {
-        let client = Client::connect(cluster, Options { deadline: REQUEST_TIMEOUT });
-        let keys = if prefix.is_empty() { KeyRange::all() } else { KeyRange::prefix(prefix) };
-        let counted = source.range(&keys, RangeRequest { count_only: true, ..Default::default() }).await;
-        counted.context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")?;
-        let existing = client.list(keys.clone()).count().await.context("Synod doesn't answer")?;
+        let client = destination::connect(cluster);
+        let is_whole = prefix.is_empty();
+        let keys = range_of(prefix);
+        Import::check_source(&source, &keys).await?;
+        let lack = match client.administer(&AdminCommand::Prolong(Vec::new())).await {
+            Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => None,
+            Err(CallError::Failed(Failure::Refused(Refusal::Unsound))) => {
+                Some("the cluster version is below 4, which `synod admin upgrade` changes")
+            }
+            Err(CallError::Failed(Failure::Refused(_))) => {
+                Some("this certificate isn't the cluster's client.pem, nor root's")
+            }
+            Err(error) => return Err(error).context("Synod doesn't answer"),
+        };
+        let obstacle = lack.or((!is_whole).then_some("only a prefix is copied"));
+        let existing = match client.list(keys.clone()).count().await {
+            Err(CallError::Failed(Failure::Refused(Refusal::Restoring))) => match obstacle {
+                Some(obstacle) => bail!(
+                    "Synod is loading, and {obstacle}: nothing was copied; `synod status` says what finishes that"
+                ),
+                None => 0,
+            },
+            counted => counted.context("Synod doesn't answer")?,
+        };
         if existing > 0 && !resumes {
             bail!(
                 "Synod has {existing} such keys already: nothing was copied; delete them first, or copy others; --resume continues an earlier import"
             );
         }
-        let renewed = Arc::new(Mutex::new(Vec::new()));
-        let mut renewal = JoinSet::new();
-        renewal.spawn(renew(client.clone(), Arc::clone(&renewed)));
-        Ok(Import {
-            client,
-            source,
-            progress: Progress::new(&keys),
-            keys,
-            leases: BTreeMap::new(),
-            renewed,
-            _renewal: renewal,
-        })
+        let phase = match obstacle {
+            Some(obstacle) => Phase::Overwrite(Some(obstacle.into())),
+            None if client.record("", Consistency::Linearizable).await?.value.revision == Revision::ZERO => {
+                Phase::Load
+            }
+            None => Phase::Resume,
+        };
+        let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole));
+        Ok(Import { client, source, keys, can_administer: lack.is_none(), leases, phase, was_exact: false })
+    }
+
+    /// Checks that etcd lets this client read `keys`.
+    ///
+    /// # Errors
+    /// If it doesn't.
+    #[doc(hidden)]
+    pub async fn check_source(source: &EtcdClient, keys: &KeyRange) -> Result<()> {
+        let counted = source.range(keys, RangeRequest { count_only: true, ..Default::default() }).await;
+        counted
+            .map(drop)
+            .context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")
     }
 
     /// Copies the keys, then follows their changes, also across outages of either cluster. It
@@ -116,205 +150,188 @@ impl Import {
     /// # Errors
     /// If either cluster refuses a request.
     pub async fn run(&mut self) -> Result<()> {
-        loop {
-            let Err(error) = self.copy_and_follow().await;
-            let source_error = error.downcast_ref::<Status>().map(|status| (status.code(), status.message()));
-            match (source_error, error.downcast_ref()) {
-                (Some((Code::OutOfRange, _)), _) => {
-                    println!(
-                        "etcd has forgotten revision {}: comparing all keys again",
-                        self.progress.revision
-                    );
-                    self.progress = Progress::new(&self.keys);
-                }
-                (Some((_, text)), _)
-                    if text.contains("permission denied") || text.contains("authentication failed") =>
-                {
-                    return Err(error);
-                }
-                (Some((_, text)), _) => println!("the connection to etcd is lost; trying again ({text})"),
-                // The changes are idempotent. But one with an unknown outcome must not take effect
-                // after later ones, and it can't once a later command has been answered.
-                (
-                    None,
-                    Some(CallError::Unknown | CallError::Failed(Failure::NoQuorum { .. } | Failure::Busy)),
-                ) => {
-                    println!("Synod doesn't answer; trying again");
-                    while self.client.txn(Txn::new()).await.is_err() {
-                        sleep(POLL_INTERVAL).await;
-                    }
-                    // Leases may have expired meanwhile, with their keys.
-                    self.leases.clear();
-                    self.progress = Progress::new(&self.keys);
-                }
-                (None, _) => return Err(error),
+        self.run_until(std::future::pending()).await
+    }
+
+    /// Like [`Import::run`]. Once `stop` is ready, it copies the changes that etcd has by then, and
+    /// returns.
+    ///
+    /// # Errors
+    /// As [`Import::run`].
+    #[doc(hidden)]
+    pub async fn run_until(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
+        let (signals, leases) = (Signals::default(), Arc::clone(&self.leases));
+        let give_up = async {
+            stop.await;
+            signals.is_stopping.store(true, Ordering::Relaxed);
+            if signals.is_following.load(Ordering::Relaxed) {
+                sleep(DRAIN_TIMEOUT).await;
             }
-            sleep(2 * POLL_INTERVAL).await;
+        };
+        let is_level = tokio::select! {
+            biased;
+            () = give_up => false,
+            is_level = self.work(&signals) => is_level?,
+        };
+        match &self.phase {
+            Phase::Follow(follower) => {
+                let _tried = timeout(PAUSE, leases.renew_all()).await;
+                let rest = if is_level { "etcd has no later change" } else { "ETCD MAY HAVE LATER CHANGES" };
+                println!("stopped at revision {}; {rest}", follower.revision());
+            }
+            Phase::Load => {
+                println!("stopped before all keys were copied; Synod serves nothing until this is run again")
+            }
+            Phase::Resume | Phase::Overwrite(_) => {
+                println!("stopped before all keys were copied; --resume goes on")
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when it is to stop, with whether it has all of etcd's changes.
+    async fn work(&mut self, signals: &Signals) -> Result<bool> {
+        // A loading cluster takes no leases, and ends none.
+        while matches!(self.phase, Phase::Load) {
+            if let Err(error) = self.advance(signals).await {
+                self.recover(error).await?;
+            }
+        }
+        let (leases, source) = (Arc::clone(&self.leases), self.source.clone());
+        let work = async {
+            loop {
+                match self.advance(signals).await {
+                    Ok(()) if signals.is_following.load(Ordering::Relaxed) => return Ok(true),
+                    Ok(()) => {}
+                    Err(_) if signals.is_stopping.load(Ordering::Relaxed) => return Ok(false),
+                    Err(error) => {
+                        signals.is_following.store(false, Ordering::Relaxed);
+                        self.recover(error).await?;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            is_level = work => is_level,
+            never = leases.keep(source) => match never {},
         }
     }
 
-    async fn copy_and_follow(&mut self) -> Result<Infallible> {
+    /// Does the current phase, and moves on to the next.
+    async fn advance(&mut self, signals: &Signals) -> Result<()> {
         self.source.log_in().await?;
-        while let Some(remaining) = self.progress.remaining.clone() {
-            self.copy_page(remaining).await?;
-        }
-        let ((key, range_end), start_revision) = (etcd_key_range(&self.keys), self.progress.revision + 1);
-        // Watch from the last copied revision, not the next: a compaction at the next one drops its
-        // deletes.
-        let create =
-            WatchCreateRequest { key, range_end, start_revision: start_revision - 1, ..Default::default() };
-        let mut changes = self.source.watch(create).await?;
-        let (mut target_revision, mut is_caught_up) = (None, false);
-        let (mut next_check, mut fragments) = (Instant::now(), Vec::new());
-        loop {
-            tokio::select! {
-                response = changes.next() => {
-                    let response = response?.ok_or_else(|| Status::unavailable("the watch has broken"))?;
-                    // A gateway may fragment a large revision. Half of it must not count as copied.
-                    fragments.extend(response.events);
-                    if response.fragment {
-                        continue;
+        let Import { client, source, keys, leases, phase, .. } = self;
+        match phase {
+            Phase::Load => {
+                let (revision, attachments) = copy::load(client, source, leases).await?;
+                self.begin_following(revision, attachments, parse_revision(revision));
+            }
+            Phase::Resume => {
+                let own = client.record("", Consistency::Linearizable).await?.value.revision;
+                let (pages, list) = (Pages::new(keys, etcd_revision(own)), client.list(keys.clone()).at(own));
+                match compare_keys(source, pages, list, true, |_| {}).await {
+                    Ok(compared) if compared.differences == 0 => {
+                        leases.ensure(source, Vec::from_iter(compared.attachments.leases())).await?;
+                        self.begin_following(etcd_revision(own), compared.attachments, Some(own));
                     }
-                    let mut events = std::mem::take(&mut fragments);
-                    events.retain(|event| revision(event) >= start_revision);
-                    // The header may be ahead of the changes.
-                    let last = events.last().map_or(self.progress.revision, revision);
-                    self.apply_events(events).await?;
-                    self.progress.revision = last;
-                }
-                () = sleep_until(next_check), if !is_caught_up => {
-                    is_caught_up = self.is_caught_up(&mut target_revision).await?;
-                    next_check = Instant::now() + POLL_INTERVAL;
+                    Err(error) if !source::is_compacted(&error) => return Err(error),
+                    Ok(_) | Err(_) => {
+                        let reason = "Synod has been written to, and isn't as etcd was at a revision that etcd still has";
+                        *phase = Phase::Overwrite(Some(reason.into()));
+                    }
                 }
             }
+            Phase::Overwrite(reason) => {
+                if let Some(reason) = reason.clone() {
+                    self.give_up_revisions(&reason).await?;
+                    self.phase = Phase::Overwrite(None);
+                } else {
+                    let (revision, attachments) = copy::overwrite(client, source, leases, keys).await?;
+                    self.begin_following(revision, attachments, None);
+                }
+            }
+            Phase::Follow(follower) => Following { source, keys, leases, follower }.run(signals).await?,
         }
+        Ok(())
     }
 
-    /// Whether the `target_revision` of the previous check is reached, or etcd has no change that
-    /// Synod lacks. etcd's progress notifications won't do: before 3.5.13 they can overtake events.
-    async fn is_caught_up(&self, target_revision: &mut Option<i64>) -> Result<bool> {
-        let local_revision = self.progress.revision;
-        if target_revision.is_none_or(|target_revision| local_revision < target_revision) {
-            let newer = RangeRequest {
-                min_mod_revision: local_revision + 1,
-                limit: 1,
-                keys_only: true,
-                ..Default::default()
-            };
-            let source_range = self.source.range(&self.keys, newer).await?;
-            let newest = *target_revision.insert(source_range.header.map_or(0, |header| header.revision));
-            if !source_range.kvs.is_empty()
-                || source_range.count != to_i64(self.client.list(self.keys.clone()).count().await?)
-            {
-                println!("following: at revision {local_revision} of {newest}");
-                return Ok(false);
+    fn begin_following(&mut self, revision: i64, attachments: Attachments, exact: Option<Revision>) {
+        let (client, leases) = (self.client.clone(), Arc::clone(&self.leases));
+        let follower = Follower::new(client, leases, self.can_administer, attachments, revision, exact);
+        self.was_exact = exact.is_some();
+        self.phase = Phase::Follow(follower.into());
+    }
+
+    /// Says that the keys get new revisions, and raises Synod's above etcd's if it can.
+    async fn give_up_revisions(&self, reason: &str) -> Result<()> {
+        let theirs = source::header(&self.source, &self.keys, 0).await?.revision.unsigned_abs();
+        let current =
+            async || anyhow::Ok(self.client.record("", Consistency::Linearizable).await?.value.revision);
+        let (before, target) = (current().await?, Revision(theirs + REVISION_MARGIN));
+        if before.0 < theirs + REVISION_MARGIN / 2 {
+            if self.can_administer {
+                self.client.administer(&AdminCommand::SkipTo(target)).await?;
+            } else if before == Revision::ZERO {
+                // Every cluster version takes a restore without keys, from an operator.
+                let _or_refused = self.client.restore_end(target, target.0).await;
             }
         }
+        let own = current().await?;
+        let watches = if own.0 >= theirs + REVISION_MARGIN / 2 {
+            let others = if own > before { ", as do the watches that run at Synod now" } else { "" };
+            format!(
+                "Synod goes on from revision {}, far above etcd's, so fencing tokens rise. A watch that moves gets \"compacted\" and has \
+                 to list again{others}",
+                etcd_revision(own)
+            )
+        } else {
+            "Synod's revision can't be raised above etcd's, so FENCING TOKENS MAY FALL, and A WATCH THAT MOVES MAY STAY SILENT: restart \
+             each client when it moves"
+                .into()
+        };
         println!(
-            "level: everything up to revision {local_revision} is here, and changes follow; move the clients, then press Ctrl-C"
+            "WARNING: revisions can't be kept, because {reason}. {watches}. A guarded update fails until its key is read again. A lock's \
+             queue may change its order, so its holder and waiters must release it before they move"
         );
-        Ok(true)
-    }
-
-    /// Makes the first page of `remaining` equal to etcd's. Keys that are equal already stay
-    /// untouched.
-    async fn copy_page(&mut self, remaining: KeyRange) -> Result<()> {
-        let revision = self.progress.revision;
-        let page = self
-            .source
-            .range(&remaining, RangeRequest { revision, limit: PAGE_KEYS.get(), ..Default::default() })
-            .await?;
-        let revision = if revision == 0 { page.header.map_or(0, |header| header.revision) } else { revision };
-        let (copied, all) = (self.progress.copied + page.kvs.len(), self.progress.copied as i64 + page.count);
-        let next =
-            page.kvs.last().filter(|_| page.more).map(|last| Bytes::from([&last.key[..], &[0]].concat()));
-        let mut actions = BTreeMap::new();
-        for kv in page.kvs {
-            actions.insert(kv.key.clone(), self.put(kv).await?);
-        }
-        let mut local = self
-            .client
-            .list(KeyRange { first: remaining.first, end: next.clone().or(remaining.end.clone()) });
-        while let Some(StoredKeyValue { key, record }) = local.next().await? {
-            let same = Action::Put { key: key.clone(), value: record.value, lease: record.lease };
-            if *actions.entry(key.clone()).or_insert(Action::Delete(KeyRange::one(key.clone()))) == same {
-                actions.remove(&key);
-            }
-        }
-        for batch in Vec::from_iter(actions.into_values()).chunks(PAGE_KEYS.get() as usize) {
-            // Let all calls finish before an error is returned.
-            let results =
-                join_all(batch.iter().map(|action| self.client.txn(Txn::new().then(action.clone())))).await;
-            results.into_iter().try_for_each(|results| results.map(drop))?;
-        }
-        println!("{copied} keys copied, as they were at revision {revision}; {all} in all");
-        self.progress = Progress {
-            remaining: next.map(|first| KeyRange { first, end: remaining.end }),
-            copied,
-            revision,
-        };
         Ok(())
     }
 
-    /// Applies events in order. Those of one revision share a transaction, up to
-    /// [`MAX_TXN_CHANGES`].
-    async fn apply_events(&mut self, events: Vec<Event>) -> Result<()> {
-        for same_revision in events.chunk_by(|one, other| revision(one) == revision(other)) {
-            for part in same_revision.chunks(MAX_TXN_CHANGES) {
-                let mut txn = Txn::new();
-                for event in part {
-                    let Some(kv) = event.kv.clone() else { continue };
-                    txn = txn.then(match event.r#type() {
-                        EventType::Put => self.put(kv).await?,
-                        EventType::Delete => Action::Delete(KeyRange::one(kv.key)),
-                    });
-                }
-                self.client.txn(txn).await?;
+    /// Prepares the next attempt, or returns the error if there is no use in one.
+    async fn recover(&mut self, error: anyhow::Error) -> Result<()> {
+        if source::is_compacted(&error) {
+            self.start_over().await?;
+        } else if let Some((_, text)) = source::status(&error) {
+            if text.contains("permission denied") || text.contains("authentication failed") {
+                return Err(error);
             }
+            println!("the connection to etcd is lost; trying again ({text})");
+        } else if let Some(RestoreError::Refused(Refusal::NotEmpty { .. })) = error.downcast_ref() {
+            self.phase = Phase::Resume;
+        } else if error.downcast_ref().is_some_and(|it: &CallError| it.is_unknown() || it.is_retryable()) {
+            wait_for_synod(&self.client).await;
+        } else {
+            return Err(error);
         }
+        sleep(PAUSE).await;
         Ok(())
     }
 
-    async fn put(&mut self, kv: KeyValue) -> Result<Action<Bytes>> {
-        let lease = match self.leases.get(&kv.lease) {
-            Some(lease) => *lease,
-            None => {
-                let lease = self.grant(kv.lease).await?;
-                // etcd may grant the id of an expired lease again, so its absence isn't cached.
-                if lease.is_some() || kv.lease == 0 {
-                    self.leases.insert(kv.lease, lease);
-                }
-                self.renewed.lock().unwrap_or_else(PoisonError::into_inner).extend(lease);
-                lease
-            }
+    /// etcd has compacted a revision that is needed.
+    async fn start_over(&mut self) -> Result<()> {
+        let Phase::Follow(follower) = &self.phase else {
+            println!("etcd has forgotten the revision that was being copied: starting over");
+            return Ok(());
         };
-        Ok(Action::Put { key: kv.key, value: kv.value, lease })
-    }
-
-    /// Grants a lease with the id and TTL that it has in etcd. Returns `None` for id 0, and for a
-    /// lease that has ended, whose keys are about to be deleted.
-    async fn grant(&self, id: i64) -> Result<Option<LeaseId>> {
-        let Some(lease) = NonZeroU64::new(id.cast_unsigned()).map(LeaseId) else { return Ok(None) };
-        let Some(ttl) = self.source.ttl(id).await? else { return Ok(None) };
-        match self.client.grant_as(lease, ttl).await {
-            // The lease may remain from an earlier import.
-            Err(CallError::Failed(Failure::Refused(Refusal::LeaseExists))) | Ok(()) => Ok(Some(lease)),
-            Err(error) => Err(error.into()),
+        let forgotten = format!("etcd has forgotten revision {}", follower.revision());
+        if self.was_exact && follower.was_written_to().await.unwrap_or(true) {
+            bail!(
+                "{forgotten}, so its later changes can't be copied. Synod has changes of its own, which a new copy would undo; if none of \
+                 them counts, run this again with --resume"
+            );
         }
-    }
-}
-
-fn revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-/// Renews leases for as long as it runs.
-async fn renew(client: Client, renewed: Arc<Mutex<Vec<LeaseId>>>) {
-    let mut ticker = interval(POLL_INTERVAL);
-    loop {
-        ticker.tick().await;
-        let all = renewed.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // If this renewal fails, the next may still be in time.
-        let _renewed = client.renew(&all).await;
+        println!("{forgotten}: comparing all keys again");
+        self.phase = Phase::Overwrite(self.was_exact.then_some(forgotten));
+        Ok(())
     }
 }

@@ -5,16 +5,19 @@ mod like_etcd;
 use std::net::{ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
+use synod_client::KeyRange;
 use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
-use synod_console::{Shutdown, fail, log};
+use synod_console::{Shutdown, eprintln, fail, log};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
-use synod_gateway::import::Import;
+use synod_gateway::import::{Import, compare};
 use synod_gateway::settings::Settings;
 use synod_gateway::{ListenConfig, Server, ready_message};
 use synod_journal::io_errors::is_transient;
 use synod_link::{CredentialsError, check_gateway_credentials};
+use synod_operator::restore::FirstCopy;
+use synod_protocol::ClusterVersion;
 
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
@@ -46,8 +49,8 @@ const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Copy keys and their leases from a running etcd, and follow its changes until Ctrl-C, so that
-    /// clients can move without a stop
+    /// Copy keys and leases from a running etcd, and follow its changes until Ctrl-C, so that
+    /// clients can move without a restart. A whole store keeps its revisions in a new cluster
     Import {
         /// Where that etcd listens, for instance 10.0.0.7:2379 or https://10.0.0.7:2379
         endpoint: String,
@@ -60,6 +63,21 @@ enum Command {
         /// Keys that etcd doesn't have are deleted
         #[arg(long)]
         resume: bool,
+    },
+    /// Compare a running etcd with Synod at one revision, in keys, values, revisions and leases,
+    /// and list what differs. It changes nothing, and exits with 1 if something does
+    Compare {
+        /// Where that etcd listens, for instance 10.0.0.7:2379 or https://10.0.0.7:2379
+        endpoint: String,
+        /// Compare only the keys with this prefix, and their leases
+        #[arg(default_value = "")]
+        prefix: String,
+        #[command(flatten)]
+        options: ConnectOptions,
+        /// Compare the current keys, values and leases only: for an import that couldn't keep the
+        /// revisions
+        #[arg(long)]
+        without_revisions: bool,
     },
 }
 
@@ -112,17 +130,34 @@ fn default_address(gateways: &[String]) -> &str {
 }
 
 async fn run(flags: Flags) -> Result<()> {
-    let cluster = flags.cluster.load(&[])?;
+    let (cluster, settings) = flags.cluster.load_with_settings(&[])?;
     let mut stop = Shutdown::listen()?;
     if flags.lifeline {
         stop.watch_stdin();
     }
-    if let Some(Command::Import { endpoint, prefix, options, resume }) = flags.command {
-        let import = async {
-            let source = EtcdClient::connect_with(&endpoint, &options).await?;
-            Import::prepare_with(cluster, source, prefix.into(), resume).await?.run().await
-        };
-        return stop.run_until_requested(import).await.unwrap_or(Ok(()));
+    match flags.command {
+        Some(Command::Import { endpoint, prefix, options, resume }) => {
+            let prepare = async {
+                let source = EtcdClient::connect_with(&endpoint, &options).await?;
+                if prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
+                    Import::check_source(&source, &KeyRange::all()).await?;
+                    FirstCopy::form(&cluster, &settings, |line| eprintln!("{line}")).await?;
+                }
+                Import::prepare_with(cluster, source, prefix.into(), resume).await
+            };
+            let Some(import) = stop.run_until_requested(prepare).await else { return Ok(()) };
+            return import?.run_until(stop.requested()).await;
+        }
+        Some(Command::Compare { endpoint, prefix, options, without_revisions }) => {
+            let compare = async {
+                let source = EtcdClient::connect_with(&endpoint, &options).await?;
+                compare(cluster, &source, prefix.into(), !without_revisions).await
+            };
+            let is_same = stop.run_until_requested(compare).await.context("stopped before the end")??;
+            ensure!(is_same, "etcd and Synod differ");
+            return Ok(());
+        }
+        None => {}
     }
     let listen = flags.listen.unwrap_or_else(|| default_address(&cluster.gateways).into());
     if cluster.gateway_tls.is_none() {

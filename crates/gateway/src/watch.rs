@@ -36,7 +36,7 @@ use response_queue::{Charge, ResponseSender, response_queue};
 use watcher::{Watcher, WatcherCommand, cancel_reason};
 
 use crate::context::CallContext;
-use crate::convert::key_range;
+use crate::convert::{etcd_revision, key_range};
 use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
@@ -223,6 +223,9 @@ impl WatchSession {
         }
         self.send_response(WatchResponse { watch_id: id, created: true, ..WatchResponse::default() }).await;
         self.next_id += i64::from(create.watch_id == 0);
+        if let Some(start_revision) = self.start_after_move(&keys, create.start_revision).await {
+            create.start_revision = start_revision;
+        }
         let (commands, received) = mpsc::channel(1);
         let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
@@ -234,6 +237,17 @@ impl WatchSession {
         })));
         self.ended.remove(&id);
         self.watchers.insert(id, WatchHandle { commands, task, after });
+    }
+
+    /// Where a watch goes on that began at the etcd from which the cluster was loaded, before that
+    /// revision. No history reaches back there. But a single key shows that it hasn't changed
+    /// since, and so the waiters of a lock keep their places.
+    async fn start_after_move(&self, keys: &KeyRange, start_revision: i64) -> Option<i64> {
+        keys.single().filter(|_| start_revision > 0)?;
+        let moved_at =
+            self.ctx.membership.poller().moved_at().filter(|at| start_revision <= etcd_revision(*at))?;
+        let found = self.ctx.client.list(keys.clone()).at(moved_at).keys_only().next().await.ok()??;
+        (etcd_revision(found.record.stamp.modified) < start_revision).then(|| etcd_revision(moved_at) + 1)
     }
 
     /// The reason why a watch can't be created, if there is one.

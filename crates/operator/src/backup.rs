@@ -7,6 +7,9 @@
 //! also contains the sessions with their cached replies, which aren't restored, because sessions
 //! belong to one log.
 
+mod bbolt;
+mod etcd_rights;
+mod etcd_snapshot;
 mod reader;
 mod snapshot_transfer;
 mod target;

@@ -1,4 +1,5 @@
-//! Restoring a backup into a new cluster, through its log. A recovery loads its result so too.
+//! Restoring a backup into a new cluster, through its log. A recovery loads its result so too,
+//! and an import its first copy.
 //!
 //! The whole file is verified before anything is sent. Then the cluster is formed, if it isn't, and
 //! `lineage` finds out whether this restore begins, resumes or has ended. `pipeline` sends the
@@ -8,8 +9,10 @@
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster serves no client.
 
+mod first_copy;
 mod formation;
 mod lineage;
+mod misfits;
 mod pipeline;
 
 use std::fs::File;
@@ -28,9 +31,12 @@ use crate::bootstrap::FormError;
 pub use crate::compat::restore_aliases::*;
 use crate::waiter::STALL_TIMEOUT;
 #[doc(hidden)]
+pub use first_copy::FirstCopy;
+#[doc(hidden)]
 pub use lineage::RECOVERY_SKIP;
 pub(crate) use lineage::how_to_finish;
 use lineage::{Content, Start};
+use misfits::Misfits;
 use pipeline::Progress;
 
 /// Why a backup wasn't restored.
@@ -193,27 +199,34 @@ pub async fn restore_with(
 pub async fn load(
     client: &Client,
     limits: &Limits,
-    mut file: File,
+    file: File,
     options: LoadOptions,
     mut report: impl FnMut(&str),
 ) -> Result<Loaded, LoadError> {
     let RestoreOptions { replay, without_leases, skipped_revisions } = options.restore;
-    file.rewind().map_err(RestoreError::Pipe)?;
     let unusable = |error| RestoreError::Unusable { error };
-    let mut reader = Reader::new(&file).map_err(unusable)?.with_replay(replay.clone());
-    while reader.records().map_err(unusable)?.is_some() {}
+    let mut reader = Reader::of_file(rewound(&file)?).map_err(unusable)?.with_replay(replay.clone());
+    let mut misfits = Misfits::new(limits);
+    while let Some(records) = reader.records().map_err(unusable)? {
+        misfits.name(&records, &mut report);
+    }
+    reader.notes().iter().for_each(|note| report(note));
+    let etcd_term = reader.etcd_term();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
     let origin = reader.origin();
     let rights = reader.rights().clone();
     let verified = reader.finish().map_err(unusable)?;
-    check_lengths(&verified, limits)?;
+    misfits.check(&rights, if without_leases { 0 } else { leases.len() })?;
     let mut summary = verified.summary;
     report(&format!("the file is sound: {} keys, revision {}", summary.keys, summary.revision));
 
     // The option is part of the restore's id: one that began with leases must not end without them.
     let checksum = verified.checksum ^ u64::from(without_leases && !leases.is_empty());
-    let mut wanted = Lineage::new(checksum, summary.revision);
+    let mut wanted = match etcd_term {
+        Some(term) => Lineage::of_etcd(checksum, summary.revision, term),
+        None => Lineage::new(checksum, summary.revision),
+    };
     wanted.source = origin.cluster_id;
     wanted.is_recovery = options.is_recovery || origin.is_rescued;
     wanted.skip = skipped_revisions.max(origin.skip).max(if wanted.is_recovery { RECOVERY_SKIP } else { 0 });
@@ -243,8 +256,7 @@ pub async fn load(
     // If the file was replaced after verification, that is noticed below, and the restore is left
     // unfinished.
     let changed = |error: ReadError| RestoreError::Changed(error.to_string());
-    file.rewind().map_err(RestoreError::Pipe)?;
-    let mut reader = Reader::new(&file).map_err(changed)?.with_replay(replay);
+    let mut reader = Reader::of_file(rewound(&file)?).map_err(changed)?.with_replay(replay);
     let next_chunk = || {
         let mut records = reader.records().map_err(changed)?;
         if let Some(records) = records.as_mut().filter(|_| without_leases) {
@@ -290,15 +302,9 @@ pub async fn load(
     Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: false })
 }
 
-fn check_lengths(backup: &Verified, limits: &Limits) -> Result<(), RestoreError> {
-    for (what, found, limit) in
-        [("key", backup.longest_key, limits.key_bytes), ("value", backup.longest_value, limits.value_bytes)]
-    {
-        if found > limit {
-            return Err(RestoreError::TooLong { what, found, limit });
-        }
-    }
-    Ok(())
+/// Another handle on the file, at its start.
+fn rewound(file: &File) -> Result<File, RestoreError> {
+    file.try_clone().and_then(|mut file| file.rewind().map(|()| file)).map_err(RestoreError::Pipe)
 }
 
 /// The users and roles, with none of the backed-up cluster's tokens valid.

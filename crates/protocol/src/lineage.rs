@@ -1,8 +1,8 @@
 //! Stage and lineage: whether a cluster is being loaded, and where its state came from.
 //!
-//! A cluster is new, loading or serving. `synod restore` and `synod admin recover` load it through
-//! its log, and nothing shows a part of the state meanwhile. From cluster version 4 on, the state
-//! records its [`Lineage`], and so do its backups and archives.
+//! A cluster is new, loading or serving. `synod restore`, `synod admin recover` and an import
+//! from etcd load it through its log, and nothing shows a part of the state meanwhile. From cluster
+//! version 4 on, the state records its [`Lineage`], and so do its backups and archives.
 //!
 //! A cluster that is formed in order to be loaded must not serve its empty store first. Its first
 //! roster says so, in the ids of its disks, and whichever proposer leads puts a
@@ -53,12 +53,24 @@ pub struct Lineage {
     pub skip: u64,
     /// Whether `synod admin recover` loads it.
     pub is_recovery: bool,
+    /// Whether `synod-gateway import` loads it, from a running etcd.
+    pub is_import: bool,
+    /// If the state is an etcd's: a Raft term above that etcd's, from which gateways count theirs.
+    /// Otherwise 0.
+    pub base_term: u64,
 }
 
 impl Lineage {
     /// The lineage of a plain restore of this backup.
     pub fn new(checksum: u64, revision: Revision) -> Lineage {
         Lineage { checksum, revision, ..Lineage::default() }
+    }
+
+    /// The lineage of an etcd's state, which had this Raft term. A snapshot may name none, and
+    /// clients such as Patroni refuse a term below one that they have seen.
+    #[doc(hidden)]
+    pub fn of_etcd(checksum: u64, revision: Revision, term: u64) -> Lineage {
+        Lineage { base_term: term.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
     }
 
     /// The cluster's revision when the loading has ended.

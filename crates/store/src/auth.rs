@@ -18,7 +18,7 @@ use crate::lease::Leases;
 use crate::quota::Quota;
 
 /// The maximum encoded size of all users and roles, in bytes.
-const MAX_RIGHTS_BYTES: usize = 1 << 20;
+pub const MAX_RIGHTS_BYTES: usize = 1 << 20;
 
 /// A permission that a request requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

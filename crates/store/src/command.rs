@@ -29,6 +29,7 @@ mod admin;
 mod compact;
 mod delete;
 mod delete_range;
+mod import;
 mod lease;
 pub(crate) mod lease_ownership;
 mod put;

@@ -20,7 +20,7 @@ use synod_protocol::{LeaseId, Slot};
 use owners::LeaseOwners;
 
 /// The maximum number of leases.
-pub(crate) const MAX_LEASES: Cap<u64> = Cap::limit(1_000_000, 4..=24);
+pub const MAX_LEASES: Cap<u64> = Cap::limit(1_000_000, 4..=24);
 /// The maximum number of keys attached to one lease.
 pub(crate) const MAX_KEYS: Cap<u64> = Cap::limit(100_000, 3..=12);
 

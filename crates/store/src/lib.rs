@@ -41,9 +41,13 @@ mod storage;
 mod user_counts;
 
 pub use archived::{ArchiveLoader, AssumedSessions};
+#[doc(hidden)]
+pub use auth::MAX_RIGHTS_BYTES;
 pub use auth::{Authorizer, Permission, permission_for_query};
 pub use compat::*;
 pub use history::{Change, History, HistoryEntry};
+#[doc(hidden)]
+pub use lease::MAX_LEASES;
 pub use lease::{Lease, Leases};
 pub use memory::{MemoryDeltaBase, MemorySnapshot, MemoryStorage};
 pub use observer::{ApplyObserver, TxnResults};

@@ -53,8 +53,8 @@ pub(crate) struct Backup {
 /// file to resume; until it has finished, the cluster serves no client and takes no other backup.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup, which may be packed with gzip; an archive's directory; or - for standard input
-    /// if that is a file
+    /// The backup, which may be packed with gzip; an archive's directory; a snapshot of etcd; or -
+    /// for standard input if that is a file
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
     /// host's time zone. By default, the archive's end
@@ -72,7 +72,7 @@ pub(crate) struct Restore {
 /// Verify the integrity of a backup or an archive; needs no cluster
 #[derive(Debug, Args)]
 pub(crate) struct VerifyBackup {
-    /// The backup, an archive's directory, or - for standard input
+    /// The backup, an archive's directory, a snapshot of etcd, or - for standard input
     file: PathBuf,
 }
 
@@ -185,13 +185,14 @@ pub(crate) fn read(
     mut on_item: impl FnMut(KeyValue) -> anyhow::Result<()>,
 ) -> anyhow::Result<Revision> {
     let ((file, replay), name) = (open_at(path, at)?, || name(path, "standard input"));
-    let mut reader = Reader::new(file).with_context(name)?.with_replay(replay);
+    let mut reader = Reader::of_file(file).with_context(name)?.with_replay(replay);
     while let Some(records) = reader.records().with_context(name)? {
         records
             .into_iter()
             .filter(|(key, _)| keys.contains(key))
             .try_for_each(|(key, record)| on_item(KeyValue { key, record }))?;
     }
+    reader.notes().iter().skip(1).for_each(|note| eprintln!("{note}"));
     Ok(reader.finish().with_context(name)?.summary.revision)
 }
 
@@ -231,7 +232,10 @@ impl VerifyBackup {
             return archive::verify(&self.file);
         }
         let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
-        let Verified { summary, bytes, checksum, .. } = backup::verify(file).with_context(|| name.clone())?;
+        let mut reader = Reader::of_file(file).with_context(|| name.clone())?;
+        while reader.records().with_context(|| name.clone())?.is_some() {}
+        reader.notes().iter().for_each(|note| println!("{name}: {note}"));
+        let Verified { summary, bytes, checksum, .. } = reader.finish().with_context(|| name.clone())?;
         println!(
             "{name}: sound: slot {}, {} keys, {bytes} bytes, revision {}, checksum {checksum:016x}",
             summary.applied, summary.keys, summary.revision

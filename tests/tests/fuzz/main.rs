@@ -17,6 +17,7 @@
 
 mod batches;
 mod cluster_files;
+mod etcd_files;
 mod frames;
 mod journals;
 

@@ -38,6 +38,7 @@ mod leases;
 mod links;
 mod lost_disks;
 mod members;
+mod moving;
 mod operator;
 mod seeds;
 #[path = "../shared/steady.rs"]

@@ -9,11 +9,11 @@
 //! The term is the round of the leader's ballot plus one, since etcd's first leader has term 2.
 //! Clients such as Patroni take a response with a lower term for stale. So the term rises only
 //! after a quorum read has raised the high-water mark: a response in the new term has all earlier
-//! writes.
+//! writes. A cluster that was loaded from an etcd counts its terms from above that etcd's.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +24,9 @@ use synod_link::host;
 use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
-use synod_protocol::{ClientId, Cluster, ClusterId, NodeId, PlacementEdits};
+use synod_protocol::{
+    ClientId, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, Revision, Stage,
+};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -84,6 +86,9 @@ struct LearnerReports {
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The cluster that has replied last.
     last_cluster: Option<ClusterId>,
+    /// The cluster whose lineage is final, since it serves.
+    settled: Option<ClusterId>,
+    lineage: Option<Lineage>,
     /// The latest time at which no gateway without keys was seen running, in seconds since 1970.
     all_signed_at: u64,
 }
@@ -133,6 +138,10 @@ pub(crate) struct ClusterPoller {
     /// The highest round of a leader's ballot that this cluster has reported.
     round: watch::Sender<u64>,
     term: AtomicU64,
+    /// See [`Lineage::base_term`].
+    base_term: AtomicU64,
+    /// Whether the cluster is new or loading, so that it may get another lineage at any moment.
+    is_unsettled: AtomicBool,
     /// How often that round has risen.
     leader_changes: AtomicU64,
     /// The random number on this gateway's card.
@@ -155,6 +164,8 @@ impl ClusterPoller {
             keys,
             round,
             term,
+            base_term: AtomicU64::new(0),
+            is_unsettled: AtomicBool::new(false),
             leader_changes: AtomicU64::new(0),
             instance: host::random(),
             successful_probes,
@@ -170,7 +181,35 @@ impl ClusterPoller {
     /// The Raft term in responses.
     #[inline]
     pub(crate) fn term(&self) -> u64 {
-        self.term.load(Ordering::Relaxed)
+        self.term.load(Ordering::Relaxed) + self.base_term.load(Ordering::Relaxed)
+    }
+
+    /// Whether a call has to wait for [`ClusterPoller::settle`].
+    #[inline]
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.is_unsettled.load(Ordering::Relaxed)
+    }
+
+    /// Asks whether the cluster has just been loaded: its first response needs the right term.
+    pub(crate) async fn settle(&self) {
+        let _or_timed_out = timeout(POLL_INTERVAL / 4, self.refresh()).await;
+    }
+
+    /// The revision at which the cluster was loaded from an etcd, if it has gone on from there.
+    pub(crate) fn moved_at(&self) -> Option<Revision> {
+        self.reports.borrow().lineage.filter(|it| it.base_term > 0 && it.skip == 0).map(|it| it.revision)
+    }
+
+    fn on_freshness(&self, reports: &mut LearnerReports, cluster: ClusterId, freshness: Option<Freshness>) {
+        let stage = freshness.and_then(|freshness| freshness.stage);
+        // Learners of release 0.1.1 know no stage, and their clusters no lineage.
+        let is_settled = stage.is_none_or(|stage| stage == Stage::Serving);
+        if reports.settled != Some(cluster) {
+            reports.settled = is_settled.then_some(cluster);
+            reports.lineage = freshness.and_then(|freshness| freshness.lineage);
+            self.base_term.store(reports.lineage.map_or(0, |it| it.base_term), Ordering::Relaxed);
+            self.is_unsettled.store(!is_settled, Ordering::Relaxed);
+        }
     }
 
     /// The number of leaders that this gateway has seen.
@@ -360,11 +399,16 @@ impl Polls<'_> {
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
         let (status, cards) = connection.status_and_cards(&card).await?;
         let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };
+        let unsettled = connection
+            .cluster()
+            .filter(|id| health.is_some() && poller.reports.borrow().settled != Some(*id));
+        let freshness = if unsettled.is_some() { connection.freshness().await? } else { None };
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = learner.bytes;
+                unsettled.inspect(|cluster| poller.on_freshness(reports, *cluster, freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
                 if let Some(id) = connection.cluster() {

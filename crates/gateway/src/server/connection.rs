@@ -221,6 +221,9 @@ impl Connection {
         if let Some(inbox) = inbox.filter(|_| !Arc::ptr_eq(&ctx, &self.anonymous)) {
             inbox.charge_to(&ctx.limiter);
         }
+        if ctx.membership.poller().is_unsettled() {
+            Box::pin(ctx.membership.poller().settle()).await;
+        }
         let response = match json_method {
             None => recorder.observe(router::dispatch(ctx, request, &origin).await),
             Some(method) => {

@@ -1,9 +1,11 @@
 //! Reads the records of a backup in key order, and verifies its checksums and totals. The backup
-//! may be packed with gzip.
+//! may be packed with gzip. If it is a file, it may also be a [snapshot of
+//! etcd](super::etcd_snapshot).
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
+use std::os::unix::fs::FileExt;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
@@ -16,6 +18,9 @@ use synod_store::history::Replay;
 use synod_store::{
     BackupError, BackupReader, SnapshotError, SnapshotOrigin, SnapshotReader, SnapshotSummary,
 };
+
+use super::bbolt::{SIGNATURE_BYTES, is_bbolt};
+use super::etcd_snapshot::{EtcdSnapshot, EtcdState};
 
 /// Why a backup can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -91,10 +96,17 @@ impl<R: Read> Read for Unpacked<R> {
     }
 }
 
+#[derive(Debug)]
+enum Input<R> {
+    Backup(Box<BackupReader<Chain<Cursor<Vec<u8>>, Unpacked<R>>>>),
+    Etcd(Box<EtcdSnapshot>),
+}
+
 /// Reads a backup from its beginning.
 #[derive(Debug)]
 pub struct Reader<R> {
-    reader: BackupReader<Unpacked<R>>,
+    input: Input<R>,
+    /// It stays empty for a snapshot of etcd.
     contents: SnapshotReader,
     /// The archived changes to apply on top of the backup.
     replay: Option<Replay>,
@@ -104,24 +116,69 @@ pub struct Reader<R> {
 }
 
 impl Reader<File> {
-    /// Begins to read the file `path`.
+    /// Begins to read the file `path`: a backup, or a snapshot of etcd.
     pub fn open(path: &Path) -> Result<Reader<File>, ReadError> {
-        Reader::new(File::open(path).map_err(ReadError::Open)?)
+        Reader::of_file(File::open(path).map_err(ReadError::Open)?)
+    }
+
+    /// Like [`Reader::open`], with a file that is open at its start.
+    #[doc(hidden)]
+    pub fn of_file(file: File) -> Result<Reader<File>, ReadError> {
+        let mut start = [0; SIGNATURE_BYTES];
+        if file.read_exact_at(&mut start, 0).is_err() || !is_bbolt(&start) {
+            return Reader::new(file);
+        }
+        Ok(Reader::of(Input::Etcd(EtcdSnapshot::open(file).map_err(BackupError::Io)?.into())))
     }
 }
 
 impl<R: Read> Reader<R> {
     /// Begins to read a backup from `input`.
     pub fn new(input: R) -> Result<Reader<R>, ReadError> {
-        let reader = BackupReader::new(Unpacked::new(input).map_err(BackupError::Io)?)?;
-        Ok(Reader {
-            reader,
+        let (mut input, mut start) = (Unpacked::new(input).map_err(BackupError::Io)?, Vec::new());
+        input.by_ref().take(SIGNATURE_BYTES as u64).read_to_end(&mut start).map_err(BackupError::Io)?;
+        if is_bbolt(&start) {
+            let advice = "this is a snapshot of etcd, which `synod restore`, `verify-backup` and `--backup` read only from a plain \
+                          file: unpack or save it first";
+            return Err(BackupError::Io(io::Error::other(advice)).into());
+        }
+        Ok(Reader::of(Input::Backup(BackupReader::new(Cursor::new(start).chain(input))?.into())))
+    }
+
+    fn of(input: Input<R>) -> Reader<R> {
+        Reader {
+            input,
             contents: SnapshotReader::new(),
             replay: None,
             keys: 0,
             longest_key: 0,
             longest_value: 0,
-        })
+        }
+    }
+
+    fn etcd(&self) -> Option<&EtcdState> {
+        if let Input::Etcd(snapshot) = &self.input { Some(snapshot.state()) } else { None }
+    }
+
+    /// If this is a snapshot of etcd: its Raft term, or 0 if it names none.
+    #[doc(hidden)]
+    pub fn etcd_term(&self) -> Option<u64> {
+        self.etcd().map(|state| state.term)
+    }
+
+    /// What an operator should know about the file. It is complete after the last chunk.
+    #[doc(hidden)]
+    pub fn notes(&self) -> Vec<String> {
+        let Some(EtcdState { revision, leases, rights, notes, .. }) = self.etcd() else { return Vec::new() };
+        let contents = format!(
+            "etcd's state at its revision {}, with {} leases, {} users and {} roles; logins are {}",
+            revision.next(),
+            leases.len(),
+            rights.users.len(),
+            rights.roles.len(),
+            if rights.login { "on" } else { "off" }
+        );
+        std::iter::once(contents).chain(notes.iter().cloned()).collect()
     }
 
     /// Applies the archived changes in `replay`, if any, to what is read.
@@ -132,9 +189,14 @@ impl<R: Read> Reader<R> {
 
     /// Returns the records of the next chunk, which may be empty, or `None` after the last chunk.
     pub fn records(&mut self) -> Result<Option<Vec<(Bytes, Record)>>, ReadError> {
-        let offset = self.reader.offset();
-        let records = self.reader.chunk()?.map(|chunk| self.contents.read_chunk(&chunk)).transpose();
-        let mut records = records.map_err(|error| ReadError::Content { offset, error })?;
+        let mut records = match &mut self.input {
+            Input::Backup(reader) => {
+                let offset = reader.offset();
+                let records = reader.chunk()?.map(|chunk| self.contents.read_chunk(&chunk)).transpose();
+                records.map_err(|error| ReadError::Content { offset, error })?
+            }
+            Input::Etcd(snapshot) => snapshot.records().map_err(BackupError::Io)?,
+        };
         if let Some(replay) = &mut self.replay {
             records = replay.merge_records(records);
         }
@@ -176,19 +238,35 @@ impl<R: Read> Reader<R> {
 
     /// Users and roles. They come before the first record.
     pub fn rights(&self) -> &Rights {
-        self.replay.as_ref().map_or(self.contents.rights(), |replay| &replay.rights)
+        let own = self.etcd().map_or(self.contents.rights(), |state| &state.rights);
+        self.replay.as_ref().map_or(own, |replay| &replay.rights)
     }
 
     /// Each lease with its time to live in milliseconds. They come before the first record.
     pub fn leases(&self) -> BTreeMap<LeaseId, u64> {
-        self.replay.as_ref().map_or_else(|| self.contents.leases(), |replay| replay.leases.clone())
+        let own = || self.etcd().map_or_else(|| self.contents.leases(), |state| state.leases.clone());
+        self.replay.as_ref().map_or_else(own, |replay| replay.leases.clone())
     }
 
     /// Verifies the totals. Call it after the last chunk.
     pub fn finish(self) -> Result<Verified, ReadError> {
-        let Reader { reader, contents, replay, keys, longest_key, longest_value } = self;
-        let (bytes, mut checksum) = (reader.offset(), reader.checksum());
-        let mut summary = contents.finish().map_err(|error| ReadError::Content { offset: bytes, error })?;
+        let Reader { input, contents, replay, keys, longest_key, longest_value } = self;
+        let (mut summary, bytes, mut checksum) = match input {
+            Input::Backup(reader) => {
+                let summary = contents
+                    .finish()
+                    .map_err(|error| ReadError::Content { offset: reader.offset(), error })?;
+                (summary, reader.offset(), reader.checksum())
+            }
+            Input::Etcd(snapshot) => {
+                let EtcdState { revision, bytes, checksum, .. } = *snapshot.state();
+                (
+                    SnapshotSummary { applied: Slot::ZERO, chain: 0, revision, keys, restoring: false },
+                    bytes,
+                    checksum,
+                )
+            }
+        };
         if summary.restoring {
             return Err(ReadError::Restoring);
         }

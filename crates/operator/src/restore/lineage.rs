@@ -130,6 +130,7 @@ fn is_same(one: &Rights, other: &Rights) -> bool {
 /// Tells the operator which command finishes the restore under way.
 pub(crate) fn how_to_finish(lineage: Option<Lineage>) -> String {
     match lineage {
+        Some(Lineage { is_import: true, .. }) => "to finish it, run `synod-gateway import` again".into(),
         Some(Lineage { is_recovery: true, revision, .. }) => {
             format!(
                 "to finish it, run `synod admin recover` again with just the survivors and files that it began with (their result had revision {revision})"

@@ -51,6 +51,7 @@ pub(super) struct Progress<R> {
     /// In a wait, the last slot that was chosen at its start. Learners below it lag.
     awaited: Option<Slot>,
     waiter: Waiter,
+    window: Window,
     reported_at: Instant,
     keys: u64,
     bytes: u64,
@@ -103,8 +104,6 @@ pub(super) async fn send(
     progress: &mut Progress<impl FnMut(&str)>,
 ) -> Result<(), RestoreError> {
     let (mut waiting, mut is_read, mut failure) = (VecDeque::new(), false, None);
-    let mut window =
-        Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };
     let (mut calls, mut in_flight_bytes) = (FuturesUnordered::new(), 0);
     loop {
         // After a failure, the calls in flight end first. Then one pause serves all their retries.
@@ -113,10 +112,11 @@ pub(super) async fn send(
         }
         // Calls that begin together share a proposal, and their replies a message.
         let is_half_empty =
-            calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= window.bytes / 2;
+            calls.len() <= MAX_IN_FLIGHT_CALLS.get() / 2 && in_flight_bytes <= progress.window.bytes / 2;
         let may_send = failure.is_none() && (calls.len() < 2 || is_half_empty);
         while may_send
-            && (calls.len() < 2 || calls.len() < MAX_IN_FLIGHT_CALLS.get() && in_flight_bytes < window.bytes)
+            && (calls.len() < 2
+                || calls.len() < MAX_IN_FLIGHT_CALLS.get() && in_flight_bytes < progress.window.bytes)
         {
             match waiting.pop_front() {
                 Some((key, record)) => {
@@ -146,7 +146,7 @@ pub(super) async fn send(
         in_flight_bytes -= bytes + CALL_BYTES;
         match result {
             Ok(latency) => {
-                window.on_reply(bytes + CALL_BYTES, latency);
+                progress.window.on_reply(bytes + CALL_BYTES, latency);
                 progress.on_restored(bytes);
             }
             Err(error) => {
@@ -213,7 +213,9 @@ impl<R: FnMut(&str)> Progress<R> {
         let mut source = Source::new(client.cluster(), None).with_observers();
         source.attach(client, Slot::FIRST).await;
         let (client, waiter, reported_at) = (client.clone(), Waiter::new(), Instant::now());
-        Progress { client, source, awaited: None, waiter, reported_at, keys: 0, bytes: 0, report }
+        let window =
+            Window { bytes: MIN_WINDOW_BYTES.min(MAX_IN_FLIGHT_BYTES.get()), min_latency: STALL_TIMEOUT };
+        Progress { client, source, awaited: None, waiter, window, reported_at, keys: 0, bytes: 0, report }
     }
 
     /// Makes an idempotent call until it is answered.

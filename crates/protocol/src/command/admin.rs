@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::codec;
+use crate::ids::{LeaseId, Revision, Slot};
 use crate::lineage::Lineage;
+use crate::txn::Action;
 use crate::version::ClusterVersion;
 
 const PREFIX: [u8; 4] = [0xff; 4];
@@ -26,6 +28,56 @@ pub enum AdminCommand {
     ConfirmVersion(ClusterVersion),
     /// Begins or resumes a restore, and records what the cluster is loaded from.
     BeginLoad(Lineage),
+    /// Begins an import's first copy, or begins it anew: removes some of the keys and leases that
+    /// an earlier attempt has loaded. Its number is that of the removed ones, so it is repeated
+    /// until that is 0.
+    #[doc(hidden)]
+    BeginImport(Lineage),
+    /// Copies revisions of another store, in order, until one is refused. Its number is that of the
+    /// steps that have taken effect.
+    #[doc(hidden)]
+    Follow {
+        /// If the store isn't at this revision, the command is refused as `NotEmpty`.
+        after: Option<Revision>,
+        /// Each takes one revision, unless it changes no key.
+        steps: Vec<FollowStep>,
+    },
+    /// Renews up to 64 leases without hiding other renewals. Each comes with the
+    /// [mark](prolonged_at) of its last prolongation. The bits of its number say which of them have
+    /// been renewed since then, or have ended.
+    #[doc(hidden)]
+    Prolong(Vec<(LeaseId, Slot)>),
+    /// Skips to this revision, unless the store has reached it. Older revisions are compacted.
+    #[doc(hidden)]
+    SkipTo(Revision),
+}
+
+/// One revision of the store that is [followed](AdminCommand::Follow).
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FollowStep {
+    /// Puts and deletes.
+    Change(Vec<Action<Bytes>>),
+    /// Ends a lease with its keys.
+    End {
+        /// The lease.
+        lease: LeaseId,
+        /// If it has been renewed since this [mark](prolonged_at), the step is refused as
+        /// `LeaseExists`.
+        unless_renewed_since: Option<Slot>,
+    },
+}
+
+/// What a lease that is [prolonged](AdminCommand::Prolong) in `slot` records as its last renewal.
+/// It is the slot before, so that a later renewal in the same slot differs from it.
+#[doc(hidden)]
+pub fn prolonged_at(slot: Slot) -> Slot {
+    Slot(slot.0.saturating_sub(1))
+}
+
+/// Whether the bytes of an [`Operation::Rights`] are an administrative command.
+pub(super) fn is_admin_command(bytes: &[u8]) -> bool {
+    bytes.starts_with(&PREFIX)
 }
 
 impl AdminCommand {
@@ -33,12 +85,16 @@ impl AdminCommand {
     pub fn since(&self) -> ClusterVersion {
         match self {
             AdminCommand::ConfirmVersion(version) => ClusterVersion::V3.max(*version),
-            AdminCommand::BeginLoad(_) => ClusterVersion::V4,
+            AdminCommand::BeginLoad(_)
+            | AdminCommand::BeginImport(_)
+            | AdminCommand::Follow { .. }
+            | AdminCommand::Prolong(_)
+            | AdminCommand::SkipTo(_) => ClusterVersion::V4,
         }
     }
 
     /// The operation that carries this command. Its outcome on success is
-    /// [`RightsChanged`](super::Outcome::RightsChanged).
+    /// [`RightsChanged`](super::Outcome::RightsChanged), or a number if it has one.
     pub fn operation(&self) -> Operation<Bytes> {
         Operation::Rights { change: [&PREFIX[..], &codec::encode_opaque(self)].concat().into() }
     }

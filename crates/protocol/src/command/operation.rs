@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::admin::is_admin_command;
 use super::{KeyMetadata, Refusal};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
@@ -235,7 +236,10 @@ impl<'a> Operation<&'a [u8]> {
             Operation::Grant { .. } => outcome == Outcome::Granted,
             Operation::Renew { .. } => matches!(outcome, Outcome::LeasesRenewed { .. }),
             Operation::Compact { .. } => outcome == Outcome::Compacted,
-            Operation::Rights { .. } => outcome == Outcome::RightsChanged,
+            Operation::Rights { change } => {
+                outcome == Outcome::RightsChanged
+                    || (outcome.as_number().is_some() && is_admin_command(change))
+            }
             Operation::Limit { .. } => matches!(outcome, Outcome::LIMIT_COUNTING | Outcome::LIMIT_SET),
         }
     }
@@ -303,6 +307,18 @@ impl Outcome {
     /// Whether this outcome of an [`Operation::Limit`] asks the client to send it again.
     pub fn is_limit_counting(self) -> bool {
         self == Outcome::LIMIT_COUNTING
+    }
+
+    /// The outcome of an administrative command that has a number for its result.
+    #[doc(hidden)]
+    pub fn number(number: u64) -> Outcome {
+        Outcome::LeasesRenewed { gone: number }
+    }
+
+    /// The inverse of [`Outcome::number`].
+    #[doc(hidden)]
+    pub fn as_number(self) -> Option<u64> {
+        if let Outcome::LeasesRenewed { gone } = self { Some(gone) } else { None }
     }
 }
 

@@ -11,6 +11,10 @@ impl<S: Storage> ApplyContext<'_, S> {
             // `AdminCommand::decode` has compared the versions.
             AdminCommand::ConfirmVersion(_) => Ok(Outcome::RightsChanged),
             AdminCommand::BeginLoad(lineage) => self.begin_load(*lineage),
+            AdminCommand::BeginImport(lineage) => self.begin_import(*lineage),
+            AdminCommand::Follow { after, steps } => self.follow(*after, steps),
+            AdminCommand::Prolong(leases) => self.prolong(leases),
+            AdminCommand::SkipTo(revision) => self.skip_to(*revision),
             _ => Err(Refusal::Unsound),
         }
     }

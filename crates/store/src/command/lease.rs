@@ -75,7 +75,7 @@ impl<S: Storage> ApplyContext<'_, S> {
     }
 
     /// The slot that is being applied.
-    fn slot(&self) -> Slot {
+    pub(super) fn slot(&self) -> Slot {
         self.apply_state.applied.next()
     }
 }

@@ -7,7 +7,11 @@
 //! From cluster version 4 on, the state also records the restore's lineage, and refuses changes of
 //! leases and users meanwhile.
 
+use std::ops::ControlFlow;
+
 use synod_protocol::command::{BatchVersion, Outcome, Refusal};
+use synod_protocol::message::KeyRange;
+use synod_protocol::metamorphic::Cap;
 use synod_protocol::{LeaseId, Lineage, Revision, Slot};
 
 use super::ApplyContext;
@@ -15,6 +19,9 @@ use crate::apply_state::{MAX_RESTORED_REVISION, RestoreState, is_valid_metadata}
 use crate::lease::{Lease, MAX_LEASES};
 use crate::state_hash::kind;
 use crate::storage::{RecordRef, Storage};
+
+/// The keys or leases that one command unloads. It is a part of cluster version 4.
+const UNLOAD_STEP: Cap<usize> = Cap::size(2_048, 1..=4);
 
 impl<S: Storage> ApplyContext<'_, S> {
     pub(super) fn begin_load(&mut self, lineage: Lineage) -> Result<Outcome, Refusal> {
@@ -27,6 +34,43 @@ impl<S: Storage> ApplyContext<'_, S> {
         self.apply_state.lineage = Some(lineage);
         self.hash.lineage(&lineage);
         Ok(Outcome::RightsChanged)
+    }
+
+    /// An import may take over from an import, and only from that. Its id differs if its revision
+    /// does, so late calls of the earlier one are refused.
+    pub(super) fn begin_import(&mut self, lineage: Lineage) -> Result<Outcome, Refusal> {
+        let under_way = self.apply_state.lineage.filter(|it| it.is_import);
+        self.check_same_restore(under_way.unwrap_or(lineage).checksum)?;
+        if lineage.loaded_revision() > MAX_RESTORED_REVISION {
+            return Err(Refusal::BadRevision);
+        }
+        self.apply_state.restoring = Some(RestoreState { backup: lineage.checksum, highest: Revision::ZERO });
+        self.apply_state.lineage = Some(lineage);
+        self.hash.lineage(&lineage);
+        Ok(Outcome::number(self.unload_some() as u64))
+    }
+
+    /// Removes some of the restored keys, or else some of the restored leases. Returns how many.
+    fn unload_some(&mut self) -> usize {
+        let mut records = Vec::new();
+        let _stopped = self.scan(&KeyRange::all().borrowed(), &mut |key, record| {
+            records.push((key.to_vec(), record.value.len()));
+            if records.len() < UNLOAD_STEP.get() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        for (key, value_bytes) in &records {
+            self.storage.delete(key, |_| {});
+            self.hash.delete(key, Revision::ZERO);
+            self.release_deleted(key, *value_bytes);
+            self.leases.attach(key, None);
+        }
+        if let Some((last, _)) = records.last() {
+            self.storage.emptied(KeyRange { first: &[][..], end: Some(&last[..]) });
+            return records.len();
+        }
+        let restored = self.leases.iter_after(None).filter(|(_, lease)| is_restored(*lease));
+        let leases = Vec::from_iter(restored.map(|(id, _)| id).take(UNLOAD_STEP.get()));
+        leases.iter().for_each(|lease| self.leases.end(*lease));
+        leases.len()
     }
 
     pub(super) fn restore(

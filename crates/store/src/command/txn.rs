@@ -14,7 +14,7 @@ use synod_protocol::command::{
 use synod_protocol::message::{KeyRange, KeyValue};
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::txn::{Action, BlockView, Condition, FlatTxn, StepResult};
-use synod_protocol::{LeaseId, wire};
+use synod_protocol::{LeaseId, Revision, wire};
 
 use super::ApplyContext;
 use super::txn_meter::TxnMeter;
@@ -49,11 +49,7 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         meter.add_keys(MAX_KEYS.get() - plan.keys_left);
         meter.add_steps(plan.steps.len());
         let (succeeded, steps) = (succeeded?, plan.steps);
-        check_changed_once(&steps)?;
-        self.charge_puts(steps.iter().filter_map(|step| match step {
-            PlannedOp::Put(key, value, _) => Some((*key, *value)),
-            PlannedOp::Delete(_) | PlannedOp::Read(_) | PlannedOp::Txn(_) => None,
-        }))?;
+        self.admit(&steps)?;
         // The client of a large delete may attach here later, and the history may be too short to
         // rebuild the results from it.
         let may_be_large =
@@ -61,6 +57,45 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         if may_be_large && self.observer.past().is_some() && !self.observer.awaits(session) {
             meter.retain_for_late_client();
         }
+        let (revision, results) = self.execute(steps, meter);
+        Ok((Outcome::Txn { held: succeeded, revision }, results))
+    }
+
+    /// Executes puts and deletes as one transaction without results.
+    pub(super) fn change(&mut self, actions: &[Action<Bytes>]) -> Result<(), Refusal> {
+        let mut steps = Vec::new();
+        for action in actions {
+            steps.push(match action {
+                Action::Put { key, value, lease } => {
+                    check_lengths(self.limits, key, value)?;
+                    lease.map_or(Ok(()), |lease| self.leases.check(lease))?;
+                    PlannedOp::Put(key, value, *lease)
+                }
+                Action::Delete(keys) => PlannedOp::Delete(keys.borrowed()),
+                Action::Read(_) | Action::Txn => return Err(Refusal::Unsound),
+            });
+        }
+        self.admit(&steps)?;
+        self.execute(steps, &mut TxnMeter::new(0));
+        Ok(())
+    }
+
+    /// The last checks of a plan. It charges the size quota, so nothing may refuse it afterwards.
+    #[inline]
+    fn admit(&mut self, steps: &[PlannedOp<'_>]) -> Result<(), Refusal> {
+        check_changed_once(steps)?;
+        self.charge_puts(steps.iter().filter_map(|step| match step {
+            PlannedOp::Put(key, value, _) => Some((*key, *value)),
+            PlannedOp::Delete(_) | PlannedOp::Read(_) | PlannedOp::Txn(_) => None,
+        }))
+    }
+
+    /// Returns the revision of the changes, if there are any, and the results that fit `meter`.
+    fn execute(
+        &mut self,
+        steps: Vec<PlannedOp<'_>>,
+        meter: &mut TxnMeter,
+    ) -> (Option<Revision>, Vec<StepResult>) {
         let revision = self.apply_state.revision.next();
         let mut results = Vec::new();
         let mut has_changed = false;
@@ -87,7 +122,7 @@ impl<'a, S: Storage> ApplyContext<'a, S> {
         if has_changed {
             self.apply_state.revision = revision;
         }
-        Ok((Outcome::Txn { held: succeeded, revision: has_changed.then_some(revision) }, results))
+        (has_changed.then_some(revision), results)
     }
 
     fn read(&self, keys: &KeyRange<&[u8]>, meter: &mut TxnMeter) -> Vec<KeyValue> {

@@ -1,6 +1,7 @@
 //! The rules for sessions, with a test each: exactly once, refusals, nonces, expiry, the window's
 //! edges, the state hash.
 
+mod import;
 mod lineage;
 mod restored_leases;
 mod revisions;

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use synod_tests::{Block, Daemons, command, new_folder};
 
 use super::servers::{Etcd, Gateway, Server};
+use super::users::operate;
 
 /// All keys, without the revision of the answer.
 fn all(server: &impl Server) -> Value {
@@ -65,6 +66,40 @@ async fn an_import_copies_keys_and_leases_and_follows() {
         command("synod-gateway").args(["import", etcd.address(), "--cluster"]).arg(&daemons.file).output();
     let text = String::from_utf8(again.unwrap().stderr).unwrap();
     assert!(text.contains("nothing was copied"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_two_stores() {
+    let Some(etcd) = Etcd::start("exact-etcd") else { return };
+    let mut daemons = Daemons::prepare("exact", (1, 1, 1), "");
+    daemons.start_all();
+    let program = |subcommand| {
+        let mut program = command("synod-gateway");
+        program.args(["--lifeline", subcommand, etcd.address(), "--cluster"]).arg(&daemons.file);
+        program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    };
+    let compare = || {
+        let mut compare = program("compare");
+        let _lifeline = compare.stdin.take();
+        let output = compare.wait_with_output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 600}));
+    (0..9).for_each(|number| put(&etcd, &format!("k{}", number % 4), "old", 7));
+    let mut import = program("import");
+    let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
+    etcd.ask("kv/deleterange", json!({"key": "k1", "range_end": "k3"}));
+    put(&etcd, "k3", "new", 0);
+    assert_eq!(compare(), (0, "same: 2 keys at revision 12, and 1 leases\n".into()));
+    let gateway = Gateway::start(&daemons.file);
+    assert_eq!(all(&gateway), all(&etcd));
+    put(&gateway, "own", "", 0);
+    put(&etcd, "k3", "later", 0);
+    assert!(lines.any(|line| line.contains("TWO STORES NOW")));
+    let (code, printed) = compare();
+    assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
+    assert!(import.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,6 +262,36 @@ async fn a_snapshot_is_one_of_etcds_own() {
     assert_eq!(revision(&|call, ask| etcd.ask(call, ask)), revision(&|call, ask| gateway.ask(call, ask)));
     let lease = etcd.ask("lease/timetolive", json!({"ID": 7, "keys": true}));
     assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!("60"), &json!(["long"])));
+
+    // The way back, with changes that etcd itself has filed.
+    put(&etcd, "k1", "changed", 7);
+    etcd.ask("kv/deleterange", json!({"key": "k2", "range_end": "k3"}));
+    let kept = all(&etcd);
+    assert!(is_done(etcd.address(), "auth enable"));
+    let back = daemons.folder.join("back.db");
+    etcdctl(
+        &["--endpoints", etcd.address(), "--user=root:r", "--dial-timeout=30s", "snapshot", "save"],
+        &back,
+    );
+    let mut new = Daemons::prepare("snapshot-back", (1, 1, 1), "");
+    new.start_all();
+    for (line, words) in [
+        (&["verify-backup", back.to_str().unwrap()][..], "1 leases, 3 users and 1 roles; logins are on"),
+        (&["verify-backup", &format!("{data}/member/snap/db")], "only in etcd's WAL"),
+        (&["get", "k1", "--backup", back.to_str().unwrap()], "changed"),
+        (&["restore", back.to_str().unwrap()], "the cluster takes writes"),
+    ] {
+        let printed = operate(&new, line, "").await;
+        assert!(printed.contains(words), "{line:?}: {printed}");
+    }
+    let moved = Gateway::start(&new.file);
+    for refused in ["get k1", "--user ann:a get k3", "--user ann:x get k1"] {
+        assert!(!is_done(moved.address(), refused), "A7: {refused}");
+    }
+    for allowed in ["--user ann:a get k1", "--user root:r auth disable"] {
+        assert!(is_done(moved.address(), allowed), "{allowed}");
+    }
+    assert_eq!(all(&moved), kept);
 }
 
 #[test]

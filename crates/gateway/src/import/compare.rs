@@ -1,0 +1,184 @@
+//! Compares an etcd with Synod at one revision: keys, values, revisions and leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use synod_client::{Client, Consistency, KeyRange, LeaseId, List};
+use synod_console::println;
+use synod_operator::text::{escape, excerpt};
+use synod_protocol::Cluster;
+use tokio::time::{Instant, sleep};
+
+use super::attachments::Attachments;
+use super::destination;
+use super::leases::for_each;
+use super::source::{self, Pages, range_of};
+use crate::api::etcdserverpb::KeyValue;
+use crate::convert::{etcd_revision, key_value, parse_lease_id};
+use crate::etcd_client::EtcdClient;
+
+/// For how long a running import may be behind, with keys and with leases.
+const LAG: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The result of a comparison of keys.
+pub(super) struct Compared {
+    pub(super) differences: u64,
+    pub(super) attachments: Attachments,
+}
+
+/// Compares the two stores, and prints what differs. Returns whether nothing does.
+///
+/// # Errors
+/// If a store doesn't answer, or compacts the revision meanwhile.
+#[doc(hidden)]
+pub async fn compare(
+    cluster: Cluster,
+    source: &EtcdClient,
+    prefix: Bytes,
+    with_revisions: bool,
+) -> Result<bool> {
+    let client = destination::connect(cluster);
+    let keys = range_of(prefix);
+    let at_etcd = async || {
+        let header = source::header(source, &keys, 0).await;
+        header
+            .map(|header| header.revision)
+            .context("cannot read these keys from etcd; does it ask for --cacert, --cert or --user?")
+    };
+    let at_synod = async || {
+        let read = client.record("", Consistency::Linearizable).await;
+        read.map(|read| read.value.revision).context("Synod doesn't answer")
+    };
+    // A running import gets the time to reach the revision that etcd has now.
+    let wanted = at_etcd().await?;
+    let (mut own, mut progress_at) = (at_synod().await?, Instant::now());
+    while with_revisions && etcd_revision(own) < wanted && progress_at.elapsed() < LAG {
+        sleep(POLL_INTERVAL).await;
+        let before = std::mem::replace(&mut own, at_synod().await?);
+        if own > before {
+            progress_at = Instant::now();
+        }
+    }
+    let newest = at_etcd().await?;
+    let is_common = with_revisions && (wanted..=newest).contains(&etcd_revision(own));
+    let revision = if is_common { etcd_revision(own) } else { newest };
+    let list = client.list(keys.clone()).at(own);
+    let Compared { mut differences, attachments } =
+        compare_keys(source, Pages::new(&keys, revision), list, with_revisions, |line| println!("{line}"))
+            .await
+            .with_context(|| {
+                format!("the keys at revision {revision} can't be read to their end; run this again")
+            })?;
+    let count = attachments.key_count();
+    if with_revisions && !is_common {
+        differences += 1;
+        println!("revision: etcd is at {newest}, and Synod at {}", etcd_revision(own));
+    }
+
+    let is_wanted = |lease: &LeaseId| keys == KeyRange::all() || attachments.has_keys(*lease);
+    let (leases, mut differing) = compare_leases(&client, source, is_wanted).await?;
+    // Leases have no revisions. One that was just granted or has just ended is no difference.
+    if !differing.is_empty() {
+        sleep(LAG).await;
+        differing = compare_leases(&client, source, |lease| differing.contains_key(lease)).await?.1;
+    }
+    differing.iter().for_each(|(lease, what)| println!("lease {lease}: {what}"));
+    differences += differing.len() as u64;
+    if differences > 0 {
+        println!(
+            "different: {differences} differences; etcd has {count} keys at revision {revision}, and {leases} leases"
+        );
+    } else {
+        let rest = if with_revisions { "" } else { "; revisions weren't compared" };
+        println!("same: {count} keys at revision {revision}, and {leases} leases{rest}");
+    }
+    Ok(differences == 0)
+}
+
+/// Merges etcd's `pages` with Synod's `list`, and reports each key that differs.
+pub(super) async fn compare_keys(
+    source: &EtcdClient,
+    mut pages: Pages,
+    mut list: List,
+    with_revisions: bool,
+    report: fn(&str),
+) -> Result<Compared> {
+    let mut compared = Compared { differences: 0, attachments: Attachments::default() };
+    let mut differs = |key: &[u8], what: &str| {
+        compared.differences += 1;
+        report(&format!("{}: {what}", excerpt(&escape(key))));
+    };
+    let mut own = list.next().await?.map(key_value);
+    while let Some(page) = pages.next(source).await? {
+        for theirs in page.kvs {
+            compared.attachments.add(&theirs);
+            while let Some(extra) = own.take_if(|own| own.key < theirs.key) {
+                differs(&extra.key, "only in Synod");
+                own = list.next().await?.map(key_value);
+            }
+            let Some(same) = own.take_if(|own| own.key == theirs.key) else {
+                differs(&theirs.key, "only in etcd");
+                continue;
+            };
+            difference(&theirs, &same, with_revisions).inspect(|what| differs(&theirs.key, what));
+            own = list.next().await?.map(key_value);
+        }
+    }
+    while let Some(extra) = own {
+        differs(&extra.key, "only in Synod");
+        own = list.next().await?.map(key_value);
+    }
+    Ok(compared)
+}
+
+/// What differs between etcd's record of a key and Synod's. Values aren't shown: they may be
+/// secret.
+fn difference(theirs: &KeyValue, own: &KeyValue, with_revisions: bool) -> Option<String> {
+    let mut all = Vec::from_iter((theirs.value != own.value).then(|| "the values differ".to_string()));
+    if theirs.lease != own.lease {
+        let [theirs, own] =
+            [theirs, own].map(|kv| parse_lease_id(kv.lease).map_or("none".into(), |id| id.to_string()));
+        all.push(format!("lease {theirs} in etcd, {own} in Synod"));
+    }
+    for (name, theirs, own) in [
+        ("create revision", theirs.create_revision, own.create_revision),
+        ("mod revision", theirs.mod_revision, own.mod_revision),
+        ("version", theirs.version, own.version),
+    ] {
+        if with_revisions && theirs != own {
+            all.push(format!("{name} {theirs} in etcd, {own} in Synod"));
+        }
+    }
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// The number of the wanted leases that etcd has, and what differs.
+async fn compare_leases(
+    client: &Client,
+    source: &EtcdClient,
+    is_wanted: impl Fn(&LeaseId) -> bool,
+) -> Result<(usize, BTreeMap<LeaseId, String>)> {
+    let own = BTreeMap::from_iter(
+        client.leases().await?.iter().map(|info| (info.lease, Duration::from_millis(info.ttl_ms))),
+    );
+    let mut all: BTreeSet<LeaseId> = source::leases(source).await.context("cannot list etcd's leases")?;
+    all.extend(own.keys());
+    all.retain(is_wanted);
+    let ask = |lease| async move { Ok((lease, source::life(source, lease).await?)) };
+    let lives = for_each(Vec::from_iter(all), ask).await?;
+    let differing = lives.iter().filter_map(|(lease, life)| {
+        let what = match (life.map(|life| life.ttl), own.get(lease)) {
+            (Some(theirs), Some(own)) if theirs != *own => {
+                format!("time to live {theirs:?} in etcd, {own:?} in Synod")
+            }
+            (Some(_), None) => "only in etcd".into(),
+            (None, Some(_)) => "only in Synod".into(),
+            (Some(_), Some(_)) | (None, None) => return None,
+        };
+        Some((*lease, what))
+    });
+    Ok((lives.iter().filter(|(_, life)| life.is_some()).count(), differing.collect()))
+}

@@ -1,0 +1,401 @@
+//! Applies etcd's changes at Synod, in their order.
+//!
+//! While the copy is *exact*, each of etcd's revisions becomes the same revision here: a command
+//! carries many of them, and is refused unless it follows the last one. A delete of many keys is
+//! sent as their ranges, or as the end of their lease. Once somebody else has written, the changes
+//! are still copied, but the two stores number them differently.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow};
+use bytes::Bytes;
+use synod_client::txn::{Action, Txn};
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Refusal, Revision, Slot};
+use synod_console::println;
+use synod_operator::text::{escape, excerpt};
+use synod_protocol::command::{AdminCommand, FollowStep};
+use synod_protocol::metamorphic::Cap;
+
+use super::attachments::Attachments;
+use super::destination::wait_for_synod;
+use super::leases::{Fate, LeaseCopies};
+use crate::api::etcdserverpb::event::EventType;
+use crate::api::etcdserverpb::{Event, KeyValue};
+use crate::convert::{etcd_revision, parse_lease_id};
+use crate::etcd_client::EtcdClient;
+
+/// What a change takes in a command beside its keys and its value, at most.
+const ACTION_BYTES: usize = 32;
+/// What a command may take beyond the cluster's largest value.
+const SPARE_BYTES: usize = 60 << 10;
+/// Revisions share a command up to this size.
+const BATCH_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
+/// A revision with more changes is large. Every cluster version takes a transaction of so many.
+const MAX_CHANGES: usize = 256;
+
+/// One revision, or a part of one, that is to be sent.
+#[derive(Debug)]
+struct Planned {
+    step: FollowStep,
+    bytes: usize,
+    /// A key that it changes, with its new value.
+    witness: (Bytes, Option<Bytes>),
+    /// If the step has ranges that hold only for an exact copy: the changes of single keys.
+    singly: Option<Vec<Action<Bytes>>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    client: Client,
+    leases: Arc<LeaseCopies>,
+    /// Whether the cluster takes the import's administrative commands.
+    can_batch: bool,
+    attachments: Attachments,
+    /// Every change up to this revision of etcd is applied or pending.
+    revision: i64,
+    pending: VecDeque<Planned>,
+    /// While the copy is exact: Synod's revision before the pending steps.
+    exact: Option<Revision>,
+}
+
+fn size(action: &Action<Bytes>) -> usize {
+    ACTION_BYTES
+        + match action {
+            Action::Put { key, value, .. } => key.len() + value.len(),
+            Action::Delete(keys) | Action::Read(keys) => {
+                keys.first.len() + keys.end.as_ref().map_or(0, Bytes::len)
+            }
+            Action::Txn => 0,
+        }
+}
+
+fn witness(actions: &[Action<Bytes>]) -> (Bytes, Option<Bytes>) {
+    match actions.first() {
+        Some(Action::Put { key, value, .. }) => (key.clone(), Some(value.clone())),
+        Some(Action::Delete(keys)) => (keys.first.clone(), None),
+        Some(Action::Read(_) | Action::Txn) | None => (Bytes::new(), None),
+    }
+}
+
+fn leases_of(actions: &[Action<Bytes>]) -> BTreeSet<LeaseId> {
+    actions
+        .iter()
+        .filter_map(|action| if let Action::Put { lease, .. } = action { *lease } else { None })
+        .collect()
+}
+
+pub(super) fn put(kv: KeyValue) -> Action<Bytes> {
+    Action::Put { key: kv.key, value: kv.value, lease: parse_lease_id(kv.lease) }
+}
+
+pub(super) fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+impl Planned {
+    fn change(actions: Vec<Action<Bytes>>) -> Planned {
+        let (bytes, witness) = (actions.iter().map(size).sum(), witness(&actions));
+        Planned { step: FollowStep::Change(actions), bytes, witness, singly: None }
+    }
+}
+
+impl Follower {
+    /// Synod has etcd's keys as they were at `revision`, with these attachments. If the copy is
+    /// exact, `exact` is Synod's revision.
+    pub(super) fn new(
+        client: Client,
+        leases: Arc<LeaseCopies>,
+        can_batch: bool,
+        attachments: Attachments,
+        revision: i64,
+        exact: Option<Revision>,
+    ) -> Follower {
+        Follower { client, leases, can_batch, attachments, revision, pending: VecDeque::new(), exact }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// How many of the keys etcd had at [`Follower::revision`].
+    pub(super) fn key_count(&self) -> u64 {
+        self.attachments.key_count()
+    }
+
+    pub(super) fn is_exact(&self) -> bool {
+        self.exact.is_some()
+    }
+
+    /// Whether Synod has a revision that isn't etcd's.
+    pub(super) async fn was_written_to(&self) -> Result<bool> {
+        Ok(self.exact != Some(self.client.record("", Consistency::Linearizable).await?.value.revision))
+    }
+
+    /// Sends what is pending, and ends the copies of leases that have ended without keys.
+    pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
+        self.flush(source).await?;
+        self.leases.end_unused(|lease| self.attachments.has_keys(lease)).await
+    }
+
+    /// Applies whole revisions. After an error, it goes on behind [`Follower::revision`].
+    pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
+        let named = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
+        self.leases.ensure(source, BTreeSet::from_iter(named)).await?;
+        for same in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
+            let revision = revision_of(&same[0]);
+            if revision != self.revision + 1 && self.is_exact() {
+                self.flush(source).await?;
+                self.diverge(&format!("etcd has skipped from revision {} to {revision}", self.revision));
+            }
+            let action = |event: &Event| {
+                let kv = event.kv.clone()?;
+                Some(if event.r#type() == EventType::Put {
+                    put(kv)
+                } else {
+                    Action::Delete(KeyRange::one(kv.key))
+                })
+            };
+            self.plan(source, revision, same.iter().filter_map(action).collect()).await?;
+            self.attachments.count(same);
+            self.revision = revision;
+        }
+        self.flush(source).await
+    }
+
+    fn max_bytes(&self) -> usize {
+        usize::try_from(self.client.cluster().limits.value_bytes)
+            .unwrap_or(usize::MAX)
+            .saturating_add(SPARE_BYTES)
+    }
+
+    fn fits(&self, actions: &[Action<Bytes>]) -> bool {
+        (self.can_batch || actions.len() <= MAX_CHANGES)
+            && actions.iter().map(size).sum::<usize>() <= self.max_bytes()
+    }
+
+    /// Plans one revision. If that fails, nothing of it is planned.
+    async fn plan(&mut self, source: &EtcdClient, revision: i64, actions: Vec<Action<Bytes>>) -> Result<()> {
+        let fits = self.fits(&actions);
+        if let Some(lease) = self.attachments.emptied_by(&actions) {
+            let end = |unless_renewed_since| Planned {
+                step: FollowStep::End { lease, unless_renewed_since },
+                bytes: ACTION_BYTES,
+                witness: witness(&actions),
+                singly: None,
+            };
+            let planned = match self.leases.fate(source, lease, !fits).await? {
+                Fate::Revoked if !fits => Some(end(None)),
+                Fate::Lives(_) | Fate::Revoked => None,
+                Fate::Expired if self.can_batch => Some(end(Some(Slot::ZERO))),
+                Fate::Expired => {
+                    if self.leases.is_held(lease).await {
+                        self.keep_expired(lease);
+                    }
+                    self.leases.release(lease).await;
+                    self.attachments.apply(&actions);
+                    return Ok(());
+                }
+            };
+            if let Some(planned) = planned {
+                self.attachments.apply(&actions);
+                self.pending.push_back(planned);
+                return Ok(());
+            }
+        }
+        let mut ranges = None;
+        if !fits {
+            self.flush(source).await?;
+            if self.is_exact() {
+                ranges = Some(self.with_ranges(&actions).await?).filter(|ranges| self.fits(ranges));
+            }
+        }
+        self.attachments.apply(&actions);
+        if let Some(ranges) = ranges {
+            self.pending.push_back(Planned { singly: Some(actions), ..Planned::change(ranges) });
+        } else if fits {
+            self.pending.push_back(Planned::change(actions));
+        } else {
+            self.diverge(&format!(
+                "revision {revision} is larger than a transaction here may be, and is copied in parts"
+            ));
+            self.pending.extend(self.in_parts(actions));
+        }
+        Ok(())
+    }
+
+    fn in_parts(&self, actions: Vec<Action<Bytes>>) -> Vec<Planned> {
+        let (mut parts, mut bytes): (Vec<Vec<Action<Bytes>>>, _) = (Vec::new(), 0);
+        for action in actions {
+            bytes += size(&action);
+            match parts.last_mut().filter(|part| part.len() < MAX_CHANGES && bytes <= self.max_bytes()) {
+                Some(part) => part.push(action),
+                None => {
+                    bytes = size(&action);
+                    parts.push(vec![action]);
+                }
+            }
+        }
+        parts.into_iter().map(Planned::change).collect()
+    }
+
+    /// The same changes, with one range for each run of deleted keys. Synod has what etcd had
+    /// before them, so a run is a stretch in which it has no other key. They are found by
+    /// bisection.
+    async fn with_ranges(&self, actions: &[Action<Bytes>]) -> Result<Vec<Action<Bytes>>> {
+        let mut result = Vec::new();
+        for same_kind in actions.chunk_by(|one, other| match (one, other) {
+            (Action::Delete(one), Action::Delete(other)) => one.first < other.first,
+            _ => false,
+        }) {
+            let mut stretches = vec![same_kind];
+            while let Some(stretch) = stretches.pop() {
+                let [Action::Delete(first), .., Action::Delete(last)] = stretch else {
+                    result.extend_from_slice(stretch);
+                    continue;
+                };
+                let keys = KeyRange { first: first.first.clone(), end: last.end.clone() };
+                let is_put =
+                    |action: &Action<Bytes>| matches!(action, Action::Put { key, .. } if keys.contains(key));
+                let count = self.client.list(keys.clone()).count().await?;
+                if count == stretch.len() as u64 && !actions.iter().any(is_put) {
+                    result.push(Action::Delete(keys));
+                } else {
+                    let (lower, upper) = stretch.split_at(stretch.len() / 2);
+                    stretches.extend([upper, lower]);
+                }
+                if result.len() * ACTION_BYTES > self.max_bytes() {
+                    return Ok(actions.into());
+                }
+            }
+        }
+        Ok(result)
+    }
+
+    /// Sends all pending steps.
+    async fn flush(&mut self, source: &EtcdClient) -> Result<()> {
+        while !self.pending.is_empty() {
+            if !self.is_exact()
+                && let Some(actions) = self.pending[0].singly.take()
+            {
+                self.pending.pop_front();
+                self.in_parts(actions).into_iter().rev().for_each(|part| self.pending.push_front(part));
+            }
+            let count = self.batch_length();
+            match self.send(count).await {
+                Ok(taken) => self.on_taken(taken).await,
+                Err(CallError::Failed(Failure::Refused(refusal))) => self.on_refused(source, refusal).await?,
+                Err(error) if error.is_unknown() || error.is_retryable() => {
+                    wait_for_synod(&self.client).await;
+                    self.find_out(count).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// How many of the pending steps the next command carries.
+    fn batch_length(&self) -> usize {
+        let mut bytes = 0;
+        let has_space = |planned: &&Planned| {
+            bytes += planned.bytes;
+            self.can_batch && planned.singly.is_none() && bytes <= BATCH_BYTES.get().min(self.max_bytes())
+        };
+        self.pending.iter().take_while(has_space).count().max(1)
+    }
+
+    /// Returns how many of the first `count` steps have taken effect.
+    async fn send(&self, count: usize) -> Result<usize, CallError> {
+        let mut steps = self.pending.iter().take(count).map(|planned| planned.step.clone());
+        if self.can_batch {
+            let command = AdminCommand::Follow { after: self.exact, steps: steps.collect() };
+            return Ok(count.min(self.leases.follow(command).await? as usize));
+        }
+        match steps.next() {
+            Some(FollowStep::Change(actions)) => {
+                _ = self.client.txn(actions.into_iter().fold(Txn::new(), Txn::then)).await?
+            }
+            Some(FollowStep::End { lease, .. }) => _ = self.client.revoke(lease).await?,
+            None => {}
+        }
+        Ok(1)
+    }
+
+    async fn on_taken(&mut self, count: usize) {
+        self.exact = self.exact.map(|before| Revision(before.0 + count as u64));
+        for planned in Vec::from_iter(self.pending.drain(..count)) {
+            if let FollowStep::End { lease, .. } = planned.step {
+                self.leases.release(lease).await;
+            }
+        }
+    }
+
+    /// The first pending step is refused.
+    async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
+        match (refusal, &self.pending[0].step) {
+            (Refusal::NotEmpty { .. }, _) => self.diverge("clients have written to both Synod and etcd"),
+            (Refusal::NoSession | Refusal::OutsideWindow, _) => {}
+            (Refusal::NoLease, FollowStep::Change(actions)) => {
+                let leases = leases_of(actions);
+                for lease in &leases {
+                    self.leases.on_gone(*lease).await;
+                }
+                self.leases.ensure(source, leases).await?;
+            }
+            (Refusal::NoLease | Refusal::LeaseExists, &FollowStep::End { lease, .. }) => {
+                if refusal == Refusal::LeaseExists {
+                    self.keep_expired(lease);
+                } else {
+                    self.diverge(&format!("lease {lease} has ended at Synod before it did at etcd"));
+                }
+                self.pending.pop_front();
+                self.leases.release(lease).await;
+            }
+            _ => {
+                let key = excerpt(&escape(&self.pending[0].witness.0));
+                return Err(anyhow!(
+                    "Synod refuses a change of {key}: {refusal}; mend that, and run this again with --resume"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds out whether a command with `count` steps, whose outcome is unknown, has taken effect.
+    /// Without an exact copy that doesn't matter, since they can be repeated.
+    async fn find_out(&mut self, count: usize) {
+        let Some(before) = self.exact else { return };
+        let (key, value) = self.pending[count - 1].witness.clone();
+        let found = loop {
+            match self.client.record(key.clone(), Consistency::Linearizable).await {
+                Ok(found) => break found.value,
+                Err(_) => wait_for_synod(&self.client).await,
+            }
+        };
+        let after = Revision(before.0 + count as u64);
+        let is_own = found.record.map(|record| (record.value, record.stamp.modified))
+            == value.map(|value| (value, after));
+        if found.revision == after && is_own {
+            self.on_taken(count).await;
+        }
+    }
+
+    fn keep_expired(&mut self, lease: LeaseId) {
+        let reason = format!(
+            "lease {lease} has expired at etcd, but its holder renews it at Synod, so its keys stay here"
+        );
+        if self.is_exact() { self.diverge(&reason) } else { println!("WARNING: {reason}") }
+    }
+
+    /// The copy stops being exact.
+    fn diverge(&mut self, reason: &str) {
+        let Some(last) = self.exact.take() else { return };
+        println!(
+            "WARNING: {reason}. THEY ARE TWO STORES NOW: their revisions are the same only up to {}. etcd's changes are still copied, \
+             and overwrite Synod's. A client that moves from now on may miss changes or see them twice, and a lock can have a holder \
+             in each store: stop the clients of one of them",
+            etcd_revision(last)
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! What an import asks of etcd: its keys at one revision, and the lives of its leases.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use futures::stream;
+use synod_client::{KeyRange, LeaseId};
+use synod_protocol::metamorphic::Cap;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::api::etcdserverpb::{
+    KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, ResponseHeader,
+};
+use crate::convert::{etcd_lease_id, parse_lease_id, to_i64};
+use crate::etcd_client::EtcdClient;
+
+/// The most keys of a page. etcd counts all remaining keys for each page, so pages grow while their
+/// keys are small.
+const PAGE_KEYS: Cap<i64> = Cap::size(20_000, 2..=9);
+const FIRST_PAGE_KEYS: i64 = 64;
+const PAGE_BYTES: usize = 8 << 20;
+
+pub(super) fn range_of(prefix: Bytes) -> KeyRange {
+    if prefix.is_empty() { KeyRange::all() } else { KeyRange::prefix(prefix) }
+}
+
+/// The code and the text with which etcd has failed a call, if that is the error.
+pub(super) fn status(error: &anyhow::Error) -> Option<(Code, &str)> {
+    error.downcast_ref::<Status>().map(|status| (status.code(), status.message()))
+}
+
+/// Whether etcd doesn't have the revision that a call has named.
+pub(super) fn is_compacted(error: &anyhow::Error) -> bool {
+    matches!(status(error), Some((Code::OutOfRange, _)))
+}
+
+/// etcd's header at its current revision. With another `revision`, it fails if that is compacted.
+pub(super) async fn header(source: &EtcdClient, keys: &KeyRange, revision: i64) -> Result<ResponseHeader> {
+    let one =
+        KeyRange::one(if keys.first.is_empty() { Bytes::from_static(&[0]) } else { keys.first.clone() });
+    let response =
+        source.range(&one, RangeRequest { revision, count_only: true, ..Default::default() }).await?;
+    Ok(response.header.unwrap_or_default())
+}
+
+/// The keys of a range at one revision.
+#[derive(Debug)]
+pub(super) struct Pages {
+    remaining: Option<KeyRange>,
+    revision: i64,
+    limit: i64,
+    /// The number of keys so far.
+    count: i64,
+}
+
+pub(super) struct Page {
+    /// The part of the range whose keys these are.
+    pub(super) keys: KeyRange,
+    pub(super) kvs: Vec<KeyValue>,
+    /// What to print once it is copied.
+    pub(super) progress: String,
+}
+
+impl Pages {
+    pub(super) fn new(keys: &KeyRange, revision: i64) -> Pages {
+        Pages {
+            remaining: Some(keys.clone()),
+            revision,
+            limit: FIRST_PAGE_KEYS.min(PAGE_KEYS.get()),
+            count: 0,
+        }
+    }
+
+    /// The next page. After an error, it asks for the same one again.
+    pub(super) async fn next(&mut self, source: &EtcdClient) -> Result<Option<Page>> {
+        let Some(remaining) = self.remaining.clone() else { return Ok(None) };
+        let Pages { revision, limit, .. } = *self;
+        let page = source.range(&remaining, RangeRequest { revision, limit, ..Default::default() }).await?;
+        let next = page.kvs.last().filter(|_| page.more).and_then(|last| KeyRange::one(last.key.clone()).end);
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let fitting = to_i64((PAGE_BYTES * page.kvs.len() / bytes.max(1)) as u64);
+        self.limit = fitting.min(4 * limit).clamp(1, PAGE_KEYS.get());
+        let all = self.count + page.count;
+        self.count += to_i64(page.kvs.len() as u64);
+        self.remaining = next.clone().map(|first| KeyRange { first, end: remaining.end.clone() });
+        Ok(Some(Page {
+            keys: KeyRange { first: remaining.first, end: next.or(remaining.end) },
+            kvs: page.kvs,
+            progress: format!(
+                "{} keys copied, as they were at revision {revision}; {all} in all",
+                self.count
+            ),
+        }))
+    }
+}
+
+/// A lease that etcd has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Life {
+    pub(super) ttl: Duration,
+    /// It doesn't expire before this moment.
+    pub(super) until: Instant,
+}
+
+fn seconds(number: i64) -> Duration {
+    Duration::from_secs(number.clamp(0, i64::from(u32::MAX) * 4).unsigned_abs())
+}
+
+/// Returns `None` if the lease has ended.
+pub(super) async fn life(source: &EtcdClient, lease: LeaseId) -> Result<Option<Life>> {
+    let (request, asked_at) =
+        (LeaseTimeToLiveRequest { id: etcd_lease_id(Some(lease)), keys: false }, Instant::now());
+    let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } =
+        source.unary("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
+    Ok((granted_ttl > 0).then(|| Life { ttl: seconds(granted_ttl), until: asked_at + seconds(ttl) }))
+}
+
+/// Renews a lease. Returns `None` if it has ended.
+pub(super) async fn renew(source: &EtcdClient, lease: LeaseId) -> Result<Option<Life>> {
+    let (request, asked_at) = (LeaseKeepAliveRequest { id: etcd_lease_id(Some(lease)) }, Instant::now());
+    let mut responses = source.stream("/etcdserverpb.Lease/LeaseKeepAlive", stream::iter([request])).await?;
+    let response: Option<LeaseKeepAliveResponse> = responses.message().await?;
+    let ttl = seconds(response.ok_or_else(|| Status::unavailable("a renewal got no answer"))?.ttl);
+    Ok((!ttl.is_zero()).then(|| Life { ttl, until: asked_at + ttl }))
+}
+
+pub(super) async fn leases(source: &EtcdClient) -> Result<BTreeSet<LeaseId>> {
+    let all: LeaseLeasesResponse =
+        source.unary("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+    Ok(all.leases.iter().filter_map(|lease| parse_lease_id(lease.id)).collect())
+}

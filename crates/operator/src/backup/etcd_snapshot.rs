@@ -1,0 +1,246 @@
+//! Reads an etcd's snapshot, or a member's database, as if it were a backup.
+//!
+//! etcd files every change under its revision, and a backup has each key once, in order. So a pass
+//! over all changes notes where the last one of each key lies, and then those are read. If the keys
+//! don't fit the index, it keeps the lowest, and the next pass goes on behind them. No value is
+//! held.
+//!
+//! etcd's revisions are one higher than Synod's, since its empty store has revision 1.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt;
+
+use bytes::Bytes;
+use prost::Message;
+use sha2::{Digest, Sha256};
+use synod_protocol::command::{KeyMetadata, Record};
+use synod_protocol::metamorphic::Cap;
+use synod_protocol::rights::Rights;
+use synod_protocol::{LeaseId, Revision};
+
+use super::bbolt::{Database, damaged};
+use super::etcd_rights;
+use crate::text::escape;
+
+/// The memory of the index, and what it counts for a key beside its bytes.
+const INDEX_BYTES: Cap<usize> = Cap::size(96 << 20, 200..=20_000);
+const INDEX_ENTRY_BYTES: usize = 96;
+/// Bytes of the records that are returned together.
+const CHUNK_BYTES: Cap<usize> = Cap::size(1 << 20, 1..=2_000);
+/// A snapshot is a database, whose size is a multiple of this, and its SHA-256.
+const SECTOR_BYTES: u64 = 512;
+const CHECKSUM_BYTES: u64 = 32;
+/// No store has reached this revision, and Synod can skip any number after it.
+const MAX_REVISION: u64 = 1 << 61;
+
+#[derive(Message)]
+struct KeyValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(uint64, tag = "2")]
+    create_revision: u64,
+    #[prost(uint64, tag = "3")]
+    mod_revision: u64,
+    #[prost(uint64, tag = "4")]
+    version: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    value: Bytes,
+    #[prost(uint64, tag = "6")]
+    lease: u64,
+}
+
+#[derive(Message)]
+struct Lease {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(int64, tag = "2")]
+    ttl: i64,
+}
+
+/// Where a [`KeyValue`] lies in the file.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    offset: u64,
+    bytes: usize,
+}
+
+/// What the file has beside the keys.
+#[derive(Debug, Default)]
+pub(super) struct EtcdState {
+    pub(super) revision: Revision,
+    /// Raft's term. It is 0 in files of etcd 3.4 and of gateways.
+    pub(super) term: u64,
+    /// Each lease with its time to live in milliseconds.
+    pub(super) leases: BTreeMap<LeaseId, u64>,
+    pub(super) rights: Rights,
+    /// Identifies the content.
+    pub(super) checksum: u64,
+    pub(super) bytes: u64,
+    /// What the operator should know about the file.
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct EtcdSnapshot {
+    database: Database,
+    state: EtcdState,
+    /// The next keys.
+    index: BTreeMap<Box<[u8]>, Place>,
+    /// The lowest key that the next pass has to index, if there must be one.
+    next_pass: Option<Box<[u8]>>,
+    has_dangling_lease: bool,
+}
+
+impl EtcdSnapshot {
+    pub(super) fn open(file: File) -> io::Result<EtcdSnapshot> {
+        let database = Database::open(file)?;
+        let mut state = EtcdState::default();
+        verify_checksum(&database, &mut state)?;
+        state.rights = etcd_rights::read(&database, &mut state.notes)?;
+        database.scan("lease", |entry| {
+            let Lease { id, ttl } = Lease::decode(entry.value).map_err(damaged)?;
+            let id = NonZeroU64::new(id).ok_or_else(|| damaged("a lease has no id"))?;
+            state.leases.insert(LeaseId(id), ttl.max(1).unsigned_abs().saturating_mul(1_000));
+            Ok(())
+        })?;
+        database.scan("meta", |entry| {
+            match &entry.key[..] {
+                b"term" => state.term = first_number(&entry.value)?,
+                // A compaction removes the last change too, if that was a delete.
+                b"finishedCompactRev" | b"scheduledCompactRev" => {
+                    state.revision = state.revision.max(revision(first_number(&entry.value)?)?);
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        let mut snapshot = EtcdSnapshot {
+            database,
+            state,
+            index: BTreeMap::new(),
+            next_pass: None,
+            has_dangling_lease: false,
+        };
+        snapshot.index_from(&[])?;
+        Ok(snapshot)
+    }
+
+    pub(super) fn state(&self) -> &EtcdState {
+        &self.state
+    }
+
+    /// Fills the index with the lowest keys from `first` on.
+    fn index_from(&mut self, first: &[u8]) -> io::Result<()> {
+        let EtcdSnapshot { database, state, index, next_pass, .. } = self;
+        let mut index_bytes = 0;
+        let is_etcds = database.scan("key", |entry| {
+            let is_delete = match entry.key.get(8..) {
+                Some([b'_', _, _, _, _, _, _, _, _]) => false,
+                Some([b'_', _, _, _, _, _, _, _, _, b't']) => true,
+                _ => return Err(damaged("a change has no revision")),
+            };
+            state.revision = state.revision.max(revision(first_number(&entry.key)?)?);
+            let place = Place { offset: entry.offset, bytes: entry.value.len() };
+            let key = KeyValue::decode(entry.value).map_err(damaged)?.key;
+            // A change without a key is how `etcdutl` bumps the revision.
+            if key.is_empty() || key[..] < *first || next_pass.as_deref().is_some_and(|end| key[..] >= *end) {
+                return Ok(());
+            }
+            let bytes = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
+            if is_delete {
+                index_bytes -= index.remove(&key[..]).map_or(0, |_| bytes(&key));
+            } else if index.insert(key[..].into(), place).is_none() {
+                index_bytes += bytes(&key);
+            }
+            while index_bytes > INDEX_BYTES.get() && index.len() > 1 {
+                *next_pass = index.pop_last().map(|(key, _)| key);
+                index_bytes -= next_pass.as_deref().map_or(0, bytes);
+            }
+            Ok(())
+        })?;
+        if is_etcds { Ok(()) } else { Err(io::Error::other("this is a bbolt file, but not one of etcd's")) }
+    }
+
+    /// The next records, in the order of their keys. Returns `None` after the last.
+    pub(super) fn records(&mut self) -> io::Result<Option<Vec<(Bytes, Record)>>> {
+        if self.index.is_empty() {
+            let Some(first) = self.next_pass.take() else { return Ok(None) };
+            self.index_from(&first)?;
+        }
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES.get()
+            && let Some((_, place)) = self.index.pop_first()
+        {
+            let mut encoded = vec![0; place.bytes];
+            self.database.file().read_exact_at(&mut encoded, place.offset)?;
+            records.push(self.record(KeyValue::decode(Bytes::from(encoded)).map_err(damaged)?)?);
+            bytes += place.bytes + INDEX_ENTRY_BYTES;
+        }
+        Ok(Some(records))
+    }
+
+    fn record(&mut self, found: KeyValue) -> io::Result<(Bytes, Record)> {
+        let KeyValue { key, create_revision, mod_revision, version, value, lease } = found;
+        let (created, modified) = (revision(create_revision)?, revision(mod_revision)?);
+        let is_possible = Revision::ZERO < created
+            && (created..=self.state.revision).contains(&modified)
+            && (1..=modified.0 - created.0 + 1).contains(&version);
+        if !is_possible {
+            return Err(damaged(format_args!("the revisions of key \"{}\" are impossible", escape(&key))));
+        }
+        let named = NonZeroU64::new(lease).map(LeaseId);
+        let lease = named.filter(|lease| self.state.leases.contains_key(lease));
+        if lease != named && !std::mem::replace(&mut self.has_dangling_lease, true) {
+            self.state.notes.push(format!(
+                "keys such as \"{}\" name a lease that has ended; as in etcd, they stay and never expire",
+                escape(&key)
+            ));
+        }
+        Ok((key, Record { stamp: KeyMetadata { created, modified, version }, value, lease }))
+    }
+}
+
+/// Hashes the database, and compares that with the end of the file if it is a snapshot.
+fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()> {
+    let file = database.file();
+    state.bytes = file.metadata()?.len();
+    let is_snapshot = match state.bytes % SECTOR_BYTES {
+        0 => false,
+        CHECKSUM_BYTES => true,
+        _ => return Err(damaged("it is cut, or has bytes after its end")),
+    };
+    let end = if is_snapshot { state.bytes - CHECKSUM_BYTES } else { database.used_bytes() };
+    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
+    for offset in (0..end).step_by(buffer.len()) {
+        let part = (end - offset).min(buffer.len() as u64) as usize;
+        file.read_exact_at(&mut buffer[..part], offset)?;
+        hasher.update(&buffer[..part]);
+    }
+    let checksum = hasher.finalize();
+    state.checksum = first_number(&checksum)?;
+    if !is_snapshot {
+        state.notes.push(
+            "this is a member's database and no snapshot: it has no checksum, and the last writes may be only in etcd's WAL. If that \
+             etcd can still run, use `etcdctl snapshot save`"
+                .into(),
+        );
+        return Ok(());
+    }
+    let mut recorded = [0; CHECKSUM_BYTES as usize];
+    file.read_exact_at(&mut recorded, end)?;
+    if recorded[..] == checksum[..] { Ok(()) } else { Err(damaged("its checksum is wrong")) }
+}
+
+fn first_number(bytes: &[u8]) -> io::Result<u64> {
+    bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or_else(|| damaged("a number is too short"))
+}
+
+fn revision(etcds: u64) -> io::Result<Revision> {
+    if etcds > MAX_REVISION {
+        return Err(damaged(format_args!("it has revision {etcds}")));
+    }
+    Ok(Revision(etcds.saturating_sub(1)))
+}

@@ -1,0 +1,79 @@
+//! What a cluster would refuse of a state. It is named before anything is written.
+
+use std::io;
+
+use bytes::Bytes;
+use synod_protocol::cluster::Limits;
+use synod_protocol::command::{Operation, Record};
+use synod_protocol::rights::{Rights, RightsChange};
+use synod_protocol::wire;
+use synod_store::{BackupError, MAX_LEASES, MAX_RIGHTS_BYTES};
+
+use super::RestoreError;
+use crate::text::{escape, excerpt};
+
+/// So many keys are named.
+const MAX_NAMED: usize = 20;
+/// What a restore adds to the rights at most: a seal, and for each user a larger number.
+const SEAL_BYTES: usize = 100;
+const USER_BYTES: usize = 8;
+
+pub(super) struct Misfits {
+    limits: Limits,
+    count: usize,
+    longest_key: u64,
+    longest_value: u64,
+}
+
+impl Misfits {
+    pub(super) fn new(limits: &Limits) -> Misfits {
+        Misfits { limits: *limits, count: 0, longest_key: 0, longest_value: 0 }
+    }
+
+    /// Reports those of these records that exceed the limits.
+    pub(super) fn name(&mut self, records: &[(Bytes, Record)], mut report: impl FnMut(&str)) {
+        for (key, record) in records {
+            let (key_bytes, value_bytes) = (key.len() as u64, record.value.len() as u64);
+            if key_bytes <= self.limits.key_bytes && value_bytes <= self.limits.value_bytes {
+                continue;
+            }
+            self.longest_key = self.longest_key.max(key_bytes);
+            self.longest_value = self.longest_value.max(value_bytes);
+            self.count += 1;
+            if self.count <= MAX_NAMED {
+                let key = excerpt(&escape(key));
+                report(&format!("too long: {key} has {key_bytes} bytes, and its value {value_bytes}"));
+            } else if self.count == MAX_NAMED + 1 {
+                report("more keys or values are too long");
+            }
+        }
+    }
+
+    /// Fails if a record was too long, or if these rights or so many leases are too much.
+    pub(super) fn check(&self, rights: &Rights, leases: usize) -> Result<(), RestoreError> {
+        let Limits { key_bytes, value_bytes, .. } = self.limits;
+        for (what, found, limit) in
+            [("key", self.longest_key, key_bytes), ("value", self.longest_value, value_bytes)]
+        {
+            if found > limit {
+                return Err(RestoreError::TooLong { what, found, limit });
+            }
+        }
+        let bytes = wire::encode_opaque(&RightsChange::Restore(rights.clone())).len();
+        let change = &vec![0; bytes + SEAL_BYTES + USER_BYTES * rights.users.len()][..];
+        let text = if wire::encode_opaque(rights).len() > MAX_RIGHTS_BYTES {
+            format!(
+                "its users and roles take {bytes} bytes, and a cluster holds {MAX_RIGHTS_BYTES}; remove some of them"
+            )
+        } else if (Operation::Rights { change }).check(&self.limits).is_err() {
+            format!(
+                "its users and roles take {bytes} bytes; form a cluster with so many `value_bytes` in [limits]"
+            )
+        } else if leases as u64 > MAX_LEASES.get() {
+            format!("it has {leases} leases, and a cluster holds {}; add --without-leases", MAX_LEASES.get())
+        } else {
+            return Ok(());
+        };
+        Err(RestoreError::Unusable { error: BackupError::Io(io::Error::other(text)).into() })
+    }
+}

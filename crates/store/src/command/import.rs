@@ -1,0 +1,81 @@
+//! The commands with which an import follows another store, revision by revision.
+//!
+//! Calls of one session may take effect in any order. So one command carries many revisions, and
+//! names the one that they follow.
+
+use synod_protocol::command::{FollowStep, Outcome, Refusal, prolonged_at};
+use synod_protocol::{LeaseId, Revision, Slot};
+
+use super::ApplyContext;
+use crate::apply_state::MAX_RESTORED_REVISION;
+use crate::storage::Storage;
+
+impl<S: Storage> ApplyContext<'_, S> {
+    pub(super) fn follow(
+        &mut self,
+        after: Option<Revision>,
+        steps: &[FollowStep],
+    ) -> Result<Outcome, Refusal> {
+        self.check_no_restore()?;
+        let revision = self.apply_state.revision;
+        if after.is_some_and(|after| after != revision) {
+            return Err(Refusal::NotEmpty { revision });
+        }
+        for (taken, step) in (0..).zip(steps) {
+            match self.take_step(step) {
+                Ok(()) => {}
+                // A refused command changes nothing.
+                Err(refusal) if taken == 0 => return Err(refusal),
+                Err(_) => return Ok(Outcome::number(taken)),
+            }
+        }
+        Ok(Outcome::number(steps.len() as u64))
+    }
+
+    fn take_step(&mut self, step: &FollowStep) -> Result<(), Refusal> {
+        match *step {
+            FollowStep::Change(ref actions) => self.change(actions),
+            FollowStep::End { lease, unless_renewed_since } => {
+                let renewed = self.leases.get(lease).ok_or(Refusal::NoLease)?.renewed;
+                if unless_renewed_since.is_some_and(|mark| mark != renewed) {
+                    return Err(Refusal::LeaseExists);
+                }
+                self.revoke(lease).map(drop)
+            }
+        }
+    }
+
+    pub(super) fn prolong(&mut self, leases: &[(LeaseId, Slot)]) -> Result<Outcome, Refusal> {
+        self.check_no_restore()?;
+        if leases.len() > u64::BITS as usize {
+            return Err(Refusal::Unsound);
+        }
+        let mut others = 0;
+        for (bit, (lease, mark)) in leases.iter().enumerate() {
+            let renewed = self.leases.get(*lease).map(|found| found.renewed);
+            others |= u64::from(renewed != Some(*mark)) << bit;
+            if let Some(renewed) = renewed {
+                self.leases.renew(*lease, renewed.max(prolonged_at(self.slot())));
+            }
+        }
+        Ok(Outcome::number(others))
+    }
+
+    pub(super) fn skip_to(&mut self, revision: Revision) -> Result<Outcome, Refusal> {
+        self.check_no_restore()?;
+        if revision > MAX_RESTORED_REVISION {
+            return Err(Refusal::BadRevision);
+        }
+        if revision > self.apply_state.revision {
+            // The history begins anew, so no delete may still be on its way into it.
+            while !self.storage.is_collected() {
+                self.collect_step().into_iter().for_each(|keys| self.observer.counted(keys));
+            }
+            self.hash.restore_end(revision);
+            self.apply_state.revision = revision;
+            self.raise_compacted(revision);
+            self.observer.restored(revision);
+        }
+        Ok(Outcome::RightsChanged)
+    }
+}

@@ -1,0 +1,3 @@
+module outside/moving
+
+go 1.19

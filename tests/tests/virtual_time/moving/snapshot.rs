@@ -1,0 +1,95 @@
+//! The move with a snapshot.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use futures::stream;
+use hyper::Request;
+use serde_json::Value;
+use synod::restore::{RestoreError, restore};
+use synod_client::rights::{Access, RightsChange};
+use synod_gateway::api::etcdserverpb::SnapshotResponse;
+
+use super::*;
+use crate::http;
+
+async fn save(site: &Move) -> PathBuf {
+    let etcd = EtcdClient::connect(site.etcd.address()).await.unwrap();
+    let parts = etcd.stream::<_, SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", stream::iter([()]));
+    let parts: Vec<_> = parts.await.unwrap().map_ok(|part| part.blob).try_collect().await.unwrap();
+    let file = site.from.folder.join("etcd.db");
+    fs::write(&file, parts.concat()).unwrap();
+    file
+}
+
+#[test]
+fn a_snapshot_keeps_revisions_leases_and_rights_and_waiters_their_watches() {
+    for_several_seeds(2, async || {
+        let mut random = StdRng::seed_from_u64(seed());
+        let _caps = small_caps();
+        let site = Move::prepare("").await;
+        let gateway = Gateway::start(&site.to).await;
+        site.old.put("changed", "1").await.unwrap();
+        let held = site.old.put("holder", "").await.unwrap().value;
+        site.old.put("changed", "2").await.unwrap();
+        for _ in 0..150 {
+            write(&site.old, &mut random).await;
+        }
+        for change in [
+            RightsChange::AddRole { role: "r".into() },
+            RightsChange::Grant { role: "r".into(), keys: KeyRange::prefix("k"), access: Access::Write },
+            RightsChange::AddUser { user: "u".into(), password: None },
+            RightsChange::Give { user: "u".into(), role: "r".into() },
+        ] {
+            site.old.change_rights(change).await.unwrap();
+        }
+        site.to.restore(&save(&site).await).await;
+        let answer = http::send(gateway.address(), Request::post("/v3/kv/range"), r#"{"key": "YQ=="}"#).await;
+        let answer: Value = http::text(answer).await.parse().unwrap();
+        assert!(
+            answer["header"]["raft_term"].as_str().unwrap().parse::<u64>().unwrap() > 1 << 20,
+            "{answer}"
+        );
+        assert!(site.is_same(true).await);
+        let [old, new] = [site.old.rights().await.unwrap(), site.new.rights().await.unwrap()];
+        assert_eq!((old.roles, &old.users["u"].roles), (new.roles, &new.users["u"].roles));
+
+        let older = gateway.ask("kv/range", json!({"key": "holder", "revision": held.0 + 1})).await;
+        assert!(older.to_string().contains("compacted"), "{older}");
+        site.new.delete("holder").await.unwrap();
+        let watch = |key| json!({"create_request": {"key": key, "start_revision": held.0 + 2}});
+        let waiter = gateway.first(2, "watch", watch("holder")).await;
+        assert_eq!(
+            waiter[1]["result"]["events"][0]["type"], "DELETE",
+            "a waiter has lost its place: {waiter:?}"
+        );
+        let missed = gateway.first(2, "watch", watch("changed")).await;
+        assert_eq!(missed[1]["result"]["canceled"], true, "D9: a change is skipped: {missed:?}");
+    });
+}
+
+#[test]
+fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_written() {
+    for_seeds(async || {
+        let site = Move::prepare("[limits]\nvalue_bytes = 1024").await;
+        site.old.put("fits", "").await.unwrap();
+        site.old.put("large", vec![0; 1_025]).await.unwrap();
+        let (file, mut lines) = (save(&site).await, String::new());
+        let mut attempt = async || {
+            let report = |line: &str| lines += line;
+            restore(&site.new, &site.to.cluster.limits, File::open(&file).unwrap(), report).await.unwrap_err()
+        };
+        assert!(matches!(attempt().await, RestoreError::TooLong { found: 1_025, .. }));
+        let sound = fs::read(&file).unwrap();
+        let mut flipped = sound.clone();
+        flipped[sound.len() / 2] ^= 1;
+        for (bytes, words) in [(&flipped[..], "checksum is wrong"), (&sound[..sound.len() - 4_096], "is cut")]
+        {
+            fs::write(&file, bytes).unwrap();
+            let error = attempt().await.to_string();
+            assert!(error.contains(words), "{error}");
+        }
+        assert!(lines.contains("too long: large "), "{lines}");
+        assert_eq!(site.new.put("first", "").await.unwrap().value, Revision(1));
+    });
+}
