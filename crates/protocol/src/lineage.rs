@@ -55,9 +55,9 @@ pub struct Lineage {
     pub is_recovery: bool,
     /// Whether `synod-gateway import` loads it, from a running etcd.
     pub is_import: bool,
-    /// If the state is an etcd's: a Raft term above that etcd's, from which gateways count theirs.
-    /// Otherwise 0.
-    pub base_term: u64,
+    /// If the state is an etcd's: a number above that etcd's elections. Gateways add it to the
+    /// round of the leader's ballot. Otherwise 0.
+    pub base_round: u64,
 }
 
 impl Lineage {
@@ -66,11 +66,11 @@ impl Lineage {
         Lineage { checksum, revision, ..Lineage::default() }
     }
 
-    /// The lineage of an etcd's state, which had this Raft term. A snapshot may name none, and
-    /// clients such as Patroni refuse a term below one that they have seen.
+    /// The lineage of an etcd's state, after so many elections. A snapshot may not say how many,
+    /// and clients such as Patroni refuse a lower number than they have seen.
     #[doc(hidden)]
-    pub fn of_etcd(checksum: u64, revision: Revision, term: u64) -> Lineage {
-        Lineage { base_term: term.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
+    pub fn of_etcd(checksum: u64, revision: Revision, elections: u64) -> Lineage {
+        Lineage { base_round: elections.min(1 << 62) + (1 << 20), ..Lineage::new(checksum, revision) }
     }
 
     /// The cluster's revision when the loading has ended.

@@ -125,7 +125,7 @@ impl Fake {
             tokio::select! {
                 _ = cut.changed() => return,
                 message = receive(&mut link.reader, node) => match message {
-                    Ok(Asked::Message(message)) => self.on_message(node, message, &sender),
+                    Ok(Asked::Message(message)) => self.on_message(node, *message, &sender),
                     Ok(Asked::Trace) => {
                         link.outbox.push_trace(&TraceMessage::Events(Box::default()));
                         let _gone = link.outbox.drain().await;
@@ -168,7 +168,7 @@ impl Fake {
 }
 
 enum Asked {
-    Message(Message),
+    Message(Box<Message>),
     Trace,
     Versions,
 }
@@ -186,7 +186,7 @@ async fn receive(reader: &mut FrameReader, node: NodeId) -> Result<Asked, LinkEr
 async fn next<M: Payload>(reader: &mut FrameReader, message: fn(M) -> Message) -> Result<Asked, LinkError> {
     loop {
         match reader.receive().await? {
-            Received::Frame(Frame::Message(body, _)) => return Ok(Asked::Message(message(body))),
+            Received::Frame(Frame::Message(body, _)) => return Ok(Asked::Message(message(body).into())),
             Received::Frame(Frame::Aside(_)) => return Ok(Asked::Trace),
             Received::Control(control, _) if *control == Control::AskVersions => return Ok(Asked::Versions),
             _ => {}

@@ -138,7 +138,7 @@ pub(crate) struct ClusterPoller {
     /// The highest round of a leader's ballot that this cluster has reported.
     round: watch::Sender<u64>,
     term: AtomicU64,
-    /// See [`Lineage::base_term`].
+    /// See [`Lineage::base_round`].
     base_term: AtomicU64,
     /// Whether the cluster is new or loading, so that it may get another lineage at any moment.
     is_unsettled: AtomicBool,
@@ -197,7 +197,7 @@ impl ClusterPoller {
 
     /// The revision at which the cluster was loaded from an etcd, if it has gone on from there.
     pub(crate) fn moved_at(&self) -> Option<Revision> {
-        self.reports.borrow().lineage.filter(|it| it.base_term > 0 && it.skip == 0).map(|it| it.revision)
+        self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
     }
 
     fn on_freshness(&self, reports: &mut LearnerReports, cluster: ClusterId, freshness: Option<Freshness>) {
@@ -207,7 +207,7 @@ impl ClusterPoller {
         if reports.settled != Some(cluster) {
             reports.settled = is_settled.then_some(cluster);
             reports.lineage = freshness.and_then(|freshness| freshness.lineage);
-            self.base_term.store(reports.lineage.map_or(0, |it| it.base_term), Ordering::Relaxed);
+            self.base_term.store(reports.lineage.map_or(0, |it| it.base_round), Ordering::Relaxed);
             self.is_unsettled.store(!is_settled, Ordering::Relaxed);
         }
     }

@@ -96,9 +96,12 @@ impl<R: Read> Read for Unpacked<R> {
     }
 }
 
+/// The first bytes of a file, which were looked at, and the rest.
+type Peeked<R> = Chain<Cursor<Vec<u8>>, Unpacked<R>>;
+
 #[derive(Debug)]
 enum Input<R> {
-    Backup(Box<BackupReader<Chain<Cursor<Vec<u8>>, Unpacked<R>>>>),
+    Backup(Box<BackupReader<Peeked<R>>>),
     Etcd(Box<EtcdSnapshot>),
 }
 

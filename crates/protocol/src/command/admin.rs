@@ -11,14 +11,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::operation::{ADMIN_PREFIX, Operation};
 use crate::codec;
 use crate::ids::{LeaseId, Revision, Slot};
 use crate::lineage::Lineage;
 use crate::txn::Action;
 use crate::version::ClusterVersion;
-
-const PREFIX: [u8; 4] = [0xff; 4];
 
 /// A replicated command of an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -75,11 +73,6 @@ pub fn prolonged_at(slot: Slot) -> Slot {
     Slot(slot.0.saturating_sub(1))
 }
 
-/// Whether the bytes of an [`Operation::Rights`] are an administrative command.
-pub(super) fn is_admin_command(bytes: &[u8]) -> bool {
-    bytes.starts_with(&PREFIX)
-}
-
 impl AdminCommand {
     /// The first cluster version that has this command.
     pub fn since(&self) -> ClusterVersion {
@@ -96,12 +89,12 @@ impl AdminCommand {
     /// The operation that carries this command. Its outcome on success is
     /// [`RightsChanged`](super::Outcome::RightsChanged), or a number if it has one.
     pub fn operation(&self) -> Operation<Bytes> {
-        Operation::Rights { change: [&PREFIX[..], &codec::encode_opaque(self)].concat().into() }
+        Operation::Rights { change: [&ADMIN_PREFIX[..], &codec::encode_opaque(self)].concat().into() }
     }
 
     /// The command in the bytes of an [`Operation::Rights`], if `version` has it.
     pub fn decode(bytes: &[u8], version: ClusterVersion) -> Option<AdminCommand> {
-        let command: AdminCommand = codec::decode(bytes.strip_prefix(&PREFIX)?)?;
+        let command: AdminCommand = codec::decode(bytes.strip_prefix(&ADMIN_PREFIX)?)?;
         (command.since() <= version).then_some(command)
     }
 }

@@ -8,11 +8,13 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::admin::is_admin_command;
 use super::{KeyMetadata, Refusal};
 use crate::ids::{LeaseId, Revision};
 use crate::limits::Limits;
 use crate::version::BatchVersion;
+
+/// The bytes with which an administrative command begins, inside [`Operation::Rights`].
+pub(super) const ADMIN_PREFIX: [u8; 4] = [0xff; 4];
 
 /// The operation of a call. `B` holds keys and values: `Bytes` in a client, which may send them
 /// again; `&[u8]` in a batch.
@@ -238,7 +240,7 @@ impl<'a> Operation<&'a [u8]> {
             Operation::Compact { .. } => outcome == Outcome::Compacted,
             Operation::Rights { change } => {
                 outcome == Outcome::RightsChanged
-                    || (outcome.as_number().is_some() && is_admin_command(change))
+                    || (outcome.as_number().is_some() && change.starts_with(&ADMIN_PREFIX))
             }
             Operation::Limit { .. } => matches!(outcome, Outcome::LIMIT_COUNTING | Outcome::LIMIT_SET),
         }
