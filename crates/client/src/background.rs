@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use synod_link::host;
+use synod_link::host::{self, Spawner};
 use synod_protocol::Cluster;
 use synod_protocol::command::Operation;
 use synod_protocol::rights::Actor;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ const MAX_BLOCKING_CLEANUP: Duration = Duration::from_secs(2);
 /// The background state that all clones of a client share.
 pub(crate) struct Background {
     /// The runtime in which the client was connected.
-    runtime: Handle,
+    runtime: Spawner,
     leases: LeaseRenewer,
     additions: Additions,
     retry_queues: RetryQueues,
@@ -53,8 +53,6 @@ pub(crate) struct Background {
     /// The cluster and the actor with which to connect again after the runtime has stopped.
     cluster: Cluster,
     actor: Option<Actor>,
-    /// Whether the client is on a virtual host, whose network no other thread reaches.
-    is_virtual: bool,
 }
 
 // A panic leaves none of this half changed, and programs may pass a client to `catch_unwind`.
@@ -113,7 +111,7 @@ impl Background {
         deadline: Duration,
     ) -> (Arc<Background>, DriverHandle) {
         let background = Arc::new(Background {
-            runtime: Handle::current(),
+            runtime: Spawner::current(),
             leases: LeaseRenewer::default(),
             additions: Additions::default(),
             retry_queues: RetryQueues::default(),
@@ -125,7 +123,6 @@ impl Background {
             }),
             cluster: cluster.clone(),
             actor: actor.clone(),
-            is_virtual: host::is_virtual(),
         });
         let (driver, handle) = Driver::new(cluster, deadline, actor);
         let (mut renewal_task, shared, weak) = (JoinSet::new(), Arc::clone(&background), handle.downgrade());
@@ -139,7 +136,7 @@ impl Background {
     }
 
     /// The runtime in which the client's tasks run.
-    pub(crate) fn runtime(&self) -> &Handle {
+    pub(crate) fn runtime(&self) -> &Spawner {
         &self.runtime
     }
 
@@ -208,7 +205,8 @@ impl Background {
 
     /// Sends cleanups through a new driver on a new thread. Returns what remains of `time`.
     fn send_blocking(&self, operations: Vec<Operation<Bytes>>, time: Duration) -> Duration {
-        if operations.is_empty() || time.is_zero() || self.is_virtual {
+        // No other thread reaches the network of a virtual host.
+        if operations.is_empty() || time.is_zero() || self.runtime.is_virtual() {
             return time;
         }
         let started_at = Instant::now();

@@ -77,7 +77,7 @@ impl<C: Codec> Namespace<C> {
         let (confirm, mut task) = (Arc::new(Notify::new()), JoinSet::new());
         let client = self.client().with_deadline(DEFAULT_DEADLINE);
         let reflector = Reflector { client, keys: self.keys(), copy: sender, confirm: Arc::clone(&confirm) };
-        task.spawn_on(reflector.run(), self.client().background().runtime());
+        self.client().background().runtime().spawn_in(&mut task, reflector.run());
         Ok(Cache { namespace: self.clone(), copy, seen_updates: 0, confirm, _task: Arc::new(task) })
     }
 }

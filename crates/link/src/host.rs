@@ -11,6 +11,7 @@
 mod task;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,7 +21,7 @@ use rand::distr::{Distribution, StandardUniform};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 pub use tokio::time::sleep;
 
@@ -38,6 +39,8 @@ struct World {
     start: Instant,
     random: StdRng,
     hosts: u32,
+    /// The hosts that are cut off from those that are added.
+    isolated: BTreeMap<IpAddr, Host>,
     /// The host whose code runs at the moment.
     current: Host,
 }
@@ -68,7 +71,7 @@ pub fn virtualize(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let network = Network::new(random.random());
     let current = Host { address: FIRST_ADDRESS.into(), network: network.clone(), tasks: Arc::default() };
-    WORLD.set(Some(World { start: Instant::now(), random, hosts: 1, current }));
+    WORLD.set(Some(World { start: Instant::now(), random, hosts: 1, isolated: BTreeMap::new(), current }));
     let ends_world = EndsWorld;
     tokio::spawn(async move {
         let _ends_world = ends_world;
@@ -94,6 +97,45 @@ pub fn inherit<F: Future<Output: Send> + Send + 'static>(
     future: F,
 ) -> impl Future<Output = F::Output> + Send {
     if is_virtual() { Either::Left(Host::current().adopt(future)) } else { Either::Right(future) }
+}
+
+/// Like tokio's `Handle`: where code spawns tasks that may itself run anywhere else.
+#[derive(Clone, Debug)]
+pub struct Spawner {
+    runtime: Handle,
+    host: Option<Host>,
+}
+
+impl Spawner {
+    /// The current runtime and host.
+    pub fn current() -> Spawner {
+        Spawner { runtime: Handle::current(), host: is_virtual().then(Host::current) }
+    }
+
+    /// Whether its host is virtual.
+    pub fn is_virtual(&self) -> bool {
+        self.host.is_some()
+    }
+
+    /// Spawns a task.
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> JoinHandle<F::Output> {
+        match &self.host {
+            Some(host) => host.adopt(future).spawn(&self.runtime),
+            None => self.runtime.spawn(future),
+        }
+    }
+
+    /// Spawns a task that ends with this set.
+    pub fn spawn_in<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        set: &mut JoinSet<F::Output>,
+        future: F,
+    ) {
+        match &self.host {
+            Some(host) => set.spawn_on(host.adopt(future), &self.runtime),
+            None => set.spawn_on(future, &self.runtime),
+        };
+    }
 }
 
 /// Like `tokio::task::spawn_blocking`. A virtual host has no threads, and does the work in no time.
@@ -129,14 +171,19 @@ impl std::fmt::Debug for Host {
     }
 }
 
+fn address_of(number: u32) -> IpAddr {
+    Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number).into()
+}
+
 const NOT_VIRTUAL: &str = "virtual hosts are used only in the runtime that has them";
 
 impl Host {
     /// Adds a host to this virtual runtime.
     pub fn add() -> Host {
         let host = with_world(|world| {
-            let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + world.hosts).into();
+            let address = address_of(world.hosts);
             world.hosts += 1;
+            world.isolated.values().for_each(|isolated| isolated.cut_from(address));
             Host { address, network: world.current.network.clone(), tasks: Arc::default() }
         });
         host.expect(NOT_VIRTUAL)
@@ -178,7 +225,7 @@ impl Host {
 
     /// Spawns a task on this host.
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> JoinHandle<F::Output> {
-        self.adopt(future).spawn()
+        self.adopt(future).spawn(&Handle::current())
     }
 
     /// Drops all its tasks at once, which closes their sockets and files, as `kill -9` does.
@@ -206,14 +253,30 @@ impl Host {
         self.network.change((self.address, to.address), change);
     }
 
+    /// Cuts its routes from and to all other hosts, also those that are added later.
+    pub fn isolate(&self) {
+        with_world(|world| world.isolated.insert(self.address, self.clone())).expect(NOT_VIRTUAL);
+        let count = with_world(|world| world.hosts).expect(NOT_VIRTUAL);
+        (0..count).for_each(|number| self.cut_from(address_of(number)));
+    }
+
+    fn cut_from(&self, other: IpAddr) {
+        if other != self.address {
+            for hosts in [(self.address, other), (other, self.address)] {
+                self.network.change(hosts, |conditions| conditions.is_cut = true);
+            }
+        }
+    }
+
     /// Breaks the connections between this host and another.
     pub fn reset_connections(&self, other: &Host) {
         self.network.reset((self.address, other.address));
     }
 
-    /// Mends every route of its network.
-    pub fn heal_network(&self) {
-        self.network.heal();
+    /// Mends every route from and to this host.
+    pub fn mend_routes(&self) {
+        with_world(|world| world.isolated.remove(&self.address));
+        self.network.mend(self.address);
     }
 
     /// A hash of all traffic in its network so far. Two runs that are alike have the same.

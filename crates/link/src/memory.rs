@@ -31,6 +31,8 @@ pub(crate) use socket::{MemoryListener, ReadHalf, WriteHalf};
 pub(crate) const DEAD_HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The resolution of tokio's timers, and the least delay of a packet.
 const TICK: Duration = Duration::from_millis(1);
+/// A longer delay is as good as this one, which no clock overflows with.
+const MAX_DELAY: Duration = Duration::from_secs(365 * 86_400);
 /// Bytes of a pipe that may be written and not read.
 const WINDOW_BYTES: usize = 1 << 20;
 /// The pipes of a narrow route take turns with packets of this size.
@@ -265,9 +267,10 @@ impl Network {
     pub(crate) fn change(&self, hosts: Hosts, change: impl FnOnce(&mut Conditions)) {
         let mut state = self.state();
         let route = state.activate(hosts);
-        let was_cut = route.conditions.is_cut;
+        let Conditions { is_cut: was_cut, bytes_per_s, .. } = route.conditions;
         change(&mut route.conditions);
-        if route.conditions.bytes_per_s.is_none() {
+        route.conditions.delay = route.conditions.delay.min(MAX_DELAY);
+        if route.conditions.bytes_per_s != bytes_per_s {
             route.busy_until = None;
         }
         if route.conditions.is_cut != was_cut {
@@ -275,9 +278,11 @@ impl Network {
         }
     }
 
-    /// Mends every route.
-    pub(crate) fn heal(&self) {
-        let all = Vec::from_iter(self.state().routes.keys().copied());
+    /// Mends every route from and to a host.
+    pub(crate) fn mend(&self, host: IpAddr) {
+        let all = Vec::from_iter(
+            self.state().routes.keys().copied().filter(|(from, to)| [*from, *to].contains(&host)),
+        );
         all.into_iter()
             .for_each(|hosts| self.change(hosts, |conditions| *conditions = Conditions::default()));
     }

@@ -5,7 +5,7 @@ mod machine;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, Options};
@@ -48,7 +48,8 @@ impl Builder {
     }
 
     /// Sets the seed of all that Synod and the network leave to chance. The clusters of one test
-    /// share a network, and the seed of the first.
+    /// share a network, and the seed of the first: give each seed a runtime of its own. Keys of
+    /// [TLS](Builder::tls) are random all the same, so its packets vary by a few bytes.
     pub fn seed(self, seed: u64) -> Builder {
         Builder { seed, ..self }
     }
@@ -150,12 +151,24 @@ impl VirtualCluster {
     pub async fn form(&self) {
         self.cluster.acceptors.keys().for_each(|id| self.start(*id));
         let formed = bootstrap::form_with(&self.cluster, &self.settings, STARTUP_TIMEOUT, |_, _| {}).await;
-        formed.expect("the cluster is formed");
+        self.check_started(formed);
         self.members().for_each(|node| self.start(node));
         let client = self.client().with_deadline(STARTUP_TIMEOUT);
         // This passes through the log, and changes no key.
-        client.settle().await.expect("the cluster serves");
-        client.close().await.expect("the cluster serves");
+        self.check_started(client.settle().await);
+        self.check_started(client.close().await);
+    }
+
+    /// Panics after a step of the start has failed, with the errors of the members that have ended.
+    fn check_started<T>(&self, result: Result<T, impl std::fmt::Display>) {
+        if let Err(error) = result {
+            let failure =
+                |node| Some(format!("; {node} has ended: {}", self.with(node, |machine| machine.failure())?));
+            panic!(
+                "the cluster doesn't start: {error}{}",
+                String::from_iter(self.members().filter_map(failure))
+            );
+        }
     }
 
     /// What the cluster's file would say, for [`Client::connect`].
@@ -246,16 +259,18 @@ impl VirtualCluster {
     /// Crashes all that runs on a host, as `kill -9` does. An acceptor keeps its votes. A learner
     /// without a directory loses its state, and learns it again.
     pub fn stop(&self, host: impl Into<NodeId>) {
-        let host = self.with(host.into(), |machine| {
+        let host = self.with(self.known(host), |machine| {
             machine.run = None;
             machine.host.clone()
         });
         host.crash();
     }
 
-    /// Asks a running member to stop, as SIGTERM does, and waits until it has.
+    /// Asks a running member to stop, as SIGTERM does, and waits until it has. A paused one goes on
+    /// for that.
     pub async fn shut_down(&self, member: impl Into<NodeId>) {
         let node = member.into();
+        self.resume(node);
         self.with(node, |machine| machine.run.iter().for_each(|run| run.stop.notify_one()));
         if let (1.., why) = self.ended(node).await {
             panic!("{node} didn't stop well: {why}");
@@ -271,11 +286,12 @@ impl VirtualCluster {
     pub async fn ended(&self, member: impl Into<NodeId>) -> (u8, String) {
         let node = member.into();
         let run = self.with(node, |machine| machine.run.clone());
-        let run = run.unwrap_or_else(|| panic!("{node} wasn't started"));
+        let run = run.unwrap_or_else(|| panic!("{node} wasn't started, or was crashed"));
         loop {
             match run.result.get() {
                 Some(Ok(())) => return (0, String::new()),
                 Some(Err(failure)) => return (failure.exit_code(), failure.to_string()),
+                None if Arc::strong_count(&run) == 1 => panic!("{node} was crashed before it ended"),
                 None => sleep(POLL_INTERVAL).await,
             }
         }
@@ -295,7 +311,7 @@ impl VirtualCluster {
 
     /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on.
     pub fn pause(&self, host: impl Into<NodeId>) {
-        self.host(host.into()).set_paused(true);
+        self.host(self.known(host)).set_paused(true);
     }
 
     /// Lets a paused host go on.
@@ -308,17 +324,14 @@ impl VirtualCluster {
         Link::new(self.host(from.into()), self.host(to.into()))
     }
 
-    /// Cuts a host off from all others that were named so far, both ways.
+    /// Cuts a host off from all others, both ways, also from those that are named later.
     pub fn isolate(&self, host: impl Into<NodeId>) {
-        let (node, all) = (host.into(), Vec::from_iter(self.machines().keys().copied()));
-        for other in all.into_iter().filter(|other| *other != node) {
-            self.link(node, other).both_ways().cut();
-        }
+        self.host(self.known(host)).isolate();
     }
 
-    /// Mends every link.
+    /// Mends every link of this cluster's hosts.
     pub fn heal(&self) {
-        self.host(OWN_HOST).heal_network();
+        self.machines().values().for_each(|machine| machine.host.mend_routes());
     }
 
     /// A hash of the time and size of every packet so far. It shows whether two runs were alike.
@@ -335,6 +348,15 @@ impl VirtualCluster {
         work(self.machines().entry(node).or_insert_with(|| Machine::new(Host::add(), directory())))
     }
 
+    /// A fault of a member that was never named is a mistyped id.
+    #[track_caller]
+    fn known(&self, host: impl Into<NodeId>) -> NodeId {
+        let node = host.into();
+        let is_known = matches!(node, NodeId::Client(_)) || self.machines().contains_key(&node);
+        assert!(is_known, "the cluster has no {node}");
+        node
+    }
+
     fn host(&self, node: NodeId) -> Host {
         self.with(node, |machine| machine.host.clone())
     }
@@ -342,9 +364,8 @@ impl VirtualCluster {
 
 impl Drop for VirtualCluster {
     fn drop(&mut self) {
-        let mut machines = std::mem::take(&mut *self.machines());
-        machines.remove(&OWN_HOST);
-        machines.values().for_each(|machine| machine.host.crash());
+        let machines = std::mem::take(&mut *self.machines());
+        machines.iter().filter(|(node, _)| **node != OWN_HOST).for_each(|(_, machine)| machine.host.crash());
         let panicked = machines.iter().find(|(_, machine)| machine.host.has_panicked());
         if let Some((node, _)) = panicked.filter(|_| !std::thread::panicking()) {
             panic!("a task on {node} of the virtual cluster has panicked");

@@ -102,6 +102,8 @@ impl World {
         {
             hosts.link(client, member).both_ways().delay(Duration::from_millis(random.random_range(1..4)));
         }
+        // It has a host from now on, though it may never start.
+        hosts.address(NEWCOMER);
         let client = hosts.client();
         let (user, role) = (|name: &str| name.to_string(), || "writer".to_string());
         for change in [

@@ -64,6 +64,7 @@ pub(crate) fn for_several_seeds(usual: u64, test: impl AsyncFn() + Sync) {
     let read = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
     let usual = usual * read("SYNOD_VIRTUAL_TIMES").unwrap_or(1);
     let count = read(COUNT).unwrap_or(if read(FIRST).is_some() { 1 } else { usual });
+    assert!(count > 0, "{COUNT}=0 would test nothing");
     let (first, taken, name) = (read(FIRST).unwrap_or(1), AtomicU64::new(0), test_name());
     let failed = std::sync::Mutex::new(BTreeMap::new());
     let work = || {

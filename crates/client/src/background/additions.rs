@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use synod_link::host::Spawner;
 use synod_protocol::Revision;
 use synod_protocol::command::{Operation, Record};
 use synod_protocol::message::{Consistency, KeyRange};
 use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -78,7 +78,7 @@ impl Additions {
     }
 
     /// Adds `delta` to the counter in `key`, within the deadline of `driver`.
-    pub(crate) async fn add(&self, driver: &DriverHandle, runtime: &Handle, key: &Bytes, delta: i64) -> Sum {
+    pub(crate) async fn add(&self, driver: &DriverHandle, runtime: &Spawner, key: &Bytes, delta: i64) -> Sum {
         let (deadline, (reply_to, reply)) = (Deadline::after(driver.deadline()), oneshot::channel());
         let (id, has_task) = {
             let mut state = self.state();

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
+use synod_link::host::Spawner;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -34,14 +34,14 @@ impl RetryQueues {
     }
 
     /// Waits for a turn in the queue of this key. Dropping the result ends the turn.
-    pub(crate) async fn turn(&self, key: Bytes, runtime: &Handle) -> JoinSet<()> {
+    pub(crate) async fn turn(&self, key: Bytes, runtime: &Spawner) -> JoinSet<()> {
         let (queue, (begin, begun), mut turn) = (self.of(key), oneshot::channel(), JoinSet::new());
         let hold = async move {
             let _head = queue.lock().await;
             let _gone = begin.send(());
             tokio::time::sleep(MAX_ATTEMPT_TIME).await;
         };
-        turn.spawn_on(hold, runtime);
+        runtime.spawn_in(&mut turn, hold);
         // If the runtime has stopped, the transaction's next call fails.
         let _stopped = begun.await;
         turn

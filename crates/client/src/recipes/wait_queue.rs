@@ -394,7 +394,7 @@ impl Holder {
             watched.lost().await;
             watched.queue.client.background().leases().give_up(watched.lease);
         };
-        watcher.spawn_on(watch, &runtime);
+        runtime.spawn_in(&mut watcher, watch);
         Holder { ticket, lease, _watcher: watcher }
     }
 

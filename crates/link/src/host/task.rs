@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::BoxFuture;
+use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
 
 thread_local! {
@@ -140,9 +141,9 @@ impl Tasks {
 
 impl<T: Send + 'static> Hosted<T> {
     /// Spawns it. A crash of the host cancels the task.
-    pub(super) fn spawn(self) -> JoinHandle<T> {
+    pub(super) fn spawn(self, runtime: &Handle) -> JoinHandle<T> {
         let task = Arc::clone(&self.task);
-        let handle = tokio::spawn(self);
+        let handle = runtime.spawn(self);
         *lock(&task.abort) = Some(handle.abort_handle());
         handle
     }

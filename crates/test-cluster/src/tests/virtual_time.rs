@@ -102,3 +102,23 @@ async fn a_panic_on_a_host_fails_the_test() {
     let cluster = VirtualCluster::builder().build();
     let _ignored = cluster.spawn_on(APP, async { panic!("a bug") }).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_isolated_member_is_cut_off_from_later_hosts_too_and_a_locks_tasks_are_on_its_host() {
+    let cluster = VirtualCluster::builder().members(1, 1, 1).start().await;
+    cluster.isolate(LearnerId(1));
+    let client = cluster.client_on(APP);
+    client.get("key").await.unwrap_err();
+    cluster.heal();
+    client.put("key", "value").await.unwrap();
+    let before = cluster.tasks_on(APP);
+    let _lock = client.lock("lock", Duration::from_secs(60)).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert!(cluster.tasks_on(APP) > before);
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "the cluster has no a7")]
+async fn a_fault_of_an_unknown_member_is_refused() {
+    VirtualCluster::builder().build().stop(AcceptorId(7));
+}

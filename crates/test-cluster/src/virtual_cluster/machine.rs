@@ -47,6 +47,11 @@ impl Machine {
         self.run.as_ref().is_some_and(|run| run.result.get().is_none())
     }
 
+    /// Why the member has ended, if that was an error.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.run.as_ref()?.result.get()?.as_ref().err().map(Failure::to_string)
+    }
+
     pub(super) fn start(&mut self, setup: Setup) {
         let (host, run) = (self.host.clone(), Arc::new(Run::default()));
         self.run = Some(Arc::clone(&run));
