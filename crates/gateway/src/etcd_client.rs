@@ -59,6 +59,11 @@ impl EtcdClient {
         Ok(etcd)
     }
 
+    /// The same connection, on which a longer response fails its call.
+    pub(crate) fn with_max_response(&self, bytes: usize) -> EtcdClient {
+        EtcdClient { grpc: self.grpc.clone().max_decoding_message_size(bytes), ..self.clone() }
+    }
+
     /// Authenticates again, if there is a password: a token ends when its etcd restarts.
     pub(crate) async fn log_in(&mut self) -> Result<()> {
         let Some((name, Secret(password))) = self.login.clone() else { return Ok(()) };

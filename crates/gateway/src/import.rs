@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Refusal, Revision};
 use synod_console::println;
@@ -30,6 +30,7 @@ use tokio::time::{sleep, timeout};
 use crate::api::etcdserverpb::RangeRequest;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
+use crate::membership::etcd_cluster_id;
 use attachments::Attachments;
 #[doc(hidden)]
 pub use compare::compare;
@@ -42,6 +43,7 @@ use source::{Pages, range_of};
 
 /// How long an import that is to stop may take for etcd's last changes.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TTL: Duration = Duration::from_secs(10);
 /// How far above etcd's revision Synod goes on, if it can't keep them: etcd takes more than a day
 /// at 10,000 writes a second to get there.
 const REVISION_MARGIN: u64 = 1_000_000_000;
@@ -68,6 +70,8 @@ pub struct Import {
     can_administer: bool,
     leases: Arc<LeaseCopies>,
     phase: Phase,
+    /// The id of the cluster that is copied.
+    source_id: u64,
     /// Whether the copy has been exact.
     was_exact: bool,
 }
@@ -128,8 +132,25 @@ impl Import {
             }
             None => Phase::Resume,
         };
-        let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole));
-        Ok(Import { client, source, keys, can_administer: lack.is_none(), leases, phase, was_exact: false })
+        let source_id = source::header(&source, &keys, 0).await?.cluster_id;
+        // A resumed import takes the leases for its own copies.
+        let foreign = if resumes || matches!(phase, Phase::Load) {
+            Vec::new()
+        } else {
+            client.leases().await.unwrap_or_default()
+        };
+        let foreign = foreign.iter().map(|info| info.lease).collect();
+        let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole, foreign));
+        Ok(Import {
+            client,
+            source,
+            keys,
+            can_administer: lack.is_none(),
+            leases,
+            phase,
+            source_id,
+            was_exact: false,
+        })
     }
 
     /// Checks that etcd lets this client read `keys`.
@@ -176,7 +197,13 @@ impl Import {
         match &self.phase {
             Phase::Follow(follower) => {
                 let _tried = timeout(PAUSE, leases.renew_all()).await;
-                let rest = if is_level { "etcd has no later change" } else { "ETCD MAY HAVE LATER CHANGES" };
+                let rest = if !is_level {
+                    "ETCD MAY HAVE LATER CHANGES: `synod-gateway compare` shows them, and --resume copies them"
+                } else if self.was_exact && !follower.is_exact() {
+                    "THEY ARE TWO STORES: `synod-gateway compare` shows what differs"
+                } else {
+                    "etcd has no later change"
+                };
                 println!("stopped at revision {}; {rest}", follower.revision());
             }
             Phase::Load => {
@@ -199,11 +226,20 @@ impl Import {
         }
         let (leases, source) = (Arc::clone(&self.leases), self.source.clone());
         let work = async {
+            let mut has_tried_again = false;
             loop {
                 match self.advance(signals).await {
                     Ok(()) if signals.is_following.load(Ordering::Relaxed) => return Ok(true),
                     Ok(()) => {}
-                    Err(_) if signals.is_stopping.load(Ordering::Relaxed) => return Ok(false),
+                    // The token may have lapsed, and the next attempt logs in.
+                    Err(error)
+                        if signals.is_stopping.load(Ordering::Relaxed)
+                            && source::status(&error).is_some() =>
+                    {
+                        if std::mem::replace(&mut has_tried_again, true) {
+                            return Ok(false);
+                        }
+                    }
                     Err(error) => {
                         signals.is_following.store(false, Ordering::Relaxed);
                         self.recover(error).await?;
@@ -221,6 +257,7 @@ impl Import {
     /// Does the current phase, and moves on to the next.
     async fn advance(&mut self, signals: &Signals) -> Result<()> {
         self.source.log_in().await?;
+        self.check_identity().await?;
         let Import { client, source, keys, leases, phase, .. } = self;
         match phase {
             Phase::Load => {
@@ -253,6 +290,30 @@ impl Import {
             }
             Phase::Follow(follower) => Following { source, keys, leases, follower }.run(signals).await?,
         }
+        Ok(())
+    }
+
+    /// Fails if another store answers at etcd's address. The worst would be Synod itself, whose
+    /// writes would come back for ever. Gateways derive their cluster's id from its name, so only a
+    /// lease that both sides see tells a namesake from the same cluster.
+    async fn check_identity(&self) -> Result<()> {
+        let id = source::header(&self.source, &self.keys, 0).await?.cluster_id;
+        let mut is_own = false;
+        if id == etcd_cluster_id(self.client.cluster())
+            && let Ok(probe) = self.client.grant(PROBE_TTL).await
+        {
+            let seen = source::life(&self.source, probe).await;
+            self.client.revoke(probe).await?;
+            is_own = seen?.is_some();
+        }
+        ensure!(
+            !is_own,
+            "a gateway of this very cluster answers at etcd's address; the import has stopped, and Synod stays as it is"
+        );
+        ensure!(
+            id == self.source_id,
+            "another cluster answers at etcd's address; the import has stopped, and Synod stays as it is"
+        );
         Ok(())
     }
 

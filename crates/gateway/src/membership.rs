@@ -48,6 +48,11 @@ pub(crate) fn scheme(cluster: &Cluster) -> &'static str {
     }
 }
 
+/// The id under which etcd's clients know this cluster.
+pub(crate) fn etcd_cluster_id(cluster: &Cluster) -> u64 {
+    stable_id(cluster, "")
+}
+
 fn stable_id(cluster: &Cluster, text: &str) -> u64 {
     xxh3_64(format!("{}/{text}", cluster.name).as_bytes()).max(1)
 }
@@ -119,7 +124,7 @@ impl Membership {
             card.peer_ur_ls.clone_from(&settings.peer_urls);
         }
         let (cluster_id, poller, limiters) =
-            (stable_id(cluster, ""), ClusterPoller::new(), Limiters::new(&cluster.tuning));
+            (etcd_cluster_id(cluster), ClusterPoller::new(), Limiters::new(&cluster.tuning));
         Membership {
             cluster: cluster.clone(),
             cluster_id,

@@ -244,6 +244,9 @@ impl WatchSession {
     /// since, and so the waiters of a lock keep their places.
     async fn start_after_move(&self, keys: &KeyRange, start_revision: i64) -> Option<i64> {
         keys.single().filter(|_| start_revision > 0)?;
+        if self.ctx.membership.poller().is_unsettled() {
+            self.ctx.membership.poller().settle().await;
+        }
         let moved_at =
             self.ctx.membership.poller().moved_at().filter(|at| start_revision <= etcd_revision(*at))?;
         let found = self.ctx.client.list(keys.clone()).at(moved_at).keys_only().next().await.ok()??;

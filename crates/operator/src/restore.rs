@@ -211,7 +211,8 @@ pub async fn load(
         misfits.name(&records, &mut report);
     }
     reader.notes().iter().for_each(|note| report(note));
-    let etcd_term = reader.etcd_term();
+    // The backup of a cluster that has moved from etcd passes its terms on.
+    let etcd_term = reader.etcd_term().or(reader.lineage().map(|it| it.base_round).filter(|base| *base > 0));
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
     let origin = reader.origin();

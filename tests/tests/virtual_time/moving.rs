@@ -277,3 +277,33 @@ fn changes_are_still_copied_once_both_stores_are_written_to_and_none_of_synods_i
         assert!(site.new.get("own").await.unwrap().value.is_some());
     });
 }
+
+#[test]
+fn an_import_refuses_a_gateway_of_its_own_cluster() {
+    for_seeds(async || {
+        let mut site = Move::prepare("").await;
+        site.new.put("a", "").await.unwrap();
+        site.etcd = Gateway::start(&site.to).await;
+        let Running(_stop, import) = site.import("", true);
+        let error = import.await.unwrap().unwrap_err().to_string();
+        assert!(error.contains("a gateway of this very cluster"), "{error}");
+    });
+}
+
+#[test]
+fn a_value_above_the_limit_stops_an_import_until_it_is_changed() {
+    for_seeds(async || {
+        let site = Move::prepare("[limits]\nvalue_bytes = 1024").await;
+        site.old.put("a", "").await.unwrap();
+        let Running(_stop, import) = site.import("", false);
+        site.wait_for("a").await;
+        site.old.put("large", vec![0; 1_025]).await.unwrap();
+        let error = import.await.unwrap().unwrap_err().to_string();
+        assert!(error.contains("Synod can't take large"), "{error}");
+        site.old.put("large", "small").await.unwrap();
+        let import = site.import("", true);
+        site.wait_for("large").await;
+        import.stop().await;
+        assert!(site.is_same(false).await);
+    });
+}

@@ -71,6 +71,10 @@ impl Attachments {
         self.counts.contains_key(&lease)
     }
 
+    pub(super) fn keys_of(&self, lease: LeaseId) -> usize {
+        self.counts.get(&lease).copied().unwrap_or(0)
+    }
+
     pub(super) fn leases(&self) -> impl Iterator<Item = LeaseId> + '_ {
         self.counts.keys().copied()
     }

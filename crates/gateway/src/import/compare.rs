@@ -69,9 +69,7 @@ pub async fn compare(
     let Compared { mut differences, attachments } =
         compare_keys(source, Pages::new(&keys, revision), list, with_revisions, |line| println!("{line}"))
             .await
-            .with_context(|| {
-                format!("the keys at revision {revision} can't be read to their end; run this again")
-            })?;
+            .with_context(|| format!("the keys at revision {revision} can't be read to their end"))?;
     let count = attachments.key_count();
     if with_revisions && !is_common {
         differences += 1;

@@ -8,20 +8,20 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use bytes::Bytes;
 use synod_client::txn::{Action, Txn};
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Refusal, Revision, Slot};
 use synod_console::println;
 use synod_operator::text::{escape, excerpt};
-use synod_protocol::command::{AdminCommand, FollowStep};
+use synod_protocol::command::{AdminCommand, FollowStep, check_lengths};
 use synod_protocol::metamorphic::Cap;
 
 use super::attachments::Attachments;
 use super::destination::wait_for_synod;
 use super::leases::{Fate, LeaseCopies};
 use crate::api::etcdserverpb::event::EventType;
-use crate::api::etcdserverpb::{Event, KeyValue};
+use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest};
 use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::EtcdClient;
 
@@ -135,13 +135,16 @@ impl Follower {
     /// Sends what is pending, and ends the copies of leases that have ended without keys.
     pub(super) async fn settle_leases(&mut self, source: &EtcdClient) -> Result<()> {
         self.flush(source).await?;
+        self.leases.check_lapsed(|lease| self.attachments.keys_of(lease)).await?;
         self.leases.end_unused(|lease| self.attachments.has_keys(lease)).await
     }
 
     /// Applies whole revisions. After an error, it goes on behind [`Follower::revision`].
     pub(super) async fn apply(&mut self, source: &EtcdClient, events: Vec<Event>) -> Result<()> {
         let named = events.iter().filter_map(|event| parse_lease_id(event.kv.as_ref()?.lease));
-        self.leases.ensure(source, BTreeSet::from_iter(named)).await?;
+        let named = BTreeSet::from_iter(named);
+        self.leases.refresh_known(source, &named).await?;
+        self.leases.ensure(source, named).await?;
         for same in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
             let revision = revision_of(&same[0]);
             if revision != self.revision + 1 && self.is_exact() {
@@ -156,11 +159,62 @@ impl Follower {
                     Action::Delete(KeyRange::one(kv.key))
                 })
             };
-            self.plan(source, revision, same.iter().filter_map(action).collect()).await?;
+            let actions =
+                self.make_acceptable(source, revision, same.iter().filter_map(action).collect()).await?;
+            self.plan(source, revision, actions).await?;
             self.attachments.count(same);
             self.revision = revision;
         }
         self.flush(source).await
+    }
+
+    /// The changes of one revision, without what Synod would refuse of them. The leases that they
+    /// name get the time to live that they have in etcd.
+    async fn make_acceptable(
+        &mut self,
+        source: &EtcdClient,
+        revision: i64,
+        actions: Vec<Action<Bytes>>,
+    ) -> Result<Vec<Action<Bytes>>> {
+        for lease in leases_of(&actions) {
+            if !self.attachments.has_keys(lease) && self.leases.is_outdated(lease).await {
+                self.flush(source).await?;
+                self.leases.revoke(lease).await?;
+                self.leases.ensure(source, [lease]).await?;
+            }
+        }
+        let limits = self.client.cluster().limits;
+        let (mut seen, mut kept, mut reason) = (BTreeSet::new(), Vec::new(), None);
+        for action in actions.into_iter().rev() {
+            let (key, value) = witness(std::slice::from_ref(&action));
+            let name = || excerpt(&escape(&key));
+            if !seen.insert(key.clone()) {
+                reason = Some(format!(
+                    "revision {revision} changes {} twice, and only the last change is copied",
+                    name()
+                ));
+            } else if let Some(Err(refusal)) = value.map(|value| check_lengths(&limits, &key, &value)) {
+                let current = source.range(&KeyRange::one(key.clone()), RangeRequest::default()).await?;
+                ensure!(
+                    current.kvs.iter().all(|kv| check_lengths(&limits, &kv.key, &kv.value).is_ok()),
+                    "Synod can't take {}: {refusal}. Import into a new cluster with higher [limits]; or change or delete that key in \
+                     etcd, and run this again with --resume, which can't keep the later revisions",
+                    name()
+                );
+                reason = Some(format!(
+                    "revision {revision} puts more into {} than Synod takes, which is left out",
+                    name()
+                ));
+            } else {
+                kept.push(action);
+            }
+        }
+        if let Some(reason) = reason {
+            self.flush(source).await?;
+            self.diverge(&reason);
+        }
+        kept.reverse();
+        Ok(kept)
     }
 
     fn max_bytes(&self) -> usize {
@@ -185,8 +239,9 @@ impl Follower {
                 singly: None,
             };
             let planned = match self.leases.fate(source, lease, !fits).await? {
-                Fate::Revoked if !fits => Some(end(None)),
+                Fate::Revoked if !fits && self.leases.is_own(lease) => Some(end(None)),
                 Fate::Lives(_) | Fate::Revoked => None,
+                Fate::Expired if !self.leases.is_own(lease) => None,
                 Fate::Expired if self.can_batch => Some(end(Some(Slot::ZERO))),
                 Fate::Expired => {
                     if self.leases.is_held(lease).await {
@@ -334,7 +389,9 @@ impl Follower {
     /// The first pending step is refused.
     async fn on_refused(&mut self, source: &EtcdClient, refusal: Refusal) -> Result<()> {
         match (refusal, &self.pending[0].step) {
-            (Refusal::NotEmpty { .. }, _) => self.diverge("clients have written to both Synod and etcd"),
+            (Refusal::NotEmpty { .. }, _) => {
+                self.diverge("Synod has a revision that isn't etcd's, as when clients write to both")
+            }
             (Refusal::NoSession | Refusal::OutsideWindow, _) => {}
             (Refusal::NoLease, FollowStep::Change(actions)) => {
                 let leases = leases_of(actions);

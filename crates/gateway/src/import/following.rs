@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::FutureExt;
 use synod_client::KeyRange;
 use synod_console::println;
@@ -78,13 +78,15 @@ impl Following<'_> {
                         (target, is_draining) = (Some(self.target().await?), true);
                     }
                     if let Some(waiting) = &mut target && self.has_reached(waiting).await? {
+                        self.leases.tend().await;
                         self.leases.survey(self.source).await?;
+                        self.follower.settle_leases(self.source).await?;
                         if is_draining {
-                            return self.follower.settle_leases(self.source).await;
+                            return Ok(());
                         }
                         target = None;
                         println!(
-                            "level: everything up to revision {} is here, and changes follow; move the clients, then press Ctrl-C",
+                            "level: everything up to revision {} is here, and changes follow; cut the clients off from etcd, press Ctrl-C, then move them",
                             self.follower.revision()
                         );
                     }
@@ -115,6 +117,12 @@ impl Following<'_> {
 
     async fn target(&self) -> Result<Target> {
         let revision = source::header(self.source, self.keys, 0).await?.revision;
+        let own = self.follower.revision();
+        ensure!(
+            revision >= own,
+            "etcd is at revision {revision}, and was at {own}: it was restored or replaced. Synod stays as it is; to copy that \
+             state, import into a new cluster"
+        );
         // Of a whole store, every revision arrives.
         let patience = if *self.keys == KeyRange::all() { PATIENCE } else { Duration::ZERO };
         Ok(Target { revision, ask_at: Instant::now() + patience })

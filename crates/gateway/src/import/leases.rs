@@ -6,12 +6,12 @@
 //! it *prolongs* the copies, which reports the renewals of others. Without that command it can
 //! only guess them from the time since the last one, and so leaves every expiry to Synod.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use synod_client::{CallError, Client, Failure, LeaseId, Refusal, Slot};
@@ -59,8 +59,12 @@ struct LeaseCopy {
     /// When somebody else was last seen to have renewed it.
     held_at: Option<Instant>,
     needs_forwarding: bool,
+    /// When the import last saw to it.
+    tended_at: Instant,
     /// Whether the import was away for so long that it may have expired at Synod.
     may_have_lapsed: bool,
+    /// Whether etcd has granted its id anew, with another time to live.
+    is_outdated: bool,
     /// Whether it has ended at Synod.
     is_gone: bool,
 }
@@ -76,7 +80,9 @@ impl LeaseCopy {
             idle_ms: None,
             held_at: None,
             needs_forwarding: false,
+            tended_at: Instant::now(),
             may_have_lapsed: false,
+            is_outdated: false,
             is_gone: false,
         }
     }
@@ -95,8 +101,22 @@ impl LeaseCopy {
         self.needs_forwarding = true;
     }
 
+    /// Whether the import keeps it alive. Once its holder has moved, only etcd's word does that, so
+    /// that a stopped etcd keeps no lock for ever.
+    fn is_kept(&self) -> bool {
+        !self.is_gone
+            && (self.held_at.is_none()
+                || !matches!(self.fate, Fate::Lives(until) if until.elapsed() > self.period()))
+    }
+
+    fn on_tended(&mut self) {
+        self.may_have_lapsed |= self.held_at.is_none() && self.tended_at.elapsed() > self.ttl / 2;
+        self.tended_at = Instant::now();
+    }
+
     fn on_life(&mut self, life: Option<Life>) {
         self.asked_at = Instant::now();
+        self.is_outdated = life.is_some_and(|life| life.ttl != self.ttl);
         self.fate = match (life, self.fate) {
             (Some(life), Fate::Lives(until)) => Fate::Lives(until.max(life.until)),
             (Some(life), _) => Fate::Lives(life.until),
@@ -114,6 +134,8 @@ pub(super) struct LeaseCopies {
     can_prolong: bool,
     /// Whether all leases are copied, and not only those of the copied keys.
     is_whole: bool,
+    /// The leases that Synod had before. If etcd has one of their ids, the import never ends it.
+    foreign: BTreeSet<LeaseId>,
     /// Locked while a call that changes or uses marks is in flight.
     copies: Mutex<BTreeMap<LeaseId, LeaseCopy>>,
     has_failed_to_forward: AtomicBool,
@@ -128,9 +150,21 @@ pub(super) async fn for_each<T, F: Future<Output = Result<T>>>(
 }
 
 impl LeaseCopies {
-    pub(super) fn new(client: Client, can_prolong: bool, is_whole: bool) -> LeaseCopies {
+    pub(super) fn new(
+        client: Client,
+        can_prolong: bool,
+        is_whole: bool,
+        foreign: BTreeSet<LeaseId>,
+    ) -> LeaseCopies {
         let has_failed_to_forward = AtomicBool::new(false);
-        LeaseCopies { client, can_prolong, is_whole, copies: Mutex::default(), has_failed_to_forward }
+        LeaseCopies {
+            client,
+            can_prolong,
+            is_whole,
+            foreign,
+            copies: Mutex::default(),
+            has_failed_to_forward,
+        }
     }
 
     async fn select(&self, is_wanted: impl Fn(LeaseId, &LeaseCopy) -> bool) -> Vec<LeaseId> {
@@ -151,13 +185,60 @@ impl LeaseCopies {
     pub(super) async fn insert(&self, lease: LeaseId, life: Option<Life>) {
         let mut copies = self.copies.lock().await;
         if copies.get(&lease).is_none_or(|known| known.is_gone) {
-            copies.insert(lease, LeaseCopy::new(life));
+            let may_have_lapsed = copies.get(&lease).is_some_and(|known| known.may_have_lapsed);
+            copies.insert(lease, LeaseCopy { may_have_lapsed, ..LeaseCopy::new(life) });
         }
     }
 
     /// Leaves a copy to Synod, if it hasn't ended: it lives for as long as its holder renews it.
     pub(super) async fn release(&self, lease: LeaseId) {
         self.copies.lock().await.remove(&lease);
+    }
+
+    /// Whether the import may end this lease with all its keys.
+    pub(super) fn is_own(&self, lease: LeaseId) -> bool {
+        !self.foreign.contains(&lease)
+    }
+
+    /// Asks etcd for those of these leases that have a copy.
+    pub(super) async fn refresh_known(&self, source: &EtcdClient, leases: &BTreeSet<LeaseId>) -> Result<()> {
+        let copies = self.copies.lock().await;
+        let known = Vec::from_iter(leases.iter().copied().filter(|id| copies.contains_key(id)));
+        drop(copies);
+        for_each(known, |lease| self.refresh(source, lease)).await.map(drop)
+    }
+
+    pub(super) async fn is_outdated(&self, lease: LeaseId) -> bool {
+        self.is_own(lease) && self.copies.lock().await.get(&lease).is_some_and(|copy| copy.is_outdated)
+    }
+
+    /// Ends a copy that has no keys.
+    pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
+        if self.is_own(lease) {
+            self.client.revoke(lease).await?;
+        }
+        self.release(lease).await;
+        Ok(())
+    }
+
+    /// Fails if a copy has expired with its keys while the import was held up.
+    pub(super) async fn check_lapsed(&self, key_count: impl Fn(LeaseId) -> usize) -> Result<()> {
+        let key_count = &key_count;
+        let check = |lease| async move {
+            let found = self.client.granted(lease).await?;
+            ensure!(
+                found.map_or(0, |info| info.keys) >= key_count(lease) as u64,
+                "lease {lease} has expired at Synod while the import was held up, and its keys are missing there: DON'T MOVE THE \
+                 CLIENTS. Import into a new cluster; or run this again with --resume, which copies the keys but gives up the revisions"
+            );
+            if found.is_some() {
+                self.update(lease, |copy| copy.may_have_lapsed = false).await
+            } else {
+                self.release(lease).await
+            }
+            Ok(())
+        };
+        for_each(self.select(|_, copy| copy.may_have_lapsed).await, check).await.map(drop)
     }
 
     /// Grants the copies that are missing, with the ids and times to live that they have in etcd.
@@ -182,6 +263,11 @@ impl LeaseCopies {
             // The copy may remain from an earlier import.
             Ok(()) | Err(CallError::Failed(Failure::Refused(Refusal::LeaseExists))) => {}
             Err(error) => return Err(error.into()),
+        }
+        if !self.is_own(lease) {
+            println!(
+                "WARNING: Synod had a lease {lease} already. It gets etcd's keys too, and the import never ends it"
+            );
         }
         self.insert(lease, life).await;
         Ok(())
@@ -238,16 +324,12 @@ impl LeaseCopies {
 
     /// Ends the copies whose leases have ended without keys.
     pub(super) async fn end_unused(&self, has_keys: impl Fn(LeaseId) -> bool) -> Result<()> {
-        let revoked = self.select(|id, copy| copy.fate == Fate::Revoked && !has_keys(id)).await;
+        let revoked =
+            self.select(|id, copy| (copy.fate == Fate::Revoked || copy.is_outdated) && !has_keys(id)).await;
         let expired = self.select(|id, copy| copy.fate == Fate::Expired && !has_keys(id)).await;
-        for_each(revoked, |lease| async move {
-            self.client.revoke(lease).await?;
-            self.release(lease).await;
-            Ok(())
-        })
-        .await?;
+        for_each(revoked, |lease| self.revoke(lease)).await?;
         for lease in expired {
-            if self.can_prolong {
+            if self.can_prolong && self.is_own(lease) {
                 let steps = vec![FollowStep::End { lease, unless_renewed_since: Some(Slot::ZERO) }];
                 let _or_left_to_synod = self.follow(AdminCommand::Follow { after: None, steps }).await;
             }
@@ -261,11 +343,7 @@ impl LeaseCopies {
     pub(super) async fn keep(&self, mut source: EtcdClient) -> Infallible {
         let at_synod = async {
             loop {
-                if self.can_prolong {
-                    self.prolong().await
-                } else {
-                    self.renew_idle().await
-                }
+                self.tend().await;
                 sleep(ROUND).await;
             }
         };
@@ -281,10 +359,15 @@ impl LeaseCopies {
         never
     }
 
+    /// One round at Synod.
+    pub(super) async fn tend(&self) {
+        if self.can_prolong { self.prolong().await } else { self.renew_idle().await }
+    }
+
     async fn prolong(&self) {
         let mut copies = self.copies.lock().await;
         let is_due = |copy: &LeaseCopy| {
-            !copy.is_gone && (copy.mark.is_none() || copy.renewed_at.elapsed() >= copy.period())
+            copy.is_kept() && (copy.mark.is_none() || copy.renewed_at.elapsed() >= copy.period())
         };
         let due = copies.iter().filter(|(_, copy)| is_due(copy));
         let due = Vec::from_iter(due.map(|(id, copy)| (*id, copy.mark.unwrap_or(Slot::ZERO))));
@@ -298,9 +381,9 @@ impl LeaseCopies {
             let Ok(reply) = reply else { continue };
             for (bit, (lease, _)) in some.iter().enumerate() {
                 let Some(copy) = copies.get_mut(lease) else { continue };
+                copy.on_tended();
                 if copy.mark.replace(prolonged_at(reply.slot)).is_some() && reply.value >> bit & 1 == 1 {
                     copy.on_held();
-                    copy.may_have_lapsed = copy.renewed_at.elapsed() > copy.ttl;
                 }
                 copy.renewed_at = sent_at;
             }
@@ -309,15 +392,20 @@ impl LeaseCopies {
 
     /// Renews the copies that nobody else renews. Holders renew after a third of the time to live.
     async fn renew_idle(&self) {
-        let listed = self.client.leases().await.unwrap_or_default();
+        let listed = match self.client.leases().await {
+            Err(error) if error.is_retryable() => return,
+            listed => listed.unwrap_or_default(),
+        };
         let idle_ms = BTreeMap::from_iter(listed.iter().map(|info| (info.lease, info.idle_ms)));
         let mut due = Vec::new();
         for (lease, copy) in self.copies.lock().await.iter_mut() {
+            copy.on_tended();
             let before = std::mem::replace(&mut copy.idle_ms, idle_ms.get(lease).copied());
             if before.zip(copy.idle_ms).is_some_and(|(before, now)| now < before) {
                 copy.on_held();
             }
-            if copy.idle_ms.map_or(copy.renewed_at.elapsed(), Duration::from_millis) >= copy.ttl * 2 / 5 {
+            let idle = copy.idle_ms.map_or(copy.renewed_at.elapsed(), Duration::from_millis);
+            if copy.is_kept() && idle >= copy.ttl * 2 / 5 {
                 copy.idle_ms = None;
                 copy.renewed_at = Instant::now();
                 due.push(*lease);
@@ -357,12 +445,6 @@ impl LeaseCopies {
         // A prolongation reports the end of a copy as it does a renewal.
         if self.client.granted(lease).await?.is_none() {
             self.on_gone(lease).await;
-            if self.copies.lock().await.get(&lease).is_some_and(|copy| copy.may_have_lapsed) {
-                println!(
-                    "WARNING: the copy of lease {lease} has expired while the import was held up; its keys are missing at Synod"
-                );
-                self.grant(source, lease, false).await?;
-            }
             return Ok(());
         }
         match source::renew(source, lease).await {

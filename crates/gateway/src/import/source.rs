@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::{
     KeyValue, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, ResponseHeader,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 use crate::convert::{etcd_lease_id, parse_lease_id, to_i64};
 use crate::etcd_client::EtcdClient;
@@ -23,6 +23,8 @@ use crate::etcd_client::EtcdClient;
 const PAGE_KEYS: Cap<i64> = Cap::size(20_000, 2..=9);
 const FIRST_PAGE_KEYS: i64 = 64;
 const PAGE_BYTES: usize = 8 << 20;
+/// A larger page is dropped unread, and asked for with fewer keys.
+const MAX_PAGE_BYTES: Cap<usize> = Cap::size(32 << 20, 300..=3_000);
 
 pub(super) fn range_of(prefix: Bytes) -> KeyRange {
     if prefix.is_empty() { KeyRange::all() } else { KeyRange::prefix(prefix) }
@@ -75,15 +77,31 @@ impl Pages {
         }
     }
 
+    async fn fetch(&mut self, source: &EtcdClient, keys: &KeyRange) -> Result<RangeResponse> {
+        let is_too_large = |(code, text): (Code, &str)| {
+            matches!(code, Code::OutOfRange | Code::ResourceExhausted)
+                && (text.contains("too large") || text.contains("larger than"))
+        };
+        loop {
+            let request = RangeRequest { revision: self.revision, limit: self.limit, ..Default::default() };
+            let max_bytes = if self.limit > 1 { MAX_PAGE_BYTES.get() } else { usize::MAX };
+            match source.with_max_response(max_bytes).range(keys, request).await {
+                Err(error) if self.limit > 1 && status(&error).is_some_and(is_too_large) => {
+                    self.limit = (self.limit / 16).max(1)
+                }
+                page => return page,
+            }
+        }
+    }
+
     /// The next page. After an error, it asks for the same one again.
     pub(super) async fn next(&mut self, source: &EtcdClient) -> Result<Option<Page>> {
         let Some(remaining) = self.remaining.clone() else { return Ok(None) };
-        let Pages { revision, limit, .. } = *self;
-        let page = source.range(&remaining, RangeRequest { revision, limit, ..Default::default() }).await?;
+        let (revision, page) = (self.revision, self.fetch(source, &remaining).await?);
         let next = page.kvs.last().filter(|_| page.more).and_then(|last| KeyRange::one(last.key.clone()).end);
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = to_i64((PAGE_BYTES * page.kvs.len() / bytes.max(1)) as u64);
-        self.limit = fitting.min(4 * limit).clamp(1, PAGE_KEYS.get());
+        self.limit = fitting.min(4 * self.limit).clamp(1, PAGE_KEYS.get());
         let all = self.count + page.count;
         self.count += to_i64(page.kvs.len() as u64);
         self.remaining = next.clone().map(|first| KeyRange { first, end: remaining.end.clone() });

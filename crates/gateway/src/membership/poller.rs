@@ -86,6 +86,8 @@ struct LearnerReports {
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The cluster that has replied last.
     last_cluster: Option<ClusterId>,
+    /// Whether a learner has told its stage.
+    has_stage: bool,
     /// The cluster whose lineage is final, since it serves.
     settled: Option<ClusterId>,
     lineage: Option<Lineage>,
@@ -140,7 +142,7 @@ pub(crate) struct ClusterPoller {
     term: AtomicU64,
     /// See [`Lineage::base_round`].
     base_term: AtomicU64,
-    /// Whether the cluster is new or loading, so that it may get another lineage at any moment.
+    /// Whether the cluster may get another lineage at any moment: it is new, loading, or unknown.
     is_unsettled: AtomicBool,
     /// How often that round has risen.
     leader_changes: AtomicU64,
@@ -165,7 +167,7 @@ impl ClusterPoller {
             round,
             term,
             base_term: AtomicU64::new(0),
-            is_unsettled: AtomicBool::new(false),
+            is_unsettled: AtomicBool::new(true),
             leader_changes: AtomicU64::new(0),
             instance: host::random(),
             successful_probes,
@@ -192,7 +194,14 @@ impl ClusterPoller {
 
     /// Asks whether the cluster has just been loaded: its first response needs the right term.
     pub(crate) async fn settle(&self) {
-        let _or_timed_out = timeout(POLL_INTERVAL / 4, self.refresh()).await;
+        let first_report = async {
+            let _heard = self.reports.subscribe().wait_for(|reports| reports.has_stage).await.is_ok();
+            Ok(())
+        };
+        let _or_no_leader = self.while_has_leader(first_report).await;
+        if self.is_unsettled() {
+            let _or_timed_out = timeout(POLL_INTERVAL / 4, self.refresh()).await;
+        }
     }
 
     /// The revision at which the cluster was loaded from an etcd, if it has gone on from there.
@@ -200,12 +209,20 @@ impl ClusterPoller {
         self.reports.borrow().lineage.filter(|it| it.base_round > 0 && it.skip == 0).map(|it| it.revision)
     }
 
-    fn on_freshness(&self, reports: &mut LearnerReports, cluster: ClusterId, freshness: Option<Freshness>) {
-        let stage = freshness.and_then(|freshness| freshness.stage);
+    /// A learner has told its stage. One that is blank and in no cluster says nothing of the
+    /// others.
+    fn on_freshness(
+        &self,
+        reports: &mut LearnerReports,
+        cluster: Option<ClusterId>,
+        freshness: Option<Freshness>,
+    ) {
         // Learners of release 0.1.1 know no stage, and their clusters no lineage.
-        let is_settled = stage.is_none_or(|stage| stage == Stage::Serving);
-        if reports.settled != Some(cluster) {
-            reports.settled = is_settled.then_some(cluster);
+        let is_settled = freshness.and_then(|it| it.stage).is_none_or(|stage| stage == Stage::Serving);
+        let is_first = !std::mem::replace(&mut reports.has_stage, true);
+        let is_news = cluster.map_or(is_first, |cluster| reports.settled != Some(cluster));
+        if is_news {
+            reports.settled = cluster.filter(|_| is_settled);
             reports.lineage = freshness.and_then(|freshness| freshness.lineage);
             self.base_term.store(reports.lineage.map_or(0, |it| it.base_round), Ordering::Relaxed);
             self.is_unsettled.store(!is_settled, Ordering::Relaxed);
@@ -399,16 +416,16 @@ impl Polls<'_> {
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
         let (status, cards) = connection.status_and_cards(&card).await?;
         let health = if let NodeId::Learner(_) = node { connection.health().await? } else { None };
-        let unsettled = connection
-            .cluster()
-            .filter(|id| health.is_some() && poller.reports.borrow().settled != Some(*id));
-        let freshness = if unsettled.is_some() { connection.freshness().await? } else { None };
+        let cluster = connection.cluster();
+        let needs_stage = matches!(node, NodeId::Learner(_))
+            && (cluster.is_none() || poller.reports.borrow().settled != cluster);
+        let freshness = if needs_stage { Some(connection.freshness().await?) } else { None };
         let leads = matches!(&status, Status::Proposer(proposer) if proposer.phase == PhaseName::Leading);
         lock(&self.connected).insert(node, leads);
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = learner.bytes;
-                unsettled.inspect(|cluster| poller.on_freshness(reports, *cluster, freshness));
+                freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);
                 if let Some(id) = connection.cluster() {

@@ -32,7 +32,7 @@ pub enum Refusal {
     /// A read or an ordinary write while the cluster is [loading](crate::Stage).
     #[error(
         "a backup is being restored into this cluster: it serves no reads and takes no writes until that has ended; if it was broken \
-         off, run the same `synod restore` or `synod admin recover` again; `synod status` shows how far it is"
+         off, run the same `synod restore`, `synod admin recover` or import again; `synod status` shows how far it is"
     )]
     Restoring,
     /// A restore into a cluster that has applied writes, or has been restored.

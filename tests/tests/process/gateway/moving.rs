@@ -100,6 +100,7 @@ async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_tw
     let (code, printed) = compare();
     assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
     assert!(import.wait().unwrap().success());
+    assert!(lines.last().unwrap().contains("THEY ARE TWO STORES"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

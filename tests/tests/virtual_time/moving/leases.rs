@@ -97,3 +97,55 @@ fn a_lease_without_keys_is_copied_and_ends_with_etcds() {
         assert!(site.is_same(true).await);
     });
 }
+
+#[test]
+fn d24_an_import_that_was_held_up_until_a_copy_has_expired_fails() {
+    for_seeds(async || {
+        for (rest, prefix) in WAYS {
+            let site = Move::prepare(rest).await;
+            let lease = leased(&site, "k").await;
+            let Running(_stop, import) = site.import(prefix, false);
+            site.wait_for("k").await;
+            site.from.hosts.pause(IMPORTER);
+            renew(&site.old, &[lease], 2 * TTL).await;
+            site.from.hosts.resume(IMPORTER);
+            let error = import.await.unwrap().unwrap_err().to_string();
+            assert!(error.contains("its keys are missing"), "D24: {prefix}{rest}: {error}");
+        }
+    });
+}
+
+#[test]
+fn a_moved_holders_lease_ends_though_etcd_has_stopped() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        let lease = leased(&site, "k").await;
+        let _import = site.import("", false);
+        site.wait_for("k").await;
+        renew(&site.new, &[lease], TTL).await;
+        site.from.hosts.stop(site.etcd.host);
+        sleep(2 * TTL + 2 * SECOND).await;
+        assert!(!has(&site.new, "k").await);
+    });
+}
+
+#[test]
+fn an_id_that_is_granted_again_gets_its_new_time_to_live_and_one_of_synods_own_is_never_ended() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        let (again, shared) = (leased(&site, "k").await, site.new.grant(600 * SECOND).await.unwrap());
+        site.new.put_leased("own", "", shared).await.unwrap();
+        site.old.grant_as(shared, 600 * SECOND).await.unwrap();
+        site.old.put_leased("k shared", "", shared).await.unwrap();
+        let import = site.import("k", false);
+        site.wait_for("k shared").await;
+        site.old.revoke(again).await.unwrap();
+        site.old.grant_as(again, 600 * SECOND).await.unwrap();
+        site.old.put_leased("k", "again", again).await.unwrap();
+        site.old.revoke(shared).await.unwrap();
+        import.stop().await;
+        sleep(2 * TTL).await;
+        let keys = Vec::from_iter(all(&site.new).await.into_iter().map(|found| found.key));
+        assert_eq!(keys, ["k", "own"]);
+    });
+}

@@ -9,6 +9,7 @@ use serde_json::Value;
 use synod::restore::{RestoreError, restore};
 use synod_client::rights::{Access, RightsChange};
 use synod_gateway::api::etcdserverpb::SnapshotResponse;
+use synod_protocol::LearnerId;
 
 use super::*;
 use crate::http;
@@ -53,6 +54,18 @@ fn a_snapshot_keeps_revisions_leases_and_rights_and_waiters_their_watches() {
         assert!(site.is_same(true).await);
         let [old, new] = [site.old.rights().await.unwrap(), site.new.rights().await.unwrap()];
         assert_eq!((old.roles, &old.users["u"].roles), (new.roles, &new.users["u"].roles));
+
+        // A gateway that starts before its learner.
+        site.to.hosts.stop(LearnerId(1));
+        let late = Gateway::start(&site.to).await;
+        let (answer, ()) = tokio::join!(
+            http::send(late.address(), Request::post("/v3/kv/range"), r#"{"key": "YQ=="}"#),
+            async {
+                sleep(SECOND).await;
+                site.to.hosts.start(LearnerId(1));
+            }
+        );
+        assert!(http::text(answer).await.contains(r#""raft_term":"10485"#));
 
         let older = gateway.ask("kv/range", json!({"key": "holder", "revision": held.0 + 1})).await;
         assert!(older.to_string().contains("compacted"), "{older}");
