@@ -3,6 +3,8 @@
 
 mod options;
 
+use std::sync::{Arc, Mutex};
+
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
@@ -21,6 +23,7 @@ use crate::api::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
     WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use crate::util::lock;
 pub use options::ConnectOptions;
 
 /// A connection to an etcd. It reconnects when it breaks.
@@ -29,7 +32,8 @@ pub struct EtcdClient {
     grpc: Grpc<Channel>,
     /// The user name and the password.
     login: Option<(String, Secret)>,
-    token: Option<Secret>,
+    /// Clones share it.
+    token: Arc<Mutex<Option<Secret>>>,
 }
 
 /// The responses of one watch.
@@ -54,7 +58,7 @@ impl EtcdClient {
     /// As [`EtcdClient::connect`], and if the credentials can't be read or are refused.
     pub async fn connect_with(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
         let grpc = Grpc::new(options.channel(endpoint).await?).max_decoding_message_size(usize::MAX);
-        let mut etcd = EtcdClient { grpc, login: options.login()?, token: None };
+        let etcd = EtcdClient { grpc, login: options.login()?, token: Arc::default() };
         etcd.log_in().await?;
         Ok(etcd)
     }
@@ -65,14 +69,18 @@ impl EtcdClient {
     }
 
     /// Authenticates again, if there is a password: a token ends when its etcd restarts.
-    pub(crate) async fn log_in(&mut self) -> Result<()> {
+    pub(crate) async fn log_in(&self) -> Result<()> {
         let Some((name, Secret(password))) = self.login.clone() else { return Ok(()) };
-        self.token = None;
-        match self.unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest { name, password }).await {
-            Ok(AuthenticateResponse { token, .. }) => self.token = Some(Secret(token)),
-            Err(error) if format!("{error:#}").contains("authentication is not enabled") => {}
+        let anonymous = EtcdClient { token: Arc::default(), ..self.clone() };
+        let token = match anonymous
+            .unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest { name, password })
+            .await
+        {
+            Ok(AuthenticateResponse { token, .. }) => Some(Secret(token)),
+            Err(error) if format!("{error:#}").contains("authentication is not enabled") => None,
             Err(error) => return Err(error),
-        }
+        };
+        *lock(&self.token) = token;
         Ok(())
     }
 
@@ -82,7 +90,7 @@ impl EtcdClient {
         let (mut grpc, mut request) = (self.grpc.clone(), Request::new(message));
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         request.metadata_mut().insert("hasleader", "true".parse()?);
-        if let Some(Secret(token)) = &self.token {
+        if let Some(Secret(token)) = &*lock(&self.token) {
             request.metadata_mut().insert("token", token.parse()?);
         }
         Ok((grpc, request))
@@ -121,11 +129,27 @@ impl EtcdClient {
         Ok(response.context("etcd refuses")?.into_inner())
     }
 
+    /// Like [`EtcdClient::unary`], but logs in again if the token has ended.
+    pub(crate) async fn read<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let has_ended = |status: &Status| status.code() == Code::Unauthenticated;
+        match self.unary(path, message.clone()).await {
+            Err(error) if self.login.is_some() && error.downcast_ref().is_some_and(has_ended) => {
+                self.log_in().await?;
+                self.unary(path, message).await
+            }
+            response => response,
+        }
+    }
+
     /// Reads `keys`, with the other options taken from `template`.
     pub(crate) async fn range(&self, keys: &KeyRange, template: RangeRequest) -> Result<RangeResponse> {
         let (key, range_end) = etcd_key_range(keys);
         let request = RangeRequest { key, range_end, ..template };
-        self.unary("/etcdserverpb.KV/Range", request).await
+        self.read("/etcdserverpb.KV/Range", request).await
     }
 
     /// Watches keys.

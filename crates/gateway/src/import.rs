@@ -228,10 +228,12 @@ impl Import {
         let work = async {
             let mut has_tried_again = false;
             loop {
+                let is_following = matches!(self.phase, Phase::Follow(_));
+                signals.is_following.store(is_following, Ordering::Relaxed);
                 match self.advance(signals).await {
-                    Ok(()) if signals.is_following.load(Ordering::Relaxed) => return Ok(true),
+                    Ok(()) if is_following => return Ok(true),
                     Ok(()) => {}
-                    // The token may have lapsed, and the next attempt logs in.
+                    // The connection may have broken just now.
                     Err(error)
                         if signals.is_stopping.load(Ordering::Relaxed)
                             && source::status(&error).is_some() =>
@@ -240,10 +242,7 @@ impl Import {
                             return Ok(false);
                         }
                     }
-                    Err(error) => {
-                        signals.is_following.store(false, Ordering::Relaxed);
-                        self.recover(error).await?;
-                    }
+                    Err(error) => self.recover(error).await?,
                 }
             }
         };

@@ -72,8 +72,10 @@ impl Move {
         compare(self.to.cluster.clone(), &source, Bytes::new(), with_revisions).await.unwrap()
     }
 
+    /// Waits until the key is copied, and the import follows.
     async fn wait_for(&self, key: &'static str) {
         self.to.wait_for(key, async |_| self.new.get(key).await.ok()?.value).await;
+        sleep(SECOND / 10).await;
     }
 }
 

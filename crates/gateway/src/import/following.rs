@@ -48,7 +48,6 @@ struct Target {
 impl Following<'_> {
     /// Follows until the import is to stop, and has the changes that etcd had by then.
     pub(super) async fn run(mut self, signals: &Signals) -> Result<()> {
-        signals.is_following.store(true, Ordering::Relaxed);
         // Watch from the last copied revision, not the next: a compaction at the next one drops its
         // deletes. But a restored Synod has no changes at the revision from which it goes on.
         let last = self.follower.revision();

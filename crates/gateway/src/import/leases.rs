@@ -340,7 +340,7 @@ impl LeaseCopies {
 
     /// Keeps the copies alive, and learns the fates of their leases. If a round fails, the next may
     /// still be in time.
-    pub(super) async fn keep(&self, mut source: EtcdClient) -> Infallible {
+    pub(super) async fn keep(&self, source: EtcdClient) -> Infallible {
         let at_synod = async {
             loop {
                 self.tend().await;

@@ -133,7 +133,7 @@ pub(super) async fn life(source: &EtcdClient, lease: LeaseId) -> Result<Option<L
     let (request, asked_at) =
         (LeaseTimeToLiveRequest { id: etcd_lease_id(Some(lease)), keys: false }, Instant::now());
     let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } =
-        source.unary("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
+        source.read("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
     Ok((granted_ttl > 0).then(|| Life { ttl: seconds(granted_ttl), until: asked_at + seconds(ttl) }))
 }
 
@@ -148,6 +148,6 @@ pub(super) async fn renew(source: &EtcdClient, lease: LeaseId) -> Result<Option<
 
 pub(super) async fn leases(source: &EtcdClient) -> Result<BTreeSet<LeaseId>> {
     let all: LeaseLeasesResponse =
-        source.unary("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+        source.read("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
     Ok(all.leases.iter().filter_map(|lease| parse_lease_id(lease.id)).collect())
 }
