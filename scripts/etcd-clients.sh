@@ -283,7 +283,9 @@ END
     }
     start_api 12379
     for program in controller-manager scheduler; do
-        "kube-$program" --kubeconfig "$folder/config" --secure-port 0 >"$folder/$program.log" 2>&1 &
+        # They end if the only API server is away for longer than this, and its start may take more than the usual 10 s.
+        "kube-$program" --kubeconfig "$folder/config" --secure-port 0 --leader-elect-{lease-duration=60s,renew-deadline=45s} \
+            >"$folder/$program.log" 2>&1 &
         clients+=($!)
     done
     python3 "$root/scripts/etcd-kubernetes.py" deploy || fail "kubernetes: no pods on etcd; $folder has the logs"
