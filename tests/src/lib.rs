@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod binaries;
+mod overdue;
 mod ports;
 mod probe;
 mod skip;
@@ -70,6 +71,7 @@ pub fn small_caps() -> SmallCapsGuard {
 /// A new empty directory on disk for the test `name`.
 pub fn new_folder(name: &str) -> PathBuf {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
+    overdue::watch_this_test();
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let target = bin_dir().parent().expect("binaries lie in a folder of the target folder");
     let folder = target.join("process-tests").join(format!("{name}-{}-{number}", std::process::id()));

@@ -63,10 +63,14 @@ impl Iterator for Stream {
 fn post(address: &str, token: &str, call: &str, ask: Value) -> ureq::http::Response<ureq::Body> {
     let config =
         ureq::Agent::config_builder().http_status_as_error(false).timeout_recv_response(Some(DEADLINE));
+    // A stream lasts as long as its test.
+    let config = config.timeout_recv_body(Some(15 * DEADLINE));
     let asked = format!("{address}: {call} {ask}");
     let text = request_text(call, ask);
     let agent = ureq::Agent::new_with_config(config.build());
-    let call = agent.post(format!("http://{address}/v3/{call}"));
+    // To reuse a connection, Go's HTTP server discards the unread requests of a stream as soon as
+    // etcd sends its first response.
+    let call = agent.post(format!("http://{address}/v3/{call}")).header("connection", "close");
     let answer = if token.is_empty() { call } else { call.header("authorization", token) }.send(text);
     answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
 }

@@ -149,7 +149,8 @@ impl Visitor<'_> {
         while !self.is_over.get() {
             let call = Call::draw(&mut random, &format!("{:x}-{}", self.seed, calls.len()), known);
             let (entry_point, began) = (self.entry_point.name(), now());
-            let answer = in_time("a call to end", self.after(misses).call(&call)).await;
+            let answer =
+                in_time(&format!("a {entry_point} to end {call:?}"), self.after(misses).call(&call)).await;
             misses += 1;
             if matches!(answer, Ok(_) | Err(Unanswered::Denied)) {
                 misses = 0;
