@@ -45,6 +45,8 @@ pub struct Acceptor {
     /// Whether the leader of the promised ballot is silent: no message for the election timeout, or
     /// a closed connection.
     leader_silent: bool,
+    /// The leader whose messages arrive as a transfer.
+    trickling: Option<ProposerId>,
     /// The duration to which the leader timer was last set, in milliseconds.
     timer_ms: u64,
     /// The votes of this batch: one reply reports them after one sync.
@@ -64,6 +66,7 @@ impl Acceptor {
             position: OwnPosition::default(),
             durable,
             leader_silent: false,
+            trickling: None,
             timer_ms,
             reply: None,
             free_space: FreeSpace::default(),
@@ -203,6 +206,10 @@ impl Acceptor {
         let silent = self.leader_silent || promised.is_none();
         let (promised, disk, news) = (*promised, self.durable.head().disk().id, rosters.if_newer_than(known));
         effects.send(from, ToProposer::ProbeReply { probe, promised, silent, disk, news });
+        // The leader's own word would wait behind the transfer.
+        if self.trickling == Some(promised.proposer) {
+            effects.send_control(from, Control::Delayed);
+        }
     }
 
     fn flush_reply(&mut self, effects: &mut Out) {
@@ -443,6 +450,12 @@ impl Role for Acceptor {
             (Control::Relay(to, note), NodeId::Proposer(from)) => {
                 effects.send_control(to, Control::Relay(from, note))
             }
+            (Control::LinkProbe(number, padding), NodeId::Proposer(from)) => {
+                effects.send_control(from, Control::LinkProbed(number, padding.len() as u64));
+            }
+            (Control::Settle(slot), NodeId::Learner(_)) if !self.leader_silent => {
+                effects.send_control(self.durable.head().promised.proposer, Control::Settle(slot));
+            }
             (Control::AskVotes(after), NodeId::Client(from)) if self.is_open() => {
                 let promised = self.durable.head().promised;
                 let (votes, fills) = chunks::votes(&self.durable, promised, after, self.config.chunk_bytes);
@@ -492,7 +505,10 @@ impl Role for Acceptor {
 
     /// The leader's heartbeats wait behind its Accepts, and a candidate waits for this promise.
     fn on_transfer(&mut self, peer: NodeId, is_under_way: bool, effects: &mut Out) {
-        if is_under_way && peer == NodeId::Proposer(self.durable.head().promised.proposer) {
+        let NodeId::Proposer(peer) = peer else { return };
+        self.trickling.take_if(|leader| *leader == peer);
+        if is_under_way && peer == self.durable.head().promised.proposer {
+            self.trickling = Some(peer);
             self.on_leader_message(effects);
         }
     }

@@ -53,7 +53,8 @@ use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    ClientId, ClusterId, ClusterVersion, Control, LearnerId, NodeId, ProposerId, Rosters, Slot, StallReport,
+    ClientId, ClusterId, ClusterVersion, Control, Handicap, LearnerId, NodeId, ProposerId, Rosters, Slot,
+    StallReport,
 };
 use synod_store::Storage;
 use tracing::{debug, info};
@@ -189,12 +190,31 @@ impl<S: Storage> Learner<S> {
         effects.set_timer(Timer::Subscribe, Delay::exactly(self.state.config.tuning.times.subscribe_ms));
     }
 
+    /// Tells the proposers if this learner has become more or less able to answer writes.
+    fn report_handicap(&mut self, effects: &mut Out) {
+        let elapsed_ms = self.relay.tick_ms(&self.state);
+        let lag = self.replication.measure_lag(elapsed_ms, &self.snapshot_receiver, &self.state);
+        let handicap = if self.state.suspects_divergence { Handicap::NoLearner } else { lag };
+        if std::mem::replace(&mut self.state.handicap, handicap) != handicap {
+            for proposer in self.state.connected_proposers() {
+                effects.send_control(proposer, Control::Handicap(handicap));
+            }
+        }
+    }
+
     fn on_relay_timer(&mut self, effects: &mut Out) {
+        self.report_handicap(effects);
         let has_space = !self.replication.log().is_far_behind() && !self.snapshot_receiver.needs_snapshot();
         let awaited = self.quorum_reads.awaited_slot();
         let request = |is_relay| Control::Follow { wants_stream: is_relay && has_space, awaited };
         if self.relay.on_tick(request, &self.state, effects) {
             self.replication.poll(&self.state, effects);
+        }
+        // The quorum of a read includes an acceptor that hears the leader.
+        if self.relay.is_cut_off() && self.relay.via().is_none() && awaited > self.replication.log().known() {
+            for acceptor in self.state.rosters.acceptors() {
+                effects.send_control(acceptor, Control::Settle(awaited));
+            }
         }
     }
 
@@ -621,7 +641,12 @@ impl<S: Storage> Role for Learner<S> {
             (NodeId::Acceptor(acceptor), true) => {
                 self.quorum_reads.resend_to(acceptor, &self.state.rosters, effects)
             }
-            (NodeId::Proposer(proposer), true) => self.subscribe(proposer, effects),
+            (NodeId::Proposer(proposer), true) => {
+                if self.state.handicap != Handicap::None {
+                    effects.send_control(proposer, Control::Handicap(self.state.handicap));
+                }
+                self.subscribe(proposer, effects);
+            }
             (NodeId::Learner(peer), true) => self.lease_expiry.request_ages(peer, &self.state, effects),
             (NodeId::Client(_), true) | (NodeId::Acceptor(_) | NodeId::Proposer(_), false) => {}
         }

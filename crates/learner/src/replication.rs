@@ -4,17 +4,19 @@
 //! the stream missed are fetched from acceptors and peers ([catch-up](catch_up)). If log truncation
 //! has removed them everywhere (S11), a [snapshot](crate::snapshot) is fetched instead. All values
 //! pass through the [log], from which the apply loop takes them in slot order (S7). A learner
-//! that hears no leader follows through a [relay], or by polling.
+//! that hears no leader follows through a [relay], or by polling. Its [lag] is reported to the
+//! proposers.
 
 mod catch_up;
 mod demand;
+mod lag;
 mod log;
 mod relay;
 
 use synod_protocol::message::{Fetch, Fetched, ToLearner};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{LearnerId, NodeId, Slot, Value};
+use synod_protocol::{Handicap, LearnerId, NodeId, Slot, Value};
 use synod_store::Storage;
 use tracing::{debug, error};
 
@@ -23,6 +25,7 @@ use crate::state::State;
 use crate::timer::Out;
 use catch_up::{CatchUp, POLL};
 pub(crate) use demand::Demand;
+use lag::{Lag, Position};
 use log::{ConflictingValue, Log};
 pub(crate) use relay::{RELAY_TIMER, Relay};
 
@@ -31,6 +34,7 @@ pub(crate) use relay::{RELAY_TIMER, Relay};
 pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
+    lag: Lag,
     /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows at once.
     awaits_apply: bool,
 }
@@ -58,7 +62,7 @@ impl Replication {
     /// Every slot up to `applied` is applied.
     pub(crate) fn new(applied: Slot, tuning: &Tuning) -> Replication {
         let log = Log::new(applied.next(), tuning.learner_buffer_bytes, tuning.learner_tail_bytes);
-        Replication { log, catch_up: CatchUp::default(), awaits_apply: false }
+        Replication { log, catch_up: CatchUp::default(), lag: Lag::default(), awaits_apply: false }
     }
 
     #[inline]
@@ -115,6 +119,22 @@ impl Replication {
         if !state.suspects_divergence {
             effects.send(from, ToLearner::Fetched(self.log.serve(fetch, state.config.tuning.chunk_bytes)));
         }
+    }
+
+    /// Measures the lag, `elapsed_ms` after the last time. Returns the handicap of a leader that has
+    /// only this learner.
+    pub(crate) fn measure_lag<S: Storage>(
+        &mut self,
+        elapsed_ms: u64,
+        receiver: &SnapshotReceiver<S>,
+        state: &State<S>,
+    ) -> Handicap {
+        let snapshot_bytes = receiver.status().map(|progress| progress.bytes);
+        let position = Position { applied: state.machine.applied(), snapshot_bytes };
+        let is_source = |node: &NodeId| matches!(node, NodeId::Acceptor(_) | NodeId::Learner(_));
+        let is_fetching = receiver.is_paused() || state.transfers.iter().any(is_source);
+        self.lag.on_tick(elapsed_ms, position, self.log.known(), is_fetching, state.config.tuning.times);
+        self.lag.handicap()
     }
 
     /// Asks acceptors and peers how far they have come.
@@ -180,6 +200,10 @@ impl Replication {
                 self.catch_up.skip_source(&state.config, effects);
                 if slots > 0 || first != next {
                     return;
+                }
+                // The acceptors that have the slot may be out of reach for good.
+                if floor > next && self.lag.handicap() == Handicap::NoLearner {
+                    self.catch_up.suspect_truncation(source, floor);
                 }
                 if let Some(floor) = self.catch_up.on_missing(source, floor, next, &state.connected) {
                     receiver.begin(floor, self.log.known(), state, effects);

@@ -11,8 +11,8 @@ use synod_protocol::message::{AsOf, ToLearner};
 use synod_protocol::role::ProtocolViolation;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{
-    Ballot, ClusterId, ClusterVersion, LearnerId, NodeId, ProposerId, Revision, Rosters, Slot, Stage,
-    is_formed_for_load,
+    Ballot, ClusterId, ClusterVersion, Handicap, LearnerId, NodeId, ProposerId, Revision, Rosters, Slot,
+    Stage, is_formed_for_load,
 };
 use synod_store::{StateMachine, Storage};
 
@@ -31,6 +31,8 @@ pub(crate) struct State<S: Storage> {
     pub(crate) machine: StateMachine<S>,
     /// Whether the replicated state may be wrong (S7). If so, it is revealed to nobody.
     pub(crate) suspects_divergence: bool,
+    /// What the proposers were told: the handicap of a leader that has only this learner.
+    pub(crate) handicap: Handicap,
     /// The cluster to which this learner's state belongs. Absent until it is known.
     pub(crate) cluster: Option<ClusterId>,
     /// The highest ballot whose leader has streamed to this learner.
@@ -54,6 +56,7 @@ impl<S: Storage> State<S> {
             version: machine.cluster_version(),
             machine,
             suspects_divergence: false,
+            handicap: Handicap::None,
             cluster,
             leader: Ballot::NONE,
             connected: BTreeSet::new(),

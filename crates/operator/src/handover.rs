@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{Cluster, Control, MoveReply, ProposerId};
 use tokio::time::{Instant, sleep};
@@ -33,6 +33,11 @@ pub enum MoveError {
     /// The leader has kept the lead, for this reason.
     #[error("{0} still leads: {1}; see `synod status`")]
     Kept(ProposerId, &'static str),
+    /// Acceptors hear this leader, but it doesn't answer here.
+    #[error(
+        "{0} leads, but doesn't answer this host; nothing was changed; run this on a host that reaches {0}, or stop {0}"
+    )]
+    OutOfReach(ProposerId),
 }
 
 /// The first proposer that says that it leads. One that is cut off doesn't delay the answer.
@@ -48,6 +53,16 @@ async fn find_leader(cluster: &Cluster) -> Option<(ProposerId, Connection)> {
     };
     let asked: Vec<_> = cluster.proposers.keys().map(ask).collect();
     select_ok(asked).await.ok().map(|(leader, _)| leader)
+}
+
+/// The leader of the highest ballot that an acceptor hears.
+async fn heard_leader(cluster: &Cluster) -> Option<ProposerId> {
+    let asked = cluster.acceptors.keys().map(|id| rpc::status(cluster, (*id).into(), STATUS_TIMEOUT));
+    let heard = join_all(asked).await.into_iter().filter_map(|status| match status {
+        Ok(Status::Acceptor(status)) if !status.silent && !status.promised.is_none() => Some(status.promised),
+        _ => None,
+    });
+    heard.max().map(|ballot| ballot.proposer)
 }
 
 /// The proposer of `cluster` that leads at this moment.
@@ -87,14 +102,16 @@ pub async fn move_leader(
             });
             let why = match reply.await {
                 Ok(MoveReply::NoSuccessor) => {
-                    "no successor is ready; it must run this release, and reach a quorum of acceptors and a learner"
+                    "no successor is ready; it must run this release, reach a quorum of acceptors and a learner that is as current as the leader's, and not have been the bottleneck"
                 }
                 Ok(MoveReply::Busy) => "a reconfiguration or another handover is under way",
                 _ => "it hasn't handed over in time",
             };
             failure = MoveError::Kept(leader, why);
         } else if is_last_poll {
-            return Err(MoveError::NoLeader(timeout));
+            return Err(heard_leader(cluster)
+                .await
+                .map_or(MoveError::NoLeader(timeout), MoveError::OutOfReach));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -1,6 +1,7 @@
 //! The status of a cluster: polls every process once, and works out the leader and how many more
 //! processes may fail.
 
+mod belonging;
 pub(crate) mod diagnosis;
 mod disks;
 mod health;
@@ -21,6 +22,7 @@ pub use crate::compat::status_aliases::*;
 use crate::membership;
 use crate::poller::StatusPoller;
 use crate::rpc::{Connection, RpcError, STATUS_TIMEOUT};
+use belonging::Belonging;
 use diagnosis::{Diagnosis, unreached_acceptors};
 pub use health::Health;
 pub use table::quota_usage;
@@ -161,6 +163,8 @@ struct Answer {
     health: Health,
     /// Absent from an older release.
     report: Option<HealthReport>,
+    /// The cluster to which it belongs, if it does to any.
+    cluster: Option<ClusterId>,
     /// The address of a duplicate process with its id.
     namesake: Option<SocketAddr>,
 }
@@ -171,13 +175,15 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
     let (mut reports, mut silent) = (BTreeMap::new(), Vec::new());
+    let mut belonging = Belonging::default();
     for ((node, answer), address) in replies.into_iter().zip(addresses) {
         mismatches += usize::from(answer.as_ref().is_err_and(RpcError::is_mismatch));
         silent.extend(answer.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
         let (status, other) = match answer {
-            Ok(Answer { status, health, report, namesake }) => {
+            Ok(Answer { status, health, report, cluster, namesake }) => {
+                belonging.insert(node, cluster);
                 reports.extend(report.map(|report| (node, report)));
-                (Ok(status), Some((health, namesake)))
+                (Ok(status), Some((node, health, namesake)))
             }
             Err(error) => (Err(error.to_string()), None),
         };
@@ -186,12 +192,13 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     }
     let signs = disks::examine(cluster, &mut answers).await;
     let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
-    let mut status = assess_with_links(cluster, answers, &unreached);
+    let mut status = assess_members(cluster, answers, &unreached, |node| !belonging.is_foreign(node));
     status.certificates = crate::certificates::expiry_times(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
-        let Some((health, namesake)) = other else { continue };
-        (process.trouble, process.health) = (health.disk_problem(), Some(health));
+        let Some((node, health, namesake)) = other else { continue };
+        process.trouble = belonging.problem(node).or(health.disk_problem());
+        process.health = Some(health);
         if let Some(sign) = signs.get(&process.id) {
             process.trouble = Some(sign.clone());
         }
@@ -208,10 +215,11 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
                 NodeId::Acceptor(acceptor),
                 Some(State::Acceptor { formation: "open", full: false, lacks, .. }),
             ) => *lacks <= CAUGHT_UP_SLOTS && !unreached.contains(&acceptor),
-            (NodeId::Proposer(_), Some(_)) => true,
+            (NodeId::Proposer(_), Some(_)) => belonging.is_member(node),
             _ => status.learners.holders.contains(&id),
         }
     };
+    belonging.drop_explained(&mut reports);
     let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
     (status, diagnosis)
 }
@@ -220,7 +228,7 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let status = connection.status().await?;
     let health = connection.counters().await?.into();
     let report = connection.health().await.ok().flatten();
-    Ok(Answer { status, health, report, namesake: connection.namesake() })
+    Ok(Answer { status, health, report, cluster: connection.cluster(), namesake: connection.namesake() })
 }
 
 /// The open acceptors that answer here, but that the leader doesn't reach. One that has just
@@ -266,7 +274,18 @@ pub(crate) fn assess_with_links(
     answers: Vec<(NodeId, String, Result<Status, String>)>,
     unreached: &[AcceptorId],
 ) -> ClusterStatus {
-    let statuses = || answers.iter().filter_map(|(node, _, answer)| Some((*node, answer.as_ref().ok()?)));
+    assess_members(cluster, answers, unreached, |_| true)
+}
+
+/// The same, if only the processes that `count` belong to this cluster. The others get only a row.
+fn assess_members(
+    cluster: &Cluster,
+    answers: Vec<(NodeId, String, Result<Status, String>)>,
+    unreached: &[AcceptorId],
+    counts: impl Fn(NodeId) -> bool,
+) -> ClusterStatus {
+    let counted = || answers.iter().filter(|(node, ..)| counts(*node));
+    let statuses = || counted().filter_map(|(node, _, answer)| Some((*node, answer.as_ref().ok()?)));
     let leading = statuses().filter_map(|(node, status)| match status {
         Status::Proposer(status) if status.phase == PhaseName::Leading => {
             Some((status.ballot, node, status.chosen))

@@ -253,6 +253,9 @@ impl<R: Role> Process<R> {
     #[cold]
     fn release_control(&mut self, now: Duration, control: ControlEffects) {
         self.network.send_controls(control.messages);
+        for peer in control.hang_ups {
+            self.network.disconnect(now, peer, "closed here");
+        }
         for command in control.timers {
             self.named_timers.apply(command, |delay| now + draw(delay, self.network.random()));
         }

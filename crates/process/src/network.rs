@@ -362,7 +362,7 @@ impl Network {
     }
 
     /// Closes the open connection of `peer`, if it has one.
-    fn disconnect(&mut self, now: Duration, peer: NodeId, why: &str) {
+    pub(crate) fn disconnect(&mut self, now: Duration, peer: NodeId, why: &str) {
         if !self.peers.remove(peer) {
             return;
         }

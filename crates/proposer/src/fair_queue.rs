@@ -38,13 +38,11 @@ pub(crate) enum Admission {
 /// The proposals that wait for their turn.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FairQueue {
-    /// Whether there has been a sign of several callers. Until then, nothing is counted.
-    is_active: bool,
     /// The network address of each client: the caller of its unsigned commands.
     addresses: BTreeMap<ClientId, CallerId>,
     queue: RoundRobin<Flow, Waiting>,
     txn_windows: BTreeMap<CallerId, TxnWindow>,
-    /// The number of resend rounds while the queue was active.
+    /// The number of resend rounds in which a proposal waited, or a caller had a window.
     resend_round: u64,
 }
 
@@ -76,7 +74,6 @@ struct TxnWindow {
 impl FairQueue {
     pub(crate) fn new(tuning: &Tuning) -> FairQueue {
         FairQueue {
-            is_active: false,
             addresses: BTreeMap::new(),
             queue: RoundRobin::new(tuning.batch_bytes),
             txn_windows: BTreeMap::new(),
@@ -84,9 +81,16 @@ impl FairQueue {
         }
     }
 
+    /// Whether [`FairQueue::dispatch`] has nothing to do.
     #[inline]
-    pub(crate) fn is_active(&self) -> bool {
-        self.is_active
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_idle()
+    }
+
+    /// Whether no proposal waits, and no caller's transactions are limited.
+    #[inline]
+    fn is_clear(&self) -> bool {
+        self.queued_bytes() == 0 && self.txn_windows.is_empty()
     }
 
     /// Bytes of memory that the waiting proposals take.
@@ -96,7 +100,6 @@ impl FairQueue {
     }
 
     pub(crate) fn on_caller(&mut self, client: ClientId, address: CallerId) {
-        self.is_active |= self.addresses.values().next().is_some_and(|other| *other != address);
         self.addresses.insert(client, address);
     }
 
@@ -106,7 +109,6 @@ impl FairQueue {
 
     /// A learner has applied slot `applied`, and reports what a transaction of each caller costs.
     pub(crate) fn on_txn_costs(&mut self, applied: Slot, costs: &[(CallerId, u64)], tuning: &Tuning) {
-        self.is_active = true;
         for &(caller, cost) in costs {
             if cost <= tuning.batch_bytes {
                 self.txn_windows.remove(&caller);
@@ -121,27 +123,38 @@ impl FairQueue {
 
     /// A resend round begins. Windows without recent reports end: their learner may be gone.
     pub(crate) fn on_resend_round(&mut self) {
-        self.resend_round += u64::from(self.is_active);
+        self.resend_round += u64::from(!self.is_clear());
         self.txn_windows.retain(|_, window| window.since + STALE_ROUNDS > self.resend_round);
     }
 
-    /// Lets a new proposal pass, or queues it. The leader's window has this `free` space.
-    #[cold]
+    /// Lets a new proposal of `count` commands pass, or queues it. The leader's window has this
+    /// `free` space.
+    #[inline]
     pub(crate) fn admit(
         &mut self,
         from: NodeId,
         propose: &Propose,
+        count: u32,
         free: WindowSpace,
         tuning: &Tuning,
     ) -> Admission {
-        self.is_active = true;
-        // The pipeline refuses a malformed proposal.
-        let Some(count) = command::count(&propose.commands) else { return Admission::Immediate };
         let cost = cost(&propose.commands, count, tuning);
-        let fits = cost <= free.slot_bytes && propose.commands.len() as u64 <= free.bytes;
-        if fits && self.queued_bytes() == 0 && self.txn_windows.is_empty() {
+        if cost <= free.slot_bytes && propose.commands.len() as u64 <= free.bytes && self.is_clear() {
             return Admission::Immediate;
         }
+        self.schedule(from, propose, count, free, tuning)
+    }
+
+    #[cold]
+    fn schedule(
+        &mut self,
+        from: NodeId,
+        propose: &Propose,
+        count: u32,
+        free: WindowSpace,
+        tuning: &Tuning,
+    ) -> Admission {
+        let cost = cost(&propose.commands, count, tuning);
         // Both queues together stay within `queue_bytes` (I14).
         let free_bytes = free.queue_bytes.saturating_sub(self.queued_bytes());
         if propose.commands.len() as u64 > free_bytes {
@@ -159,7 +172,7 @@ impl FairQueue {
             return Admission::Immediate;
         }
         // A keepalive goes first: a caller must not lose its leases to its own backlog.
-        let is_urgent = count == 1 && operation(&propose.commands).is_some_and(is_keepalive);
+        let is_urgent = operations(&propose.commands).all(|it| it.is_some_and(is_keepalive));
         let (since, own_bytes) =
             self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
         // Clients retry what isn't answered, so a slow queue would feed itself.
@@ -177,14 +190,14 @@ impl FairQueue {
         Admission::Queued
     }
 
-    /// Passes to `release` the proposals whose turn it is, until they fill the `free` space of the
+    /// Passes to `release` the proposals whose turn it is, with their numbers of commands, until they fill the `free` space of the
     /// leader's window. They get slots from `next_slot` on.
     pub(crate) fn dispatch(
         &mut self,
         mut free: WindowSpace,
         next_slot: Slot,
         config: &Config,
-        mut release: impl FnMut(NodeId, &Propose),
+        mut release: impl FnMut(NodeId, &Propose, u32),
     ) {
         let tuning = &config.tuning;
         // The flows of this round, and how many of them wait for a learner's report.
@@ -209,7 +222,7 @@ impl FairQueue {
                 continue;
             }
             if let Some(window) = window
-                && matches!(operation(&waiting.propose.commands), Some(Operation::Txn { .. }))
+                && matches!(operations(&waiting.propose.commands).next(), Some(Some(Operation::Txn { .. })))
             {
                 if window.slots.len() as u64 >= window.max_len {
                     let bytes = waiting.bytes();
@@ -224,7 +237,7 @@ impl FairQueue {
             self.queue.charge(flow, cost);
             free.slot_bytes = free.slot_bytes.saturating_sub(cost.min(tuning.batch_bytes));
             free.bytes = free.bytes.saturating_sub(waiting.propose.commands.len() as u64);
-            release(waiting.from, &waiting.propose);
+            release(waiting.from, &waiting.propose, waiting.count);
         }
     }
 
@@ -268,12 +281,12 @@ fn first_command(commands: &Value) -> Option<Command<'_>> {
     command::commands(commands.bytes()).next().flatten()
 }
 
-/// The operation of the first command, if that is a call.
-fn operation(commands: &Value) -> Option<Operation<&[u8]>> {
-    match first_command(commands)?.unsigned()?.1 {
+/// The operation of each command, if that is a call.
+fn operations(commands: &Value) -> impl Iterator<Item = Option<Operation<&[u8]>>> {
+    command::commands(commands.bytes()).map(|command| match command?.unsigned()?.1 {
         Command::Call(call) => Some(call.operation),
         Command::Open { .. } | Command::Expire { .. } | Command::Lapse { .. } | Command::Signed { .. } => {
             None
         }
-    }
+    })
 }

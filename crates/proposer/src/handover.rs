@@ -10,15 +10,20 @@
 //! The leader learns of the higher ballot as of any other. If it doesn't in time, it serves again.
 //! No safety rule depends on this file: it only decides when Phase 1 begins, and a proposal is
 //! either held or refused, never both (S9). [`succession`] decides when to hand over unasked.
+//!
+//! A leader whose links are the [`bottleneck`] can't hand over, since its offer would wait behind
+//! its values. It steps down, and leaves the election to the others.
 
+mod bottleneck;
+mod link_probe;
 mod succession;
 
 use synod_protocol::message::{Propose, ProposeRefusal};
 use synod_protocol::role::{Delay, NamedTimer};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    AcceptorId, Ballot, ClientId, Control, HandoverNote, MoveReply, NodeId, Pace, Placement, ProposerId,
-    Rosters,
+    AcceptorId, Ballot, ClientId, Control, Handicap, HandoverNote, MoveReply, NodeId, Pace, Placement,
+    ProposerId, Rosters,
 };
 use tracing::{info, warn};
 
@@ -26,6 +31,8 @@ use crate::backpressure::refuse;
 use crate::config::Config;
 use crate::election::pre_vote::Precedence;
 use crate::timer::Out;
+pub(crate) use bottleneck::Backlog;
+use link_probe::{LinkProbe, Targets};
 use succession::{Reason, Succession, tick_ms};
 
 /// Every proposer measures its delay, and the leader reviews the candidates.
@@ -34,6 +41,9 @@ pub(crate) const TICK: NamedTimer = NamedTimer::new("succession");
 pub(crate) const TIMEOUT: NamedTimer = NamedTimer::new("handover");
 /// A candidate reports to the leader once in this many ticks.
 const REPORT_TICKS: u64 = 5;
+/// A leader that has stepped down as the bottleneck doesn't campaign for this many ticks, and for
+/// the round trips of its successor's election.
+const ABSTAIN_TICKS: u64 = 20;
 
 /// What the handover reads of the rest of the proposer.
 #[derive(Clone, Debug)]
@@ -45,13 +55,21 @@ pub(crate) struct Situation {
     pub(crate) ballot: Ballot,
     /// Whether this proposer leads that ballot.
     pub(crate) leads: bool,
-    /// How many acceptors and learners it reaches; `None` if it couldn't begin to lead now.
-    pub(crate) peers: Option<u32>,
+    /// How many acceptors it reaches; `None` if they couldn't elect it now.
+    pub(crate) acceptors: Option<usize>,
+    /// How many learners it reaches that could answer, and the handicap that the best one leaves.
+    pub(crate) learners: usize,
+    pub(crate) handicap: Handicap,
     pub(crate) is_reconfiguring: bool,
-    pub(crate) in_flight_bytes: u64,
+    pub(crate) backlog: Backlog,
 }
 
 impl Situation {
+    /// How many acceptors and learners it reaches; `None` if it couldn't serve.
+    fn peers(&self) -> Option<u32> {
+        self.acceptors.filter(|_| self.learners > 0).map(|acceptors| (acceptors + self.learners) as u32)
+    }
+
     /// Sends a note through every acceptor, so that none of them can delay it.
     fn send(&self, to: ProposerId, note: HandoverNote, effects: &mut Out) {
         for acceptor in self.rosters.now.quorums.acceptors() {
@@ -74,6 +92,8 @@ pub(crate) enum Action {
     Redirect(ProposerId),
     /// Begin Phase 1.
     Campaign,
+    /// Step down, and drop what waits to be sent.
+    Abdicate,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -97,6 +117,9 @@ pub(crate) struct Handover {
     is_stopping: bool,
     placement: Placement,
     succession: Succession,
+    link_probe: LinkProbe,
+    /// The ticks for which this proposer doesn't campaign.
+    abstain_ticks: u64,
     /// The ballot to whose leader this candidate has reported, and the ticks since.
     reported: Option<(Ballot, u64)>,
 }
@@ -109,6 +132,30 @@ impl Handover {
 
     pub(crate) fn on_pace(&mut self, pace: Pace) {
         self.succession.on_pace(pace);
+    }
+
+    /// The handicap of this proposer, whose learners leave it the handicap `of_learners`.
+    fn handicap(&self, of_learners: Handicap) -> Handicap {
+        of_learners.max(if self.link_probe.is_narrow() { Handicap::NarrowLinks } else { Handicap::None })
+    }
+
+    /// The ticks that this proposer leaves to fitter ones before it campaigns: two backoffs for each
+    /// degree of its handicap. If none is fit, one still leads, so that members can be replaced.
+    pub(crate) fn head_start_ticks(&self, of_learners: Handicap, times: Timeouts) -> u64 {
+        match self.handicap(of_learners) as u64 {
+            _ if self.abstain_ticks > 0 => u64::MAX,
+            0 => 0,
+            degree => 1 + degree * (2 * times.election_jitter_ms).div_ceil(tick_ms(times)),
+        }
+    }
+
+    /// An acceptor says that the leader's messages trickle in.
+    pub(crate) fn on_delayed(&mut self, from: AcceptorId) {
+        self.link_probe.on_delayed(from);
+    }
+
+    pub(crate) fn on_link_probed(&mut self, from: AcceptorId, number: u64, bytes: u64, effects: &mut Out) {
+        self.link_probe.on_reply(from, number, bytes, effects);
     }
 
     /// How soon `own` should campaign, now that the leader of the ballot `silent` is.
@@ -125,7 +172,7 @@ impl Handover {
 
     /// The other proposers that reach as many members as this leader does.
     pub(crate) fn standbys(&self, now: &Situation) -> impl Iterator<Item = ProposerId> {
-        self.succession.reaching(now.peers.unwrap_or(0))
+        self.succession.reaching(now.peers().unwrap_or(0))
     }
 
     /// All other proposers: first those that could take over, best first, then those that haven't
@@ -142,29 +189,60 @@ impl Handover {
         effects.set_named_timer(TICK, Delay::between(tick_ms(times) / 2, 3 * tick_ms(times) / 2));
     }
 
-    pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) {
+    pub(crate) fn on_tick(&mut self, now: &Situation, effects: &mut Out) -> Action {
         Handover::set_tick(now.times, effects);
-        self.succession.measure(now.in_flight_bytes, now.times);
+        self.succession.measure(now.backlog.bytes, now.times);
+        self.abstain_ticks = self.abstain_ticks.saturating_sub(1);
         if !now.leads {
-            return self.report(now, effects);
+            self.probe_links(now, effects);
+            self.report(now, effects);
+            return Action::None;
         }
-        let own = self.succession.fitness(self.placement.priority(now.id), now.peers.unwrap_or(0));
-        let advice = self.succession.review(own, now.times);
-        let Some((to, reason)) = advice.filter(|_| self.step == Step::Idle && !now.is_reconfiguring) else {
-            return;
+        self.link_probe.cancel();
+        let handicap = self.handicap(now.handicap);
+        let own = self.succession.fitness(self.placement.priority(now.id), now.peers().unwrap_or(0));
+        let Some((to, reason)) = self.succession.review(handicap, own, now.backlog, now.times) else {
+            return Action::None;
         };
-        match reason {
-            Reason::Slow => warn!(%to, delay_ms = own.delay_ms, "is slow: gives way to a quicker proposer"),
-            Reason::Priority => info!(%to, "gives way to a healthy proposer with a higher priority"),
+        // A reconfiguration that this leader can't finish must not keep the lead here.
+        let is_urgent = matches!(reason, Reason::Handicap(_) | Reason::Bottleneck(_));
+        if self.step != Step::Idle || (now.is_reconfiguring && !is_urgent) {
+            return Action::None;
         }
         self.succession.on_gave_way(reason);
+        match reason {
+            Reason::Handicap(_) => warn!(%to, ?handicap, "can't serve well: gives way to a fitter proposer"),
+            Reason::Slow => warn!(%to, delay_ms = own.delay_ms, "is slow: gives way to a quicker proposer"),
+            Reason::Priority => info!(%to, "gives way to a healthy proposer with a higher priority"),
+            Reason::Bottleneck(bytes_per_s) => {
+                warn!(%to, bytes_per_s, "its links are the bottleneck: steps down for a proposer with wider ones");
+                self.link_probe.on_bottleneck(bytes_per_s);
+                self.abstain_ticks = ABSTAIN_TICKS + 6 * self.distance_ms(to, now) / tick_ms(now.times);
+                return Action::Abdicate;
+            }
+        }
         self.offer(vec![to], if reason == Reason::Slow { own.delay_ms } else { 0 }, now, effects);
+        Action::None
+    }
+
+    /// Measures this proposer's links if that is due, and tells the leader the result.
+    fn probe_links(&mut self, now: &Situation, effects: &mut Out) {
+        let Some(in_reach) = now.acceptors else { return self.link_probe.cancel() };
+        let quorums = &now.rosters.now.quorums;
+        let targets = Targets { all: quorums.acceptors().collect(), in_reach, quorum: quorums.phase2() };
+        let tick_ms = tick_ms(now.times);
+        let distance_ticks = 2 * link_probe::ROUND_TRIPS * self.succession.usual_ms() / tick_ms;
+        if let Some(bytes_per_s) = self.link_probe.on_tick(&targets, tick_ms, distance_ticks, effects)
+            && let Some(leader) = now.other_leader()
+        {
+            now.send(leader, HandoverNote::Bandwidth(bytes_per_s), effects);
+        }
     }
 
     /// Tells the leader whether this proposer could take over: on a change, and now and then.
     fn report(&mut self, now: &Situation, effects: &mut Out) {
         let Some(leader) = now.other_leader() else { return };
-        match (now.peers.filter(|_| !self.is_stopping), self.reported.take()) {
+        match (now.peers().filter(|_| !self.is_stopping), self.reported.take()) {
             (None, None) => {}
             (None, Some(_)) => now.send(leader, HandoverNote::Withdraw, effects),
             (Some(_), Some((ballot, ticks))) if ballot == now.ballot && ticks < REPORT_TICKS => {
@@ -172,7 +250,11 @@ impl Handover {
             }
             (Some(peers), _) => {
                 let fitness = self.succession.fitness(self.placement.priority(now.id), peers);
-                now.send(leader, HandoverNote::Candidate(fitness), effects);
+                let note = match self.handicap(now.handicap) {
+                    Handicap::None => HandoverNote::Candidate(fitness),
+                    handicap => HandoverNote::Fallback(handicap, fitness),
+                };
+                now.send(leader, note, effects);
                 self.reported = Some((now.ballot, 1));
             }
         }
@@ -193,9 +275,12 @@ impl Handover {
         } else if to == Some(now.id) {
             MoveReply::Moved(now.id)
         } else {
-            let all = self.successors(now).into_iter().filter(|id| to.is_none_or(|to| to == *id));
+            let mut all = self.successors(now);
+            // A proposer with a greater handicap would only give the lead back.
+            let handicap = self.handicap(now.handicap);
+            all.retain(|id| to.is_none_or(|to| to == *id) && self.succession.handicap_of(*id) <= handicap);
             self.requester = Some(from);
-            return self.offer(all.collect(), 0, now, effects);
+            return self.offer(all, 0, now, effects);
         };
         effects.send_control(from, Control::LeaderMoved(reply));
     }
@@ -247,8 +332,13 @@ impl Handover {
     }
 
     fn await_successor(&self, to: ProposerId, now: &Situation, effects: &mut Out) {
-        let distance_ms = self.succession.round_trip_ms(to).min(10 * now.times.election_timeout_ms);
-        effects.set_named_timer(TIMEOUT, Delay::exactly(now.times.election_timeout_ms + 2 * distance_ms));
+        let timeout_ms = now.times.election_timeout_ms + 2 * self.distance_ms(to, now);
+        effects.set_named_timer(TIMEOUT, Delay::exactly(timeout_ms));
+    }
+
+    /// The usual round trip of a candidate to its quorum, as far as it is credible.
+    fn distance_ms(&self, candidate: ProposerId, now: &Situation) -> u64 {
+        self.succession.round_trip_ms(candidate).min(10 * now.times.election_timeout_ms)
     }
 
     /// The successor has refused, or is silent. The leader serves again, and asks the next one.
@@ -281,10 +371,17 @@ impl Handover {
         let is_successor = self.successor() == Some(from);
         // A note about any other ballot is stale, or a copy of one that has taken effect.
         let is_from_leader = |ballot: Ballot| ballot == now.ballot && now.other_leader() == Some(from);
-        let can_lead = now.peers.is_some() && !self.is_stopping;
+        let can_lead = now.peers().is_some() && !self.is_stopping;
+        let is_candidate = now.leads && now.rosters.now.contains(from);
         match (note, &mut self.step) {
-            (HandoverNote::Candidate(fitness), _) if now.leads && now.rosters.now.contains(from) => {
-                self.succession.on_candidate(from, fitness);
+            (HandoverNote::Candidate(fitness), _) if is_candidate => {
+                self.succession.on_candidate(from, Handicap::None, fitness);
+            }
+            (HandoverNote::Fallback(handicap, fitness), _) if is_candidate => {
+                self.succession.on_candidate(from, handicap, fitness);
+            }
+            (HandoverNote::Bandwidth(bytes_per_s), _) if is_candidate => {
+                self.succession.on_bandwidth(from, bytes_per_s);
             }
             (HandoverNote::Withdraw, _) if is_successor => self.on_successor_failed(now, effects),
             (HandoverNote::Withdraw, _) => self.succession.forget(from),

@@ -370,7 +370,8 @@ impl Leader {
         }
     }
 
-    /// Ends a period of the quorum check. `has_learner`: a member learner is subscribed.
+    /// Ends a period of the quorum check. `has_learner`: a member learner is subscribed, or the
+    /// caller has another way to end a leadership without one.
     ///
     /// # Errors
     /// If the leader should step down.
@@ -604,6 +605,14 @@ impl Leader {
     /// How many acceptors of the roster in force have replied lately.
     pub(crate) fn acceptors_in_reach(&self) -> usize {
         self.rosters().now.quorums.acceptors().filter(|id| self.progress.is_active(*id)).count()
+    }
+
+    /// Whether the acceptors that reply are a quorum only with one that has a transfer under way.
+    pub(crate) fn awaits_transfer(&self) -> bool {
+        let quorums = &self.rosters().now.quorums;
+        let is_prompt = |id: &AcceptorId| self.progress.is_active(*id) && !self.healing.has_transfer(*id);
+        let prompt = quorums.acceptors().filter(is_prompt).count();
+        prompt < quorums.phase2() && prompt < self.acceptors_in_reach()
     }
 
     /// The acceptors that reply, and lack few slots.

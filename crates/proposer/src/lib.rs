@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | `election` | ballots, pre-vote, Phase 1, [`safe_value`] | S4, S5, M5, M7 |
 //! | `leader` | Phase 2, the chosen stream, healing, the quorum check | S6 |
-//! | `handover` | passing the lead to a preferred or quicker proposer | |
+//! | `handover` | passing the lead to a fitter, quicker or preferred proposer | I26 |
 //! | `progress` | the leader's record of each acceptor | S12, M1 |
 //! | `reconfig` | reconfiguration | M2 to M4, M6, M10 |
 //! | `truncation` | log truncation | S11, M9 |
@@ -33,7 +33,7 @@ mod truncation;
 
 use std::sync::Arc;
 
-use synod_protocol::command::is_signed;
+use synod_protocol::command::count as count_commands;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::membership::redundancy::SpareDisks;
@@ -118,12 +118,6 @@ impl Proposer {
         }
     }
 
-    /// Whether a learner of the roster in force is subscribed. Observers don't count.
-    fn has_member_learner(&self) -> bool {
-        let roster = &self.rosters().now;
-        self.subscribers.all().any(|learner| roster.contains(learner))
-    }
-
     // Pre-vote.
 
     fn probe(&mut self, effects: &mut Out) {
@@ -155,7 +149,6 @@ impl Proposer {
         effects: &mut Out,
     ) {
         self.election.observe(promised);
-        let has_learner = self.has_member_learner();
         let Phase::PreVote(pre_vote) = &mut self.phase else {
             return ignore_stale(voter.0, "a reply to a probe from before Phase 1");
         };
@@ -166,10 +159,12 @@ impl Proposer {
         self.election.record_live_leader(pre_vote.live_leader());
         let precedence =
             || self.handover.precedence(self.config.id, self.election.highest_ballot(), &self.rosters);
-        // A leader without learners would soon step down again.
-        if has_learner
-            && pre_vote.may_campaign(&self.rosters)
-            && pre_vote.on_leader_silent(self.config.tuning.times, precedence(), effects)
+        let times = self.config.tuning.times;
+        let head_start =
+            || self.handover.head_start_ticks(self.subscribers.handicap(&self.rosters.now), times);
+        if pre_vote.may_campaign(&self.rosters)
+            && pre_vote.has_waited(head_start())
+            && pre_vote.on_leader_silent(times, precedence(), effects)
         {
             self.campaign(Slot::FIRST, effects);
         }
@@ -299,8 +294,12 @@ impl Proposer {
         if let HandoverNote::Offer(ballot) | HandoverNote::TakeOver { ballot, .. } = note {
             self.election.observe(ballot);
         }
-        let situation = self.situation();
-        match (self.handover.on_note(route, note, &situation, effects), &mut self.phase) {
+        let action = self.handover.on_note(route, note, &self.situation(), effects);
+        self.act(action, effects);
+    }
+
+    fn act(&mut self, action: Action, effects: &mut Out) {
+        match (action, &mut self.phase) {
             (Action::Redirect(to), Phase::Leading(leader)) => {
                 for (from, tag) in leader.pipeline.drain_queue().into_iter().chain(self.fair_queue.drain()) {
                     refuse(from, tag, ProposeRefusal::NotLeader { leader: Some(to) }, effects);
@@ -309,6 +308,13 @@ impl Proposer {
                 self.heartbeat(effects);
             }
             (Action::Campaign, _) => self.campaign(Slot::FIRST, effects),
+            (Action::Abdicate, _) => {
+                // Its trickle would pass for a sign of life, and fill the link for nothing.
+                self.rosters().acceptors().into_iter().for_each(|acceptor| effects.hang_up(acceptor));
+                let learners = self.subscribers.all().filter(|id| self.subscribers.has_transfer(*id));
+                learners.for_each(|learner| effects.hang_up(learner));
+                self.step_down(effects);
+            }
             (Action::None | Action::Redirect(_), _) => {}
         }
     }
@@ -319,30 +325,49 @@ impl Proposer {
         if self.handover.is_active() && self.handover.intercept(from, propose, &self.config, effects) {
             return;
         }
-        let needs_scheduling = self.fair_queue.is_active() || is_signed(&propose.commands);
-        // A full cluster refuses at once. Later the proposal may be split, and can't be refused.
-        if needs_scheduling
-            && let Phase::Leading(leader) = &self.phase
-            && !is_full(leader, &self.subscribers)
-        {
-            let free = leader.pipeline.free_space(&self.config.tuning);
-            match self.fair_queue.admit(from, propose, free, &self.config.tuning) {
-                Admission::Immediate => {}
-                Admission::Queued => return,
-                Admission::QueueFull => return refuse(from, propose.tag, busy(&self.config.tuning), effects),
-            }
+        if let Err(reason) = self.enqueue(from, propose) {
+            refuse(from, propose.tag, reason, effects);
         }
-        self.phase.enqueue((from, propose), &self.subscribers, &self.election, &self.config, effects);
+    }
+
+    /// Queues a proposal's commands for a slot, or says why not.
+    #[inline]
+    fn enqueue(&mut self, from: NodeId, propose: &Propose) -> Result<(), ProposeRefusal> {
+        let tuning = &self.config.tuning;
+        let Phase::Leading(leader) = &mut self.phase else {
+            return Err(ProposeRefusal::NotLeader { leader: self.election.other_leader(self.config.id) });
+        };
+        // A full cluster refuses at once. Later the proposal may be split, and can't be refused.
+        if is_full(leader, &self.subscribers) {
+            return Err(busy(tuning));
+        }
+        let count = count_commands(&propose.commands).ok_or(ProposeRefusal::Malformed)?;
+        match self.fair_queue.admit(from, propose, count, leader.pipeline.free_space(tuning), tuning) {
+            Admission::Immediate => {
+                leader.pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+            }
+            Admission::Queued => Ok(()),
+            Admission::QueueFull => Err(busy(tuning)),
+        }
     }
 
     /// Passes on the proposals that the fair queue releases.
     #[cold]
     fn dispatch_fair_queue(&mut self, effects: &mut Out) {
-        let Phase::Leading(leader) = &self.phase else { return };
-        let free = leader.pipeline.free_space(&self.config.tuning);
-        let next_slot = leader.pipeline.last_opened().next();
-        self.fair_queue.dispatch(free, next_slot, &self.config, |from, propose| {
-            self.phase.enqueue((from, propose), &self.subscribers, &self.election, &self.config, effects);
+        let Phase::Leading(leader) = &mut self.phase else { return };
+        let tuning = &self.config.tuning;
+        let is_full = is_full(leader, &self.subscribers);
+        let pipeline = &mut leader.pipeline;
+        let (free, next_slot) = (pipeline.free_space(tuning), pipeline.last_opened().next());
+        self.fair_queue.dispatch(free, next_slot, &self.config, |from, propose, count| {
+            let queued = if is_full {
+                Err(busy(tuning))
+            } else {
+                pipeline.enqueue_counted(from, propose.tag, &propose.commands, count, tuning)
+            };
+            if let Err(reason) = queued {
+                refuse(from, propose.tag, reason, effects);
+            }
         });
     }
 
@@ -431,10 +456,10 @@ impl Proposer {
     }
 
     fn on_check_timer(&mut self, effects: &mut Out) {
-        let has_learner = self.has_member_learner();
         let Phase::Leading(leader) = &mut self.phase else { return };
         leader.tick_reconfig(&self.config.tuning, effects);
-        if let Err(reason) = leader.check_quorum(has_learner, &self.config.tuning, effects) {
+        // Without a learner it leads on, until a fitter proposer can take over.
+        if let Err(reason) = leader.check_quorum(true, &self.config.tuning, effects) {
             warn!(ballot = %leader.ballot, chosen = %leader.pipeline.chosen(), ?reason, "steps down");
             self.step_down(effects);
         }
@@ -568,6 +593,14 @@ impl Role for Proposer {
                 self.fair_queue.on_txn_costs(applied, &costs, &self.config.tuning);
             }
             (Control::Relay(from, note), NodeId::Acceptor(via)) => self.on_note((from, via), note, effects),
+            (Control::Handicap(handicap), NodeId::Learner(from)) => {
+                self.subscribers.set_handicap(from, handicap);
+            }
+            (Control::Settle(slot), NodeId::Acceptor(_)) => self.on_settle(slot),
+            (Control::Delayed, NodeId::Acceptor(from)) => self.handover.on_delayed(from),
+            (Control::LinkProbed(number, bytes), NodeId::Acceptor(from)) => {
+                self.handover.on_link_probed(from, number, bytes, effects);
+            }
             (Control::MoveLeader(to), NodeId::Client(from)) => {
                 self.handover.on_request(from, to, &self.situation(), effects);
             }
@@ -581,9 +614,10 @@ impl Role for Proposer {
             return self.handover.on_timeout(&self.situation(), effects);
         }
         if let Phase::PreVote(pre_vote) = &mut self.phase {
-            pre_vote.age_replies();
+            pre_vote.on_tick(&self.rosters);
         }
-        self.handover.on_tick(&self.situation(), effects);
+        let action = self.handover.on_tick(&self.situation(), effects);
+        self.act(action, effects);
     }
 
     fn on_pace(&mut self, pace: Pace) {
@@ -712,7 +746,7 @@ impl Role for Proposer {
     }
 
     fn end_of_batch(&mut self, effects: &mut Out) {
-        if self.fair_queue.is_active() {
+        if !self.fair_queue.is_idle() {
             self.dispatch_fair_queue(effects);
         }
         if let Phase::Leading(leader) = &mut self.phase {

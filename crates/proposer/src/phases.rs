@@ -1,17 +1,14 @@
 //! The three phases of a proposer, and what depends on the phase alone.
 
-use synod_protocol::message::{Propose, ProposeRefusal};
-use synod_protocol::{NodeId, Rosters};
+use synod_protocol::{Handicap, Rosters};
 
-use crate::backpressure::{busy, refuse};
 use crate::config::Config;
 use crate::election::Election;
 use crate::election::phase1::Phase1;
 use crate::election::pre_vote::PreVote;
-use crate::handover::Situation;
+use crate::handover::{Backlog, Situation};
 use crate::leader::Leader;
 use crate::subscribers::Subscribers;
-use crate::timer::Out;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
@@ -31,30 +28,6 @@ impl Phase {
         }
     }
 
-    /// Queues a proposal's commands for a slot, or refuses the proposal.
-    #[inline]
-    pub(crate) fn enqueue(
-        &mut self,
-        (from, propose): (NodeId, &Propose),
-        subscribers: &Subscribers,
-        election: &Election,
-        config: &Config,
-        effects: &mut Out,
-    ) {
-        let queued = match self {
-            Phase::Leading(leader) if is_full(leader, subscribers) => Err(busy(&config.tuning)),
-            Phase::Leading(leader) => {
-                leader.pipeline.enqueue(from, propose.tag, &propose.commands, &config.tuning)
-            }
-            Phase::PreVote(_) | Phase::Preparing(_) => {
-                Err(ProposeRefusal::NotLeader { leader: election.other_leader(config.id) })
-            }
-        };
-        if let Err(reason) = queued {
-            refuse(from, propose.tag, reason, effects);
-        }
-    }
-
     /// What a handover needs to know of a proposer in this phase.
     pub(crate) fn situation(
         &self,
@@ -69,17 +42,32 @@ impl Phase {
             Phase::Leading(leader) => (Some(leader), Some(leader.acceptors_in_reach())),
         };
         let rosters = self.rosters(known).clone();
-        let learners = subscribers.all().filter(|id| rosters.now.contains(*id)).count();
+        let learners = subscribers.handicaps(&rosters.now).filter(|it| *it < Handicap::NoLearner).count();
+        let handicap = subscribers.handicap(&rosters.now);
         Situation {
             id: config.id,
             times: config.tuning.times,
             rosters,
             ballot: leader.map_or(election.highest_ballot(), |leader| leader.ballot),
             leads: leader.is_some(),
-            peers: acceptors.filter(|_| learners > 0).map(|acceptors| (acceptors + learners) as u32),
+            acceptors,
+            learners,
+            handicap,
             is_reconfiguring: leader.is_some_and(|leader| leader.is_reconfiguring()),
-            in_flight_bytes: leader.map_or(0, |leader| leader.pipeline.in_flight_bytes()),
+            backlog: leader.map_or(Backlog::default(), |leader| backlog(leader)),
         }
+    }
+}
+
+fn backlog(leader: &Leader) -> Backlog {
+    let pipeline = &leader.pipeline;
+    Backlog {
+        chosen: pipeline.chosen(),
+        last_opened: pipeline.last_opened(),
+        chosen_bytes: pipeline.chosen_bytes(),
+        first_bytes: pipeline.first_in_flight_bytes(),
+        bytes: pipeline.in_flight_bytes(),
+        awaits_transfer: leader.awaits_transfer(),
     }
 }
 

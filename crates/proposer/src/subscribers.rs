@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use synod_protocol::message::StreamMode;
-use synod_protocol::{LearnerId, Rosters};
+use synod_protocol::{Handicap, LearnerId, Roster, Rosters};
 
 /// What a learner is streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,8 @@ pub struct Subscribers {
     learners: BTreeMap<LearnerId, Mode>,
     /// The subscribed learners that can take no more commands.
     full: BTreeSet<LearnerId>,
+    /// The learners that have reported a handicap.
+    handicaps: BTreeMap<LearnerId, Handicap>,
     /// The learners to or from which a transfer is under way.
     transfers: BTreeSet<LearnerId>,
 }
@@ -46,6 +48,25 @@ impl Subscribers {
     pub fn remove(&mut self, learner: LearnerId) {
         self.learners.remove(&learner);
         self.full.remove(&learner);
+        self.handicaps.remove(&learner);
+    }
+
+    pub(crate) fn set_handicap(&mut self, learner: LearnerId, handicap: Handicap) {
+        self.handicaps.insert(learner, handicap);
+    }
+
+    /// For each subscribed learner of `roster`, the handicap of a leader that had only this one.
+    /// Observers don't count.
+    pub(crate) fn handicaps(&self, roster: &Roster) -> impl Iterator<Item = Handicap> {
+        self.all().filter(|learner| roster.contains(*learner)).map(|learner| {
+            let least = if self.full.contains(&learner) { Handicap::LearnerBehind } else { Handicap::None };
+            self.handicaps.get(&learner).map_or(least, |reported| least.max(*reported))
+        })
+    }
+
+    /// The handicap that the best of them leaves.
+    pub(crate) fn handicap(&self, roster: &Roster) -> Handicap {
+        self.handicaps(roster).min().unwrap_or(Handicap::NoLearner)
     }
 
     pub(crate) fn set_full(&mut self, learner: LearnerId, is_full: bool) {

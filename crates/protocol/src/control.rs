@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
-use crate::handover::{HandoverNote, MoveReply};
+use crate::handover::{Handicap, HandoverNote, MoveReply};
 use crate::health::HealthReport;
 use crate::ids::{ClusterId, LearnerId, NodeId, ProposerId, Revision, Slot};
 use crate::keys::KeyMetadata;
@@ -82,7 +82,8 @@ pub enum Control {
     /// [transfer](crate::transport#transfers) is under way.
     Receiving,
     /// A daemon's replies to a client may be late, because it waits for a transfer between servers.
-    /// It is sent with a pong.
+    /// A client gets it with a pong. A proposer gets it with an acceptor's reply to a probe, while
+    /// the leader's messages trickle in there.
     Delayed,
     /// A learner that hears no leader asks a peer whether it hears one.
     Follow {
@@ -126,6 +127,20 @@ pub enum Control {
     /// The control messages that a daemon has sent and received lately, oldest first.
     #[doc(hidden)]
     ControlTrace(Vec<ControlEvent>),
+    /// A learner tells the proposers the handicap of a leader that had no other learner. It does so
+    /// when that changes, and on a new connection unless there is none.
+    #[doc(hidden)]
+    Handicap(Handicap),
+    /// The reads of a learner that hears no leader wait for this slot. An acceptor passes it on to
+    /// the leader.
+    #[doc(hidden)]
+    Settle(Slot),
+    /// A proposer measures its link to an acceptor: the number of the measurement, and padding.
+    #[doc(hidden)]
+    LinkProbe(u64, Bytes),
+    /// The reply to [`Control::LinkProbe`]: its number, and the length of its padding.
+    #[doc(hidden)]
+    LinkProbed(u64, u64),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -164,6 +179,13 @@ impl Control {
             Control::Relay(_, HandoverNote::Offer(_)) => "handover: the leader offers the lead",
             Control::Relay(_, HandoverNote::Ready(_)) => "handover: the successor is ready",
             Control::Relay(_, HandoverNote::TakeOver { .. }) => "handover: the successor may take over",
+            Control::Relay(_, HandoverNote::Fallback(..)) => "handover: a candidate reports a handicap",
+            Control::Relay(_, HandoverNote::Bandwidth(_)) => "handover: a candidate reports its bandwidth",
+            Control::LinkProbe(..) | Control::LinkProbed(..) => "handover: a candidate measures its links",
+            Control::Handicap(Handicap::None) => "the learner is current",
+            Control::Handicap(Handicap::NoLearner) => "the learner can't serve",
+            Control::Handicap(_) => "the learner is catching up",
+            Control::Settle(_) => "reads wait for a slot",
             Control::MoveLeader(_) => "handover: an operator asks for one",
             Control::LeaderMoved(_) => "handover: its outcome",
             Control::Receiving => "a transfer is under way",

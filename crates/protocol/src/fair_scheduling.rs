@@ -220,6 +220,13 @@ impl<K: Copy + Ord, T> RoundRobin<K, T> {
         self.queued_bytes
     }
 
+    /// Whether no request waits, and no flow has been charged in this round.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.accounts.is_empty()
+    }
+
     /// Drops the waiting requests that don't match.
     pub fn retain(&mut self, is_kept: impl Fn(&T) -> bool) {
         for account in self.accounts.values_mut() {

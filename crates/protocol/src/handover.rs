@@ -27,6 +27,29 @@ pub enum HandoverNote {
         /// The leader's [`Fitness::delay_ms`], if it gives way because it is slow; otherwise 0.
         delay_ms: u64,
     },
+    /// Like [`HandoverNote::Candidate`], from a sender with a handicap. A leader of release 0.1.1
+    /// skips it, and so doesn't take the sender for healthy.
+    #[doc(hidden)]
+    Fallback(Handicap, Fitness),
+    /// The sender has just measured how many bytes a second its links carry to a quorum.
+    #[doc(hidden)]
+    Bandwidth(u64),
+}
+
+/// What keeps a proposer that reaches a quorum from getting a write chosen, applied and answered
+/// promptly. The lesser is the better. Campaigns, handovers and priorities all rank by this first.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Handicap {
+    /// Nothing: it is fit to lead.
+    #[default]
+    None,
+    /// Its links were the bottleneck when it led, and are no wider yet.
+    NarrowLinks,
+    /// Its best learner is catching up, or has a full disk.
+    LearnerBehind,
+    /// It reaches no member learner, or only those that are in doubt or can't catch up.
+    NoLearner,
 }
 
 /// How well a proposer would lead.

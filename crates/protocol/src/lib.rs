@@ -58,6 +58,8 @@ pub use compat::*;
 pub use control::{Control, Freshness, KeyDigest, StallReport, VersionReport};
 #[doc(hidden)]
 pub use control::{ControlEvent, Receipt};
+#[doc(hidden)]
+pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 pub use ids::{

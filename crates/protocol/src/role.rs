@@ -302,6 +302,9 @@ pub struct ControlEffects {
     pub messages: Vec<(NodeId, Control)>,
     /// Commands for named timers, in order.
     pub timers: Vec<TimerCommand<NamedTimer>>,
+    /// The peers whose connections are closed, with all that still waits to be sent on them.
+    #[doc(hidden)]
+    pub hang_ups: Vec<NodeId>,
 }
 
 /// What a role wants to happen. Only [`Effects::release_all`] can take the messages out.
@@ -381,6 +384,12 @@ impl<R, T> Effects<R, T> {
     /// Sends a control message.
     pub fn send_control(&mut self, to: impl Into<NodeId>, control: Control) {
         self.control.get_or_insert_default().messages.push((to.into(), control));
+    }
+
+    /// Closes the connection with a peer, and drops what hasn't been sent on it.
+    #[doc(hidden)]
+    pub fn hang_up(&mut self, peer: impl Into<NodeId>) {
+        self.control.get_or_insert_default().hang_ups.push(peer.into());
     }
 
     /// Starts or restarts a named timer.

@@ -42,6 +42,12 @@ impl Queues {
 }
 
 impl<T: Tracer> World<T> {
+    /// The bandwidth from one node to another, if that link is narrow.
+    fn bandwidth(&self, pair: (usize, usize)) -> Option<Bandwidth> {
+        let is_narrow = |bandwidth: &Bandwidth| bandwidth.is_lasting || !self.is_calm;
+        self.plan.hosts.bandwidth.filter(is_narrow).or_else(|| self.choked.get(&pair).copied())
+    }
+
     /// Queues a message at `at`. Returns when its last byte leaves, or `None` if the queue is full.
     pub(crate) fn transmit(
         &mut self,
@@ -50,25 +56,51 @@ impl<T: Tracer> World<T> {
         message: &Message,
         at: Us,
     ) -> Option<Us> {
-        let is_narrow = |bandwidth: &Bandwidth| bandwidth.is_lasting || !self.is_calm;
-        let Some(bandwidth) = self.plan.hosts.bandwidth.filter(is_narrow) else { return Some(at) };
+        let Some(bandwidth) = self.bandwidth((from, to)) else { return Some(at) };
+        let (mut head, mut values) = (Vec::new(), Vec::new());
+        wire::encode_frame(message, &mut head, &mut |value| values.push(value.clone()));
+        let value_bytes: u64 = values.iter().map(|value| value.len() as u64).sum();
+        let left_at =
+            self.queue_bytes((from, to), connection, bandwidth, head.len() as u64 + value_bytes, at)?;
+        self.coverage.add(Happening::NarrowBytes, value_bytes);
+        for value in values {
+            if !self.queues.sent.insert((to, self.nodes[to].incarnation, xxh3_64(value.bytes()))) {
+                self.coverage.add(Happening::NarrowBytesRepeated, value.len() as u64);
+            }
+        }
+        Some(left_at)
+    }
+
+    /// The same for a control message that is sent now.
+    pub(crate) fn transmit_control(
+        &mut self,
+        pair: (usize, usize),
+        connection: u64,
+        control: &Control,
+    ) -> Option<Us> {
+        let Some(bandwidth) = self.bandwidth(pair) else { return Some(self.now) };
+        let mut frame = Vec::new();
+        wire::encode_control(control, &mut frame);
+        self.queue_bytes(pair, connection, bandwidth, frame.len() as u64, self.now)
+    }
+
+    fn queue_bytes(
+        &mut self,
+        (from, to): (usize, usize),
+        connection: u64,
+        bandwidth: Bandwidth,
+        bytes: u64,
+        at: Us,
+    ) -> Option<Us> {
         let mut queue = self.queues.queues.get(&(connection, from)).copied().unwrap_or_default();
         if queue.busy_until > at + bandwidth.queue_us {
             self.see(Happening::QueueFull);
             return None;
         }
-        let (mut head, mut value_bytes, mut repeated_bytes) = (Vec::new(), 0, 0);
-        wire::encode_frame(message, &mut head, &mut |value| {
-            let is_new = self.queues.sent.insert((to, self.nodes[to].incarnation, xxh3_64(value.bytes())));
-            value_bytes += value.len() as u64;
-            repeated_bytes += if is_new { 0 } else { value.len() as u64 };
-        });
-        self.coverage.add(Happening::NarrowBytes, value_bytes);
-        self.coverage.add(Happening::NarrowBytesRepeated, repeated_bytes);
         if queue.busy_until <= at {
             queue = Queue { busy_until: at, progress_at: at + PROGRESS_US };
         }
-        queue.busy_until += (head.len() as u64 + value_bytes) * 1_000_000 / bandwidth.bytes_per_s;
+        queue.busy_until += bytes * 1_000_000 / bandwidth.bytes_per_s;
         let way_us = self.plan.hosts.way(from, to).least_us;
         while queue.progress_at < queue.busy_until {
             self.after(queue.progress_at + way_us - self.now, Event::Progress { index: to, connection });

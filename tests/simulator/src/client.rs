@@ -32,9 +32,6 @@ use ranges::{Listing, Watcher};
 /// Microseconds after which callers change keys, so that a key has few calls of unknown outcome.
 const KEY_LIFETIME_US: Us = 1_500_000;
 
-/// If a plan allows longer values than this, its puts have the longest that it allows.
-const MAX_SHORT_VALUE_BYTES: u64 = 1 << 10;
-
 /// Calls that the probe makes. All must succeed.
 pub(crate) const PROBES: u64 = 6;
 
@@ -80,6 +77,15 @@ pub(crate) struct Probe {
     pub(crate) answered: u64,
     /// Microseconds that each call may take.
     pub(crate) timeout_us: Us,
+    /// If set, calls are of this kind and may fail. The first success from this ticket on ends them.
+    pub(crate) wanted: Option<(Service, u64)>,
+}
+
+/// What a client wants of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    Read,
+    Write,
 }
 
 /// A client.
@@ -104,6 +110,17 @@ impl ClientProcess {
         self.under_way.is_empty()
     }
 
+    /// It calls for `service` until it gets it. A client that may be denied doesn't.
+    pub(crate) fn insist(&mut self, service: Service, timeout_us: Us) {
+        let wanted = Some((service, self.next_ticket));
+        self.probe = (!self.is_bound).then_some(Probe { left: u64::MAX, answered: 0, timeout_us, wanted });
+    }
+
+    /// Whether it still calls for a service.
+    pub(crate) fn is_insisting(&self) -> bool {
+        !self.is_leaving && self.probe.is_some_and(|probe| probe.left > 0)
+    }
+
     /// It makes no new calls, waits for those under way, and closes its session.
     pub(crate) fn leave(&mut self, deadline: Duration) {
         if !std::mem::replace(&mut self.is_leaving, true) {
@@ -122,7 +139,7 @@ impl<T: Tracer> World<T> {
         let probe = is_probe.then(|| {
             let held_us = self.held_until.saturating_sub(self.now);
             let timeout_us = 3 * self.timeout_us() + held_us + self.learning_us() + self.checkpoints_us();
-            Probe { left: PROBES, answered: 0, timeout_us }
+            Probe { left: PROBES, answered: 0, timeout_us, wanted: None }
         });
         let mut client = ClientProcess {
             session,
@@ -237,7 +254,12 @@ impl<T: Tracer> World<T> {
         let ticket = client.next_ticket;
         client.next_ticket += 1;
         // A probe alternates between puts and reads.
-        let mut kind = if client.probe.is_some() { ticket % 2 * 999 } else { random.between(0, 999) };
+        let mut kind = match client.probe.map(|probe| probe.wanted) {
+            Some(None) => ticket % 2 * 999,
+            Some(Some((Service::Write, _))) => 0,
+            Some(Some((Service::Read, _))) => u64::MAX,
+            None => random.between(0, 999),
+        };
         let mut is = |share: u64| {
             let is = kind < share;
             kind -= if is { 0 } else { share };
@@ -254,9 +276,7 @@ impl<T: Tracer> World<T> {
             What::Heap
         } else if is(workload.puts) {
             let mut value = format!("v{}.{ticket}", self.nodes[index].id).into_bytes();
-            if self.plan.cluster.limits.value_bytes > MAX_SHORT_VALUE_BYTES {
-                value.resize(self.plan.cluster.limits.value_bytes as usize, b' ');
-            }
+            value.resize(value.len().max(workload.value_bytes as usize), b' ');
             let value = Bytes::from(value);
             let has_condition = client.probe.is_none() && random.happens(200);
             let put = if has_condition {
@@ -334,7 +354,13 @@ impl<T: Tracer> World<T> {
         if let Some(probe) = &mut client.probe {
             probe.answered += 1;
             let is_ok = ended.is_ok() || ended == Err(Failure::Refused(Refusal::FULL).into());
-            check(is_ok, "I15", || format!("a call that began after the faults ended as {ended:?}"))?;
+            match probe.wanted {
+                Some((_, first_ticket)) if is_ok && ticket >= first_ticket => probe.left = 0,
+                Some(_) => {}
+                None => {
+                    check(is_ok, "I15", || format!("a call that began after the faults ended as {ended:?}"))?
+                }
+            }
         }
         let number = if let What::Single(_, number) = call.what { number } else { None };
         match ended {

@@ -89,6 +89,7 @@ impl<T: Tracer> World<T> {
     /// Partitions have ended. What they held back arrives after a pause that may be as long as the
     /// partition: TCP tries again more and more rarely.
     pub(crate) fn let_through(&mut self) {
+        self.let_controls_through();
         let open = |(from, to): &(usize, usize)| !self.network.is_cut(*from, *to);
         let open: Vec<(usize, usize)> = self.held.keys().copied().filter(open).collect();
         for (from, to) in open {

@@ -118,6 +118,14 @@ counters! {
     MessageLate: "messages late";
     PermanentDead: "runs that end with a dead minority";
     PermanentCut: "runs that end in a partial partition";
+    LastingTopology: "runs that end with faults between sites";
+    LastingLeftBehind: "such runs with a learner that can't catch up";
+    LastingNoneFit: "such runs in which no proposer is fit, and one leads";
+    LastingChoked: "such runs in which a leader behind a choked link gave way";
+    LastingAllChoked: "such runs in which all links are choked, and the lead stays";
+    LastingWrite: "clients that had to get a write through such faults";
+    LastingRead: "clients that had to get a read through such faults";
+    SettledByAcceptor: "requests to settle a slot that an acceptor passed on";
     Election: "ballots that passed Phase 1";
     Preempted: "nacks";
     ChunkedPromise: "promises in several chunks";

@@ -6,7 +6,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::tuning::Tuning;
-use synod_protocol::{Control, NodeId, Slot, Value, wire};
+use synod_protocol::{NodeId, Slot, Value, wire};
 
 use crate::coverage::Happening;
 use crate::network::End;
@@ -95,27 +95,6 @@ impl<T: Tracer> World<T> {
         }
         self.arrive(at, Event::Arrive { from, to, message: Box::new(message), connection, outlives });
         Ok(())
-    }
-
-    /// A control message is never lost on an open connection, and is read before later messages. It
-    /// waits for its receiver's next step. Only those that are repeated are lost in a partition.
-    pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
-        match control {
-            Control::Relay(other, note) => return self.send_note(from, to, (other, note)),
-            Control::LeaderMoved(_) => return,
-            _ => {}
-        }
-        self.coverage.add(Happening::CallersReported, u64::from(matches!(control, Control::TxnCosts(..))));
-        let (index, target) = (self.index_of(from), self.index_of(to));
-        let is_repeated =
-            matches!(control, Control::Follow { .. } | Control::HearsLeader | Control::Receiving);
-        if is_repeated && self.network.is_cut(index, target) {
-            return;
-        }
-        let end = self.network.end(index, target).filter(|end| end.peer == to);
-        if let Some(socket) = end.and_then(|end| self.network.socket(target, end.connection)) {
-            self.nodes[target].inbox.push(Input::Control { from, on: socket.id, control: control.into() });
-        }
     }
 
     fn arrive(&mut self, at: Us, event: Event) {

@@ -3,7 +3,7 @@
 
 use synod_process::{Batch, Process};
 use synod_protocol::role::Role;
-use synod_protocol::{Control, HandoverNote, Location, NodeId, Placement, ProposerId};
+use synod_protocol::{Control, Location, NodeId, Placement, ProposerId};
 
 use crate::coverage::Happening;
 use crate::fault::Shift;
@@ -12,7 +12,7 @@ use crate::node_indexes::OPERATOR;
 use crate::plan::{Plan, Us};
 use crate::story::Tracer;
 use crate::violation::{Check, check};
-use crate::world::{Event, World};
+use crate::world::World;
 
 /// A preferred proposer must lead after this many times ten election timeouts. That allows for
 /// several doublings of its wait.
@@ -86,28 +86,6 @@ impl<T: Tracer> World<T> {
             let down_us = if self.is_calm { 1_000 } else { down_us };
             self.end(index, false);
             self.start_later(index, down_us, down_us);
-        }
-    }
-
-    /// Sends a note of a handover as any message: it may be lost, late or repeated.
-    pub(crate) fn send_note(&mut self, from: NodeId, to: NodeId, note: (ProposerId, HandoverNote)) {
-        if let (NodeId::Proposer(_), HandoverNote::TakeOver { delay_ms, .. }) = (from, note.1) {
-            self.see(if delay_ms > 0 { Happening::SlowLeaderGaveWay } else { Happening::HandedOver });
-        }
-        let (index, target) = (self.index_of(from), self.index_of(to));
-        let Some(end) = self.network.end(index, target).filter(|end| end.peer == to) else { return };
-        let (connection, is_ordered) = (end.connection, self.weather.ordered);
-        if self.network.is_cut(index, target)
-            || (!is_ordered && self.random.network.happens(self.weather.lost))
-        {
-            return;
-        }
-        for _ in 0..=u8::from(!is_ordered && self.random.network.happens(self.weather.repeated)) {
-            let late_us =
-                if self.random.network.happens(self.weather.late) { self.weather.late_us } else { 0 };
-            let us = self.way_us(index, target) + self.random.network.between(0, late_us);
-            let control = Box::new(Control::Relay(note.0, note.1));
-            self.after(us, Event::Note { from, index: target, connection, control });
         }
     }
 

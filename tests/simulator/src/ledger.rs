@@ -16,6 +16,7 @@ mod ranges;
 mod recovery;
 mod rights;
 mod stores;
+mod topology;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -39,6 +40,7 @@ use pins::Pins;
 pub(crate) use recovery::{SurvivingState, Survivor};
 use rights::Rights;
 use stores::Stores;
+pub(crate) use topology::{Link, Topology};
 
 /// The votes of one ballot for one slot.
 struct Ballotted {

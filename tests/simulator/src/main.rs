@@ -158,6 +158,9 @@ fn print_plan(plan: &Plan) {
         print(&format!("{number:>4}  {:>10.3} ms  {fault}", *at as f64 / 1e3));
     }
     print(&format!("ends with {:?} dead, {} directed pairs cut", plan.ending.dead, plan.ending.cut.len()));
+    if let Some(lasting) = plan.lasting {
+        print(&format!("then sites with lasting faults: {lasting:?}"));
+    }
 }
 
 fn print_reduced(outcome: &Outcome, plan: &Plan) {

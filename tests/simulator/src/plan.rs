@@ -8,6 +8,7 @@
 mod cluster;
 mod fair_scheduling;
 mod hosts;
+mod sites;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use crate::fault::{self, Fault};
 use crate::node_indexes::NodeIndexes;
 use crate::random::Random;
 pub use hosts::{Bandwidth, Hosts, Way};
+pub(crate) use sites::BULK_BYTES;
+pub use sites::Lasting;
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
 
@@ -50,6 +53,8 @@ pub(crate) mod stream {
     pub(crate) const AMBUSHES: u64 = 16;
     pub(crate) const READS: u64 = 20;
     pub(crate) const SHIFTS: u64 = 60;
+    pub(crate) const SITES: u64 = 72;
+    pub(crate) const TOPOLOGY: u64 = 73;
     pub(crate) const CAPS: u64 = 2_487;
     pub(crate) const FIRES: u64 = 42;
 }
@@ -90,6 +95,8 @@ impl Weather {
 pub struct Workload {
     /// Number of keys in use at a time.
     pub keys: u64,
+    /// Bytes to which the values of puts are padded.
+    pub value_bytes: u64,
     /// Calls of one client under way at once.
     pub at_once: u64,
     /// Longest pause between the end of a call and the next one.
@@ -161,6 +168,8 @@ pub struct Plan {
     pub faulty_us: Us,
     /// What stays broken afterwards.
     pub ending: Ending,
+    /// What breaks for good between sites, once everything else is checked.
+    pub lasting: Option<Lasting>,
 }
 
 impl Plan {
@@ -197,6 +206,7 @@ impl Plan {
         cluster.tuning.times = Timeouts::new(cluster.tuning.election_timeout_ms, RoundTrips::default());
         let workload = Workload {
             keys: random.between(1, 5),
+            value_bytes: 0,
             at_once,
             think_us: 2_000_000 * clients * at_once / calls_per_s,
             deadline_us: (random.magnitude(50_000, 1_000_000), random.magnitude(1_000_000, 5_000_000)),
@@ -230,10 +240,12 @@ impl Plan {
             faults: Vec::new(),
             faulty_us,
             ending,
+            lasting: None,
         };
         stores::draw(&mut Random::new(seed, stream::STORES), &mut plan);
         hosts::stretch(&mut plan);
         fair_scheduling::draw(seed, &mut plan);
+        sites::draw(seed, &mut plan);
         plan.faults = fault::draw(&mut Random::new(seed, stream::FAULTS), &plan);
         if plan.stores.checkpoints {
             plan.faults.extend(fault::draw_of_stores(&mut Random::new(seed, stream::STORE_FAULTS), &plan));

@@ -52,7 +52,8 @@ impl<T: Tracer> World<T> {
                     let think = self.random.workload.between(0, self.plan.workload.think_us);
                     self.set_timer(index, Timer::Think(caller), think);
                 }
-                let probe = index == self.index_of(self.node_indexes.probe());
+                let probe =
+                    index == self.index_of(self.node_indexes.probe()) && self.nodes[index].incarnation == 1;
                 Running::Client(Box::new(self.new_client(index, probe)))
             }
         };

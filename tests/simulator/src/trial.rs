@@ -1,5 +1,5 @@
 //! One run of one plan: first a phase with faults, then one without, in which the cluster must go
-//! on, then the verdict on everything that clients saw.
+//! on, in some plans one with faults that last, then the verdict on everything that clients saw.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,6 +11,7 @@ use synod_protocol::{LearnerId, NodeId, Slot};
 use crate::client::{PROBES, Probe};
 use crate::coverage::{Coverage, Happening};
 use crate::disaster;
+use crate::lasting;
 use crate::node::{Node, Running, Timer};
 use crate::plan::{Plan, Us, Weather};
 use crate::story::{Story, Tracer};
@@ -108,6 +109,7 @@ fn phases<T: Tracer>(world: &mut World<T>) -> Check {
     lead_on(world)?;
     relearn(world, target)?;
     world.restore_archive()?;
+    lasting::run(world)?;
     check_history(world)
 }
 
@@ -209,7 +211,7 @@ fn go_round<T: Tracer>(world: &mut World<T>) -> Check {
     world.network.cut(cut, true);
     let timeout_us = world.timeout_us() + world.checkpoints_us();
     if let Some(Running::Client(client)) = &mut world.nodes[probe].process {
-        client.probe = Some(Probe { left: PROBES, answered: 0, timeout_us });
+        client.probe = Some(Probe { left: PROBES, answered: 0, timeout_us, wanted: None });
     }
     world.set_timer(probe, Timer::Think(0), 0);
     let end = world.now + PROBES * (timeout_us + world.plan.workload.think_us);

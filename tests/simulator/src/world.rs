@@ -26,7 +26,7 @@ use crate::network::Network;
 use crate::node::{Input, Node, Running, Timer};
 use crate::node_indexes::NodeIndexes;
 use crate::operator::Edit;
-use crate::plan::{CLIENT_POSITIONS, Plan, Us, Weather, stream};
+use crate::plan::{Bandwidth, CLIENT_POSITIONS, Plan, Us, Weather, stream};
 use crate::random::Random;
 use crate::restored::DiskCopy;
 use crate::steps::Steps;
@@ -43,7 +43,7 @@ pub(crate) enum Event {
     /// A message arrives, if its receiver still has that connection. A message that `outlives` its
     /// connection always arrives.
     Arrive { from: NodeId, to: NodeId, message: Box<Message>, connection: u64, outlives: bool },
-    /// A note of a handover arrives, if its receiver still has that connection.
+    /// A control message that takes its time arrives, if its receiver still has that connection.
     Note { from: NodeId, index: usize, connection: u64, control: Box<Control> },
     /// A timer fires, unless it was set again or cancelled.
     Timer { index: usize, timer: Timer },
@@ -126,6 +126,10 @@ pub(crate) struct World<T> {
     pub(crate) removed_learners: BTreeSet<NodeId>,
     /// Events that partitions hold back, and since when, by directed pair.
     pub(crate) held: BTreeMap<(usize, usize), (Us, Vec<Event>)>,
+    /// The control messages that they hold back, with their connections.
+    pub(crate) held_controls: BTreeMap<(usize, usize), Vec<(u64, Control)>>,
+    /// The directed pairs whose link is choked.
+    pub(crate) choked: BTreeMap<(usize, usize), Bandwidth>,
     /// When the last event that they held back will have arrived, and the last attempt to connect
     /// that they swallowed is repeated.
     pub(crate) held_until: Us,
@@ -183,6 +187,8 @@ impl<T: Tracer> World<T> {
             namesakes: BTreeSet::new(),
             removed_learners: BTreeSet::new(),
             held: BTreeMap::new(),
+            held_controls: BTreeMap::new(),
+            choked: BTreeMap::new(),
             held_until: 0,
             weather: plan.weather.clone(),
             random,

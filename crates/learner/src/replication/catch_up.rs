@@ -218,6 +218,11 @@ impl CatchUp {
         self.floors.values().copied().filter(|floor| all && *floor > next).min()
     }
 
+    /// Takes the floor of `source` as a sign of truncation, even if that is only a peer's tail.
+    pub(super) fn suspect_truncation(&mut self, source: NodeId, floor: Slot) {
+        self.floors.insert(source, floor);
+    }
+
     /// Whether an acceptor has dropped the next slot, and the next source hasn't been asked for it.
     /// Without a peer there is no hurry, since nobody could send a snapshot.
     pub(super) fn is_confirming_truncation(&self, connected: &BTreeSet<NodeId>) -> bool {

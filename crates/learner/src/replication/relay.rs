@@ -36,11 +36,14 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn set_timer<S: Storage>(&self, state: &State<S>, effects: &mut Out) {
+        effects.set_named_timer(RELAY_TIMER, Delay::exactly(self.tick_ms(state)));
+    }
+
+    /// The time between two ticks.
+    pub(crate) fn tick_ms<S: Storage>(&self, state: &State<S>) -> u64 {
         let times = state.config.tuning.times;
         // Without a relay, the polls take the place of the leader's stream.
-        let ms =
-            if self.is_cut_off() && self.via.is_none() { times.heartbeat_ms } else { times.subscribe_ms };
-        effects.set_named_timer(RELAY_TIMER, Delay::exactly(ms));
+        if self.is_cut_off() && self.via.is_none() { times.heartbeat_ms } else { times.subscribe_ms }
     }
 
     /// Whether the leader has been silent for a while.

@@ -131,8 +131,16 @@ async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, R
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
     let cluster = &membership::current_cluster(cluster).await;
-    let ((status, diagnosis), (versions, stalls, loading)) =
+    let ((status, diagnosis), (mut versions, stalls, loading)) =
         tokio::join!(status_of_members(cluster), versions_and_stalls(cluster));
+    // Without a version, nothing is known to wait for an upgrade unless a cluster is formed.
+    let mut states = status.processes.iter().filter_map(|process| process.state.as_ref());
+    if versions.cluster_version.is_none()
+        && !states.any(|state| matches!(state, State::Acceptor { cluster: Some(_), .. }))
+    {
+        versions.awaiting_upgrade.clear();
+        versions.upgrade_blocked_by.clear();
+    }
     Overview { status, versions, diagnosis, stalls, loading }
 }
 

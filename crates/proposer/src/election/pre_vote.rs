@@ -38,6 +38,8 @@ pub struct PreVote {
     replies: BTreeMap<AcceptorId, (DiskId, Ballot, bool)>,
     /// For each of those replies, the ticks of the succession since it came.
     ages: BTreeMap<AcceptorId, u64>,
+    /// The ticks for which this proposer could have campaigned.
+    silent_ticks: u64,
     /// The stage of the pre-vote.
     pub resolve: PreVoteStage,
 }
@@ -59,7 +61,7 @@ impl PreVote {
     /// A new pre-vote, whose first probe has the number after `probe`.
     pub fn after(probe: u64) -> PreVote {
         let (replies, ages) = Default::default();
-        PreVote { probe: probe + 1, replies, ages, resolve: PreVoteStage::Watching }
+        PreVote { probe: probe + 1, replies, ages, silent_ticks: 0, resolve: PreVoteStage::Watching }
     }
 
     /// Begins another probe, for which earlier replies don't count.
@@ -96,8 +98,14 @@ impl PreVote {
     }
 
     /// One tick of the succession has passed.
-    pub(crate) fn age_replies(&mut self) {
+    pub(crate) fn on_tick(&mut self, rosters: &Rosters) {
         self.ages.values_mut().for_each(|age| *age += 1);
+        self.silent_ticks = if self.may_campaign(rosters) { self.silent_ticks + 1 } else { 0 };
+    }
+
+    /// Whether fitter proposers have had their head start of so many ticks.
+    pub(crate) fn has_waited(&self, ticks: u64) -> bool {
+        self.resolve != PreVoteStage::Watching || self.silent_ticks >= ticks
     }
 
     /// How many acceptors have replied lately, if they are enough to elect this proposer and to

@@ -1,9 +1,12 @@
 //! Succession: which proposer should lead, and when the leader hands over by itself.
 //!
-//! Every proposer measures its *delay*: what a write would take beyond the usual, because its
-//! timers fire late or its round trips have grown. Those that could lead report that to the leader.
-//! The leader gives way to a candidate that has been far quicker for a while, or that has a higher
-//! priority and has been healthy for a while. Three rules keep leaders from flapping:
+//! Proposers are ranked by their [`Handicap`] first: a leader gives way to a candidate with a
+//! lesser one, and never to one with a greater. Every proposer also measures its *delay*: what a
+//! write would take beyond the usual, because its timers fire late or its round trips have grown.
+//! Those that could lead report both to the leader. Among equal handicaps, it gives way to a
+//! candidate that has been far quicker for a while, that has far wider links while its own are the
+//! [bottleneck](super::bottleneck), or that has a higher priority and has been healthy for a while.
+//! Three rules keep leaders from flapping:
 //!
 //! * Delays are compared with each other, so a load that slows all proposers moves nothing.
 //! * If the successor of a slow leader is slow from the start, the work was the cause. It then
@@ -16,7 +19,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use synod_protocol::transport::timeouts::Timeouts;
-use synod_protocol::{Fitness, Pace, ProposerId};
+use synod_protocol::{Fitness, Handicap, Pace, ProposerId};
+
+use super::bottleneck::{Backlog, Bottleneck};
 
 // Times are counted in ticks, which last 100 ms with the default election timeout.
 /// The delay is the mean over this many ticks.
@@ -35,8 +40,8 @@ const RELIEF_TICKS: u64 = 100;
 const MAX_DOUBLINGS: u32 = 7;
 /// The waits halve after this long without a handover, or after eight times the longer wait.
 const CALM_TICKS: u64 = 600;
-/// With more bytes in flight, the leader's own messages may fill a narrow link. Its round trips
-/// then don't count as delay for [`HEALTHY_TICKS`].
+/// With more bytes in flight, the leader's own messages may fill a narrow link, and lengthen its
+/// round trips.
 const BULK_BYTES: u64 = 16 << 10;
 
 /// The mean length of a tick.
@@ -51,7 +56,10 @@ fn margin_ms(times: Timeouts) -> u64 {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Candidate {
+    handicap: Handicap,
     fitness: Fitness,
+    /// Ticks for which its handicap has been less than the leader's.
+    fitter_ticks: u64,
     /// Ticks since its last report.
     silent_ticks: u64,
     /// Ticks for which it has been about as quick and as well connected as the leader.
@@ -63,7 +71,11 @@ struct Candidate {
 /// Why the leader hands over by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
+    /// The leader has this handicap, and the candidate a lesser one.
+    Handicap(Handicap),
     Slow,
+    /// The leader's links carry no more than so many bytes a second.
+    Bottleneck(u64),
     Priority,
 }
 
@@ -94,8 +106,10 @@ pub(super) struct Succession {
     pace: Pace,
     /// The delay at each of the latest ticks, in milliseconds.
     delays: VecDeque<u64>,
-    /// Ticks until round trips count as delay again.
-    bulk_ticks: u64,
+    /// For the latest [`HEALTHY_TICKS`]: by how much round trips were longer than usual, or `None`
+    /// if more than [`BULK_BYTES`] were in flight.
+    network_delays: VecDeque<Option<u64>>,
+    bottleneck: Bottleneck,
     candidates: BTreeMap<ProposerId, Candidate>,
     /// The delay with which the previous leader gave way; 0 once this one has proved quicker.
     inherited_delay_ms: u64,
@@ -116,15 +130,24 @@ impl Succession {
 
     /// Takes the measurements of one tick.
     pub(super) fn measure(&mut self, in_flight_bytes: u64, times: Timeouts) {
-        self.bulk_ticks =
-            if in_flight_bytes > BULK_BYTES { HEALTHY_TICKS } else { self.bulk_ticks.saturating_sub(1) };
         // The usual round trip is the shortest one, so jitter comes on top of it.
         let network_ms = times.round_trip_ms.saturating_sub(3 * self.pace.usual_round_trip_ms / 2);
+        self.network_delays.push_front((in_flight_bytes <= BULK_BYTES).then_some(network_ms));
+        self.network_delays.truncate(HEALTHY_TICKS as usize);
+        let bulk_ticks = self.network_delays.iter().filter(|delay| delay.is_none()).count() as u64;
+        // A queue of its own bytes drains in the pauses between them. What stays has another cause.
+        let network_ms = match bulk_ticks {
+            0 => network_ms,
+            _ if 2 * bulk_ticks < self.network_delays.len() as u64 => {
+                self.network_delays.iter().flatten().copied().min().unwrap_or(0)
+            }
+            _ => 0,
+        };
         if self.delays.len() == WINDOW_TICKS {
             self.delays.pop_front();
         }
         // A write waits for the leader twice: as a proposal, and as votes.
-        self.delays.push_back(2 * self.pace.lag_ms + if self.bulk_ticks > 0 { 0 } else { network_ms });
+        self.delays.push_back(2 * self.pace.lag_ms + network_ms);
         self.slow_damping.on_tick();
         self.priority_damping.on_tick();
     }
@@ -143,9 +166,10 @@ impl Succession {
         self.led_ticks < NEWS_TICKS
     }
 
-    /// The candidates that reach at least so many peers.
+    /// The candidates without a handicap that reach at least so many peers.
     pub(super) fn reaching(&self, peers: u32) -> impl Iterator<Item = ProposerId> {
-        self.candidates.iter().filter(move |(_, it)| it.fitness.peers >= peers).map(|(id, _)| *id)
+        let is_fit = move |it: &Candidate| it.handicap == Handicap::None && it.fitness.peers >= peers;
+        self.candidates.iter().filter(move |(_, it)| is_fit(it)).map(|(id, _)| *id)
     }
 
     /// The fitness of this proposer, which has this priority and reaches so many peers.
@@ -157,9 +181,23 @@ impl Succession {
         fitness
     }
 
-    pub(super) fn on_candidate(&mut self, from: ProposerId, fitness: Fitness) {
+    /// The usual round trip of this proposer to a quorum.
+    pub(super) fn usual_ms(&self) -> u64 {
+        self.pace.usual_round_trip_ms
+    }
+
+    pub(super) fn on_candidate(&mut self, from: ProposerId, handicap: Handicap, fitness: Fitness) {
         let candidate = self.candidates.entry(from).or_default();
-        (candidate.fitness, candidate.silent_ticks) = (fitness, 0);
+        (candidate.handicap, candidate.fitness, candidate.silent_ticks) = (handicap, fitness, 0);
+    }
+
+    pub(super) fn on_bandwidth(&mut self, from: ProposerId, bytes_per_s: u64) {
+        self.bottleneck.on_bandwidth(from, bytes_per_s);
+    }
+
+    /// The handicap that a candidate has reported; none if it is unknown.
+    pub(super) fn handicap_of(&self, candidate: ProposerId) -> Handicap {
+        self.candidates.get(&candidate).map_or(Handicap::None, |candidate| candidate.handicap)
     }
 
     pub(super) fn forget(&mut self, candidate: ProposerId) {
@@ -173,6 +211,7 @@ impl Succession {
 
     pub(super) fn on_step_down(&mut self) {
         self.candidates.clear();
+        self.bottleneck = Bottleneck::default();
         self.led_ticks = 0;
         self.inherit(0);
     }
@@ -182,18 +221,26 @@ impl Succession {
         self.candidates.get(&candidate).map_or(0, |candidate| candidate.fitness.usual_ms)
     }
 
-    /// The candidates, best first: those that aren't slow, by priority, then by speed.
+    /// The candidates, best first: by handicap, then those that aren't slow, by priority, and by speed.
     pub(super) fn ranking(&self, times: Timeouts) -> Vec<ProposerId> {
         let least_ms = self.candidates.values().map(|it| it.fitness.delay_ms).min().unwrap_or(0);
         let mut ranking: Vec<_> = self.candidates.iter().map(|(id, it)| (*id, it.fitness)).collect();
-        ranking.sort_by_key(|(_, it)| {
-            (is_far_slower(it.delay_ms, least_ms, times), Reverse((it.priority, it.peers)), total_ms(it))
+        ranking.sort_by_key(|(id, it)| {
+            let is_slow = is_far_slower(it.delay_ms, least_ms, times);
+            (self.handicap_of(*id), is_slow, Reverse((it.priority, it.peers)), total_ms(it))
         });
         ranking.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// One tick of the leader, whose fitness is `own`. Returns the successor if it should give way.
-    pub(super) fn review(&mut self, own: Fitness, times: Timeouts) -> Option<(ProposerId, Reason)> {
+    /// One tick of the leader, which has this handicap and the fitness `own`. Returns the successor if
+    /// it should give way.
+    pub(super) fn review(
+        &mut self,
+        handicap: Handicap,
+        own: Fitness,
+        backlog: Backlog,
+        times: Timeouts,
+    ) -> Option<(ProposerId, Reason)> {
         let margin_ms = margin_ms(times);
         let is_relieved = 2 * own.delay_ms < self.inherited_delay_ms;
         self.relief_ticks =
@@ -211,16 +258,29 @@ impl Succession {
             let is_quicker = is_far_slower(own.delay_ms, other.delay_ms, times)
                 && (self.was_quick || own.delay_ms / 2 > self.inherited_delay_ms)
                 && total_ms(&own) > total_ms(&other).saturating_add(margin_ms);
-            let is_healthy =
-                other.peers >= own.peers && other.delay_ms <= 2 * own.delay_ms + 2 * margin_ms / 3;
+            let is_healthy = candidate.handicap <= handicap
+                && other.peers >= own.peers
+                && other.delay_ms <= 2 * own.delay_ms + 2 * margin_ms / 3;
             candidate.silent_ticks += 1;
+            candidate.fitter_ticks =
+                if candidate.handicap < handicap { candidate.fitter_ticks + 1 } else { 0 };
             candidate.quicker_ticks = if is_quicker { candidate.quicker_ticks + elapsed_ticks } else { 0 };
             candidate.healthy_ticks = if is_healthy { candidate.healthy_ticks + 1 } else { 0 };
         }
-        self.ranking(times).into_iter().find_map(|id| {
-            let Candidate { fitness, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
+        let slow_ticks = SLOW_TICKS << self.slow_damping.doublings;
+        // A leader that answers nobody loses nothing if the lead flaps.
+        let unfit_ticks = if handicap == Handicap::NoLearner { NEWS_TICKS } else { slow_ticks };
+        let overdue_ticks = (times.step_down_ms + 4 * own.usual_ms).div_ceil(tick_ms(times)) as usize;
+        let carried = self.bottleneck.measure(backlog, tick_ms(times), overdue_ticks, slow_ticks);
+        let ranking = self.ranking(times).into_iter();
+        ranking.filter(|id| self.handicap_of(*id) <= handicap).find_map(|id| {
+            let Candidate { fitness, fitter_ticks, healthy_ticks, quicker_ticks, .. } = self.candidates[&id];
             let is_preferred = fitness.priority > own.priority && self.inherited_delay_ms == 0;
-            if quicker_ticks >= SLOW_TICKS << self.slow_damping.doublings {
+            if let Some(carried) = carried.filter(|carried| self.bottleneck.is_wider(id, *carried)) {
+                Some((id, Reason::Bottleneck(carried)))
+            } else if fitter_ticks >= unfit_ticks {
+                Some((id, Reason::Handicap(handicap)))
+            } else if quicker_ticks >= slow_ticks {
                 Some((id, Reason::Slow))
             } else {
                 (is_preferred && healthy_ticks >= HEALTHY_TICKS << self.priority_damping.doublings)
@@ -232,7 +292,8 @@ impl Succession {
     /// The leader has followed the advice of [`Succession::review`].
     pub(super) fn on_gave_way(&mut self, reason: Reason) {
         match reason {
-            Reason::Slow => self.slow_damping.on_handover(),
+            Reason::Handicap(Handicap::NoLearner) => {}
+            Reason::Handicap(_) | Reason::Slow | Reason::Bottleneck(_) => self.slow_damping.on_handover(),
             Reason::Priority => self.priority_damping.on_handover(),
         }
     }

@@ -77,6 +77,8 @@ pub struct Pipeline {
     required: BTreeMap<Slot, Value>,
     in_flight: BTreeMap<Slot, InFlight>,
     in_flight_bytes: u64,
+    /// Bytes of all values that this ballot has got chosen.
+    chosen_bytes: u64,
     queue: VecDeque<Queued>,
     queued_bytes: u64,
     /// Chosen values kept for acceptors and learners that are behind. No gaps; ends at `chosen`.
@@ -104,6 +106,7 @@ impl Pipeline {
             required: entries.into_iter().map(|entry| (entry.slot, entry.value)).collect(),
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
+            chosen_bytes: 0,
             queue: VecDeque::new(),
             queued_bytes: 0,
             retained: BTreeMap::new(),
@@ -134,6 +137,14 @@ impl Pipeline {
 
     pub(crate) fn in_flight_bytes(&self) -> u64 {
         self.in_flight_bytes
+    }
+
+    pub(crate) fn first_in_flight_bytes(&self) -> u64 {
+        self.in_flight.first_key_value().map_or(0, |(_, flight)| flight.value.len() as u64)
+    }
+
+    pub(crate) fn chosen_bytes(&self) -> u64 {
+        self.chosen_bytes
     }
 
     /// Bytes of commands that wait.
@@ -169,9 +180,22 @@ impl Pipeline {
         commands: &Value,
         tuning: &Tuning,
     ) -> Result<(), ProposeRefusal> {
+        let count = command::count(commands).ok_or(ProposeRefusal::Malformed)?;
+        self.enqueue_counted(from, tag, commands, count, tuning)
+    }
+
+    /// Like [`Pipeline::enqueue`], for `count` commands that are known to be well-formed.
+    #[inline]
+    pub(crate) fn enqueue_counted(
+        &mut self,
+        from: NodeId,
+        tag: u64,
+        commands: &Value,
+        count: u32,
+        tuning: &Tuning,
+    ) -> Result<(), ProposeRefusal> {
         let max_commands = u32::try_from(tuning.batch_commands).unwrap_or(u32::MAX);
         let max_bytes = usize::try_from(tuning.batch_bytes).unwrap_or(usize::MAX);
-        let count = command::count(commands).ok_or(ProposeRefusal::Malformed)?;
         if self.queued_bytes + commands.len() as u64 > tuning.queue_bytes || self.is_backed_up() {
             return Err(busy(tuning));
         }
@@ -290,6 +314,7 @@ impl Pipeline {
             let Some((slot, flight)) = self.in_flight.pop_first() else { break };
             self.chosen = slot;
             self.in_flight_bytes -= flight.value.len() as u64;
+            self.chosen_bytes += flight.value.len() as u64;
             self.retained_bytes += flight.value.len() as u64;
             self.retained.insert(slot, flight.value);
         }

@@ -1,6 +1,7 @@
 //! The quorum check, like `CheckQuorum` in etcd-io/raft. A leader steps down when no Phase-2 quorum
-//! of acceptors has replied for a whole period, or when no member learner has been subscribed for
-//! several. Such a leader can serve no client, so another proposer should take over (I15).
+//! of acceptors has replied for a whole period. Such a leader can serve no client, so another
+//! proposer should take over (I15). A user of [`crate::Leader`] that has no handovers may also let
+//! it step down after several periods without a learner.
 //!
 //! The first period lasts an election timeout, and each later one `step_down_ms`. The progress
 //! tracker records which acceptors have replied.

@@ -89,11 +89,12 @@ fn a8_two_backlogs_take_turns_and_a_keepalive_goes_first() {
 }
 
 #[test]
-fn a8_one_address_is_not_scheduled() {
-    let world = &mut leader(1).0;
-    calls(world, (10, None), DELETE, 100);
-    calls(world, (11, None), DELETE, 100);
-    assert!(!world.proposer.fair_queue.is_active());
+fn a8_the_keepalives_of_a_lone_caller_go_first_too() {
+    let (mut world, ballot) = leader(1);
+    calls(&mut world, (10, None), DELETE, 100);
+    calls(&mut world, (11, None), Operation::KeepAlive, 2);
+    let order = choose(&mut world, ballot, 2, |call| call.sequence);
+    assert_eq!(order[..2], [11, 11], "A8: the keepalives wait");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use super::*;
 use crate::election::pre_vote::Precedence;
 use crate::handover::{TICK, TIMEOUT};
 
+mod lasting;
+
 const P2: ProposerId = ProposerId(2);
 const P3: ProposerId = ProposerId(3);
 /// The ballot of another leader.

@@ -81,7 +81,8 @@ fn a_queue_that_needs_more_than_two_resend_rounds_is_busy() {
     let mut tag = 0;
     let mut offer = |world: &mut World| {
         tag += 1;
-        refusals(&world.message(C7, propose(tag, 1))).len()
+        // Each caller stays within its share of the fair queue.
+        refusals(&world.message(ClientId(tag).into(), propose(tag, 1))).len()
     };
     let choose = |world: &mut World, slots: &[u64]| {
         [1, 2].into_iter().for_each(|id| drop(world.message(acceptor(id), accepted(ballot, slots, 0))));
@@ -135,7 +136,7 @@ fn unanswered_accepts_are_retransmitted_in_the_same_ballot() {
 }
 
 #[test]
-fn a_leader_steps_down_without_a_quorum_and_without_learners() {
+fn a_leader_steps_down_without_a_quorum_but_not_for_want_of_learners() {
     let (mut world, ballot) = World::leading();
     world.message(acceptor(1), accepted(ballot, &[], 0));
     world.message(acceptor(2), accepted(ballot, &[], 0));
@@ -147,13 +148,22 @@ fn a_leader_steps_down_without_a_quorum_and_without_learners() {
 
     let (mut world, ballot) = World::leading();
     world.step(|proposer, effects| proposer.on_link(L1, false, effects));
-    for check in 1..=5 {
+    for check in 1..=9 {
         assert!(matches!(world.proposer.phase, Phase::Leading(_)), "check {check}");
         world.message(acceptor(1), accepted(ballot, &[], 0));
         world.message(acceptor(2), accepted(ballot, &[], 0));
         world.timer(Timer::Check);
     }
-    assert!(matches!(world.proposer.phase, Phase::PreVote(_)));
+    // The released check still tells a caller that asks for it.
+    let Phase::Leading(mut leader) = world.proposer.phase else { panic!("it has stepped down") };
+    let checks = [(); 5].map(|()| {
+        for id in 1..=2 {
+            let ToProposer::Accepted(reply) = accepted(ballot, &[], 0) else { unreachable!() };
+            leader.on_accepted(AcceptorId(id), &Accepted { disk: disk(id).into(), ..reply }, &tuning());
+        }
+        leader.check_quorum(false, &tuning(), &mut Out::default())
+    });
+    assert_eq!(checks[3..], [Ok(()), Err(StepDownReason::NoLearner)]);
 }
 
 /// a1 and a2 have voted for slots 1 and 2, and hold them; a3 has voted on nothing.

@@ -14,12 +14,14 @@ fn narrow(seed: u64) -> Option<Plan> {
         && !plan.stores.checkpoints;
     plan.ending.dead.clear();
     plan.ending.cut.clear();
+    plan.lasting = None;
     plan.disks.small.clear();
     (plan.weather.lost, plan.weather.repeated, plan.weather.late, plan.weather.ordered) = (0, 0, 0, true);
     (plan.journal.segment_bytes, plan.journal.block_bytes, plan.journal.prepare_step_bytes) =
         (2 << 20, 4 << 10, 256 << 10);
     (plan.cluster.tuning, plan.caps, plan.has_users) = (Tuning::default(), None, false);
     (plan.cluster.limits.value_bytes, plan.cluster.limits.sessions) = (128 << 10, 1_000);
+    plan.workload.value_bytes = plan.cluster.limits.value_bytes;
     plan.hosts.bandwidth = Some(Bandwidth::lasting(250_000));
     (plan.clients, plan.workload.at_once, plan.workload.think_us) = (1, 1, 200_000);
     (plan.workload.deadline_us, plan.faulty_us) = ((30_000_000, 30_000_000), 20_000_000);

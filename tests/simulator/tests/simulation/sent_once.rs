@@ -12,6 +12,7 @@ fn far_and_calm(seed: u64) -> Option<Plan> {
     plan.faults.clear();
     plan.ending.dead.clear();
     plan.ending.cut.clear();
+    plan.lasting = None;
     plan.disks.small.clear();
     (plan.weather.lost, plan.weather.repeated, plan.weather.late) = (0, 0, 0);
     // In a tiny journal, votes wait for free space.

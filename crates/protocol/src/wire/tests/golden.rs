@@ -183,6 +183,12 @@ fn controls() -> Vec<Control> {
             first_ago_us: 4,
             last_ago_us: 3,
         }]),
+        Control::Relay(p2, HandoverNote::Fallback(crate::Handicap::LearnerBehind, Fitness::default())),
+        Control::Relay(p2, HandoverNote::Bandwidth(5)),
+        Control::Handicap(crate::Handicap::NoLearner),
+        Control::Settle(Slot(5)),
+        Control::LinkProbe(7, Bytes::from_static(b"k")),
+        Control::LinkProbed(7, 1),
     ]
 }
 

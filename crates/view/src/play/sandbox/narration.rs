@@ -426,7 +426,7 @@ pub(super) fn wait(
     if is(before, PhaseName::Leading) && !is(after.as_ref(), PhaseName::Leading) {
         let said = Explanation::new(
             format!("{node} steps down."),
-            "For a while no majority of acceptors has answered it, or no learner.",
+            "For a while no majority of acceptors has answered it.",
         );
         return Moment::new(node, Mark::Fault, said);
     }

@@ -1,0 +1,101 @@
+//! Lag: whether this learner keeps up with the log, catches up, or is stuck.
+//!
+//! A leader whose learners can't apply a write answers nobody, so proposers rank themselves by what
+//! their learners report. Progress alone decides, so it doesn't matter why a learner lags: it may
+//! reach nobody who has its next slot, or its apply loop may be stalled. Safety doesn't depend on
+//! this.
+
+use synod_protocol::transport::timeouts::Timeouts;
+use synod_protocol::{Handicap, Slot};
+
+/// A learner is behind if it takes this many election timeouts to apply what it knows to be chosen.
+const BEHIND_TIMEOUTS: u64 = 2;
+/// It is stuck if it gets no further for this many.
+const STUCK_TIMEOUTS: u64 = 4;
+
+/// How far a learner is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Position {
+    pub(super) applied: Slot,
+    /// The bytes that have come of a snapshot, if one is needed.
+    pub(super) snapshot_bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Lag {
+    position: Position,
+    /// A slot that was known to be chosen, and the milliseconds since.
+    target: Slot,
+    target_ms: u64,
+    /// Milliseconds without progress, while there was something to apply.
+    idle_ms: u64,
+    handicap: Handicap,
+}
+
+impl Lag {
+    /// The handicap of a leader that has only this learner.
+    pub(super) fn handicap(&self) -> Handicap {
+        self.handicap
+    }
+
+    /// `elapsed_ms` have passed. Slots up to `known` are chosen. `is_fetching`: bytes of a reply
+    /// keep arriving, or the rate limit delays the next request.
+    pub(super) fn on_tick(
+        &mut self,
+        elapsed_ms: u64,
+        position: Position,
+        known: Slot,
+        is_fetching: bool,
+        times: Timeouts,
+    ) {
+        let has_moved = std::mem::replace(&mut self.position, position) != position;
+        let is_idle = !has_moved && !is_fetching && position.applied < known;
+        self.idle_ms = if is_idle { self.idle_ms + elapsed_ms } else { 0 };
+        self.target_ms += elapsed_ms;
+        let is_late = self.target_ms > BEHIND_TIMEOUTS * times.election_timeout_ms;
+        if position.applied >= self.target {
+            self.target = known;
+            self.target_ms = 0;
+        }
+        self.handicap = if self.idle_ms > STUCK_TIMEOUTS * times.election_timeout_ms {
+            Handicap::NoLearner
+        } else if is_late || position.snapshot_bytes.is_some() {
+            Handicap::LearnerBehind
+        } else {
+            Handicap::None
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The handicaps in order, while the applied and the known slot take these steps in each tick.
+    fn handicaps(known: u64, runs: &[(u64, u64, u64)]) -> Vec<Handicap> {
+        let (mut lag, mut applied, mut known, mut all) = (Lag::default(), 0, known, Vec::new());
+        for &(ticks, applied_step, known_step) in runs {
+            for _ in 0..ticks {
+                known += known_step;
+                applied = known.min(applied + applied_step);
+                let position = Position { applied: Slot(applied), snapshot_bytes: None };
+                lag.on_tick(100, position, Slot(known), false, Timeouts::default());
+                all.push(lag.handicap());
+            }
+        }
+        all.dedup();
+        all
+    }
+
+    #[test]
+    fn a_learner_is_judged_by_its_progress() {
+        use Handicap::{LearnerBehind, NoLearner, None};
+        assert_eq!(handicaps(0, &[(99, 0, 0)]), [None], "a quiet cluster");
+        assert_eq!(handicaps(30, &[(99, 10, 10)]), [None], "a steady lag of three ticks");
+        assert_eq!(handicaps(500, &[(200, 20, 10)]), [None, LearnerBehind, None]);
+        assert_eq!(
+            handicaps(5, &[(99, 0, 0), (9, 5, 0)]),
+            [None, LearnerBehind, NoLearner, LearnerBehind, None]
+        );
+    }
+}

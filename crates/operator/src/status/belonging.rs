@@ -1,0 +1,100 @@
+//! Which processes belong to the cluster (S12).
+//!
+//! A process of another cluster, or of none yet, opens no connection with the members. So it looks
+//! like a standby, and each of its links looks cut. Both signs have this one cause.
+
+use std::collections::BTreeMap;
+
+use synod_protocol::{ClusterId, HealthReport, NodeId};
+
+/// The cluster that each process names in its hello.
+#[derive(Debug, Default)]
+pub(super) struct Belonging(BTreeMap<NodeId, Option<ClusterId>>);
+
+impl Belonging {
+    pub(super) fn insert(&mut self, node: NodeId, cluster: Option<ClusterId>) {
+        self.0.insert(node, cluster);
+    }
+
+    /// The cluster of most acceptors that have answered, if any is formed.
+    fn cluster(&self) -> Option<ClusterId> {
+        let acceptors = self.0.iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)));
+        let named = Vec::from_iter(acceptors.filter_map(|(_, cluster)| *cluster));
+        named.iter().copied().max_by_key(|id| (named.iter().filter(|other| *other == id).count(), *id))
+    }
+
+    /// Whether `node` may be a part of the cluster: it says so, or hasn't answered.
+    pub(super) fn is_member(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_none_or(|own| own.is_some() && !self.is_foreign(node))
+    }
+
+    /// Whether `node` is a proposer or learner of another cluster than the acceptors'.
+    pub(super) fn is_foreign(&self, node: NodeId) -> bool {
+        let own = self.0.get(&node).copied().flatten();
+        !matches!(node, NodeId::Acceptor(_)) && own.zip(self.cluster()).is_some_and(|(own, ours)| own != ours)
+    }
+
+    /// What the row of a proposer or learner says, if it is no part of a formed cluster.
+    pub(super) fn problem(&self, node: NodeId) -> Option<String> {
+        let ours = self.cluster()?;
+        match (node, *self.0.get(&node)?) {
+            (NodeId::Proposer(_), Some(own)) if own != ours => Some(format!(
+                "it belongs to cluster {own}, not to the acceptors', and can't lead: restart it"
+            )),
+            (NodeId::Learner(_), Some(own)) if own != ours => Some(format!(
+                "it belongs to cluster {own}, not to the acceptors', and can't serve: restart it with another data directory"
+            )),
+            (NodeId::Proposer(_) | NodeId::Learner(_), None) => Some(
+                "it takes no part yet: it hasn't reached a quorum of formed acceptors since its start".into(),
+            ),
+            _ => None,
+        }
+    }
+
+    /// Removes the symptoms of links that have an end outside the cluster.
+    pub(super) fn drop_explained(&self, reports: &mut BTreeMap<NodeId, HealthReport>) {
+        let cluster_of = |node| self.0.get(&node).copied();
+        for (node, report) in reports {
+            report.symptoms.retain(|symptom| {
+                let theirs = symptom.peer().and_then(cluster_of);
+                theirs.is_none_or(|theirs| theirs.is_some() && Some(theirs) == cluster_of(*node))
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::{AcceptorId, LearnerId, ProposerId, Symptom};
+
+    use super::*;
+
+    const A1: NodeId = NodeId::Acceptor(AcceptorId(1));
+    const A2: NodeId = NodeId::Acceptor(AcceptorId(2));
+    const P1: NodeId = NodeId::Proposer(ProposerId(1));
+    const L1: NodeId = NodeId::Learner(LearnerId(1));
+
+    /// What is said of p1, and the peers that it is still said not to reach.
+    fn of_p1(clusters: [Option<u128>; 4]) -> (String, Vec<NodeId>) {
+        let belonging =
+            Belonging([A1, A2, P1, L1].into_iter().zip(clusters.map(|it| it.map(ClusterId))).collect());
+        let mut report = HealthReport::default();
+        report.symptoms = [A1, A2, L1].map(Symptom::Unreachable).into();
+        let mut reports = BTreeMap::from([(P1, report)]);
+        belonging.drop_explained(&mut reports);
+        let peers = reports[&P1].symptoms.iter().filter_map(Symptom::peer).collect();
+        (belonging.problem(P1).unwrap_or_default(), peers)
+    }
+
+    #[test]
+    fn s12_a_link_is_blamed_only_between_processes_of_one_cluster() {
+        let (ours, other) = (Some(1), Some(2));
+        assert_eq!(of_p1([None; 4]), (String::new(), vec![]), "not formed");
+        assert_eq!(of_p1([ours; 4]), (String::new(), vec![A1, A2, L1]));
+        assert_eq!(of_p1([ours, None, ours, other]), (String::new(), vec![A1]));
+        let (problem, peers) = of_p1([ours, ours, other, ours]);
+        assert!(problem.contains("can't lead") && peers.is_empty(), "{problem}");
+        let (problem, peers) = of_p1([ours, ours, None, ours]);
+        assert!(problem.contains("no part yet") && peers.is_empty(), "{problem}");
+    }
+}

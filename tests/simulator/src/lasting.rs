@@ -1,0 +1,330 @@
+//! I26: progress under faults that last. The processes are put at three sites, one of which may be
+//! a witness. One site may be cut off for a while, so that its learners are left behind, and its
+//! acceptors keep the votes of a deposed leader. Then links stay cut or choked for good.
+//!
+//! The ledger's [`Topology`] says who must lead and who must be served. Both must hold within the
+//! promised time, and the lead must come to rest. TigerBeetle's simulator has such a liveness mode.
+
+use synod_protocol::{NodeId, ProposerId};
+
+use crate::client::Service;
+use crate::coverage::Happening;
+use crate::fault::Shift;
+use crate::ledger::{Link, Topology};
+use crate::node::{Running, Timer};
+use crate::plan::{BULK_BYTES, Bandwidth, Lasting, Us, stream};
+use crate::random::Random;
+use crate::story::Tracer;
+use crate::violation::{Check, Violation, check};
+use crate::world::World;
+
+const SITES: usize = 3;
+/// The promise: service resumes within this many times ten election timeouts.
+const PROMISE: u64 = 6;
+/// Keepalives find a silent link within this time, after any number of false alarms.
+const NOTICE_US: Us = 25_000_000;
+/// The lead is at rest after this many times ten election timeouts without an election. A higher
+/// priority waits for less.
+const REST: u64 = 3;
+/// The elections that it may take to get there.
+const MAX_ELECTIONS: usize = 8;
+/// Bytes that a choked link carries in an election timeout.
+const CHOKED_BYTES: u64 = BULK_BYTES / 4;
+
+/// The site of each node, by its index.
+struct Sites(Vec<usize>);
+
+impl Sites {
+    /// Spreads the members of each role, and the clients.
+    fn draw<T: Tracer>(world: &World<T>, random: &mut Random) -> Sites {
+        let has_witness = random.happens(700);
+        let count = if has_witness { SITES - 1 } else { SITES };
+        let mut next = [(); 4].map(|()| random.below(count));
+        let mut sites = Vec::from_iter(world.nodes.iter().map(|node| {
+            let role = match node.id {
+                NodeId::Client(_) => 0,
+                server if !world.is_member(server) => return random.below(count),
+                NodeId::Acceptor(_) => 1,
+                NodeId::Proposer(_) => 2,
+                NodeId::Learner(_) => 3,
+            };
+            next[role] += 1;
+            next[role] % count
+        }));
+        if let Some(witness) = world.ledger.newest().now.quorums.acceptors().last().filter(|_| has_witness) {
+            sites[world.index_of(witness.into())] = SITES - 1;
+        }
+        Sites(sites)
+    }
+
+    /// The directed pairs of nodes at different sites that pass `test`.
+    fn pairs(&self, mut test: impl FnMut(usize, usize) -> bool) -> Vec<(usize, usize)> {
+        let all = (0..self.0.len()).flat_map(|from| (0..self.0.len()).map(move |to| (from, to)));
+        all.filter(|(from, to)| self.0[*from] != self.0[*to] && test(self.0[*from], self.0[*to])).collect()
+    }
+}
+
+/// Runs the plan's lasting faults, if it has any. The promise assumes no change of members.
+pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
+    let Some(lasting) = world.plan.lasting.filter(|_| world.edit.is_none()) else { return Ok(()) };
+    world.see(Happening::LastingTopology);
+    let random = &mut Random::new(world.plan.seed, stream::TOPOLOGY);
+    let sites = Sites::draw(world, random);
+    let names =
+        Vec::from_iter(world.nodes.iter().zip(&sites.0).map(|(node, site)| format!("{}:{site}", node.id)));
+    world.story.note(world.now, || format!("the sites are {}", names.join(" ")));
+    if lasting != Lasting::AllChoked && random.happens(700) {
+        let proposers = Vec::from_iter(world.plan.cluster.proposers.keys().copied());
+        world.shift(Shift::Prioritize(*random.pick(&proposers), 9));
+        pass(world, world.timeout_us() / 5)?;
+    }
+    match lasting {
+        Lasting::Cuts => cut(world, &sites, random),
+        Lasting::ChokedSite => choke_site(world, &sites),
+        Lasting::AllChoked => choke_all(world, &sites),
+    }
+}
+
+fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> Check {
+    let is_quiet = random.happens(300);
+    set_calling(world, true);
+    pass(world, world.timeout_us() / 5)?;
+    let away = random.below(SITES - 1);
+    let isolated = sites.pairs(|from, to| from == away || to == away);
+    let isolated = if random.happens(750) { isolated } else { Vec::new() };
+    world.story.note(world.now, || format!("site {away} is away: {}", !isolated.is_empty()));
+    world.network.cut(&isolated, true);
+    if is_quiet {
+        // Only the deposed leader gets further writes, so its votes stay the highest.
+        pass(world, world.timeout_us() / 20)?;
+        set_calling(world, false);
+    }
+    pass(world, random.between(world.timeout_us() / 2, 2 * world.timeout_us()))?;
+    let mut is_cut = [[false; SITES]; SITES];
+    let is_bridge = random.happens(400);
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        let ways = [(true, true), (true, true), (true, false), (false, true)];
+        if if is_bridge { other == 1 } else { random.happens(400) } {
+            (is_cut[one][other], is_cut[other][one]) = *random.pick(&ways);
+        }
+    }
+    let strays = *random.pick(&[0, 0, 0, 50, 150]);
+    let pairs = sites.pairs(|from, to| is_cut[from][to] || random.happens(strays));
+    world.story.note(world.now, || {
+        format!("cut for good: {is_cut:?}, and {strays} per thousand of the other pairs")
+    });
+    world.network.cut(&pairs, true);
+    world.network.cut(&isolated, false);
+    world.let_through();
+    // Fewer calls show as much from here on.
+    world.plan.workload.think_us *= 4;
+    let deadline = world.now + NOTICE_US;
+    until(world, deadline, has_noticed)?;
+    await_leader(world, PROMISE)?;
+    if !is_quiet {
+        await_rest(world)?;
+    }
+    await_service(world)?;
+    if is_quiet {
+        await_rest(world)?;
+    }
+    let (has_left_behind, is_none_fit) =
+        look(world, |now| (now.has_left_behind(), now.fit().is_empty() && now.leader.is_some()));
+    world.coverage.add(Happening::LastingLeftBehind, u64::from(has_left_behind));
+    world.coverage.add(Happening::LastingNoneFit, u64::from(is_none_fit));
+    Ok(())
+}
+
+/// The leader's site keeps only a trickle of its uplink.
+fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
+    let Some(leader) = leader(world) else { return Ok(()) };
+    let choked = sites.0[world.index_of(leader.into())];
+    choke(world, sites.pairs(|from, _| from == choked));
+    let must_move = !look(world, |now| now.is_led_well());
+    // Another proposer at that site may take the lead first, and the waits of each may have doubled.
+    await_leader(world, 3 * PROMISE)?;
+    world.coverage.add(Happening::LastingChoked, u64::from(must_move));
+    await_rest(world)?;
+    await_service(world)
+}
+
+/// No proposer would do better than the leader, so it must stay.
+fn choke_all<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
+    if world.plan.ending.cut.is_empty() {
+        await_rest(world)?;
+        world.await_preferred_leader()?;
+        let elections = world.ballots.len();
+        choke(world, sites.pairs(|_, _| true));
+        pass(world, REST * world.timeout_us())?;
+        world.see(Happening::LastingAllChoked);
+        check(world.ballots.len() == elections, "I26", || {
+            "the lead moves, though all links are narrow".into()
+        })?;
+    }
+    Ok(())
+}
+
+/// Chokes these links, and has the clients put about as much as one of them carries.
+fn choke<T: Tracer>(world: &mut World<T>, pairs: Vec<(usize, usize)>) {
+    world.story.note(world.now, || format!("{} directed pairs are choked for good", pairs.len()));
+    let timeout_ms = world.plan.cluster.tuning.election_timeout_ms;
+    let bandwidth = Bandwidth::lasting(CHOKED_BYTES * 1_000 / timeout_ms);
+    world.choked = pairs.into_iter().map(|pair| (pair, bandwidth)).collect();
+    world.weather.ordered = true;
+    let workload = &mut world.plan.workload;
+    (workload.value_bytes, workload.puts, workload.at_once) = (BULK_BYTES, 1_000, 1);
+    workload.think_us = 2 * world.plan.clients * timeout_ms * 1_000 * BULK_BYTES / CHOKED_BYTES;
+    workload.deadline_us = (30 * timeout_ms * 1_000, 30 * timeout_ms * 1_000);
+    set_calling(world, true);
+}
+
+fn set_calling<T: Tracer>(world: &mut World<T>, is_calling: bool) {
+    world.is_calling = is_calling;
+    for index in clients(world).into_iter().filter(|_| is_calling) {
+        for caller in 0..world.plan.workload.at_once {
+            let us = world.random.workload.between(0, world.plan.workload.think_us);
+            world.set_timer(index, Timer::Think(caller), us);
+        }
+    }
+}
+
+fn clients<T: Tracer>(world: &World<T>) -> Vec<usize> {
+    (0..world.nodes.len())
+        .filter(|index| matches!(world.nodes[*index].process, Some(Running::Client(_))))
+        .collect()
+}
+
+fn pass<T: Tracer>(world: &mut World<T>, us: Us) -> Check {
+    world.run(world.now + us, |_| false).map(drop)
+}
+
+/// Like [`World::run`], for a condition that is too costly to test after each event.
+fn until<T: Tracer>(
+    world: &mut World<T>,
+    deadline: Us,
+    is_done: impl Fn(&World<T>) -> bool,
+) -> Result<bool, Violation> {
+    while !is_done(world) {
+        if world.now >= deadline {
+            return Ok(false);
+        }
+        pass(world, world.timeout_us() / 20)?;
+    }
+    Ok(true)
+}
+
+fn link<T: Tracer>(world: &World<T>, one: NodeId, other: NodeId) -> Link {
+    let (one, other) = (world.index_of(one), world.index_of(other));
+    if world.network.is_cut(one, other) || world.network.is_cut(other, one) {
+        Link::Cut
+    } else if world.choked.contains_key(&(one, other)) || world.choked.contains_key(&(other, one)) {
+        Link::Choked
+    } else {
+        Link::Open
+    }
+}
+
+/// Whether no proposer has a connection with a learner across a cut any more.
+fn has_noticed<T: Tracer>(world: &World<T>) -> bool {
+    let ids = || world.nodes.iter().map(|node| node.id);
+    let pairs = ids().flat_map(|one| ids().map(move |other| (one, other)));
+    pairs.filter(|pair| matches!(pair, (NodeId::Proposer(_), NodeId::Learner(_)))).all(|(one, other)| {
+        link(world, one, other) > Link::Cut
+            || world.network.end(world.index_of(one), world.index_of(other)).is_none()
+    })
+}
+
+fn leader<T: Tracer>(world: &World<T>) -> Option<ProposerId> {
+    let ballots = world.nodes.iter().filter_map(|node| match &node.process {
+        Some(Running::Proposer(process)) => Some(process.role.leadership()?.0),
+        _ => None,
+    });
+    ballots.max().map(|ballot| ballot.proposer)
+}
+
+/// Asks the topology of this moment.
+fn look<T: Tracer, A>(world: &World<T>, ask: impl FnOnce(&Topology<'_>) -> A) -> A {
+    let mut topology = Topology {
+        ledger: &world.ledger,
+        link: &|one, other| link(world, one, other),
+        acceptors: Vec::new(),
+        proposers: Vec::new(),
+        learners: Default::default(),
+        leader: leader(world),
+    };
+    for (index, node) in world.nodes.iter().enumerate().filter(|(_, node)| world.is_member(node.id)) {
+        match (node.id, &node.process) {
+            (NodeId::Acceptor(id), Some(_)) if !node.is_disk_lost() && !world.is_left_out(index) => {
+                topology.acceptors.push(id);
+            }
+            (NodeId::Proposer(id), Some(_)) => topology.proposers.push(id),
+            (NodeId::Learner(id), Some(Running::Learner(process))) => {
+                topology.learners.insert(id, process.role.stored.applied());
+            }
+            _ => {}
+        }
+    }
+    ask(&topology)
+}
+
+fn await_leader<T: Tracer>(world: &mut World<T>, promise: u64) -> Check {
+    let deadline = world.now + promise * world.timeout_us();
+    let is_led = until(world, deadline, |world| look(world, |now| now.is_led_well()))?;
+    check(is_led, "I26", || {
+        look(world, |now| format!("{:?} leads for good, though these are fit: {:?}", now.leader, now.fit()))
+    })
+}
+
+/// The lead comes to rest, and rests where it should.
+fn await_rest<T: Tracer>(world: &mut World<T>) -> Check {
+    let first = world.ballots.len();
+    loop {
+        let elections = world.ballots.len();
+        check(elections <= first + MAX_ELECTIONS, "I26", || "the lead doesn't come to rest".into())?;
+        world.run(world.now + REST * world.timeout_us(), |world| world.ballots.len() > elections)?;
+        await_leader(world, 3 * PROMISE)?;
+        if world.ballots.len() == elections {
+            return Ok(());
+        }
+    }
+}
+
+/// The clients that have waited, and a new one, get what the topology owes them. Reads come first,
+/// since a write would fill the slots that they wait for.
+fn await_service<T: Tracer>(world: &mut World<T>) -> Check {
+    set_calling(world, false);
+    world.plan.workload.value_bytes = 0;
+    world.plan.workload.think_us = world.timeout_us() / 10;
+    for service in [Service::Read, Service::Write] {
+        let newcomer = world.index_of(world.node_indexes.probe());
+        world.end(newcomer, false);
+        world.start(newcomer)?;
+        world.story.note(world.now, || format!("the clients insist on a {service:?}"));
+        let (all, timeout_us) = (clients(world), PROMISE * world.timeout_us());
+        for index in &all {
+            if let Some(Running::Client(client)) = &mut world.nodes[*index].process {
+                client.insist(service, timeout_us);
+            }
+            world.set_timer(*index, Timer::Think(0), 0);
+        }
+        let unserved = |world: &World<T>| {
+            let nodes = all.iter().map(|index| &world.nodes[*index]);
+            let waiting =
+                nodes.filter(|node| matches!(&node.process, Some(Running::Client(it)) if it.is_insisting()));
+            look(world, |now| {
+                let is_owed = |id: &NodeId| {
+                    if service == Service::Read { now.owes_reads(*id) } else { now.owes_writes(*id) }
+                };
+                Vec::from_iter(waiting.map(|node| node.id).filter(is_owed))
+            })
+        };
+        let seen = if service == Service::Read { Happening::LastingRead } else { Happening::LastingWrite };
+        world.coverage.add(seen, unserved(world).len() as u64);
+        let deadline = world.now + timeout_us + world.learning_us();
+        let is_served = until(world, deadline, |world| unserved(world).is_empty())?;
+        check(is_served, "I26", || {
+            format!("{:?} get no {service:?}, while {:?} leads", unserved(world), leader(world))
+        })?;
+    }
+    Ok(())
+}

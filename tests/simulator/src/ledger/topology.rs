@@ -1,0 +1,126 @@
+//! I26: who must lead, and who must be served, given who reaches whom. This is the promise of
+//! progress in the guarantees, worked out from links, disks and applied slots. It asks no role
+//! whether it is fit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Slot};
+
+use super::Ledger;
+
+/// What two processes have between them, by the worse direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Link {
+    Cut,
+    Choked,
+    Open,
+}
+
+/// The processes that run, and their links, at one moment.
+pub(crate) struct Topology<'a> {
+    pub(crate) ledger: &'a Ledger,
+    pub(crate) link: &'a dyn Fn(NodeId, NodeId) -> Link,
+    /// The members whose disks count.
+    pub(crate) acceptors: Vec<AcceptorId>,
+    pub(crate) proposers: Vec<ProposerId>,
+    /// The member learners, with their applied slots.
+    pub(crate) learners: BTreeMap<LearnerId, Slot>,
+    /// The proposer that leads the highest ballot.
+    pub(crate) leader: Option<ProposerId>,
+}
+
+impl Topology<'_> {
+    fn has(&self, least: Link, one: impl Into<NodeId>, other: impl Into<NodeId>) -> bool {
+        (self.link)(one.into(), other.into()) >= least
+    }
+
+    fn acceptors_of(&self, least: Link, node: impl Into<NodeId> + Copy) -> usize {
+        self.acceptors.iter().filter(|acceptor| self.has(least, node, **acceptor)).count()
+    }
+
+    /// Whether `proposer` can be elected, and get values chosen.
+    fn has_quorum(&self, proposer: ProposerId) -> bool {
+        let quorums = &self.ledger.newest().now.quorums;
+        self.acceptors_of(Link::Open, proposer) >= quorums.phase1().max(quorums.phase2())
+    }
+
+    /// The learners that can get every slot that they lack, over links that are at least `least`.
+    fn current(&self, least: Link) -> BTreeSet<LearnerId> {
+        let prefix = self.ledger.prefix();
+        let has_slots = |acceptor: AcceptorId, applied: Slot| {
+            let is_healed = self.leader.is_some_and(|leader| self.has(least, leader, acceptor));
+            let head = self.ledger.durable(acceptor).map(|durable| durable.head());
+            head.is_some_and(|head| head.floor <= applied.next() && (is_healed || head.held >= prefix))
+        };
+        let mut current = BTreeSet::new();
+        // A learner may get its slots from a peer, which gets them from another.
+        for _ in &self.learners {
+            for (&learner, &applied) in &self.learners {
+                if applied >= prefix
+                    || self
+                        .acceptors
+                        .iter()
+                        .any(|it| self.has(least, learner, *it) && has_slots(*it, applied))
+                    || current.iter().any(|peer: &LearnerId| self.has(least, learner, *peer))
+                {
+                    current.insert(learner);
+                }
+            }
+        }
+        current
+    }
+
+    /// Whether a learner can't catch up.
+    pub(crate) fn has_left_behind(&self) -> bool {
+        self.current(Link::Choked).len() < self.learners.len()
+    }
+
+    /// The proposers that are fit to lead, each with a current learner that it reaches.
+    pub(crate) fn fit(&self) -> Vec<(ProposerId, LearnerId)> {
+        let current = self.current(Link::Open);
+        let electable = self.proposers.iter().copied().filter(|proposer| self.has_quorum(*proposer));
+        let pairs = electable.flat_map(|proposer| current.iter().map(move |learner| (proposer, *learner)));
+        pairs.filter(|(proposer, learner)| self.has(Link::Open, *proposer, *learner)).collect()
+    }
+
+    /// Whether the leader gets writes chosen over links that are at least `least`.
+    fn chooses(&self, least: Link) -> bool {
+        let quorum = self.ledger.newest().now.quorums.phase2();
+        self.leader.is_some_and(|leader| self.acceptors_of(least, leader) >= quorum)
+    }
+
+    /// Whether a learner can answer them too.
+    fn serves(&self, least: Link) -> bool {
+        let is_heard = |learner| self.leader.is_some_and(|leader| self.has(Link::Choked, leader, learner));
+        self.chooses(least) && self.current(Link::Choked).into_iter().any(is_heard)
+    }
+
+    /// Whether the lead is where it should be: with a proposer that serves if any is fit, and else
+    /// with one that reaches a quorum if any does.
+    pub(crate) fn is_led_well(&self) -> bool {
+        if self.fit().is_empty() {
+            self.chooses(Link::Choked) || !self.proposers.iter().any(|proposer| self.has_quorum(*proposer))
+        } else {
+            self.serves(Link::Open)
+        }
+    }
+
+    /// Whether writes of `client` must succeed.
+    pub(crate) fn owes_writes(&self, client: NodeId) -> bool {
+        let is_free = |proposer| self.leader == Some(proposer) || !self.serves(Link::Choked);
+        self.fit().into_iter().any(|(proposer, learner)| {
+            self.has(Link::Open, client, proposer)
+                && self.has(Link::Open, client, learner)
+                && is_free(proposer)
+        })
+    }
+
+    /// Whether its linearizable reads must.
+    pub(crate) fn owes_reads(&self, client: NodeId) -> bool {
+        let quorum = self.ledger.newest().now.quorums.phase1();
+        let can_read = |learner: LearnerId| {
+            self.has(Link::Open, client, learner) && self.acceptors_of(Link::Open, learner) >= quorum
+        };
+        self.serves(Link::Open) && self.current(Link::Open).into_iter().any(can_read)
+    }
+}

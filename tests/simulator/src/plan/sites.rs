@@ -1,0 +1,45 @@
+//! What a seed means for the last part of a run, in which the processes lie at three sites, and
+//! links between those stay cut or choked (I26).
+
+use synod_protocol::tuning::Tuning;
+
+use super::{Plan, stream};
+use crate::random::Random;
+
+/// Plans that end so, per thousand of those that can.
+const SHARE: u64 = 500;
+/// Those with choked links, per thousand of those whose links are quick enough to show that.
+const CHOKED: u64 = 350;
+/// Bytes of a value while links are choked.
+pub(crate) const BULK_BYTES: u64 = 16 << 10;
+
+/// What stays broken between the sites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lasting {
+    /// Links are cut, in one direction or both.
+    Cuts,
+    /// The uplink of one site is choked.
+    ChokedSite,
+    /// The uplinks of all sites are.
+    AllChoked,
+}
+
+pub(super) fn draw(seed: u64, plan: &mut Plan) {
+    let random = &mut Random::new(seed, stream::SITES);
+    // The promise assumes room on the disks.
+    if plan.cluster.proposers.len() < 2 || !plan.disks.small.is_empty() || !random.happens(SHARE) {
+        return;
+    }
+    let is_quick = plan.longest_trip_us() < 20_000 && plan.cluster.tuning.election_timeout_ms >= 150;
+    let tuning = &mut plan.cluster.tuning;
+    if !is_quick || plan.has_users || !random.happens(CHOKED) {
+        // Learners that are cut off are soon left behind.
+        tuning.pin_bytes = tuning.pin_bytes.min(random.magnitude(2_000, 200_000));
+        plan.lasting = Some(Lasting::Cuts);
+        return;
+    }
+    let Tuning { window_bytes, queue_bytes, retained_bytes, .. } = Tuning::default();
+    *tuning = Tuning { window_bytes, queue_bytes, retained_bytes, ..tuning.clone() };
+    plan.cluster.limits.value_bytes = BULK_BYTES;
+    plan.lasting = Some(if random.happens(250) { Lasting::AllChoked } else { Lasting::ChokedSite });
+}
