@@ -121,8 +121,8 @@ impl Replication {
         }
     }
 
-    /// Measures the lag, `elapsed_ms` after the last time. Returns the handicap of a leader that has
-    /// only this learner.
+    /// Measures the lag, `elapsed_ms` after the last time. Returns the handicap of a leader that
+    /// has only this learner.
     pub(crate) fn measure_lag<S: Storage>(
         &mut self,
         elapsed_ms: u64,

@@ -190,8 +190,8 @@ impl FairQueue {
         Admission::Queued
     }
 
-    /// Passes to `release` the proposals whose turn it is, with their numbers of commands, until they fill the `free` space of the
-    /// leader's window. They get slots from `next_slot` on.
+    /// Passes to `release` the proposals whose turn it is, with their numbers of commands, until
+    /// they fill the `free` space of the leader's window. They get slots from `next_slot` on.
     pub(crate) fn dispatch(
         &mut self,
         mut free: WindowSpace,

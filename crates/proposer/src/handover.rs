@@ -139,8 +139,9 @@ impl Handover {
         of_learners.max(if self.link_probe.is_narrow() { Handicap::NarrowLinks } else { Handicap::None })
     }
 
-    /// The ticks that this proposer leaves to fitter ones before it campaigns: two backoffs for each
-    /// degree of its handicap. If none is fit, one still leads, so that members can be replaced.
+    /// The ticks that this proposer leaves to fitter ones before it campaigns: two backoffs for
+    /// each degree of its handicap. If none is fit, one still leads, so that members can be
+    /// replaced.
     pub(crate) fn head_start_ticks(&self, of_learners: Handicap, times: Timeouts) -> u64 {
         match self.handicap(of_learners) as u64 {
             _ if self.abstain_ticks > 0 => u64::MAX,

@@ -77,7 +77,8 @@ pub(crate) struct Probe {
     pub(crate) answered: u64,
     /// Microseconds that each call may take.
     pub(crate) timeout_us: Us,
-    /// If set, calls are of this kind and may fail. The first success from this ticket on ends them.
+    /// If set, calls are of this kind and may fail. The first success from this ticket on ends
+    /// them.
     pub(crate) wanted: Option<(Service, u64)>,
 }
 

@@ -141,7 +141,8 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
     let choked = sites.0[world.index_of(leader.into())];
     choke(world, sites.pairs(|from, _| from == choked));
     let must_move = !look(world, |now| now.is_led_well());
-    // Another proposer at that site may take the lead first, and the waits of each may have doubled.
+    // Another proposer at that site may take the lead first, and the waits of each may have
+    // doubled.
     await_leader(world, 3 * PROMISE)?;
     world.coverage.add(Happening::LastingChoked, u64::from(must_move));
     await_rest(world)?;

@@ -27,6 +27,8 @@ pub(super) struct Lag {
     /// A slot that was known to be chosen, and the milliseconds since.
     target: Slot,
     target_ms: u64,
+    /// The milliseconds that the target before it took.
+    last_target_ms: u64,
     /// Milliseconds without progress, while there was something to apply.
     idle_ms: u64,
     handicap: Handicap,
@@ -52,11 +54,11 @@ impl Lag {
         let is_idle = !has_moved && !is_fetching && position.applied < known;
         self.idle_ms = if is_idle { self.idle_ms + elapsed_ms } else { 0 };
         self.target_ms += elapsed_ms;
-        let is_late = self.target_ms > BEHIND_TIMEOUTS * times.election_timeout_ms;
         if position.applied >= self.target {
             self.target = known;
-            self.target_ms = 0;
+            self.last_target_ms = std::mem::take(&mut self.target_ms);
         }
+        let is_late = self.target_ms.max(self.last_target_ms) > BEHIND_TIMEOUTS * times.election_timeout_ms;
         self.handicap = if self.idle_ms > STUCK_TIMEOUTS * times.election_timeout_ms {
             Handicap::NoLearner
         } else if is_late || position.snapshot_bytes.is_some() {

@@ -221,7 +221,8 @@ impl Succession {
         self.candidates.get(&candidate).map_or(0, |candidate| candidate.fitness.usual_ms)
     }
 
-    /// The candidates, best first: by handicap, then those that aren't slow, by priority, and by speed.
+    /// The candidates, best first: by handicap, then those that aren't slow, by priority, and by
+    /// speed.
     pub(super) fn ranking(&self, times: Timeouts) -> Vec<ProposerId> {
         let least_ms = self.candidates.values().map(|it| it.fitness.delay_ms).min().unwrap_or(0);
         let mut ranking: Vec<_> = self.candidates.iter().map(|(id, it)| (*id, it.fitness)).collect();
@@ -232,8 +233,8 @@ impl Succession {
         ranking.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// One tick of the leader, which has this handicap and the fitness `own`. Returns the successor if
-    /// it should give way.
+    /// One tick of the leader, which has this handicap and the fitness `own`. Returns the successor
+    /// if it should give way.
     pub(super) fn review(
         &mut self,
         handicap: Handicap,
