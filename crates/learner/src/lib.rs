@@ -135,7 +135,7 @@ impl<S: Storage> Learner<S> {
     ) -> Result<(), ProtocolViolation> {
         let stream = self.relay.route(&self.state).filter(|stream| *stream != from);
         let is_delayed = stream.is_some_and(|stream| self.state.has_transfer(stream));
-        let outcome = self.replication.begin_fetched(from, &fetched, is_delayed);
+        let outcome = self.replication.begin_fetched(from, &fetched, is_delayed, effects);
         self.apply_loop().learn(from, fetched.first, fetched.values, effects)?;
         self.replication.end_fetched(outcome, &mut self.snapshot_receiver, &self.state, effects);
         Ok(())
@@ -191,8 +191,7 @@ impl<S: Storage> Learner<S> {
     }
 
     /// Tells the proposers if this learner has become more or less able to answer writes.
-    fn report_handicap(&mut self, effects: &mut Out) {
-        let elapsed_ms = self.relay.tick_ms(&self.state);
+    fn report_handicap(&mut self, elapsed_ms: u64, effects: &mut Out) {
         let lag = self.replication.measure_lag(elapsed_ms, &self.snapshot_receiver, &self.state);
         let handicap = if self.state.suspects_divergence { Handicap::NoLearner } else { lag };
         if std::mem::replace(&mut self.state.handicap, handicap) != handicap {
@@ -203,7 +202,11 @@ impl<S: Storage> Learner<S> {
     }
 
     fn on_relay_timer(&mut self, effects: &mut Out) {
-        self.report_handicap(effects);
+        let elapsed_ms = self.relay.tick_ms(&self.state);
+        self.report_handicap(elapsed_ms, effects);
+        let is_joining = self.snapshot_receiver.needs_snapshot() || self.snapshot_receiver.is_joining();
+        let is_awaited = self.demand.stream_mode() == StreamMode::AtOnce && !is_joining;
+        self.replication.bypass(elapsed_ms, is_awaited, &self.state, effects);
         let has_space = !self.replication.log().is_far_behind() && !self.snapshot_receiver.needs_snapshot();
         let awaited = self.quorum_reads.awaited_slot();
         let request = |is_relay| Control::Follow { wants_stream: is_relay && has_space, awaited };

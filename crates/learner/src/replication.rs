@@ -4,14 +4,17 @@
 //! the stream missed are fetched from acceptors and peers ([catch-up](catch_up)). If log truncation
 //! has removed them everywhere (S11), a [snapshot](crate::snapshot) is fetched instead. All values
 //! pass through the [log], from which the apply loop takes them in slot order (S7). A learner
-//! that hears no leader follows through a [relay], or by polling. Its [lag] is reported to the
-//! proposers.
+//! that hears no leader follows through a [relay], or by polling. A [bypass] gets round a
+//! choked link. The [lag] is reported to the proposers.
 
+mod bypass;
 mod catch_up;
 mod demand;
 mod lag;
 mod log;
 mod relay;
+
+use std::hash::{Hash, Hasher};
 
 use synod_protocol::message::{Fetch, Fetched, ToLearner};
 use synod_protocol::role::ProtocolViolation;
@@ -23,6 +26,7 @@ use tracing::{debug, error};
 use crate::snapshot::SnapshotReceiver;
 use crate::state::State;
 use crate::timer::Out;
+use bypass::{Bypass, Context};
 use catch_up::{CatchUp, POLL};
 pub(crate) use demand::Demand;
 use lag::{Lag, Position};
@@ -35,8 +39,28 @@ pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
     lag: Lag,
+    /// The chosen prefix that the stream has brought.
+    streamed: Streamed,
+    /// Present while chosen slots arrive as a transfer, and clients wait for them.
+    bypass: Option<Box<Bypass>>,
     /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows at once.
     awaits_apply: bool,
+}
+
+/// It only decides from whom slots are fetched, so `Eq` and `Hash` skip it.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streamed(Slot);
+
+impl PartialEq for Streamed {
+    fn eq(&self, _other: &Streamed) -> bool {
+        true
+    }
+}
+
+impl Eq for Streamed {}
+
+impl Hash for Streamed {
+    fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
 /// A reply to a Fetch whose values are being learned. [`Replication::begin_fetched`] makes it, and
@@ -58,11 +82,23 @@ pub(crate) struct FetchOutcome {
     next_before: Slot,
 }
 
+/// Whether slots can be fetched from `node`.
+fn is_source(node: &NodeId) -> bool {
+    matches!(node, NodeId::Acceptor(_) | NodeId::Learner(_))
+}
+
 impl Replication {
     /// Every slot up to `applied` is applied.
     pub(crate) fn new(applied: Slot, tuning: &Tuning) -> Replication {
         let log = Log::new(applied.next(), tuning.learner_buffer_bytes, tuning.learner_tail_bytes);
-        Replication { log, catch_up: CatchUp::default(), lag: Lag::default(), awaits_apply: false }
+        Replication {
+            log,
+            catch_up: CatchUp::default(),
+            lag: Lag::default(),
+            streamed: Streamed::default(),
+            bypass: None,
+            awaits_apply: false,
+        }
     }
 
     #[inline]
@@ -74,6 +110,7 @@ impl Replication {
     #[inline]
     pub(crate) fn on_chosen_prefix(&mut self, prefix: Slot) {
         self.log.advance_known(prefix);
+        self.streamed = Streamed(prefix);
     }
 
     /// Adds a chosen value to the log. Refuses a second, different value for a slot (S7).
@@ -131,10 +168,35 @@ impl Replication {
     ) -> Handicap {
         let snapshot_bytes = receiver.status().map(|progress| progress.bytes);
         let position = Position { applied: state.machine.applied(), snapshot_bytes };
-        let is_source = |node: &NodeId| matches!(node, NodeId::Acceptor(_) | NodeId::Learner(_));
         let is_fetching = receiver.is_paused() || state.transfers.iter().any(is_source);
         self.lag.on_tick(elapsed_ms, position, self.log.known(), is_fetching, state.config.tuning.times);
         self.lag.handicap()
+    }
+
+    /// Runs the bypass, `elapsed_ms` after the last time, if it `is_wanted`.
+    pub(crate) fn bypass<S: Storage>(
+        &mut self,
+        elapsed_ms: u64,
+        is_wanted: bool,
+        state: &State<S>,
+        effects: &mut Out,
+    ) {
+        let is_streaming = state.has_transfer(state.leader.proposer);
+        let is_fetching = self.log.gap().is_some() && state.transfers.iter().any(is_source);
+        // A stall isn't the fault of any link.
+        if !is_wanted || !(is_streaming || is_fetching) || self.log.peek().is_some() {
+            self.bypass = None;
+            return;
+        }
+        let learned = self.log.next().previous();
+        let now = Context {
+            next: self.log.next(),
+            delivered: if is_streaming { learned.min(self.streamed.0) } else { learned },
+            connected: &state.connected,
+            transfers: &state.transfers,
+            times: state.config.tuning.times,
+        };
+        self.bypass.get_or_insert_default().on_tick(elapsed_ms, &now, effects);
     }
 
     /// Asks acceptors and peers how far they have come.
@@ -149,7 +211,11 @@ impl Replication {
         source: NodeId,
         fetched: &Fetched,
         is_delayed: bool,
+        effects: &mut Out,
     ) -> FetchOutcome {
+        if let (Some(bypass), NodeId::Acceptor(acceptor)) = (&mut self.bypass, source) {
+            bypass.on_fetched(acceptor, fetched, self.log.next(), effects);
+        }
         if !is_delayed {
             self.log.advance_known(fetched.held);
         }

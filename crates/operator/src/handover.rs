@@ -102,7 +102,7 @@ pub async fn move_leader(
             });
             let why = match reply.await {
                 Ok(MoveReply::NoSuccessor) => {
-                    "no successor is ready; it must run this release, reach a quorum of acceptors and a learner that is as current as the leader's, and not have been the bottleneck"
+                    "no successor is ready; it must run this release, reach a quorum of acceptors and a learner, and have no greater handicap than the leader"
                 }
                 Ok(MoveReply::Busy) => "a reconfiguration or another handover is under way",
                 _ => "it hasn't handed over in time",

@@ -190,8 +190,14 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         others.push(other);
         answers.push((node, address, status));
     }
+    // The slots of another cluster say nothing about this one's disks.
+    let (mut answers, strangers): (Vec<_>, Vec<_>) =
+        answers.into_iter().partition(|(node, ..)| !belonging.is_foreign(*node));
     let signs = disks::examine(cluster, &mut answers).await;
     let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
+    answers.extend(strangers);
+    let order = Vec::from_iter(cluster.nodes().chain(cluster.observers()).map(|(node, _)| node));
+    answers.sort_by_key(|(node, ..)| order.iter().position(|listed| listed == node));
     let mut status = assess_members(cluster, answers, &unreached, |node| !belonging.is_foreign(node));
     status.certificates = crate::certificates::expiry_times(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();

@@ -57,6 +57,8 @@ pub(crate) struct Situation {
     pub(crate) leads: bool,
     /// How many acceptors it reaches; `None` if they couldn't elect it now.
     pub(crate) acceptors: Option<usize>,
+    /// How many of them hear another leader.
+    pub(crate) acceptors_with_leader: usize,
     /// How many learners it reaches that could answer, and the handicap that the best one leaves.
     pub(crate) learners: usize,
     pub(crate) handicap: Handicap,
@@ -228,9 +230,15 @@ impl Handover {
 
     /// Measures this proposer's links if that is due, and tells the leader the result.
     fn probe_links(&mut self, now: &Situation, effects: &mut Out) {
-        let Some(in_reach) = now.acceptors else { return self.link_probe.cancel() };
+        if now.acceptors.is_none() {
+            return self.link_probe.cancel();
+        }
         let quorums = &now.rosters.now.quorums;
-        let targets = Targets { all: quorums.acceptors().collect(), in_reach, quorum: quorums.phase2() };
+        let targets = Targets {
+            all: quorums.acceptors().collect(),
+            with_leader: now.acceptors_with_leader,
+            quorum: quorums.phase2(),
+        };
         let tick_ms = tick_ms(now.times);
         let distance_ticks = 2 * link_probe::ROUND_TRIPS * self.succession.usual_ms() / tick_ms;
         if let Some(bytes_per_s) = self.link_probe.on_tick(&targets, tick_ms, distance_ticks, effects)

@@ -382,7 +382,14 @@ impl Leader {
         effects: &mut Out,
     ) -> Result<(), StepDownReason> {
         let rosters = self.reconfig.rosters();
-        self.quorum_check.check(rosters.is_phase2(&self.progress.end_period()), has_learner)?;
+        let mut voters = self.progress.end_period();
+        // An acceptor's first reply may wait behind its promise.
+        for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
+            if self.healing.has_transfer(acceptor) && !self.progress.has_replied(acceptor) {
+                voters.push((acceptor, disk));
+            }
+        }
+        self.quorum_check.check(rosters.is_phase2(&voters), has_learner)?;
         self.quorum_check.start_period(&self.progress, tuning.times, effects);
         self.progress.refresh_free_space(&rosters.now.quorums);
         Ok(())

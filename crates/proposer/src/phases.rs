@@ -41,6 +41,8 @@ impl Phase {
             Phase::Preparing(_) => (None, None),
             Phase::Leading(leader) => (Some(leader), Some(leader.acceptors_in_reach())),
         };
+        let acceptors_with_leader =
+            if let Phase::PreVote(pre_vote) = self { pre_vote.acceptors_with_leader() } else { 0 };
         let rosters = self.rosters(known).clone();
         let learners = subscribers.handicaps(&rosters.now).filter(|it| *it < Handicap::NoLearner).count();
         let handicap = subscribers.handicap(&rosters.now);
@@ -51,6 +53,7 @@ impl Phase {
             ballot: leader.map_or(election.highest_ballot(), |leader| leader.ballot),
             leads: leader.is_some(),
             acceptors,
+            acceptors_with_leader,
             learners,
             handicap,
             is_reconfiguring: leader.is_some_and(|leader| leader.is_reconfiguring()),

@@ -235,6 +235,11 @@ impl ProgressTracker {
         }
     }
 
+    /// Whether the acceptor has ever replied in this ballot.
+    pub(crate) fn has_replied(&self, acceptor: AcceptorId) -> bool {
+        self.acceptors.contains_key(&acceptor)
+    }
+
     /// Whether the acceptor has replied in this period of the quorum check, or in the one before.
     pub(crate) fn is_active(&self, acceptor: AcceptorId) -> bool {
         self.acceptors.get(&acceptor).is_some_and(Progress::is_active)

@@ -80,7 +80,8 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
     }
     match lasting {
         Lasting::Cuts => cut(world, &sites, random),
-        Lasting::ChokedSite => choke_site(world, &sites),
+        Lasting::ChokedSite => choke_site(world, &sites, random),
+        Lasting::ChokedLink => choke_link(world, &sites, random),
         Lasting::AllChoked => choke_all(world, &sites),
     }
 }
@@ -135,10 +136,16 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
     Ok(())
 }
 
-/// The leader's site keeps only a trickle of its uplink.
-fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
+/// The leader's site keeps only a trickle of its uplink, and may lose its link to one site.
+fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> Check {
     let Some(leader) = leader(world) else { return Ok(()) };
     let choked = sites.0[world.index_of(leader.into())];
+    if random.happens(300) {
+        let lost = (choked + 1 + random.below(SITES - 1)) % SITES;
+        world
+            .network
+            .cut(&sites.pairs(|from, to| (from, to) == (choked, lost) || (from, to) == (lost, choked)), true);
+    }
     choke(world, sites.pairs(|from, _| from == choked));
     let must_move = !look(world, |now| now.is_led_well());
     // Another proposer at that site may take the lead first, and the waits of each may have
@@ -146,6 +153,24 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
     await_leader(world, 3 * PROMISE)?;
     world.coverage.add(Happening::LastingChoked, u64::from(must_move));
     await_rest(world)?;
+    await_service(world)
+}
+
+/// The leader's site keeps only a trickle to one other site, and gets far more writes than that
+/// carries. The learners there must get them through the third site.
+fn choke_link<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> Check {
+    let Some(leader) = leader(world) else { return Ok(()) };
+    let near = sites.0[world.index_of(leader.into())];
+    let far = (near + 1 + random.below(SITES - 1)) % SITES;
+    let is_client = |index: usize| matches!(world.nodes[index].id, NodeId::Client(_));
+    let pairs = sites.pairs(|from, to| (from, to) == (near, far) || (from, to) == (far, near));
+    // Clients keep to their side, or their watches would fill the link too.
+    let (of_clients, of_servers): (Vec<_>, Vec<_>) =
+        pairs.into_iter().partition(|(from, to)| is_client(*from) || is_client(*to));
+    world.network.cut(&of_clients, true);
+    choke(world, of_servers);
+    world.plan.workload.think_us /= 5;
+    pass(world, REST * world.timeout_us())?;
     await_service(world)
 }
 

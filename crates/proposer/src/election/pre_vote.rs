@@ -117,6 +117,12 @@ impl PreVote {
         is_enough.then_some(voters.len())
     }
 
+    /// How many acceptors have said lately that they hear a leader.
+    pub(crate) fn acceptors_with_leader(&self) -> usize {
+        let hearing = self.replies.iter().filter(|(_, (.., silent))| !silent);
+        hearing.filter(|(acceptor, _)| self.ages[*acceptor] <= MAX_REPLY_AGE).count()
+    }
+
     /// The highest ballot whose leader some acceptor hears.
     pub fn live_leader(&self) -> Option<Ballot> {
         self.replies.values().filter(|(.., silent)| !silent).map(|(_, ballot, _)| *ballot).max()

@@ -60,8 +60,8 @@ pub(super) struct LinkProbe {
 #[derive(Clone, Debug)]
 pub(super) struct Targets {
     pub(super) all: Vec<AcceptorId>,
-    /// How many of them reply to this proposer, and how many a write needs.
-    pub(super) in_reach: usize,
+    /// How many of them say that they hear the leader, and how many a write needs.
+    pub(super) with_leader: usize,
     pub(super) quorum: usize,
 }
 
@@ -148,7 +148,7 @@ impl LinkProbe {
     /// Returns whether the leader is delayed, and has been for a while.
     fn count_delay(&mut self, targets: &Targets) -> bool {
         let delayed = std::mem::take(&mut self.delayed).len();
-        let is_delayed = delayed > 0 && targets.in_reach < targets.quorum + delayed;
+        let is_delayed = delayed > 0 && targets.with_leader < targets.quorum + delayed;
         self.calm_ticks = if is_delayed { 0 } else { CALM_TICKS.min(self.calm_ticks + 1) };
         self.delayed_ticks =
             if self.calm_ticks < CALM_TICKS { self.delayed_ticks + u64::from(is_delayed) } else { 0 };

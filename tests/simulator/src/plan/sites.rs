@@ -9,7 +9,7 @@ use crate::random::Random;
 /// Plans that end so, per thousand of those that can.
 const SHARE: u64 = 500;
 /// Those with choked links, per thousand of those whose links are quick enough to show that.
-const CHOKED: u64 = 350;
+const CHOKED: u64 = 450;
 /// Bytes of a value while links are choked.
 pub(crate) const BULK_BYTES: u64 = 16 << 10;
 
@@ -20,6 +20,8 @@ pub enum Lasting {
     Cuts,
     /// The uplink of one site is choked.
     ChokedSite,
+    /// The link between two sites is.
+    ChokedLink,
     /// The uplinks of all sites are.
     AllChoked,
 }
@@ -41,5 +43,11 @@ pub(super) fn draw(seed: u64, plan: &mut Plan) {
     let Tuning { window_bytes, queue_bytes, retained_bytes, .. } = Tuning::default();
     *tuning = Tuning { window_bytes, queue_bytes, retained_bytes, ..tuning.clone() };
     plan.cluster.limits.value_bytes = BULK_BYTES;
-    plan.lasting = Some(if random.happens(250) { Lasting::AllChoked } else { Lasting::ChokedSite });
+    plan.lasting = Some(*random.pick(&[
+        Lasting::ChokedSite,
+        Lasting::ChokedSite,
+        Lasting::ChokedLink,
+        Lasting::ChokedLink,
+        Lasting::AllChoked,
+    ]));
 }

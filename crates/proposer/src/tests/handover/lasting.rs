@@ -148,6 +148,32 @@ fn a_follower_measures_its_links_only_while_every_quorum_waits_for_the_leader() 
 }
 
 #[test]
+fn i26_an_acceptor_that_hears_no_leader_is_in_no_quorum_of_that_leader() {
+    let mut world = three_proposers().following();
+    let is_probed = (0..20).any(|_| {
+        for id in 1..=3 {
+            world.message(acceptor(id), reply(world.proposer.election.last_probe(), THEIRS, id == 3));
+        }
+        world.control(acceptor(2), Control::Delayed);
+        let sent = world.controls(|it, effects| it.on_named_timer(TICK, effects));
+        sent.iter().any(|(_, control)| matches!(control, Control::LinkProbe(..)))
+    });
+    assert!(is_probed);
+}
+
+/// Found by the simulator: each new leader stepped down before that reply came.
+#[test]
+fn i26_a_new_leader_waits_for_an_acceptor_whose_promise_still_trickles_in() {
+    let (mut world, ballot) = three_proposers().leading_with(&[]);
+    for is_under_way in [true, true, false] {
+        world.step(|proposer, effects| proposer.on_transfer(acceptor(3), is_under_way, effects));
+        world.message(acceptor(1), accepted(ballot, &[], 0));
+        world.timer(Timer::Check);
+        assert_eq!(world.proposer.leadership().is_some(), is_under_way);
+    }
+}
+
+#[test]
 fn i26_round_trips_count_between_occasional_large_writes() {
     let (mut world, ballot) = leader();
     world.proposer.config.tuning.batch_commands = 10_000;
