@@ -39,9 +39,9 @@ pub(crate) struct Replication {
     log: Log,
     catch_up: CatchUp,
     lag: Lag,
-    /// The chosen prefix that the stream has brought.
-    streamed: Streamed,
-    /// Present while chosen slots arrive as a transfer, and clients wait for them.
+    /// The last slot that has come without the bypass.
+    delivered: Delivered,
+    /// Present from a transfer on, while clients wait for chosen slots.
     bypass: Option<Box<Bypass>>,
     /// Fetched slots wait for a stall of the apply loop to end. The next Fetch follows at once.
     awaits_apply: bool,
@@ -49,17 +49,17 @@ pub(crate) struct Replication {
 
 /// It only decides from whom slots are fetched, so `Eq` and `Hash` skip it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Streamed(Slot);
+struct Delivered(Slot);
 
-impl PartialEq for Streamed {
-    fn eq(&self, _other: &Streamed) -> bool {
+impl PartialEq for Delivered {
+    fn eq(&self, _other: &Delivered) -> bool {
         true
     }
 }
 
-impl Eq for Streamed {}
+impl Eq for Delivered {}
 
-impl Hash for Streamed {
+impl Hash for Delivered {
     fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
@@ -82,11 +82,6 @@ pub(crate) struct FetchOutcome {
     next_before: Slot,
 }
 
-/// Whether slots can be fetched from `node`.
-fn is_source(node: &NodeId) -> bool {
-    matches!(node, NodeId::Acceptor(_) | NodeId::Learner(_))
-}
-
 impl Replication {
     /// Every slot up to `applied` is applied.
     pub(crate) fn new(applied: Slot, tuning: &Tuning) -> Replication {
@@ -95,7 +90,7 @@ impl Replication {
             log,
             catch_up: CatchUp::default(),
             lag: Lag::default(),
-            streamed: Streamed::default(),
+            delivered: Delivered::default(),
             bypass: None,
             awaits_apply: false,
         }
@@ -110,7 +105,7 @@ impl Replication {
     #[inline]
     pub(crate) fn on_chosen_prefix(&mut self, prefix: Slot) {
         self.log.advance_known(prefix);
-        self.streamed = Streamed(prefix);
+        self.delivered = Delivered(prefix);
     }
 
     /// Adds a chosen value to the log. Refuses a second, different value for a slot (S7).
@@ -168,6 +163,7 @@ impl Replication {
     ) -> Handicap {
         let snapshot_bytes = receiver.status().map(|progress| progress.bytes);
         let position = Position { applied: state.machine.applied(), snapshot_bytes };
+        let is_source = |node: &NodeId| matches!(node, NodeId::Acceptor(_) | NodeId::Learner(_));
         let is_fetching = receiver.is_paused() || state.transfers.iter().any(is_source);
         self.lag.on_tick(elapsed_ms, position, self.log.known(), is_fetching, state.config.tuning.times);
         self.lag.handicap()
@@ -181,22 +177,26 @@ impl Replication {
         state: &State<S>,
         effects: &mut Out,
     ) {
-        let is_streaming = state.has_transfer(state.leader.proposer);
-        let is_fetching = self.log.gap().is_some() && state.transfers.iter().any(is_source);
+        let bypass = self.bypass.as_ref();
+        let is_trickling = state.transfers.iter().any(|node| {
+            !matches!(node, NodeId::Client(_)) && bypass.is_none_or(|bypass| !bypass.is_winner(*node))
+        });
         // A stall isn't the fault of any link.
-        if !is_wanted || !(is_streaming || is_fetching) || self.log.peek().is_some() {
+        if !is_wanted || self.log.peek().is_some() || (!is_trickling && bypass.is_none()) {
             self.bypass = None;
             return;
         }
-        let learned = self.log.next().previous();
         let now = Context {
             next: self.log.next(),
-            delivered: if is_streaming { learned.min(self.streamed.0) } else { learned },
+            delivered: self.log.next().previous().min(self.delivered.0),
+            is_trickling,
             connected: &state.connected,
             transfers: &state.transfers,
             times: state.config.tuning.times,
         };
-        self.bypass.get_or_insert_default().on_tick(elapsed_ms, &now, effects);
+        if !self.bypass.get_or_insert_default().on_tick(elapsed_ms, &now, effects) {
+            self.bypass = None;
+        }
     }
 
     /// Asks acceptors and peers how far they have come.
@@ -213,8 +213,14 @@ impl Replication {
         is_delayed: bool,
         effects: &mut Out,
     ) -> FetchOutcome {
-        if let (Some(bypass), NodeId::Acceptor(acceptor)) = (&mut self.bypass, source) {
-            bypass.on_fetched(acceptor, fetched, self.log.next(), effects);
+        let is_bypassed = match (&mut self.bypass, source) {
+            (Some(bypass), NodeId::Acceptor(from)) => {
+                bypass.on_fetched(from, fetched, self.log.next(), effects)
+            }
+            _ => false,
+        };
+        if !is_bypassed && !fetched.values.is_empty() {
+            self.delivered = Delivered(fetched.first.plus(fetched.values.len() as u64 - 1));
         }
         if !is_delayed {
             self.log.advance_known(fetched.held);

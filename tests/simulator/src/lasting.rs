@@ -118,7 +118,8 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
     world.network.cut(&isolated, false);
     world.let_through();
     // Fewer calls show as much from here on.
-    world.plan.workload.think_us *= 4;
+    let workload = &mut world.plan.workload;
+    workload.think_us = (world.plan.clients * workload.at_once * 100_000).max(workload.think_us);
     let deadline = world.now + NOTICE_US;
     until(world, deadline, has_noticed)?;
     await_leader(world, PROMISE)?;
@@ -304,10 +305,12 @@ fn await_leader<T: Tracer>(world: &mut World<T>, promise: u64) -> Check {
 /// The lead comes to rest, and rests where it should.
 fn await_rest<T: Tracer>(world: &mut World<T>) -> Check {
     let first = world.ballots.len();
+    // The waits of a leader don't grow with its round trips.
+    let rest_us = (REST - 1) * 10_000 * world.plan.cluster.tuning.election_timeout_ms + world.timeout_us();
     loop {
         let elections = world.ballots.len();
         check(elections <= first + MAX_ELECTIONS, "I26", || "the lead doesn't come to rest".into())?;
-        world.run(world.now + REST * world.timeout_us(), |world| world.ballots.len() > elections)?;
+        world.run(world.now + rest_us, |world| world.ballots.len() > elections)?;
         await_leader(world, 3 * PROMISE)?;
         if world.ballots.len() == elections {
             return Ok(());

@@ -22,7 +22,7 @@ use crate::timer::Out;
 const PERIOD_TIMEOUTS: u64 = 4;
 /// An acceptor must reply in this fraction of the time for which slots have been late.
 const ADVANTAGE: u64 = 4;
-/// The most election timeouts that it gets.
+/// The most election timeouts that it gets, and that a transfer may pause.
 const MAX_TIMEOUTS: u64 = 16;
 /// After a lost race, the next one waits this many times as long as that one took.
 const PAUSE_FACTOR: u64 = 8;
@@ -33,6 +33,8 @@ pub(super) struct Bypass {
     /// Milliseconds since the last poll, and for which slots have been late.
     poll_ms: u64,
     late_ms: u64,
+    /// Milliseconds without a transfer.
+    calm_ms: u64,
     /// The longest prefix that an acceptor has reported.
     held: Slot,
     /// The acceptors in the order in which they are raced: at first, that of their replies.
@@ -51,14 +53,33 @@ pub(super) struct Context<'a> {
     /// as that is known.
     pub(super) next: Slot,
     pub(super) delivered: Slot,
+    /// Whether a transfer is under way with a server other than the winner.
+    pub(super) is_trickling: bool,
     pub(super) connected: &'a BTreeSet<NodeId>,
     pub(super) transfers: &'a BTreeSet<NodeId>,
     pub(super) times: Timeouts,
 }
 
 impl Bypass {
-    /// `elapsed_ms` have passed.
-    pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) {
+    /// Whether `node` has won the last race.
+    pub(super) fn is_winner(&self, node: NodeId) -> bool {
+        self.winner.map(NodeId::from) == Some(node)
+    }
+
+    /// `elapsed_ms` have passed. Returns whether the bypass is still needed.
+    pub(super) fn on_tick(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) -> bool {
+        self.calm_ms = if now.is_trickling { 0 } else { self.calm_ms + elapsed_ms };
+        // TCP pauses for seconds on a link that drops much.
+        let is_paused =
+            self.calm_ms < MAX_TIMEOUTS * now.times.election_timeout_ms && now.delivered < self.held;
+        let is_needed = now.is_trickling || is_paused;
+        if is_needed {
+            self.poll_and_race(elapsed_ms, now, effects);
+        }
+        is_needed
+    }
+
+    fn poll_and_race(&mut self, elapsed_ms: u64, now: &Context<'_>, effects: &mut Out) {
         let timeout_ms = now.times.election_timeout_ms;
         self.poll_ms += elapsed_ms;
         if self.poll_ms >= PERIOD_TIMEOUTS * timeout_ms {
@@ -100,8 +121,15 @@ impl Bypass {
         }
     }
 
-    /// An acceptor has answered a Fetch. Call this before its values are learned.
-    pub(super) fn on_fetched(&mut self, from: AcceptorId, fetched: &Fetched, next: Slot, effects: &mut Out) {
+    /// An acceptor has answered a Fetch. Call this before its values are learned. Returns whether
+    /// that Fetch was a race.
+    pub(super) fn on_fetched(
+        &mut self,
+        from: AcceptorId,
+        fetched: &Fetched,
+        next: Slot,
+        effects: &mut Out,
+    ) -> bool {
         self.held = self.held.max(fetched.held);
         if fetched.first == POLL && fetched.held >= next && !self.sources.contains(&from) {
             self.sources.push_back(from);
@@ -109,7 +137,7 @@ impl Bypass {
         if self.sources.front() != Some(&from)
             || self.race.take_if(|(first, _)| *first == fetched.first).is_none()
         {
-            return;
+            return false;
         }
         let after = fetched.first.plus(fetched.values.len() as u64);
         if after > next {
@@ -123,6 +151,7 @@ impl Bypass {
             // Another one has more.
             self.sources.rotate_left(1);
         }
+        true
     }
 }
 
@@ -144,7 +173,14 @@ mod tests {
             let times = Timeouts::default();
             let busy =
                 BTreeSet::from_iter(bypass.race.and(bypass.sources.front()).map(|id| NodeId::from(*id)));
-            let now = Context { next, delivered: Slot::ZERO, connected: &all, transfers: &busy, times };
+            let now = Context {
+                next,
+                delivered: Slot::ZERO,
+                is_trickling: true,
+                connected: &all,
+                transfers: &busy,
+                times,
+            };
             bypass.on_tick(100, &now, &mut effects);
             while !effects.is_empty() {
                 let Ok((released, control)) = std::mem::take(&mut effects).release_all(&mut NothingToPersist);

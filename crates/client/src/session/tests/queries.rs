@@ -208,6 +208,23 @@ fn a_range_query_that_only_got_busy_replies_fails_as_busy() {
     assert_eq!(harness.ended(), [(1, Err(Failure::Busy.into()))]);
 }
 
+#[test]
+fn i26_a_learner_that_answers_range_queries_only_with_busy_is_left() {
+    let mut harness = Harness::new();
+    harness.session.query(1, QueryRequest::Look(RangeQuery::read_barrier(0)), ms(9_000));
+    harness.advance(ms(10));
+    let first = harness.learner();
+    let has_left = (0..50).any(|_| {
+        for id in sent_queries(&mut harness).1 {
+            let busy = QueryReply { id, slot: Slot(9), sight: QueryResult::Busy { retry_ms: 10 } };
+            harness.deliver(first, ToClient::Seen(busy));
+        }
+        harness.advance(ms(25));
+        harness.learner() != first
+    });
+    assert!(has_left);
+}
+
 /// Otherwise the learner would keep them for as long as the client is connected.
 #[test]
 fn abandoned_watches_are_cancelled_at_the_learner() {
