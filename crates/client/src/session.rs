@@ -279,11 +279,15 @@ impl<T> Session<T> {
     }
 
     /// Whether the client waits for a reply from a learner.
+    #[inline]
     fn awaits_learner(&mut self, now: Duration) -> bool {
-        self.awaits_session()
-            || self.writes.awaits_replies()
-            || self.is_reading()
-            || self.writes.has_ready() && self.lifecycle.may_have_expired(now)
+        self.writes.awaits_replies() || self.is_reading() || self.writes_await_session(now)
+    }
+
+    /// Whether a write waits for the session to open, or to be confirmed.
+    #[inline(never)]
+    fn writes_await_session(&mut self, now: Duration) -> bool {
+        self.awaits_session() || self.writes.has_ready() && self.lifecycle.may_have_expired(now)
     }
 
     /// Whether the client needs its connections. An idle client dials nobody and sends no

@@ -205,10 +205,12 @@ impl<S: Storage> Learner<S> {
         let elapsed_ms = self.relay.tick_ms(&self.state);
         self.report_handicap(elapsed_ms, effects);
         let is_joining = self.snapshot_receiver.needs_snapshot() || self.snapshot_receiver.is_joining();
-        let is_awaited = self.demand.stream_mode() == StreamMode::AtOnce && !is_joining;
+        let awaited = self.quorum_reads.awaited_slot();
+        // A read may wait for longer than it counts as demand.
+        let has_demand = self.demand.stream_mode() == StreamMode::AtOnce || awaited > Slot::ZERO;
+        let is_awaited = has_demand && !is_joining;
         self.replication.bypass(elapsed_ms, is_awaited, &self.state, effects);
         let has_space = !self.replication.log().is_far_behind() && !self.snapshot_receiver.needs_snapshot();
-        let awaited = self.quorum_reads.awaited_slot();
         let request = |is_relay| Control::Follow { wants_stream: is_relay && has_space, awaited };
         if self.relay.on_tick(request, &self.state, effects) {
             self.replication.poll(&self.state, effects);

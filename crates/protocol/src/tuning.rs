@@ -162,12 +162,14 @@ impl Tuning {
     }
 
     /// Slots that a leader keeps in flight. More with long round trips.
+    #[inline]
     pub fn slots_in_flight(&self) -> u64 {
         self.window_slots.saturating_mul(self.times.window_factor())
     }
 
     /// Bytes of values that a leader keeps in flight. More with long round trips, but at most a
     /// quarter of `retained_bytes`: at that limit the leader stops.
+    #[inline]
     pub fn bytes_in_flight(&self) -> u64 {
         let max = (self.retained_bytes / 4).max(self.window_bytes);
         self.window_bytes.saturating_mul(self.times.window_factor()).min(max)

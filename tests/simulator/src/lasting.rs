@@ -148,11 +148,19 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
             .cut(&sites.pairs(|from, to| (from, to) == (choked, lost) || (from, to) == (lost, choked)), true);
     }
     choke(world, sites.pairs(|from, _| from == choked));
-    let must_move = !look(world, |now| now.is_led_well());
-    // Another proposer at that site may take the lead first, and the waits of each may have
-    // doubled.
-    await_leader(world, 3 * PROMISE)?;
-    world.coverage.add(Happening::LastingChoked, u64::from(must_move));
+    // Once news of chosen slots is stuck in the choked link, no far learner looks current. So who
+    // is fit is settled now.
+    let fit = look(world, |now| now.fit());
+    if !fit.is_empty() && !look(world, |now| now.serves(Link::Open)) {
+        // Another proposer at that site may take the lead first, and the waits of each may have
+        // doubled.
+        let deadline = world.now + 3 * PROMISE * world.timeout_us();
+        let has_moved = until(world, deadline, |world| look(world, |now| now.serves(Link::Open)))?;
+        check(has_moved, "I26", || {
+            format!("the lead stays behind a choked link, though these are fit: {fit:?}")
+        })?;
+        world.see(Happening::LastingChoked);
+    }
     await_rest(world)?;
     await_service(world)
 }

@@ -90,7 +90,7 @@ impl Topology<'_> {
     }
 
     /// Whether a learner can answer them too.
-    fn serves(&self, least: Link) -> bool {
+    pub(crate) fn serves(&self, least: Link) -> bool {
         let is_heard = |learner| self.leader.is_some_and(|leader| self.has(Link::Choked, leader, learner));
         self.chooses(least) && self.current(Link::Choked).into_iter().any(is_heard)
     }
