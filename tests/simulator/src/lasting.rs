@@ -149,9 +149,11 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
     }
     choke(world, sites.pairs(|from, _| from == choked));
     // Once news of chosen slots is stuck in the choked link, no far learner looks current. So who
-    // is fit is settled now.
+    // is fit is settled now. A leader that gets no large write is no bottleneck.
     let fit = look(world, |now| now.fit());
-    if !fit.is_empty() && !look(world, |now| now.serves(Link::Open)) {
+    let is_loaded =
+        clients(world).into_iter().any(|index| link(world, world.nodes[index].id, leader.into()) > Link::Cut);
+    if is_loaded && !fit.is_empty() && !look(world, |now| now.serves(Link::Open)) {
         // Another proposer at that site may take the lead first, and the waits of each may have
         // doubled.
         let deadline = world.now + 3 * PROMISE * world.timeout_us();
@@ -183,13 +185,17 @@ fn choke_link<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
     await_service(world)
 }
 
-/// No proposer would do better than the leader, so it must stay.
+/// Unless a site has a quorum of its own, no proposer would do better than the leader, so it must
+/// stay.
 fn choke_all<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
     if world.plan.ending.cut.is_empty() {
         await_rest(world)?;
         world.await_preferred_leader()?;
         let elections = world.ballots.len();
         choke(world, sites.pairs(|_, _| true));
+        if look(world, |now| now.would_another_choose_sooner()) {
+            return Ok(());
+        }
         pass(world, REST * world.timeout_us())?;
         world.see(Happening::LastingAllChoked);
         check(world.ballots.len() == elections, "I26", || {

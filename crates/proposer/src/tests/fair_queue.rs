@@ -144,3 +144,22 @@ fn s9_a_proposal_that_has_begun_is_not_refused_when_its_leader_is_deposed() {
         refusals(&sent)
     );
 }
+
+/// The queue passes a proposal whole while the window has space, so the pipeline splits it.
+#[test]
+fn s9_a_drained_pipeline_names_only_proposals_without_a_slot() {
+    let tuning = Tuning { batch_commands: 1, window_slots: 1, ..tuning() };
+    let inheritance = crate::safe_value::Inheritance {
+        chosen: Slot::ZERO,
+        entries: Vec::new(),
+        next: Slot::FIRST,
+        floor: Slot::FIRST,
+    };
+    let mut pipeline = crate::Pipeline::new(inheritance);
+    for tag in 1..=2 {
+        let ToProposer::Propose(Propose { commands, .. }) = propose(tag, 2) else { unreachable!() };
+        pipeline.enqueue(C7, tag, &commands, &tuning).unwrap();
+    }
+    assert_eq!(pipeline.open_slots(&tuning, u64::MAX).len(), 1);
+    assert_eq!(pipeline.drain_queue(), [(C7, 2)], "S9: proposal 1 is begun");
+}

@@ -89,7 +89,14 @@ impl Topology<'_> {
         self.leader.is_some_and(|leader| self.acceptors_of(least, leader) >= quorum)
     }
 
-    /// Whether a learner can answer them too.
+    /// Whether the leader needs a choked link for that, and another proposer doesn't.
+    pub(crate) fn would_another_choose_sooner(&self) -> bool {
+        let quorum = self.ledger.newest().now.quorums.phase2();
+        !self.chooses(Link::Open)
+            && self.proposers.iter().any(|it| self.acceptors_of(Link::Open, *it) >= quorum)
+    }
+
+    /// Whether the leader gets writes chosen over such links, and a learner can answer them.
     pub(crate) fn serves(&self, least: Link) -> bool {
         let is_heard = |learner| self.leader.is_some_and(|leader| self.has(Link::Choked, leader, learner));
         self.chooses(least) && self.current(Link::Choked).into_iter().any(is_heard)
