@@ -122,6 +122,12 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
     workload.think_us = (world.plan.clients * workload.at_once * 100_000).max(workload.think_us);
     let deadline = world.now + NOTICE_US;
     until(world, deadline, has_noticed)?;
+    // A leader that stays hides how an election would end in this topology.
+    if let Some(leader) = leader(world).filter(|_| random.happens(500)) {
+        let index = world.index_of(leader.into());
+        world.end(index, false);
+        world.start(index)?;
+    }
     await_leader(world, PROMISE)?;
     if !is_quiet {
         await_rest(world)?;
@@ -151,8 +157,9 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
     // Once news of chosen slots is stuck in the choked link, no far learner looks current. So who
     // is fit is settled now. A leader that gets no large write is no bottleneck.
     let fit = look(world, |now| now.fit());
-    let is_loaded =
-        clients(world).into_iter().any(|index| link(world, world.nodes[index].id, leader.into()) > Link::Cut);
+    let callers = clients(world).into_iter().map(|index| world.nodes[index].id);
+    let mut callers = callers.filter(|id| *id != world.node_indexes.probe());
+    let is_loaded = callers.any(|id| link(world, id, leader.into()) > Link::Cut);
     if is_loaded && !fit.is_empty() && !look(world, |now| now.serves(Link::Open)) {
         // Another proposer at that site may take the lead first, and the waits of each may have
         // doubled.
