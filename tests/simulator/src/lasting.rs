@@ -57,6 +57,15 @@ impl Sites {
         Sites(sites)
     }
 
+    /// Of the first two sites, the one with fewer member learners.
+    fn with_fewer_learners<T: Tracer>(&self, world: &World<T>) -> usize {
+        let count = |site: usize| {
+            let here = world.nodes.iter().zip(&self.0).filter(|(_, it)| **it == site);
+            here.filter(|(node, _)| matches!(node.id, NodeId::Learner(_)) && world.is_member(node.id)).count()
+        };
+        usize::from(count(1) < count(0))
+    }
+
     /// The directed pairs of nodes at different sites that pass `test`.
     fn pairs(&self, mut test: impl FnMut(usize, usize) -> bool) -> Vec<(usize, usize)> {
         let all = (0..self.0.len()).flat_map(|from| (0..self.0.len()).map(move |to| (from, to)));
@@ -90,9 +99,13 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
     let is_quiet = random.happens(300);
     set_calling(world, true);
     pass(world, world.timeout_us() / 5)?;
-    let away = random.below(SITES - 1);
+    // The rarest story, told on purpose: a site stays away until the others have dropped the slots
+    // that it lacks, and returns with a link to the third site only.
+    let is_overtaken = world.plan.stores.checkpoints && random.happens(400);
+    let is_quiet = is_quiet && !is_overtaken;
+    let away = if is_overtaken { sites.with_fewer_learners(world) } else { random.below(SITES - 1) };
     let isolated = sites.pairs(|from, to| from == away || to == away);
-    let isolated = if random.happens(750) { isolated } else { Vec::new() };
+    let isolated = if is_overtaken || random.happens(750) { isolated } else { Vec::new() };
     world.story.note(world.now, || format!("site {away} is away: {}", !isolated.is_empty()));
     world.network.cut(&isolated, true);
     if is_quiet {
@@ -101,8 +114,12 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
         set_calling(world, false);
     }
     pass(world, random.between(world.timeout_us() / 2, 2 * world.timeout_us()))?;
+    if is_overtaken {
+        let deadline = world.now + 4 * world.timeout_us();
+        until(world, deadline, |world| look(world, |now| now.has_overtaken_a_learner()))?;
+    }
     let mut is_cut = [[false; SITES]; SITES];
-    let is_bridge = random.happens(400);
+    let is_bridge = is_overtaken || random.happens(300);
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         let ways = [(true, true), (true, true), (true, false), (false, true)];
         if if is_bridge { other == 1 } else { random.happens(400) } {
@@ -123,7 +140,7 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
     let deadline = world.now + NOTICE_US;
     until(world, deadline, has_noticed)?;
     // A leader that stays hides how an election would end in this topology.
-    if let Some(leader) = leader(world).filter(|_| random.happens(500)) {
+    if let Some(leader) = leader(world).filter(|_| is_overtaken || random.happens(400)) {
         let index = world.index_of(leader.into());
         world.end(index, false);
         world.start(index)?;

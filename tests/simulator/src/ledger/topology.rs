@@ -75,6 +75,13 @@ impl Topology<'_> {
         self.current(Link::Choked).len() < self.learners.len()
     }
 
+    /// Whether a quorum of acceptors has dropped the next slot of some learner.
+    pub(crate) fn has_overtaken_a_learner(&self) -> bool {
+        let durable = || self.acceptors.iter().filter_map(|acceptor| self.ledger.durable(*acceptor));
+        let dropped = |applied: Slot| durable().filter(|it| it.head().floor > applied.next()).count();
+        self.learners.values().any(|applied| dropped(*applied) >= self.ledger.newest().now.quorums.phase2())
+    }
+
     /// The proposers that are fit to lead, each with a current learner that it reaches.
     pub(crate) fn fit(&self) -> Vec<(ProposerId, LearnerId)> {
         let current = self.current(Link::Open);
