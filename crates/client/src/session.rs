@@ -27,6 +27,7 @@ mod lifecycle;
 mod queries;
 mod reads;
 mod routing;
+mod starvation;
 #[cfg(test)]
 mod tests;
 mod writes;
@@ -357,7 +358,9 @@ impl<T> Session<T> {
         {
             self.router.on_proposal_timeout(to, timeouts, now);
         }
-        self.reads.resend_timed_out(now);
+        if self.reads.resend_timed_out(now) {
+            self.switch_learner(now);
+        }
     }
 
     /// Leaves an attached learner that has been silent for too long, and dials one if necessary.

@@ -8,9 +8,6 @@ use synod_store::Storage;
 use crate::state::State;
 use crate::timer::Out;
 
-/// Nothing is overloaded: the client only has to ask again to get the next step done.
-pub(crate) const RETRY_AT_ONCE: QueryResult = QueryResult::Busy { retry_ms: 1 };
-
 /// Bytes up to which the bound of a range is never truncated, whatever the limit of keys.
 const MIN_BOUND_BYTES: u64 = 4 << 10;
 

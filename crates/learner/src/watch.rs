@@ -27,7 +27,7 @@ use synod_store::history::History;
 
 use crate::admission::{Admission, Request, may_serve};
 use crate::history::{cursor_after, read_error_result};
-use crate::query::{RETRY_AT_ONCE, busy, send_result, truncate_bounds};
+use crate::query::{busy, send_result, truncate_bounds};
 use crate::read::QuorumReads;
 use crate::replication::Demand;
 use crate::state::State;
@@ -145,7 +145,7 @@ impl Watches {
             let result = if cursor.revision > state.machine.revision() {
                 QueryResult::OTHER_HISTORY
             } else {
-                RETRY_AT_ONCE
+                QueryResult::RETRY_AT_ONCE
             };
             send_result(client, id, result, state, effects);
         }
@@ -189,7 +189,12 @@ impl Watches {
             // The slot has changed more than the history retains, or has ended a restore.
             let result = QueryResult::Elsewhere { oldest: history.oldest_readable() };
             self.end_synced(|_, cursor| cursor.revision < watchable_after, &result, state, effects);
-            self.end_synced(|_, cursor| cursor.revision > newest, &RETRY_AT_ONCE, state, effects);
+            self.end_synced(
+                |_, cursor| cursor.revision > newest,
+                &QueryResult::RETRY_AT_ONCE,
+                state,
+                effects,
+            );
         }
         if history.has_pending_deletes(&KeyRange::all(), before) {
             // Watches of keys under a range tombstone retry until those are collected. Silence
@@ -243,7 +248,12 @@ impl Watches {
             effects,
         );
         if state.machine.is_restored() {
-            self.end_synced(|_, cursor| cursor.revision > oldest, &RETRY_AT_ONCE, state, effects);
+            self.end_synced(
+                |_, cursor| cursor.revision > oldest,
+                &QueryResult::RETRY_AT_ONCE,
+                state,
+                effects,
+            );
         }
     }
 

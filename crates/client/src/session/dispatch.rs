@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use synod_protocol::command::{Opened, Outcome, Reply, SessionId};
-use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, QueryResult, ToClient};
+use synod_protocol::message::{AttachState, ProposeRefusal, QueryReply, ToClient};
 use synod_protocol::transport::LINGER;
 use synod_protocol::{Cluster, LearnerId, NodeId, Revision};
 use tracing::{debug, trace, warn};
@@ -258,7 +258,7 @@ impl<T> Session<T> {
             return;
         }
         // A learner without a quorum is busy for good, once its reads have piled up.
-        if !matches!(reply.sight, QueryResult::Busy { .. }) {
+        if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
         let (is_attached, learners) = (self.router.is_attached_learner(from), self.router.learner_count());

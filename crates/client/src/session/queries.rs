@@ -28,6 +28,7 @@ use synod_protocol::random::Random;
 use synod_protocol::{LearnerId, Revision};
 
 use super::effect::Effects;
+use super::starvation::Starvation;
 use crate::outcome::{At, CallResult, Committed, Failure, Response, Results};
 use delete_counts::{DeleteCounts, WriteId};
 
@@ -146,7 +147,8 @@ pub(super) struct Queries<T> {
     progress: Progress,
     /// The latest compaction that a learner has reported.
     compacted: Revision,
-    /// Whether a request waits for a learner with a longer history.
+    starvation: Starvation,
+    /// Whether a request waits for a learner with a longer history, or with a quorum.
     wants_failover: bool,
     /// When the client last failed over for that reason.
     last_failover_at: Option<Duration>,
@@ -171,6 +173,7 @@ impl<T> Queries<T> {
             unconfirmed_watches: VecDeque::new(),
             progress: Progress { below_id: 0, revision: Revision::ZERO },
             compacted: Revision::ZERO,
+            starvation: Starvation::default(),
             wants_failover: false,
             last_failover_at: None,
             delete_counts: DeleteCounts::new(),
@@ -338,6 +341,9 @@ impl<T> Queries<T> {
         let mut pending = self.take(id)?;
         let (id, message) = match &mut pending.request {
             QueryRequest::Look(query) => {
+                if pending.due != IMMEDIATELY && pending.reply_to.is_some() {
+                    self.wants_failover |= self.starvation.on_retry(query.consistency, now);
+                }
                 (pending.due, pending.is_unanswered) = (now + MIN_TIMEOUT.max(reply_timeout), true);
                 (id, ToLearner::Look(query.clone()))
             }
@@ -400,6 +406,11 @@ impl<T> Queries<T> {
         random: &mut Random,
         effects: &mut Effects<T>,
     ) {
+        if let Some(Pending { request: QueryRequest::Look(query), .. }) = self.pending.get(&id)
+            && result.is_progress()
+        {
+            self.starvation.on_served(query.consistency);
+        }
         let response = match result {
             QueryResult::Part(mut page) => {
                 if self.starts.contains_key(&id) {
@@ -476,8 +487,8 @@ impl<T> Queries<T> {
         None
     }
 
-    /// Whether to leave the attached learner now, because another may have a longer history. This
-    /// has a rate limit, since very many requests may want it.
+    /// Whether to leave the attached learner now, because another may serve a request. This has a
+    /// rate limit, since very many requests may want it.
     pub(super) fn take_failover_request(&mut self, now: Duration) -> bool {
         let is_due =
             self.wants_failover && self.last_failover_at.is_none_or(|at| now >= at + FAILOVER_INTERVAL);
@@ -490,6 +501,7 @@ impl<T> Queries<T> {
     /// Makes all requests due after a failover. Watches resume from the known progress.
     pub(super) fn resend_all(&mut self) {
         self.wants_failover = false;
+        self.starvation = Starvation::default();
         for (id, pending) in &mut self.pending {
             pending.advance_cursor(*id, self.progress);
             (pending.due, pending.is_unanswered) = (IMMEDIATELY, false);

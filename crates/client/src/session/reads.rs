@@ -21,6 +21,7 @@ use synod_protocol::{Backoff, LearnerId, NodeId};
 
 use super::effect::Effects;
 use super::latency::LatencyEstimator;
+use super::starvation::Starvation;
 use crate::outcome::{At, Failure, ReadResult, Response};
 
 /// A read without a reply is retried after about this time, or later while replies are slow.
@@ -67,6 +68,7 @@ pub(super) struct Reads<T> {
     latency: LatencyEstimator,
     /// The one read whose latency is being sampled, and when the sample began.
     sample: Option<(u64, Duration)>,
+    starvation: Starvation,
 }
 
 impl<T> Reads<T> {
@@ -81,6 +83,7 @@ impl<T> Reads<T> {
             earliest_retry: None,
             latency: LatencyEstimator::default(),
             sample: None,
+            starvation: Starvation::default(),
         }
     }
 
@@ -243,6 +246,7 @@ impl<T> Reads<T> {
             ignore_stale_reply(from);
             return false;
         };
+        self.starvation.on_served(read.consistency);
         effects.complete(read.reply_to, result);
         true
     }
@@ -263,23 +267,31 @@ impl<T> Reads<T> {
         }
     }
 
-    /// Queues the reads whose retry time has come.
-    pub(super) fn resend_timed_out(&mut self, now: Duration) {
-        if self.earliest_retry.is_none_or(|earliest| earliest > now) {
-            return;
-        }
+    /// Queues the reads whose retry time has come. Returns whether they starve at this learner.
+    #[inline]
+    pub(super) fn resend_timed_out(&mut self, now: Duration) -> bool {
+        self.earliest_retry.is_some_and(|earliest| earliest <= now) && self.queue_retries(now)
+    }
+
+    #[cold]
+    fn queue_retries(&mut self, now: Duration) -> bool {
+        let mut starvation = self.starvation;
+        let mut is_starved = false;
         let (mut unsent, mut earliest) = (std::mem::take(&mut self.unsent), None);
         for (id, read) in self.iter_mut() {
             match read.retry_at {
                 Some(retry_at) if retry_at <= now => {
                     read.retry_at = None;
                     unsent.push_back(id);
+                    is_starved |= starvation.on_retry(read.consistency, now);
                 }
                 Some(retry_at) => lower_to(&mut earliest, retry_at),
                 None => {}
             }
         }
         (self.unsent, self.earliest_retry) = (unsent, earliest);
+        self.starvation = starvation;
+        is_starved
     }
 
     /// Queues all reads again after a failover.
@@ -292,6 +304,7 @@ impl<T> Reads<T> {
         }));
         self.unsent = unsent;
         self.earliest_retry = None;
+        self.starvation = Starvation::default();
         self.check_invariants();
     }
 

@@ -29,7 +29,7 @@ use super::quorum_read::QuorumReads;
 use crate::admission::{Admission, Request};
 use crate::history::{read_error_result, unchanged_until};
 use crate::lease_expiry::LeaseExpiry;
-use crate::query::{RETRY_AT_ONCE, busy, send_result, truncate_bounds};
+use crate::query::{busy, send_result, truncate_bounds};
 use crate::replication::Demand;
 use crate::state::State;
 use crate::timer::{Out, Timer};
@@ -178,7 +178,7 @@ impl<S: Storage> RangeQueries<S> {
             self.ensure_timer(tuning.snapshot_keep_ms, effects);
             match self.read_older_page(query, revision, history, state) {
                 Ok(Some(page)) => page,
-                Ok(None) => return RETRY_AT_ONCE,
+                Ok(None) => return QueryResult::RETRY_AT_ONCE,
                 Err(error) => return read_error_result(error, history, state),
             }
         };

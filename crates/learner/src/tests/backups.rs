@@ -179,7 +179,7 @@ fn d18_a_snapshot_carries_the_restore_and_the_time() {
     };
     assert_eq!(result(&driver.receive(C7, watch.clone())), None, "this learner may only lag");
     let sent = driver.run(|learner, effects| learner.apply_loop().install(loader.finish().unwrap(), effects));
-    assert_eq!(result(&sent), Some(query::RETRY_AT_ONCE));
+    assert_eq!(result(&sent), Some(QueryResult::RETRY_AT_ONCE));
     driver.receive(C7, watch);
     let sent = (1..=3)
         .flat_map(|acceptor| quorum_reads::answer(&mut driver, acceptor, INCARNATION + 1, 0))

@@ -70,7 +70,7 @@ fn d14_a_long_list_outlives_other_lists_and_a_compaction() {
     // The others have displaced its snapshot, and each request undoes a slice of the history.
     let mut results =
         (0..20).map(|_| seen(&driver.receive(C7, ToLearner::Look(rest.clone())), C7).remove(0).1);
-    let last = results.find(|result| *result != query::RETRY_AT_ONCE);
+    let last = results.find(|result| *result != QueryResult::RETRY_AT_ONCE);
     let Some(QueryResult::Part(last)) = last else { panic!("D14: {last:?}") };
     assert_eq!(last.found[0].record.value, "1");
 }

@@ -174,6 +174,16 @@ impl QueryResult {
     /// backup since. No other learner can continue the watch either.
     pub const OTHER_HISTORY: QueryResult = QueryResult::Elsewhere { oldest: Revision::ZERO };
 
+    /// Nothing is overloaded: the client only has to ask again to get the next step done.
+    #[doc(hidden)]
+    pub const RETRY_AT_ONCE: QueryResult = QueryResult::Busy { retry_ms: 1 };
+
+    /// Whether the learner has served the request, or done a step of it.
+    #[doc(hidden)]
+    pub fn is_progress(&self) -> bool {
+        !matches!(self, QueryResult::Busy { retry_ms: 2.. })
+    }
+
     /// Whether this is [`QueryResult::OTHER_HISTORY`].
     pub fn is_other_history(&self) -> bool {
         matches!(self, QueryResult::Elsewhere { oldest: Revision::ZERO })

@@ -17,6 +17,9 @@ use super::links::{Availability, Links};
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The limit of that doubling.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
+/// A learner may answer some requests and starve others. It is trusted once it has served for this
+/// long, which is more than it takes to notice that.
+const PROBATION: Duration = Duration::from_secs(6);
 /// The timeout is this many times shorter for a learner that reports that it is still joining.
 const JOINING_DIVISOR: u32 = 32;
 
@@ -41,9 +44,11 @@ pub(super) struct AttachedLearner {
     timeouts: u32,
     /// Whether the attached learner has reported that it is joining, and sent no reply since.
     is_joining: bool,
-    /// The learners that were abandoned since the last reply. They are tried again only after the
-    /// others: a learner that is near but far behind would always be the first to connect.
+    /// The learners that were abandoned since one last served for long. They are tried again only
+    /// after the others: a learner that is near but far behind would always be the first to connect.
     abandoned: BTreeSet<LearnerId>,
+    /// When the last of them was.
+    abandoned_at: Duration,
 }
 
 impl AttachedLearner {
@@ -57,6 +62,7 @@ impl AttachedLearner {
             timeouts: 0,
             is_joining: false,
             abandoned: BTreeSet::new(),
+            abandoned_at: Duration::ZERO,
         }
     }
 
@@ -123,8 +129,7 @@ impl AttachedLearner {
     /// A reply has come, which resets the timeout and its backoff.
     pub(super) fn on_progress(&mut self, now: Duration) {
         (self.timeouts, self.is_joining) = (0, false);
-        // Clearing costs time even if the set is empty, and every reply comes here.
-        if !self.abandoned.is_empty() {
+        if !self.abandoned.is_empty() && now >= self.abandoned_at + PROBATION {
             self.abandoned.clear();
         }
         self.restart_timeout(now);
@@ -145,6 +150,7 @@ impl AttachedLearner {
     /// Leaves the attached learner for `learner`, which has no attachment yet.
     pub(super) fn move_to(&mut self, learner: LearnerId, now: Duration) {
         self.index = self.learners.iter().position(|known| *known == learner).unwrap_or(self.index);
+        self.abandoned.clear();
         self.detach();
         self.on_progress(now);
     }
@@ -177,6 +183,7 @@ impl AttachedLearner {
             self.abandoned.extend(hanging);
         }
         self.abandoned.extend(previous);
+        self.abandoned_at = now;
         self.timeouts += 1;
         self.waiting_since = Some(now);
         self.rotate();
