@@ -686,7 +686,12 @@ impl Role for Proposer {
         }
     }
 
-    fn on_times(&mut self, times: Timeouts) {
+    fn on_times(&mut self, mut times: Timeouts) {
+        // The window grows with the round trip. While a link is the bottleneck, that would only
+        // lengthen the queue which no renewal can overtake, and so the round trip again.
+        if matches!(&self.phase, Phase::Leading(leader) if leader.awaits_transfer()) {
+            times.round_trip_ms = times.round_trip_ms.min(self.config.tuning.times.round_trip_ms);
+        }
         self.config.tuning.times = times;
     }
 

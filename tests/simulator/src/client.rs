@@ -18,7 +18,7 @@ use synod_client::session::{Effect, QueryRequest, Randomness, Session};
 use synod_client::{At, CallError, CallResult, Failure, Response};
 use synod_protocol::command::{Operation, Refusal};
 use synod_protocol::message::{Consistency, KeyValue};
-use synod_protocol::{Control, Slot};
+use synod_protocol::{Control, LeaseId, Slot};
 
 use crate::coverage::Happening;
 use crate::node::{Input, Timer};
@@ -87,6 +87,10 @@ pub(crate) struct Probe {
 pub(crate) enum Service {
     Read,
     Write,
+    /// A lease, which it renews for good.
+    Lease {
+        ttl_ms: u64,
+    },
 }
 
 /// A client.
@@ -115,6 +119,11 @@ impl ClientProcess {
     pub(crate) fn insist(&mut self, service: Service, timeout_us: Us) {
         let wanted = Some((service, self.next_ticket));
         self.probe = (!self.is_bound).then_some(Probe { left: u64::MAX, answered: 0, timeout_us, wanted });
+    }
+
+    /// The lease that it can be sure to hold.
+    pub(crate) fn lease(&self, now: Us) -> Option<LeaseId> {
+        self.lease.filter(|held| held.is_sure(now)).map(|held| held.lease)
     }
 
     /// Whether it still calls for a service.
@@ -257,7 +266,7 @@ impl<T: Tracer> World<T> {
         // A probe alternates between puts and reads.
         let mut kind = match client.probe.map(|probe| probe.wanted) {
             Some(None) => ticket % 2 * 999,
-            Some(Some((Service::Write, _))) => 0,
+            Some(Some((Service::Write | Service::Lease { .. }, _))) => 0,
             Some(Some((Service::Read, _))) => u64::MAX,
             None => random.between(0, 999),
         };
@@ -269,7 +278,12 @@ impl<T: Tracer> World<T> {
         let mut stale = false;
         let changes_rights = self.plan.has_users && !client.is_bound && client.probe.is_none();
         let has_heaps = self.plan.caps.is_some() && client.probe.is_none();
-        let mut what = if changes_rights && random.happens(50) {
+        let wanted = client.probe.and_then(|probe| probe.wanted);
+        let mut what = if let Some((Service::Lease { ttl_ms }, _)) = wanted {
+            let (operation, held) = leases::keep(client.lease, ttl_ms, self.now, random);
+            client.session.call(ticket, operation, deadline);
+            What::Lease(held)
+        } else if changes_rights && random.happens(50) {
             client.session.call(ticket, users::change(random), deadline);
             What::Rights
         } else if has_heaps && random.happens(150) {
@@ -356,7 +370,9 @@ impl<T: Tracer> World<T> {
             probe.answered += 1;
             let is_ok = ended.is_ok() || ended == Err(Failure::Refused(Refusal::FULL).into());
             match probe.wanted {
-                Some((_, first_ticket)) if is_ok && ticket >= first_ticket => probe.left = 0,
+                Some((Service::Read | Service::Write, first_ticket)) if is_ok && ticket >= first_ticket => {
+                    probe.left = 0
+                }
                 Some(_) => {}
                 None => {
                     check(is_ok, "I15", || format!("a call that began after the faults ended as {ended:?}"))?

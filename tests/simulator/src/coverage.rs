@@ -123,6 +123,7 @@ counters! {
     LastingNoneFit: "such runs in which no proposer is fit, and one leads";
     LastingChoked: "such runs in which a leader behind a choked link gave way";
     LastingAllChoked: "such runs in which all links are choked, and the lead stays";
+    LastingBacklog: "such runs in which a lease outlasts its caller's backlog";
     LastingWrite: "clients that had to get a write through such faults";
     LastingRead: "clients that had to get a read through such faults";
     SettledByAcceptor: "requests to settle a slot that an acceptor passed on";

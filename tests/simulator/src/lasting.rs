@@ -12,7 +12,7 @@ use crate::coverage::Happening;
 use crate::fault::Shift;
 use crate::ledger::{Link, Topology};
 use crate::node::{Running, Timer};
-use crate::plan::{BULK_BYTES, Bandwidth, Lasting, Us, stream};
+use crate::plan::{BACKLOG_VALUES, BULK_BYTES, Bandwidth, Lasting, Us, stream};
 use crate::random::Random;
 use crate::story::Tracer;
 use crate::violation::{Check, Violation, check};
@@ -92,6 +92,7 @@ pub(crate) fn run<T: Tracer>(world: &mut World<T>) -> Check {
         Lasting::ChokedSite => choke_site(world, &sites, random),
         Lasting::ChokedLink => choke_link(world, &sites, random),
         Lasting::AllChoked => choke_all(world, &sites),
+        Lasting::Backlog => pile_up(world),
     }
 }
 
@@ -225,6 +226,51 @@ fn choke_all<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
         check(world.ballots.len() == elections, "I26", || {
             "the lead moves, though all links are narrow".into()
         })?;
+    }
+    Ok(())
+}
+
+/// All clients are one caller. One of them holds a lease, and the others put values that take
+/// twice its time to live to cross the leader's uplink. Its renewals must overtake them (A8).
+fn pile_up<T: Tracer>(world: &mut World<T>) -> Check {
+    let Some(leader) = leader(world).filter(|_| world.plan.ending.cut.is_empty()) else { return Ok(()) };
+    let (leader, elections) = (world.index_of(leader.into()), world.ballots.len());
+    let ttl_us = 2 * world.timeout_us();
+    let holder = world.index_of(world.node_indexes.probe());
+    world.end(holder, false);
+    world.start(holder)?;
+    if let Some(Running::Client(client)) = &mut world.nodes[holder].process {
+        client.insist(Service::Lease { ttl_ms: ttl_us / 1_000 }, ttl_us);
+    }
+    world.set_timer(holder, Timer::Think(0), 0);
+    world.plan.workload.think_us = ttl_us / 50;
+    let lease = |world: &World<T>| match &world.nodes[holder].process {
+        Some(Running::Client(client)) => client.lease(world.now),
+        _ => None,
+    };
+    until(world, world.now + ttl_us, |world| lease(world).is_some())?;
+    let Some(held) = lease(world) else { return Ok(()) };
+
+    let servers = (0..world.nodes.len()).filter(|index| !matches!(world.nodes[*index].id, NodeId::Client(_)));
+    let bandwidth = Bandwidth::lasting(BACKLOG_VALUES * BULK_BYTES * 1_000_000 / (2 * ttl_us));
+    world.choked = servers.map(|server| ((leader, server), bandwidth)).collect();
+    world.weather.ordered = true;
+    let writers = Vec::from_iter(clients(world).into_iter().filter(|index| *index != holder));
+    let workload = &mut world.plan.workload;
+    (workload.value_bytes, workload.puts) = (BULK_BYTES, 1_000);
+    workload.deadline_us = (4 * ttl_us, 4 * ttl_us);
+    // Each key has few calls at once, or the history couldn't be checked.
+    workload.keys = 10 * BACKLOG_VALUES;
+    world.is_calling = true;
+    for (caller, index) in (0..BACKLOG_VALUES).zip(writers.iter().cycle()) {
+        world.set_timer(*index, Timer::Think(caller), 0);
+    }
+    pass(world, ttl_us / 100)?;
+    world.is_calling = false;
+    until(world, world.now + 3 * ttl_us, |world| lease(world) != Some(held))?;
+    if world.ballots.len() == elections {
+        check(lease(world) == Some(held), "I26", || "a lease is lost to its own caller's writes".into())?;
+        world.see(Happening::LastingBacklog);
     }
     Ok(())
 }

@@ -23,8 +23,8 @@ use crate::fault::{self, Fault};
 use crate::node_indexes::NodeIndexes;
 use crate::random::Random;
 pub use hosts::{Bandwidth, Hosts, Way};
-pub(crate) use sites::BULK_BYTES;
 pub use sites::Lasting;
+pub(crate) use sites::{BACKLOG_VALUES, BULK_BYTES};
 pub use stores::Stores;
 pub(crate) use stores::spare_learners;
 

@@ -149,13 +149,13 @@ fn s9_a_proposal_that_has_begun_is_not_refused_when_its_leader_is_deposed() {
 #[test]
 fn s9_a_drained_pipeline_names_only_proposals_without_a_slot() {
     let tuning = Tuning { batch_commands: 1, window_slots: 1, ..tuning() };
-    let inheritance = crate::safe_value::Inheritance {
+    let inheritance = safe_value::Inheritance {
         chosen: Slot::ZERO,
         entries: Vec::new(),
         next: Slot::FIRST,
         floor: Slot::FIRST,
     };
-    let mut pipeline = crate::Pipeline::new(inheritance);
+    let mut pipeline = Pipeline::new(inheritance);
     for tag in 1..=2 {
         let ToProposer::Propose(Propose { commands, .. }) = propose(tag, 2) else { unreachable!() };
         pipeline.enqueue(C7, tag, &commands, &tuning).unwrap();

@@ -27,12 +27,19 @@ pub(super) struct Holding {
     began: Us,
 }
 
+impl Holding {
+    /// Whether its time to live hasn't passed since then. After that, a lock counts as lost.
+    pub(super) fn is_sure(&self, now: Us) -> bool {
+        now < self.began + 1_000 * self.ttl_ms
+    }
+}
+
 /// What a client does with its lease.
 pub(super) fn step(held: Option<Holding>, now: Us, random: &mut Random) -> (Operation<Bytes>, Holding) {
     let chance = random.below(10);
     match held.filter(|_| chance > 0) {
         None => {
-            let lease = LeaseId(NonZeroU64::new(random.bits()).unwrap_or(NonZeroU64::MIN));
+            let lease = new_id(random);
             let ttl_ms = random.between(1_000, 3_000);
             (Operation::Grant { lease, ttl_ms }, Holding { lease, ttl_ms, began: now })
         }
@@ -50,6 +57,24 @@ pub(super) fn step(held: Option<Holding>, now: Us, random: &mut Random) -> (Oper
             (operation, Holding { lease, ttl_ms, began: now })
         }
     }
+}
+
+/// What a client does that wants to keep a lease.
+pub(super) fn keep(
+    held: Option<Holding>,
+    ttl_ms: u64,
+    now: Us,
+    random: &mut Random,
+) -> (Operation<Bytes>, Holding) {
+    let Some(held) = held else {
+        let lease = new_id(random);
+        return (Operation::Grant { lease, ttl_ms }, Holding { lease, ttl_ms, began: now });
+    };
+    (Operation::Renew { leases: encode_lease_ids(&[held.lease]) }, Holding { began: now, ..held })
+}
+
+fn new_id(random: &mut Random) -> LeaseId {
+    LeaseId(NonZeroU64::new(random.bits()).unwrap_or(NonZeroU64::MIN))
 }
 
 impl<T: Tracer> World<T> {

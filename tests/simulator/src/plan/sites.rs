@@ -10,6 +10,10 @@ use crate::random::Random;
 const SHARE: u64 = 500;
 /// Those with choked links, per thousand of those whose links are quick enough to show that.
 const CHOKED: u64 = 450;
+/// Those of them that have a backlog, per thousand.
+const BACKLOG: u64 = 150;
+/// The puts that wait then.
+pub(crate) const BACKLOG_VALUES: u64 = 160;
 /// Bytes of a value while links are choked.
 pub(crate) const BULK_BYTES: u64 = 16 << 10;
 
@@ -24,6 +28,8 @@ pub enum Lasting {
     ChokedLink,
     /// The uplinks of all sites are.
     AllChoked,
+    /// The leader's uplink is narrow, and one caller has far more writes waiting than it carries.
+    Backlog,
 }
 
 pub(super) fn draw(seed: u64, plan: &mut Plan) {
@@ -50,4 +56,10 @@ pub(super) fn draw(seed: u64, plan: &mut Plan) {
         Lasting::ChokedLink,
         Lasting::AllChoked,
     ]));
+    if random.happens(BACKLOG) {
+        plan.lasting = Some(Lasting::Backlog);
+        plan.cluster.limits.session_window = BACKLOG_VALUES;
+        // What is in flight can't be overtaken.
+        (tuning.batch_bytes, tuning.window_bytes) = (BULK_BYTES, 2 * BULK_BYTES);
+    }
 }
