@@ -6,7 +6,8 @@
 //! the log.
 //!
 //! The history retains a number of bytes, and optionally all younger changes that no client has
-//! compacted. Either way it takes at most an eighth of the disk, unless an archive needs more.
+//! compacted. It also retains what a list that is under way needs. Either way it takes at most an
+//! eighth of the disk, unless an archive needs more.
 //!
 //! No acknowledged write depends on these files, so no error here stops the learner. Pages stay in
 //! memory while they can't be written, and a slow writer slows the learner. A
@@ -94,6 +95,8 @@ struct FileSet {
     times_us: (u64, u64),
     /// The revision of the latest compaction.
     compacted: Revision,
+    /// The oldest revision at which a list is under way.
+    listed: Option<Revision>,
     /// A leaky bucket that detects bursts: the second of the last write, and its level in bytes.
     write_rate: (u64, u64),
     /// The last warning that the disk's size has cut the history short, in seconds since 1970.
@@ -282,6 +285,10 @@ impl<D: Disk + Clone + Send + Sync> HistoryStore for HistoryFiles<D> {
         let mut file_set = lock(&self.file_set);
         file_set.compacted = file_set.compacted.max(revision);
         (self.wake_writer)();
+    }
+
+    fn keep_for_lists(&self, oldest: Option<Revision>) {
+        lock(&self.file_set).listed = oldest;
     }
 
     fn clear(&self) {

@@ -104,6 +104,10 @@ pub trait HistoryStore: Debug + Send + Sync {
     /// The history was compacted: no client can read the changes before `revision` any more.
     fn compact(&self, _revision: Revision) {}
 
+    /// A list is under way at this revision, so the changes after it are retained beyond the budget.
+    #[doc(hidden)]
+    fn keep_for_lists(&self, _oldest: Option<Revision>) {}
+
     /// Forgets all pages.
     fn clear(&self);
     /// Where the oldest page begins.
@@ -125,7 +129,7 @@ pub struct History {
     max_bytes: u64,
     page_bytes: usize,
     resume: ResumeState,
-    /// The oldest revision at which a list is under way. No compaction frees its changes.
+    /// The oldest revision at which a list is under way.
     listed: Option<Revision>,
     store: Option<Arc<dyn HistoryStore>>,
     holes: Holes,
@@ -245,22 +249,15 @@ impl History {
     /// Compacts the history: from now on only archives may read versions before `revision`.
     pub fn compact(&mut self, revision: Revision) {
         self.resume.compacted = self.resume.compacted.max(revision);
-        self.release_compacted();
+        self.store.iter().for_each(|store| store.compact(self.resume.compacted));
     }
 
     /// Sets the oldest revision at which a list is under way.
     #[doc(hidden)]
     pub fn keep_for_lists(&mut self, oldest: Option<Revision>) {
         if std::mem::replace(&mut self.listed, oldest) != oldest {
-            self.release_compacted();
+            self.store.iter().for_each(|store| store.keep_for_lists(oldest));
         }
-    }
-
-    /// Lets the store free the compacted changes that no list needs.
-    fn release_compacted(&self) {
-        let compacted = self.resume.compacted;
-        let unneeded = self.listed.map_or(compacted, |listed| listed.min(compacted));
-        self.store.iter().for_each(|store| store.compact(unneeded));
     }
 
     /// Refuses to show the changes after a revision if some of them are compacted.

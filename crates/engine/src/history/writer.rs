@@ -193,8 +193,8 @@ impl FileSet {
         oldest_us > 0 && newest_us < oldest_us + SHORT_LIVED_US && self.retention.lowest().is_none()
     }
 
-    /// Drops the oldest pages beyond the budget. Young pages and pages that an archive lacks are
-    /// retained, as long as the history is no larger than the free space on the disk. Returns the
+    /// Drops the oldest pages beyond the budget. Young pages, and those that an archive or a list
+    /// needs, are retained, as long as the history is no larger than the free space on the disk. Returns the
     /// bytes of the pages that remain.
     fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
@@ -214,11 +214,15 @@ impl FileSet {
             if is_retained && disk_bytes <= capacity.free_bytes || bytes - oldest_bytes < max_bytes / 2 {
                 break;
             }
-            let mut is_early = is_retained;
+            let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
+            let is_listed = self.listed.is_some_and(|revision| revision < next.revision);
+            if is_listed && fits {
+                break;
+            }
+            let mut is_early = is_retained || is_listed;
             if min_age_s > 0 {
                 // A watch may begin with the changes at the revision of the compaction.
                 let is_young = now_s - written_s < min_age_s && next.revision >= self.compacted;
-                let fits = disk_bytes <= disk_share(capacity).min(capacity.free_bytes);
                 // A segment of a long history is large. Without it, too little could remain.
                 let is_needed = bytes - oldest_bytes < max_bytes;
                 if fits && (is_young || is_needed || removals >= MAX_REMOVALS) {

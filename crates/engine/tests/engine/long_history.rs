@@ -172,6 +172,23 @@ fn young_changes_take_at_most_an_eighth_of_the_disk_and_no_more_than_is_free() {
 }
 
 #[test]
+fn d14_the_changes_that_a_list_needs_stay_at_any_age_while_the_disk_has_room() {
+    for (capacity, stays) in
+        [(LARGE_DISK, true), (Capacity { total_bytes: 4_000_000, free_bytes: 4_000_000 }, false)]
+    {
+        let mut fixture = Fixture::new("listed", capacity);
+        fixture.history.keep_for_lists(Some(Revision(100)));
+        (0..20).for_each(|hour| fixture.update(50, 3_600 * hour));
+        fixture.history.compact(Revision(101));
+        fixture.update(0, 100_000);
+        assert_eq!(fixture.has(100), stays, "D14");
+        fixture.history.keep_for_lists(None);
+        fixture.update(0, 100_000);
+        assert!(!fixture.has(100));
+    }
+}
+
+#[test]
 fn d9_packed_pages_follow_plain_ones_and_return_every_change() {
     for seed in 0..4 {
         println!("seed {seed}");
