@@ -11,6 +11,7 @@ use synod_link::host;
 use synod_protocol::command::{Operation, encode_lease_ids};
 use synod_protocol::metamorphic::Cap;
 use tokio::task::coop::unconstrained;
+use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use crate::api::etcdserverpb::{
@@ -23,6 +24,7 @@ use crate::convert::{etcd_lease_id, parse_lease_id};
 use crate::error::EtcdError;
 use crate::grpc::Requests;
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
+use crate::settings::RETRY_PAUSE;
 
 /// The range of TTLs. A shorter TTL is raised, and a longer one is refused.
 const TTL_SECONDS: std::ops::RangeInclusive<i64> = 2..=9_000_000_000;
@@ -95,7 +97,7 @@ impl CallContext {
     }
 
     /// Renews a batch of leases with one command, whose receipt has their TTLs.
-    async fn renew(&self, batch: Vec<i64>) -> Result<Vec<LeaseKeepAliveResponse>, EtcdError> {
+    async fn renew(&self, batch: &[i64]) -> Result<Vec<LeaseKeepAliveResponse>, EtcdError> {
         let leases: Vec<LeaseId> = batch.iter().filter_map(|id| parse_lease_id(*id)).collect();
         // As in etcd, no response names a revision at which its lease may have ended already.
         let before = self.membership.poller().high_water().get();
@@ -117,7 +119,7 @@ impl CallContext {
             let ttl_ms = parse_lease_id(id).and_then(|_| ttls_ms.next()?);
             LeaseKeepAliveResponse { header, id, ttl: ttl_ms.map_or(0, seconds) }
         };
-        Ok(batch.into_iter().map(response).collect())
+        Ok(batch.iter().copied().map(response).collect())
     }
 
     /// The TTLs of leases in milliseconds, for a renewal whose receipt was lost with its learner.
@@ -158,7 +160,13 @@ impl Renewals {
         if batch.is_empty() {
             return self.end.take().transpose().map(|_| None);
         }
-        Ok(Some(self.ctx.renew(batch).await?))
+        // A renewal may be repeated. A stream that asks for a leader is ended by its guard.
+        loop {
+            match self.ctx.renew(&batch).await {
+                Err(error) if error.is_outage() => sleep(RETRY_PAUSE).await,
+                renewed => return Ok(Some(renewed?)),
+            }
+        }
     }
 
     /// Whether a batch of `count` renewals may grow. A few need no memory beside the call's own.

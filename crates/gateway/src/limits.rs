@@ -28,6 +28,9 @@ use crate::util::lock;
 const AUTHORIZATION_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of one caller's responses that may exceed its memory quota at once.
 const MAX_OVERDRAFTS: usize = 4;
+/// A caller may fetch one batch of the history at once for each so many bytes of its quota. A batch
+/// has about a quarter of them.
+const QUOTA_BYTES_PER_FETCH: usize = 8 << 20;
 
 /// The unit of fair scheduling and of the memory quota.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,6 +66,8 @@ pub(crate) struct CallerLimiter {
     overdrafts: Arc<Semaphore>,
     /// Permits for watch events that exceed the memory quota.
     watch_overdrafts: Arc<Semaphore>,
+    /// Permits to fetch a batch of the history, which can be charged only once it has arrived.
+    history_fetches: Semaphore,
     /// The permit for one transaction whose results exceed the memory quota.
     txn_overdraft: Arc<Semaphore>,
     /// The permit for one download to take one of the overdrafts.
@@ -99,6 +104,7 @@ impl Limiters {
             reserved_bytes: 0.into(),
             overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
             watch_overdrafts: Semaphore::new(MAX_OVERDRAFTS).into(),
+            history_fetches: Semaphore::new((self.quota_bytes / QUOTA_BYTES_PER_FETCH).clamp(2, 1 << 20)),
             txn_overdraft: Semaphore::new(1).into(),
             download_overdraft: Semaphore::new(1).into(),
             jobs: Semaphore::new(2).into(),

@@ -152,6 +152,11 @@ impl SharedWatch {
         self.position.cursor.revision
     }
 
+    /// Whether it has joined a poll whose result it hasn't taken.
+    pub(crate) fn is_polling(&self) -> bool {
+        self.poll.is_some()
+    }
+
     /// Goes back, to return the changes after this revision again.
     pub(crate) fn rewind(&mut self, after: Revision) {
         (self.position.cursor, self.poll) = (WatchCursor { revision: after, more: 0 }, None);

@@ -313,7 +313,7 @@ impl<S: Storage> StateMachine<S> {
     /// No learner serves a state before this revision. It is known from cluster version 4 on.
     #[doc(hidden)]
     pub fn compacted(&self) -> Revision {
-        self.apply_state.compacted
+        self.apply_state.compacted.unwrap_or_default()
     }
 
     /// The cluster's fixed limits.

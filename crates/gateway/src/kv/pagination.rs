@@ -116,11 +116,6 @@ impl RangeCursor {
         self.request.keys_only &= self.request.sort_target() != SortTarget::Value;
     }
 
-    /// Makes later reads leave out the values.
-    pub(crate) fn omit_values(&mut self) {
-        self.request.keys_only = true;
-    }
-
     /// Makes later reads use the revision at which `other` has read.
     pub(crate) fn pin_revision_of(&mut self, other: &RangeCursor) {
         self.request.revision = other.request.revision;
@@ -180,6 +175,11 @@ impl KeyOrderPager {
     /// Keeps the pager's place while nobody asks it for a page.
     pub(crate) fn keeper(&self) -> ListKeeper {
         ListKeeper::new(self.cursor.membership.cluster(), &self.list)
+    }
+
+    /// Leaves the values out of the pages that the learner has yet to send.
+    pub(crate) fn without_values(self) -> KeyOrderPager {
+        KeyOrderPager { list: self.list.keys_only(), ..self }
     }
 
     /// A second pager over the same remaining pages.

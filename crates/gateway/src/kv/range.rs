@@ -60,7 +60,8 @@ impl RangePager {
         }
     }
 
-    /// The remaining pages. In key order they outlast a compaction, however slowly they are read.
+    /// The remaining pages. They outlast a compaction, however slowly they are read. A sorted
+    /// pager has a keeper of its own.
     pub(crate) fn stream(self) -> impl Stream<Item = Result<RangeResponse, Status>> {
         let keeper = self.in_key_order().map(KeyOrderPager::keeper);
         stream::try_unfold(Some((self, keeper)), |rest| async {

@@ -3,9 +3,13 @@
 //! Learners return keys only in key order. So each pass scans the whole range at one revision, and
 //! keeps in a heap as many of the first unsent entries as fit. If their values don't fit, or only a
 //! few of many are wanted, it keeps only the keys, and fetches each value when its page is sent.
+//!
+//! No list may begin after a compaction (D9). So the first page is kept, and each pass continues
+//! the same list from there. Values that can't be fetched any more come with further passes.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -14,8 +18,9 @@ use synod_protocol::metamorphic::Cap;
 use crate::api::etcdserverpb::range_request::SortTarget;
 use crate::api::etcdserverpb::{KeyValue, RangeResponse};
 use crate::error::EtcdError;
-use crate::kv::pagination::{PAGE_BYTES, RangeCursor, memory_bytes};
+use crate::kv::pagination::{KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range_options::{SortSpec, max_keys};
+use crate::list_keeper::ListKeeper;
 
 /// The memory that one pass may use.
 const PASS_BYTES: Cap<usize> = Cap::size(16 << 20, 100..=400);
@@ -37,11 +42,29 @@ impl PartialOrd for Ranked {
     }
 }
 
+/// The first page of the range in key order, and the place of the others.
+struct Scan {
+    first: RangeResponse,
+    rest: KeyOrderPager,
+    keeper: Option<ListKeeper>,
+}
+
+impl Scan {
+    async fn begin(start: RangeCursor) -> Result<Scan, EtcdError> {
+        let mut rest = start.pager();
+        let first = rest.next().await?;
+        let keeper = first.header.is_none().then(|| rest.keeper());
+        Ok(Scan { first, rest, keeper })
+    }
+}
+
 /// The remaining pages of a sorted range.
 #[derive(Clone)]
 pub(crate) struct SortedPager {
-    /// Where each pass begins.
+    /// The start of the range.
     start: RangeCursor,
+    /// Where each pass begins, once the first has.
+    scan: Option<Arc<Scan>>,
     keys_only: bool,
     /// How many more keys the limit allows later passes to select.
     remaining: usize,
@@ -51,6 +74,8 @@ pub(crate) struct SortedPager {
     next: Option<Ranked>,
     /// Whether values are requested but not buffered.
     lacks_values: bool,
+    /// Whether values may be left out of a pass, and fetched later.
+    may_fetch: bool,
     /// The memory of the largest entry so far, with its value.
     max_entry_bytes: usize,
     /// The header and the count, once a pass has found them.
@@ -60,16 +85,46 @@ pub(crate) struct SortedPager {
 impl SortedPager {
     pub(crate) fn new(mut start: RangeCursor) -> SortedPager {
         let (keys_only, remaining) = (start.request().keys_only, max_keys(start.request()));
+        let may_fetch = !keys_only && SortSpec::of(start.request()).target() != SortTarget::Value;
         start.widen_for_sorting();
-        let (buffered, next, lacks_values, max_entry_bytes, summary) = Default::default();
-        SortedPager { start, keys_only, remaining, buffered, next, lacks_values, max_entry_bytes, summary }
+        SortedPager {
+            start,
+            scan: None,
+            keys_only,
+            remaining,
+            buffered: Default::default(),
+            next: None,
+            lacks_values: false,
+            may_fetch,
+            max_entry_bytes: 0,
+            summary: RangeResponse::default(),
+        }
     }
 
     /// The next page. Don't call it again after the page with a header.
     pub(crate) async fn next(&mut self) -> Result<RangeResponse, EtcdError> {
-        if self.buffered.len() == 0 {
-            self.pass().await?;
+        let kvs = loop {
+            if self.buffered.len() == 0 {
+                self.pass().await?;
+            }
+            let kvs = self.take_page();
+            if !self.lacks_values {
+                break kvs;
+            }
+            match try_join_all(kvs.iter().map(|kv| self.start.fetch(kv.key.clone()))).await {
+                Err(EtcdError::Compacted) => self.put_back(kvs),
+                fetched => break fetched?,
+            }
+        };
+        self.scan.iter().for_each(|scan| scan.keeper.iter().for_each(|it| it.follow(scan.rest.list())));
+        let more = self.next.is_some();
+        if self.buffered.len() > 0 || (more && self.remaining > 0) {
+            return Ok(RangeResponse { kvs, ..RangeResponse::default() });
         }
+        Ok(RangeResponse { kvs, more, ..self.summary.clone() })
+    }
+
+    fn take_page(&mut self) -> Vec<KeyValue> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
         while bytes < PAGE_BYTES.get()
             && let Some(Ranked(kv, _)) = self.buffered.next()
@@ -81,24 +136,29 @@ impl SortedPager {
             };
             kvs.push(if self.keys_only { without_value(kv) } else { kv });
         }
-        if self.lacks_values {
-            kvs = try_join_all(kvs.into_iter().map(|kv| self.start.fetch(kv.key))).await?;
-        }
-        let more = self.next.is_some();
-        if self.buffered.len() > 0 || (more && self.remaining > 0) {
-            return Ok(RangeResponse { kvs, ..RangeResponse::default() });
-        }
-        Ok(RangeResponse { kvs, more, ..self.summary.clone() })
+        kvs
+    }
+
+    /// Leaves this page and the buffered entries to passes that bring their values.
+    fn put_back(&mut self, page: Vec<KeyValue>) {
+        self.remaining += page.len() + std::mem::take(&mut self.buffered).len();
+        self.next = page.into_iter().next().map(|kv| Ranked(kv, SortSpec::of(self.start.request())));
+        (self.lacks_values, self.may_fetch) = (false, false);
     }
 
     /// Scans the range, and buffers the next entries in sort order.
     async fn pass(&mut self) -> Result<(), EtcdError> {
         let (order, first) = (SortSpec::of(self.start.request()), self.next.take());
         self.buffered = Default::default();
-        let (mut pager, mut best, mut bytes) = (self.start.clone().pager(), BinaryHeap::new(), 0);
-        self.summary.header = None;
-        while self.summary.header.is_none() {
-            self.summary = pager.next().await?;
+        let scan = match &self.scan {
+            Some(scan) => Arc::clone(scan),
+            None => Arc::clone(self.scan.insert(Scan::begin(self.start.clone()).await?.into())),
+        };
+        self.start.pin_revision_of(scan.rest.cursor());
+        let mut pager = scan.rest.fork();
+        let (mut best, mut bytes) = (BinaryHeap::new(), 0);
+        self.summary = scan.first.clone();
+        loop {
             for kv in std::mem::take(&mut self.summary.kvs) {
                 self.max_entry_bytes = self.max_entry_bytes.max(memory_bytes(&kv));
                 let mut candidate = Ranked(if self.lacks_values { without_value(kv) } else { kv }, order);
@@ -112,12 +172,8 @@ impl SortedPager {
                     (candidate.0.key.to_vec().into(), candidate.0.value.to_vec().into());
                 bytes += memory_bytes(&candidate.0);
                 best.push(candidate);
-                if bytes > PASS_BYTES.get()
-                    && !self.start.request().keys_only
-                    && order.target() != SortTarget::Value
-                {
+                if bytes > PASS_BYTES.get() && self.may_fetch && !self.lacks_values {
                     self.lacks_values = true;
-                    self.start.omit_values();
                     best =
                         best.into_iter().map(|Ranked(kv, order)| Ranked(without_value(kv), order)).collect();
                     bytes = best.iter().map(|candidate| memory_bytes(&candidate.0)).sum();
@@ -126,19 +182,15 @@ impl SortedPager {
                     self.next = best.pop().inspect(|worst| bytes -= memory_bytes(&worst.0));
                 }
             }
-            if self.summary.header.is_none()
-                && self.remaining <= MAX_FETCHED_KEYS.get()
-                && !self.start.request().keys_only
-                && order.target() != SortTarget::Value
-            {
-                self.lacks_values = true;
-                self.start.omit_values();
-                let mut rest = pager.cursor().clone();
-                rest.omit_values();
-                pager = rest.pager();
+            if self.summary.header.is_some() {
+                break;
             }
+            self.lacks_values |= self.may_fetch && self.remaining <= MAX_FETCHED_KEYS.get();
+            if self.lacks_values {
+                pager = pager.without_values();
+            }
+            self.summary = pager.next().await?;
         }
-        self.start.pin_revision_of(pager.cursor());
         self.remaining -= best.len();
         self.buffered = best.into_sorted_vec().into_iter();
         Ok(())

@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::Response;
 use synod_protocol::command::Refusal;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::body::Body;
 
 use super::CallerLimiter;
@@ -110,6 +110,11 @@ impl CallerLimiter {
     /// The permits with which watch events may exceed the quota.
     pub(crate) fn watch_overdrafts(&self) -> &Arc<Semaphore> {
         &self.watch_overdrafts
+    }
+
+    /// Waits until a watcher that lags may fetch its next events.
+    pub(crate) async fn begin_history_fetch(&self) -> Option<SemaphorePermit<'_>> {
+        self.history_fetches.acquire().await.ok()
     }
 
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Reservation, EtcdError> {

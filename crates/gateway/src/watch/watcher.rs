@@ -229,7 +229,11 @@ impl Watcher {
 
     /// Fetches the next events, or else learns up to which revision there are none.
     async fn fetch_batch(&mut self) -> Result<(), Closed> {
+        // A poll that waits at the learner has brought no backlog.
+        let permit =
+            if self.changes.is_polling() { None } else { self.ctx.limiter.begin_history_fetch().await };
         let changes = self.changes.next_batch_or_progress().await;
+        drop(permit);
         self.buffer(changes).await
     }
 

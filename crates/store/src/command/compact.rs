@@ -18,8 +18,8 @@ impl<S: Storage> ApplyContext<'_, S> {
             return Err(Refusal::Future { revision: self.apply_state.revision });
         }
         let in_history = self.observer.past().map_or(Revision::ZERO, |history| history.compacted());
-        let earlier = self.apply_state.compacted.max(in_history);
-        let was_compacted = earlier > Revision::ZERO && revision <= earlier;
+        let earlier = self.apply_state.compacted.max((in_history > Revision::ZERO).then_some(in_history));
+        let was_compacted = Some(revision) <= earlier;
         let receipt = Receipt { was_compacted, ..self.receipt(call) };
         self.observer.receipt(receipt);
         self.observer.compact(revision);
@@ -30,7 +30,7 @@ impl<S: Storage> ApplyContext<'_, S> {
     /// Records that no learner serves a state before `revision`.
     pub(super) fn raise_compacted(&mut self, revision: Revision) {
         if self.batch_version >= BatchVersion::V4 {
-            self.apply_state.compacted = self.apply_state.compacted.max(revision);
+            self.apply_state.compacted = self.apply_state.compacted.max(Some(revision));
         }
     }
 }

@@ -201,8 +201,7 @@ impl Encoder {
         let version = state.version.map(|version| (VERSION_SLOT, version.number()));
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
         let cluster = origin.cluster.map(|digits| (CLUSTER_SLOT, digits));
-        let Revision(compacted) = state.compacted;
-        let compacted = (compacted > 0).then_some((COMPACTED_SLOT + (compacted >> 32), compacted as u32));
+        let compacted = state.compacted.map(|Revision(it)| (COMPACTED_SLOT + (it >> 32), it as u32));
         let rescued = origin.is_rescued.then_some((RESCUED_SLOT, origin.lacks_sessions.into()));
         let time = state.time().map(|time_us| (TIME_SLOT + time_us, 0));
         let records = [

@@ -265,7 +265,7 @@ impl<S: Storage> SnapshotLoader<S> {
                 self.record.extend(bytes);
                 if is_last { self.record(kind) } else { Ok(()) }
             }
-            Item::Compacted(revision) => self.extend_header(|state| state.compacted = revision),
+            Item::Compacted(revision) => self.extend_header(|state| state.compacted = Some(revision)),
             Item::Time(time_us) => self.extend_header(|state| state.time_us = time_us),
             Item::Owner(index) => self.owner(index),
             Item::Quota(quota) => {

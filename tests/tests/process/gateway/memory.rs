@@ -116,6 +116,17 @@ async fn i14_large_unread_responses_of_each_kind_stay_within_the_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn i14_watches_that_catch_up_at_once_stay_within_a_small_quota() {
+    let daemons = cluster("gateway-catching-up", 16 << 20).await;
+    let client = client(&daemons);
+    for _ in 0..7 {
+        client.put("k", vec![b'v'; 900_000]).await.unwrap();
+    }
+    let watches = async |gateway: &Gateway| calls(gateway, 200, "/etcdserverpb.Watch/Watch", watch(2)).await;
+    stays_small(&daemons, "watches", watches).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
     let daemons = cluster("gateway-small-unread", 32 << 20).await;
     let streams =

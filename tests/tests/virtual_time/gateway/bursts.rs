@@ -40,7 +40,8 @@ fn d22_a_hundred_thousand_renewals_on_one_stream_outlast_an_outage_and_block_no_
         daemons.hosts.pause(AcceptorId(1));
         let mut stream = connection.call(KEEP_ALIVE, &[]).await;
         (0..RENEWALS).for_each(|number| stream.send(&LeaseKeepAliveRequest { id: id(number) }));
-        sleep(Duration::from_secs(3)).await;
+        // That is longer than the deadline of a call.
+        sleep(Duration::from_secs(25)).await;
         let get = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
         connection
             .unary("/etcdserverpb.KV/Range", &get)

@@ -154,3 +154,33 @@ fn d14_a_stream_with_a_limit_outlasts_a_compaction_while_its_client_pauses() {
         assert_eq!((all.kvs.len(), all.count, all.more), (7, 9, true), "D14");
     });
 }
+
+#[test]
+fn d14_a_long_sorted_range_outlasts_a_compaction_while_its_client_pauses() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("paused-sort", (1, 1, 1)).await;
+        let (gateway, client) = (Gateway::start(&daemons).await, daemons.client());
+        for key in 10..32 {
+            client.put(format!("k{key}"), vec![key; 900_000]).await.unwrap();
+        }
+        let connection = Connection::open(gateway.address()).await;
+        let mut calls = Vec::new();
+        // By key (0), whose values are fetched one by one, and by value (4).
+        for (sort_target, limit) in [(0, 21), (4, 22)] {
+            let (key, range_end) = ("k".into(), "l".into());
+            let range =
+                RangeRequest { key, range_end, sort_order: 2, sort_target, limit, ..Default::default() };
+            calls.push((limit, connection.unary("/etcdserverpb.KV/Range", &range).await));
+        }
+        sleep(Duration::from_secs(15)).await;
+        client.delete("k11").await.unwrap();
+        client.compact(client.put("k12", "").await.unwrap().value).await.unwrap();
+        sleep(Duration::from_secs(15)).await;
+        for (limit, mut call) in calls {
+            let all: RangeResponse = call.next().await.unwrap().expect("D14: it has failed");
+            let found = Vec::from_iter(all.kvs.iter().map(|kv| (kv.value.len(), kv.value[0])));
+            assert_eq!(found, Vec::from_iter((10..32).rev().map(|key| (900_000, key)).take(limit as usize)));
+            assert_eq!((all.count, all.more), (22, limit < 22));
+        }
+    });
+}

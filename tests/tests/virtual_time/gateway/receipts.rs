@@ -60,8 +60,9 @@ fn of_several_compactions_at_one_revision_exactly_one_succeeds() {
     for_seeds(async || {
         let daemons = Daemons::formed("compactions", (1, 1, 2)).await;
         let gateways = [Gateway::start(&daemons).await, Gateway::start(&daemons).await];
-        for _ in 0..5 {
-            let revision = revision(&gateways[0].ask("kv/put", json!({"key": "k"})).await);
+        for round in 0..5 {
+            let put = gateways[0].ask("kv/put", json!({"key": "k"})).await;
+            let revision = if round == 0 { 0 } else { revision(&put) };
             let compact = |at: usize| gateways[at % 2].ask("kv/compaction", json!({"revision": revision}));
             let answers = join_all((0..4).map(compact)).await;
             let count = |code: Value| answers.iter().filter(|answer| answer["code"] == code).count();
