@@ -221,6 +221,21 @@ mod tests {
     }
 
     #[test]
+    fn i26_a_few_replies_do_not_send_the_client_back_to_a_learner_that_it_has_left() {
+        let next_beside_a_slow_dial = |served_for| {
+            let mut learner = AttachedLearner::new([1, 2, 3].map(LearnerId).into(), 0);
+            let mut links = Links::new(&Tuning::default());
+            learner.abandon(&links, Duration::ZERO);
+            learner.on_progress(served_for);
+            learner.abandon(&links, served_for);
+            links.on_dial(LearnerId(3).into(), served_for);
+            learner.next_to_dial(&links, served_for + MIN_TIMEOUT / 2)
+        };
+        assert_eq!(next_beside_a_slow_dial(MIN_TIMEOUT), None, "I26");
+        assert_eq!(next_beside_a_slow_dial(PROBATION), Some(LearnerId(1)));
+    }
+
+    #[test]
     fn a_reconfiguration_keeps_the_attached_learner_while_it_is_a_member() {
         let mut learner = AttachedLearner::new([1, 2, 3].map(LearnerId).into(), 2);
         learner.reconfigure([2, 3].map(LearnerId).into());
