@@ -143,6 +143,28 @@ impl Renewals {
     async fn next(&mut self) -> Result<Option<Vec<LeaseKeepAliveResponse>>, Status> {
         self.reservation.release_bytes();
         let mut batch = Vec::new();
+        loop {
+            self.fill(&mut batch).await;
+            if batch.is_empty() {
+                return self.end.take().transpose().map(|_| None);
+            }
+            // A renewal may be repeated. A client whose requests have ended waits for an answer as
+            // in a unary call, and a stream that asks for a leader is ended by its guard.
+            match self.ctx.renew(&batch).await {
+                Err(error) if error.is_outage() => {
+                    self.fill(&mut batch).await;
+                    if self.end.is_some() {
+                        return Err(error.into());
+                    }
+                    sleep(RETRY_PAUSE).await;
+                }
+                renewed => return Ok(Some(renewed?)),
+            }
+        }
+    }
+
+    /// Adds the requests that have arrived. Waits only for the first of a batch.
+    async fn fill(&mut self, batch: &mut Vec<i64>) {
         while self.end.is_none() && self.has_space(batch.len()) {
             let next = if batch.is_empty() {
                 self.requests.next().await
@@ -155,16 +177,6 @@ impl Renewals {
                 Some(Ok(request)) => batch.push(request.id),
                 Some(Err(status)) => self.end = Some(Err(status)),
                 None => self.end = Some(Ok(())),
-            }
-        }
-        if batch.is_empty() {
-            return self.end.take().transpose().map(|_| None);
-        }
-        // A renewal may be repeated. A stream that asks for a leader is ended by its guard.
-        loop {
-            match self.ctx.renew(&batch).await {
-                Err(error) if error.is_outage() => sleep(RETRY_PAUSE).await,
-                renewed => return Ok(Some(renewed?)),
             }
         }
     }

@@ -59,6 +59,18 @@ fn d22_a_hundred_thousand_renewals_on_one_stream_outlast_an_outage_and_block_no_
 }
 
 #[test]
+fn a_single_renewal_fails_in_an_outage() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("single-renewal", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        gateway.ask("lease/grant", json!({"ID": 7, "TTL": 100})).await;
+        daemons.hosts.pause(AcceptorId(1));
+        let answer = gateway.open("lease/keepalive", json!({"ID": 7})).await.next().await;
+        assert!(answer.to_string().contains("etcdserver: "), "{answer}");
+    });
+}
+
+#[test]
 fn streams_that_fail_with_frames_under_way_keep_their_connection() {
     for_seeds(async || {
         let mut daemons = Daemons::formed("failed-bursts", (1, 1, 1)).await;
