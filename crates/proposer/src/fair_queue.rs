@@ -56,6 +56,8 @@ struct Waiting {
     propose: Propose,
     /// The number of its commands.
     count: u32,
+    /// Bytes of memory that it counts as (I14). Pieces together count no more than their proposal.
+    bytes: u64,
     /// The resend round in which the proposal arrived.
     since: u64,
 }
@@ -177,8 +179,9 @@ impl FairQueue {
             self.queue.backlog(flow).map_or((self.resend_round, 0), |(first, bytes)| (first.since, bytes));
         // Clients retry what isn't answered, so a slow queue would feed itself.
         let is_stale = since + STALE_ROUNDS <= self.resend_round && !is_urgent;
-        let waiting = Waiting { from, propose: propose.clone(), count, since: self.resend_round };
-        let bytes = waiting.bytes();
+        // An empty queue takes any proposal that fits, however small `queue_bytes` is.
+        let bytes = CALL_BYTES.min(tuning.queue_bytes).max(propose.commands.len() as u64);
+        let waiting = Waiting { from, propose: propose.clone(), count, bytes, since: self.resend_round };
         if is_stale || bytes > free_bytes || !within_quota(own_bytes, self.queued_bytes(), tuning.queue_bytes)
         {
             return Admission::QueueFull;
@@ -214,9 +217,10 @@ impl FairQueue {
             let max_commands = if window.is_some() { 1 } else { tuning.batch_commands };
             if let Some(pieces) = waiting.split(max_commands, tuning.batch_bytes) {
                 for (commands, count) in pieces.into_iter().rev() {
+                    let bytes = commands.len() as u64;
                     let propose = Propose { tag: 0, commands };
-                    let piece = Waiting { from: config.id.into(), propose, count, since: waiting.since };
-                    let bytes = piece.bytes();
+                    let piece =
+                        Waiting { from: config.id.into(), propose, count, bytes, since: waiting.since };
                     self.queue.push_front(flow, piece, bytes);
                 }
                 continue;
@@ -225,7 +229,7 @@ impl FairQueue {
                 && matches!(operations(&waiting.propose.commands).next(), Some(Some(Operation::Txn { .. })))
             {
                 if window.slots.len() as u64 >= window.max_len {
-                    let bytes = waiting.bytes();
+                    let bytes = waiting.bytes;
                     self.queue.push_front(flow, waiting, bytes);
                     self.queue.end_turn();
                     blocked += 1;
@@ -254,12 +258,6 @@ impl FairQueue {
 }
 
 impl Waiting {
-    /// Bytes of memory that it counts as (I14). Pieces together count no more than their proposal.
-    fn bytes(&self) -> u64 {
-        let is_piece = matches!(self.from, NodeId::Proposer(_));
-        (self.propose.commands.len() as u64).max(if is_piece { 0 } else { CALL_BYTES })
-    }
-
     /// Its pieces, if it exceeds one of these limits and has several commands.
     fn split(&self, max_commands: u64, max_bytes: u64) -> Option<Vec<(Value, u32)>> {
         let commands = &self.propose.commands;

@@ -54,6 +54,13 @@ fn choose<T>(world: &mut World, ballot: Ballot, slots: u64, of: impl Fn(Call<'_>
 }
 
 #[test]
+fn i15_a_proposal_beyond_the_window_gets_its_turn_in_the_smallest_queue() {
+    let tuning = Tuning { window_slots: 1, queue_bytes: 500, batch_bytes: 64, ..tuning() };
+    let world = &mut proposer_with(tuning, 3).leading_with(&[]).0;
+    assert!(taken(calls(world, MODEST, DELETE, 6)) > 0, "I15");
+}
+
+#[test]
 fn a8_nobody_waits_while_the_window_has_space() {
     let world = &mut leader(999).0;
     for _ in 0..3 {
