@@ -201,7 +201,7 @@ impl Driver {
                 self.session.call(reply_to, operation, now + deadline);
             }
             Request::NextPage(reply_to, query, deadline) => {
-                self.session.next_page(reply_to, query, now + deadline);
+                self.session.next_page(reply_to, *query, now + deadline);
             }
             Request::Read(reply_to, key, consistency, deadline) => {
                 self.session.read(reply_to, key, consistency, now + deadline);

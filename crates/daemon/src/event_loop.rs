@@ -347,7 +347,15 @@ where
         done.halt.map_or(Ok(()), |why| Err(Failure::data(why)))
     }
 
+    #[inline]
     fn execute_commands(&mut self) {
+        if self.process.network.has_commands() {
+            self.drain_commands();
+        }
+    }
+
+    #[cold]
+    fn drain_commands(&mut self) {
         for order in self.process.commands() {
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
                 self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));

@@ -152,6 +152,7 @@ where
 }
 
 /// The time since 1970.
+#[inline]
 pub fn unix_time() -> Duration {
     with_world(|world| VIRTUAL_EPOCH + world.start.elapsed())
         .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default())

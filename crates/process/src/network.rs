@@ -191,6 +191,13 @@ impl Network {
         (!self.controls.is_empty()).then(|| std::mem::take(&mut self.controls))
     }
 
+    /// Whether the host has a command to execute, or a control message to send.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_commands(&self) -> bool {
+        !self.commands.is_empty() || !self.controls.is_empty()
+    }
+
     pub(crate) fn discard_controls(&mut self) {
         self.controls.clear();
     }

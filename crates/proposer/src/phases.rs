@@ -75,7 +75,7 @@ fn backlog(leader: &Leader) -> Backlog {
 }
 
 /// Whether the acceptors or the learners can take no more commands.
-#[inline]
+#[inline(always)]
 pub(crate) fn is_full(leader: &Leader, subscribers: &Subscribers) -> bool {
     !leader.has_free_space() || subscribers.are_full(leader.rosters())
 }

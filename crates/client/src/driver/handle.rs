@@ -36,7 +36,7 @@ pub(super) enum Request {
     Read(ReplySender, Bytes, Consistency, Duration),
     Query(ReplySender, QueryRequest, Duration),
     /// The query for a later page of a list.
-    NextPage(ReplySender, RangeQuery, Duration),
+    NextPage(ReplySender, Box<RangeQuery>, Duration),
     /// Find the revision after which a watch of these keys starts, before any later write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
@@ -176,7 +176,7 @@ impl DriverHandle {
 
     /// Queries a later page of a list.
     pub(crate) async fn next_page(&self, query: RangeQuery) -> Result<Response, CallError> {
-        let receiver = self.submit(|reply_to| Request::NextPage(reply_to, query, self.deadline))?;
+        let receiver = self.submit(|reply_to| Request::NextPage(reply_to, query.into(), self.deadline))?;
         Ok(receiver.await.unwrap_or(Err(Failure::Closed.into()))?.value)
     }
 
