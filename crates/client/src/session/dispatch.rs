@@ -125,6 +125,7 @@ impl<T> Session<T> {
             ToClient::Counting(reply) => self.on_counting(&reply, now),
             ToClient::ReadReplies(replies) => {
                 let mut has_progress = false;
+                self.effects.reserve(replies.len());
                 for reply in replies.iter() {
                     has_progress |=
                         self.reads.on_reply(from, reply, now, &mut self.random, &mut self.effects);
@@ -219,6 +220,7 @@ impl<T> Session<T> {
 
     fn on_replies(&mut self, from: NodeId, replies: &[Reply], now: Duration) {
         let (mut has_progress, mut is_session_gone) = (false, false);
+        self.effects.reserve(replies.len());
         for reply in replies {
             let Some(id) = self.awaiting_call(reply.session, reply.sequence) else {
                 ignore_stale_reply(from, reply);

@@ -36,6 +36,12 @@ impl<T> Effects<T> {
         std::mem::take(&mut self.0)
     }
 
+    /// Makes space for the ends of so many calls at once, which spares repeated growth.
+    #[inline]
+    pub(super) fn reserve(&mut self, calls: usize) {
+        self.0.reserve(calls);
+    }
+
     #[inline]
     pub(super) fn push(&mut self, effect: Effect<T>) {
         self.0.push(effect);

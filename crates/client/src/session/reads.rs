@@ -190,7 +190,7 @@ impl<T> Reads<T> {
         if self.unsent.is_empty() {
             return None;
         }
-        let mut batch = ReadsBuilder::default();
+        let mut batch = ReadsBuilder::with_capacity(self.unsent.len().min(MAX_BATCH_READS.get()));
         // One jittered timeout serves the whole message: it only has to differ between clients.
         let timeout = random.jitter(MIN_TIMEOUT.max(reply_timeout));
         let mut unsent = std::mem::take(&mut self.unsent);

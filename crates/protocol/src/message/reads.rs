@@ -102,6 +102,12 @@ pub struct ReadsBuilder {
 }
 
 impl ReadsBuilder {
+    /// A builder with space for so many reads of short keys.
+    #[doc(hidden)]
+    pub fn with_capacity(reads: usize) -> ReadsBuilder {
+        ReadsBuilder { headers: Vec::with_capacity(reads), keys: Vec::with_capacity(16 * reads) }
+    }
+
     /// Adds a read. Limits keep its key under 4 GiB.
     pub fn push(&mut self, Read { id, key, consistency }: Read<'_>) {
         self.headers.push(ReadHeader { id, key_bytes: length_of(key), consistency });
