@@ -78,6 +78,8 @@ pub(crate) struct Ledger {
     replies: HashMap<(SessionId, u64), Reply>,
     /// The slot of the last command of each session.
     renewed: HashMap<SessionId, Slot>,
+    /// The first slot that has refused a session: at the cluster's limit, or at a user's share.
+    first_refusal: Option<Slot>,
     /// Each key's records over time.
     records: Records,
     /// The highest revision in any reply to a client.
@@ -113,6 +115,7 @@ impl Ledger {
             reference,
             replies: HashMap::new(),
             renewed: HashMap::new(),
+            first_refusal: None,
             records: Records::default(),
             highest_replied: Revision::ZERO,
             compactions: BTreeSet::new(),
@@ -325,6 +328,7 @@ impl Ledger {
             }
             for opened in &applied.opened {
                 let refused = opened.session.is_none();
+                self.first_refusal = self.first_refusal.or(refused.then_some(slot));
                 seen.see(if refused { Happening::SessionsRefused } else { Happening::SessionOpened });
                 if self.rights.nonces.contains(&opened.nonce) {
                     self.rights.sessions.extend(opened.session);

@@ -150,8 +150,7 @@ impl Ledger {
         records.iter().for_each(|(key, record)| loader.push(key, record));
         let (rights, quota) = (archived.authorizer().rights().clone(), archived.authorizer().quota_usage());
         // An archive also lacks leases' owners, a quota's usage, and which sessions were refused.
-        let has_refused = (1..=last.0)
-            .any(|slot| self.stores.state(Slot(slot)).session_count() >= archived.limits().sessions);
+        let has_refused = self.first_refusal.is_some_and(|slot| slot <= last);
         if quota.is_some() || !rights.users.is_empty() || has_refused {
             return Ok(());
         }
