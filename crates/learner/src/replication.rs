@@ -259,7 +259,9 @@ impl Replication {
         }
         let is_stalled = is_awaited && slots > 0 && self.log.peek().is_some();
         self.awaits_apply |= is_stalled;
-        match (is_awaited, has_advanced || is_stalled) {
+        // The leader's stream has brought these slots first. It trickles, and the source has more.
+        let is_overtaken = is_awaited && slots > 0 && first < next_before && held >= next;
+        match (is_awaited, has_advanced || is_stalled || is_overtaken) {
             (true, _) if self.catch_up.is_pipelining() => self.fetch_ahead(receiver, state, effects),
             (true, true) => {
                 if !receiver.pause_after(bytes, &state.config.tuning, effects) {
