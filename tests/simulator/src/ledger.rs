@@ -328,7 +328,7 @@ impl Ledger {
             }
             for opened in &applied.opened {
                 let refused = opened.session.is_none();
-                self.first_refusal = self.first_refusal.or(refused.then_some(slot));
+                self.first_refusal = self.first_refusal.or(refused.then(|| self.prefix()));
                 seen.see(if refused { Happening::SessionsRefused } else { Happening::SessionOpened });
                 if self.rights.nonces.contains(&opened.nonce) {
                     self.rights.sessions.extend(opened.session);
