@@ -27,11 +27,11 @@ pub(crate) struct ApplyState {
     pub(crate) is_restored: bool,
     /// What the cluster is loaded from, from cluster version 4 on.
     pub(crate) lineage: Option<Lineage>,
-    /// The time of the last slot that had one, in microseconds since 1970. There is none below cluster
+    /// The time of the last slot that had one, in microseconds since 1970. It is 0 below cluster
     /// version 3. No command depends on it.
     pub(crate) time_us: u64,
     /// No learner serves a state before this revision: it was compacted, or lies before a restore.
-    /// It is 0 below cluster version 4. No command's outcome depends on it.
+    /// There is none below cluster version 4. No command's outcome depends on it.
     pub(crate) compacted: Option<Revision>,
 }
 

@@ -104,7 +104,7 @@ pub trait HistoryStore: Debug + Send + Sync {
     /// The history was compacted: no client can read the changes before `revision` any more.
     fn compact(&self, _revision: Revision) {}
 
-    /// A list is under way at this revision, so the changes after it are retained beyond the budget.
+    /// A list is under way at this revision, so the changes after it stay beyond the budget.
     #[doc(hidden)]
     fn keep_for_lists(&self, _oldest: Option<Revision>) {}
 

@@ -194,8 +194,8 @@ impl FileSet {
     }
 
     /// Drops the oldest pages beyond the budget. Young pages, and those that an archive or a list
-    /// needs, are retained, as long as the history is no larger than the free space on the disk. Returns the
-    /// bytes of the pages that remain.
+    /// needs, are retained, as long as the history is no larger than the free space on the disk.
+    /// Returns the bytes of the pages that remain.
     fn trim(&mut self, Budget { bytes: max_bytes, min_age_s, capacity }: Budget, now_s: u64) -> u64 {
         let (mut bytes, mut disk_bytes) = (self.pending_bytes, self.pending_bytes);
         for file in &mut self.files {

@@ -45,7 +45,7 @@ pub(super) struct AttachedLearner {
     /// Whether the attached learner has reported that it is joining, and sent no reply since.
     is_joining: bool,
     /// The learners that were abandoned since one last served for long. They are tried again only
-    /// after the others: a learner that is near but far behind would always be the first to connect.
+    /// after the others: one that is near but far behind would always be the first to connect.
     abandoned: BTreeSet<LearnerId>,
     /// When the last of them was.
     abandoned_at: Duration,
