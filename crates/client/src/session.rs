@@ -413,7 +413,9 @@ impl<T> Session<T> {
     fn send_proposals(&mut self, now: Duration) {
         let session = self.lifecycle.session();
         let is_ready = match session {
-            Some(_) => self.writes.can_propose() && !self.lifecycle.may_have_expired(now),
+            Some(_) if !self.writes.can_propose() => false,
+            Some(_) if self.lifecycle.may_have_expired(now) => return self.confirm_session(now),
+            Some(_) => true,
             None => self.lifecycle.is_open_due(now) && !self.writes.is_empty(),
         };
         if !is_ready {
@@ -430,6 +432,15 @@ impl<T> Session<T> {
             None => self.lifecycle.send_open(node, now, |nonce, timeouts| {
                 self.writes.propose_open(nonce, timeouts, actor, to, random, effects)
             }),
+        }
+    }
+
+    /// Writes wait to hear that their session is open, which only the reply to an `Attach` tells.
+    /// A learner that answers reads never times out, so no failover would send one (I15).
+    #[cold]
+    fn confirm_session(&mut self, now: Duration) {
+        if self.lifecycle.take_due_confirmation(now) {
+            self.router.invalidate_attachment();
         }
     }
 

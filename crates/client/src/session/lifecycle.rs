@@ -17,6 +17,8 @@ use crate::outcome::Failure;
 
 /// The delay before the next attempt to open a session, if the cluster is at its session limit.
 const SESSION_LIMIT_RETRY: Duration = Duration::from_millis(500);
+/// How long writes wait for the confirmation of their session before the learner is asked again.
+const CONFIRMATION_RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
@@ -59,6 +61,8 @@ pub(super) struct Lifecycle<T> {
     next_nonce: u128,
     /// When the cluster last confirmed that the session is open.
     confirmed_at: Duration,
+    /// When the request for such a confirmation was last repeated.
+    asked_at: Duration,
     /// When to renew the session next.
     renew_at: Duration,
     /// The time between two renewals of an idle session: a third of its time to live.
@@ -78,6 +82,7 @@ impl<T> Lifecycle<T> {
             shutdown: Shutdown::Running,
             next_nonce: first_nonce,
             confirmed_at: Duration::ZERO,
+            asked_at: Duration::ZERO,
             renew_at: Duration::ZERO,
             renew_interval: ttl / 3,
             renew_timeout,
@@ -203,7 +208,20 @@ impl<T> Lifecycle<T> {
     /// Whether the session has gone unconfirmed for so long that it may have expired. Then the
     /// client asks a learner before it sends writes, which could otherwise end as unknown.
     pub(super) fn may_have_expired(&self, now: Duration) -> bool {
-        self.session().is_some() && now > self.confirmed_at + self.renew_interval * 2
+        self.session().is_some() && now > self.trusted_until()
+    }
+
+    fn trusted_until(&self) -> Duration {
+        self.confirmed_at + self.renew_interval * 2
+    }
+
+    /// Whether to ask again if a session that may have expired is open. If so, restarts that wait.
+    pub(super) fn take_due_confirmation(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.asked_at.max(self.trusted_until()) + CONFIRMATION_RETRY;
+        if is_due {
+            self.asked_at = now;
+        }
+        is_due
     }
 
     /// Restarts the renewal interval. Every write renews the session.

@@ -252,6 +252,27 @@ fn before_sending_in_a_session_that_may_have_expired_a_learner_is_asked() {
 }
 
 #[test]
+fn i15_a_learner_that_answers_reads_is_asked_again_whether_the_session_is_open() {
+    let mut harness = Harness::open();
+    let learner = harness.learner();
+    // No write gets through for most of the session's time to live.
+    harness.now += ms(45_000);
+    harness.put(1, "a");
+    for attempt in 0..2 {
+        let is_asked = (0..20).any(|_| {
+            harness.session.router.on_read_reply(learner, harness.now);
+            harness.advance(ms(100));
+            !harness.attachments().is_empty()
+        });
+        assert!(is_asked, "I15: the write waits for an answer that nobody owes, attempt {attempt}");
+        harness.advance(ms(100));
+        assert_eq!((harness.attachments(), harness.proposals()), (vec![], vec![]));
+    }
+    harness.deliver(learner, ToClient::Attached { session: Some(SESSION), state: AttachState::Open });
+    assert_eq!(harness.proposals()[0].2[0], call(2, 2, "a"));
+}
+
+#[test]
 fn s9_a_call_sent_once_that_found_no_session_goes_into_a_new_one() {
     let mut harness = Harness::open();
     harness.put(1, "a");
