@@ -182,6 +182,7 @@ impl Proposer {
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
         effects.set_timer(Timer::PrepareTimeout, Delay::exactly(times.election_timeout_ms));
         phase1.send_prepares(times, effects);
+        phase1.heartbeat(times, effects);
         self.phase = Phase::Preparing(phase1);
     }
 
@@ -198,7 +199,10 @@ impl Proposer {
         if phase1.ballot != ballot {
             return ignore_stale(from, "a promise of another ballot");
         }
-        effects.set_timer(Timer::PrepareTimeout, Delay::exactly(times.election_timeout_ms));
+        // The reply to a heartbeat brings the quorum no closer.
+        if phase1.next_chunk_after(from).is_some() {
+            effects.set_timer(Timer::PrepareTimeout, Delay::exactly(times.election_timeout_ms));
+        }
         self.positions.merge(&promise.positions);
         let rosters_before = phase1.rosters.version();
         match phase1.on_promise(from, promise) {
@@ -674,7 +678,10 @@ impl Role for Proposer {
                     self.step_down(effects);
                 }
             }
-            Timer::Heartbeat => self.heartbeat(effects),
+            Timer::Heartbeat => match &self.phase {
+                Phase::Preparing(phase1) => phase1.heartbeat(self.config.tuning.times, effects),
+                Phase::PreVote(_) | Phase::Leading(_) => self.heartbeat(effects),
+            },
             Timer::Heal => self.on_heal_timer(effects),
             Timer::Check => self.on_check_timer(effects),
             Timer::Turn => {}

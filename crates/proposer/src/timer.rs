@@ -16,7 +16,7 @@ pub enum Timer {
     Resend,
     /// No promise has arrived for an election timeout.
     PrepareTimeout,
-    /// The leader sends a heartbeat.
+    /// The leader sends a heartbeat, as does a candidate whose quorum is far.
     Heartbeat,
     /// The leader heals acceptors that are behind.
     Heal,

@@ -17,6 +17,9 @@ use synod_protocol::{AcceptorId, Ballot, Rosters, Slot, Voter};
 use super::safe_value::{Inheritance, Report, inherit};
 use crate::timer::{Out, Timer};
 
+/// A quorum is far if its round trip lasts this many heartbeats.
+const FAR_HEARTBEATS: u64 = 3;
+
 /// Phase 1 of one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Phase1 {
@@ -136,6 +139,19 @@ impl Phase1 {
             }
         }
         effects.set_timer(Timer::Resend, Delay::exactly(times.resend_ms));
+    }
+
+    /// If the quorum is far, repeats the Prepare to the acceptors that have promised, and sets the
+    /// timer that does so again. A near one would otherwise call this candidate silent before a far
+    /// one has replied, and let a rival in each time (I26).
+    pub(crate) fn heartbeat(&self, times: Timeouts, effects: &mut Out) {
+        if times.round_trip_ms < FAR_HEARTBEATS * times.heartbeat_ms {
+            return;
+        }
+        for (acceptor, partial) in self.promises.iter().filter(|(_, partial)| partial.complete) {
+            self.send_prepare(*acceptor, partial.covered.max(self.known_chosen), effects);
+        }
+        effects.set_timer(Timer::Heartbeat, Delay::exactly(times.heartbeat_ms));
     }
 
     pub(crate) fn send_prepare(&self, to: AcceptorId, after: Slot, effects: &mut Out) {

@@ -164,3 +164,22 @@ fn each_part_of_a_promise_gives_the_rest_a_whole_election_timeout() {
     world.message(acceptor(1), ToProposer::Promise(Promise { complete: false, ..part }));
     assert!(world.timers.contains(&Timer::PrepareTimeout));
 }
+
+/// Otherwise a rival near those acceptors would depose it during each of its campaigns.
+#[test]
+fn i26_a_candidate_with_a_far_quorum_is_heard_by_the_acceptors_that_have_promised() {
+    let mut world = proposer_with(tuning(), 3);
+    world.proposer.on_times(Timeouts::new(250, RoundTrips { quorum_ms: 500, farthest_ms: 500 }));
+    let (mut world, ballot) = world.preparing(Ballot::NONE);
+    world.message(acceptor(1), promise(ballot, 0, &[]));
+    for _ in 0..2 {
+        assert!(world.timers.contains(&Timer::Heartbeat), "I26: a1 will call it silent");
+        let prepare = Message::Acceptor(ToAcceptor::Prepare { ballot, after: Slot::ZERO });
+        assert_eq!(world.timer(Timer::Heartbeat), [(acceptor(1), prepare)]);
+    }
+    world.timers.clear();
+    world.message(acceptor(1), promise(ballot, 0, &[]));
+    assert!(!world.timers.contains(&Timer::PrepareTimeout), "without a quorum it must still give up");
+    world.message(acceptor(2), promise(ballot, 0, &[]));
+    assert!(world.proposer.leadership().is_some());
+}
