@@ -63,7 +63,7 @@ impl<T: Tracer> World<T> {
             Running::Acceptor(process, votes) => self.step_acceptor(index, process, votes, &mut inputs)?,
             Running::Proposer(process) => {
                 process.role.on_clock(&|| self.now);
-                self.step_in_parts(index, process, &mut inputs, Self::inspect_proposer)?
+                self.step_in_parts(index, process, &mut inputs, Self::inspect_proposer, Self::preview_timers)?
             }
             Running::Learner(process) => self.step_learner(index, process, &mut inputs)?,
             Running::Client(client) => {
@@ -201,13 +201,15 @@ impl<T: Tracer> World<T> {
     }
 
     /// A role without records releases what it sends after each event. So the ledger sees messages
-    /// and events in the order in which they happen. `inspect` checks the role before each release.
+    /// and events in the order in which they happen. `inspect` checks the role before each release,
+    /// and `preview` before its timers fire, which share one release.
     pub(crate) fn step_in_parts<R: Driven<Record = Never>>(
         &mut self,
         index: usize,
         process: &mut Process<R>,
         inputs: &mut Vec<Input>,
         inspect: impl Fn(&mut Self, usize, &mut R) -> Check,
+        preview: impl Fn(&mut Self, usize, &Process<R>) -> Check,
     ) -> GoesOn {
         let (now, disk) = (self.clock(index), &mut NothingToPersist);
         let end = (!inputs.is_empty()).then_some(None);
@@ -224,6 +226,7 @@ impl<T: Tracer> World<T> {
             }
         }
         let (woken_at, silent) = self.before_wake(index, process);
+        preview(self, index, process)?;
         let Ok(done) = process.wake(woken_at, disk, || woken_at);
         self.coverage.add(Happening::GivenUp, process.network.complaints.silent - silent);
         if done.is_some() {
@@ -238,6 +241,30 @@ impl<T: Tracer> World<T> {
         let Some((ballot, rosters)) = role.leadership() else { return Ok(()) };
         self.steps.on_leads(ballot, rosters)?;
         self.ledger.on_leads(ballot, rosters, &mut self.coverage)
+    }
+
+    /// One timer may take a leader out of the joint step, and the next one back in. The slots that
+    /// the old roster chooses in between need no votes of the next. So a copy of the leader takes
+    /// the timers that are due one by one, and is inspected when it has left that step.
+    fn preview_timers(&mut self, index: usize, process: &Process<Proposer>) -> Check {
+        let is_joint = |role: &Proposer| role.leadership().is_some_and(|(_, rosters)| rosters.heir.is_some());
+        if !is_joint(&process.role) {
+            return Ok(());
+        }
+        let now = self.clock(index);
+        let mut due = Vec::from_iter(process.timers.all().filter(|(at, _)| *at <= now));
+        if due.len() < 2 {
+            return Ok(());
+        }
+        due.sort_unstable();
+        let mut copy = process.role.clone();
+        for (_, timer) in due {
+            copy.on_timer(timer, &mut Effects::default());
+            if !is_joint(&copy) {
+                return self.inspect_proposer(index, &mut copy);
+            }
+        }
+        Ok(())
     }
 
     /// Records the timers that are due. Returns the server's time, and its count of silent peers.

@@ -233,7 +233,7 @@ impl<T: Tracer> World<T> {
         process: &mut Process<Learner>,
         inputs: &mut Vec<Input>,
     ) -> GoesOn {
-        if !self.step_in_parts(index, process, inputs, Self::inspect_state)? {
+        if !self.step_in_parts(index, process, inputs, Self::inspect_state, |_, _, _| Ok(()))? {
             return Ok(false);
         }
         // Without checkpoints, not even installed states are written: floors would rest on learners
