@@ -9,7 +9,7 @@ use synod_protocol::command::{Operation, Outcome, encode_lease_ids};
 use synod_protocol::txn::{Action, Txn};
 use synod_protocol::{LeaseId, Revision};
 
-use super::ClientProcess;
+use super::{ClientProcess, Service};
 use crate::plan::Us;
 use crate::random::Random;
 use crate::story::Tracer;
@@ -86,7 +86,12 @@ impl<T: Tracer> World<T> {
                 let fastest = self.plan.fastest_clock().max(1_000 * COUNTED / 16);
                 let ttl_us = held.ttl_ms * 1_000 * COUNTED / 16 * 1_000 / fastest;
                 self.ledger.note_held(held.lease, held.began + ttl_us);
-                client.lease = Some(held);
+                // Each of its callers may have been granted one. It keeps the first.
+                let wanted = client.probe.and_then(|probe| probe.wanted);
+                let is_keeping = matches!(wanted, Some((Service::Lease { .. }, _)));
+                if !is_keeping || client.lease.is_none_or(|kept| kept.lease == held.lease) {
+                    client.lease = Some(held);
+                }
             }
             Response::Outcome(Outcome::LeasesRenewed { .. }) => client.lease = None,
             Response::Outcome(Outcome::Deleted { revision }) => {
