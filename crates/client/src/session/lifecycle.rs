@@ -18,7 +18,7 @@ use crate::outcome::Failure;
 /// The delay before the next attempt to open a session, if the cluster is at its session limit.
 const SESSION_LIMIT_RETRY: Duration = Duration::from_millis(500);
 /// How long writes wait for the confirmation of their session before the learner is asked again.
-const CONFIRMATION_RETRY: Duration = Duration::from_millis(500);
+const CONFIRMATION_RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {

@@ -259,7 +259,7 @@ fn i15_a_learner_that_answers_reads_is_asked_again_whether_the_session_is_open()
     harness.now += ms(45_000);
     harness.put(1, "a");
     for attempt in 0..2 {
-        let is_asked = (0..20).any(|_| {
+        let is_asked = (0..25).any(|_| {
             harness.session.router.on_read_reply(learner, harness.now);
             harness.advance(ms(100));
             !harness.attachments().is_empty()
