@@ -101,7 +101,7 @@ pub enum ReconfigurationError {
     /// No proposer led within the timeout.
     #[error(
         "no proposer has led for {0:?}, and only a leader changes members ({1}); run this again once the cluster has a leader; if too many acceptors have lost their disks for \
-         that, `synod admin recover` makes a new cluster from the survivors: see the runbook \"Quorum is lost for good\" in repair.md"
+         that, `synod admin recover` makes a new cluster from the survivors: see the runbook \"Quorum is lost for good\" in runbooks.md"
     )]
     NoLeader(Duration, String),
 }

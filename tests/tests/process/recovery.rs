@@ -17,7 +17,7 @@ use crate::backups::{client, ended};
 use crate::history::all;
 use crate::learners::{learner, put, wait_for_floor};
 
-const MANUAL: &str = include_str!("../../../deploy/docs/repair.md");
+const MANUAL: &str = include_str!("../../../deploy/docs/runbooks.md");
 const A: [AcceptorId; 5] = [AcceptorId(1), AcceptorId(2), AcceptorId(3), AcceptorId(4), AcceptorId(5)];
 const L: [LearnerId; 3] = [LearnerId(1), LearnerId(2), LearnerId(3)];
 const ON_DISK: &[&str] = &["--engine", "disk"];
