@@ -8,7 +8,7 @@ mod acceptor;
 mod chunks;
 mod compat;
 mod config;
-#[cfg(feature = "program")]
+#[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub mod daemon;
 mod disk_positions;

@@ -20,7 +20,7 @@ mod apply;
 mod checkpoint;
 mod compat;
 mod config;
-#[cfg(feature = "program")]
+#[cfg(feature = "daemon")]
 #[doc(hidden)]
 pub mod daemon;
 mod disk_full;

@@ -9,6 +9,7 @@
 //! that it replaces.
 
 mod any_member;
+mod crypto;
 mod errors;
 pub mod inspect;
 mod reload;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::{Resumption, verify_server_name};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -152,7 +152,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
             format!("every user of this host can read its key; protect it (chmod 600 {})", file.display());
         return Err(refuse(file, why));
     }
-    let provider = Arc::new(provider());
+    let all_algorithms = crypto::provider().map_err(|why| refuse(file, why))?;
+    let provider = crypto::fastest_of(&all_algorithms);
     let (roots, tls13) = (Arc::new(roots), [&TLS13]);
     let verifier = match authority {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -170,8 +171,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let expiry = name.map(|_| expiry(&*verifier, &chain)).transpose().map_err(own)?;
     // Some of etcd's clients know only TLS 1.2, or only NIST's curves.
     let is_gateway = file.file_stem() == Some(GATEWAY.as_ref());
-    let server_provider =
-        if is_gateway { Arc::new(aws_lc_rs::default_provider()) } else { Arc::clone(&provider) };
+    let server_provider = if is_gateway { all_algorithms } else { Arc::clone(&provider) };
     let mut server = ServerConfig::builder_with_provider(server_provider)
         .with_protocol_versions(if is_gateway { rustls::ALL_VERSIONS } else { &tls13 })
         .map_err(own)?
@@ -222,19 +222,6 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let all = all.map_err(|error| refuse(error.to_string()))?;
     if all.is_empty() { Err(refuse("it has no certificate".into())) } else { Ok(all) }
-}
-
-/// The key exchanges and cipher suites. rustls's defaults would also accept slower ones.
-fn provider() -> CryptoProvider {
-    CryptoProvider {
-        kx_groups: vec![aws_lc_rs::kx_group::X25519MLKEM768, aws_lc_rs::kx_group::X25519],
-        cipher_suites: vec![
-            aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
-            aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
-            aws_lc_rs::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-        ],
-        ..aws_lc_rs::default_provider()
-    }
 }
 
 /// The user named in the certificate of clients with this cluster file. `None` if they are

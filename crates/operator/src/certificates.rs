@@ -3,6 +3,9 @@
 //! The authority's key can sign a certificate for any name. It is needed only here, and belongs on
 //! no host of the cluster. [`synod_link`] says what a certificate proves.
 
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+mod no_crypto;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
@@ -10,9 +13,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+#[cfg(not(any(feature = "aws-lc-rs", feature = "ring")))]
+use no_crypto::KeyPair;
+#[cfg(any(feature = "aws-lc-rs", feature = "ring"))]
+use rcgen::KeyPair;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose,
 };
 use synod_link::{CA_FILE, GATEWAY, certified_name, holder, inspect, user_holder};
 use synod_protocol::cluster::Protection;

@@ -1,7 +1,6 @@
 //! Inspects certificate files without using them, for the commands that issue and renew them.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::RootCertStore;
@@ -12,7 +11,7 @@ use webpki::EndEntityCert;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::{certificates, describe, provider};
+use super::{certificates, crypto, describe};
 
 /// Whether `name` is valid as a certificate's name.
 pub fn is_valid_name(name: &str) -> bool {
@@ -41,7 +40,7 @@ pub fn share_no_ca(one: &Path, other: &Path) -> bool {
 pub fn verify(text: &str, authorities: &Path, at: SystemTime) -> Result<(), String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(authorities).map_err(|error| error.why)?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(provider())).build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto::provider()?).build();
     let verifier = verifier.map_err(|error| error.to_string())?;
     let own = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| error.to_string())?;
     let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
