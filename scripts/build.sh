@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds some of Synod's programs, and prints their directory. The other scripts call this.
-#   scripts/build.sh release synod synod-acceptor     the profile (dev or release), then the programs
+#   scripts/build.sh release synod synod-acceptor     the profile (quick, dev or release), then the programs
 # Works from any directory; CARGO_TARGET_DIR is respected.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-profile=${1:?which profile, dev or release?}
+profile=${1:?which profile: quick, dev or release?}
 shift
 
 if ! command -v cargo >/dev/null; then

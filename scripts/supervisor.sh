@@ -13,6 +13,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 programs=(synod-acceptor synod-proposer synod-learner synod synod-supervisor)
 profile=release
 case ${1:-} in
+# The demo is the first thing that people wait for, so it builds only what it runs, without optimization.
+demo) profile=quick programs=(synod-{acceptor,proposer,learner,supervisor}) ;;
 # The torture wants programs with their debug assertions, whose disks forget what isn't synced.
 torture) profile=dev ;;
 # A cluster that stays lets etcd's clients in.
