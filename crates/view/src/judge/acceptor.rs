@@ -17,6 +17,12 @@ const LOWER_PROMISE: &str = "If your promise falls to that number, you may accep
     promised to refuse. If it stays, the response is safe. But in this exercise, refuse or ignore a prepare \
     request below your promise.";
 
+/// Why confirming a proposal again after a higher promise fails. The response doesn't show whether
+/// the acceptor has changed its state.
+const REPEATED_VOTE: &str = "That request was a repeat. To confirm a proposal that you have already accepted \
+    is safe, as long as it changes neither your promise nor your accepted proposal. But in this exercise, refuse \
+    or ignore every accept request below your promise.";
+
 #[derive(Default)]
 pub(super) struct Acceptor {
     /// The highest number that it has promised, and the step.
@@ -162,6 +168,9 @@ impl Acceptor {
             return Ok(());
         }
         let (rule, did, why) = match exchange.read {
+            Line::Accept(vote) if self.accepted_at(vote).is_some() => {
+                (Rule::Vote, "confirmed proposal", REPEATED_VOTE)
+            }
             Line::Accept(_) => {
                 (Rule::Vote, "accepted proposal", "That is a proposal below your promise: refuse it (P1a).")
             }

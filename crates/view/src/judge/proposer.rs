@@ -15,6 +15,10 @@ use crate::trace::{Line, NOTHING, Vote};
 const HALF: &str = " Half is safe in one phase if the other phase has a majority (Flexible Paxos). But in this \
     exercise, both phases need a majority.";
 
+/// Ends the reason if a crash has lost only numbers that were in no accept request.
+const SAVED_LATE: &str = " You had sent no accept request with that number. To use it again is safe if you \
+    always save a number before its first accept request. But in this exercise, save it before its prepare request.";
+
 #[derive(Default)]
 pub(super) struct Proposer {
     id: u16,
@@ -164,7 +168,9 @@ impl Proposer {
         if ballot > highest {
             self.highest = (ballot, step);
         } else if !is_repeated {
-            let why = blame_crash.unwrap_or_else(|| {
+            let is_unused = self.asked.iter().all(|(vote, _)| vote.ballot < ballot);
+            let safe_variant = if is_unused { SAVED_LATE } else { "" };
+            let why = blame_crash.map(|blame| blame + safe_variant).unwrap_or_else(|| {
                 "To repeat a prepare request is safe as long as the proposal keeps its value. But in this \
                  exercise, each propose begins a new proposal with a higher number."
                     .into()

@@ -150,6 +150,28 @@ fn safe_variants_pass_with_a_note() {
 }
 
 #[test]
+fn safe_programs_that_break_a_convention_are_told_that_they_are_safe() {
+    if !has("python3") {
+        return;
+    }
+    let repeats = "if ballot == voted: send('accepted', ballot=ballot)\n        elif ballot < promised:";
+    let mut exams = vec![(python("acceptor", "if ballot < promised:", repeats), Rule::Vote)];
+    for name in ["proposer", "log_proposer"] {
+        let mut late = python(name, "        send(\"save\", state=str(mine))\n", "");
+        late.command[2] =
+            late.command[2].replace("send(\"accept\"", "send('save', state=str(mine)); send('accept'");
+        exams.push((late, Rule::Ballot));
+    }
+    for (options, rule) in exams {
+        let report = judge(JudgeOptions { schedules: 40, ..options }).unwrap();
+        assert!(report.found.keys().eq([&rule]) && report.to_string().contains("is safe"), "{report}");
+    }
+    let wrong = python("acceptor", "if ballot < promised:", "if ballot < voted:");
+    let report = judge(JudgeOptions { schedules: 40, ..wrong }).unwrap();
+    assert!(!report.found[&Rule::Vote].0.mistake.contains("is safe"), "{report}");
+}
+
+#[test]
 fn a_hint_needs_one_habit_that_no_schedule_refutes() {
     let seen = |cases: &[(Habit, bool)]| {
         let mut habits = Habits::default();
