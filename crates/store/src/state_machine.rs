@@ -94,6 +94,12 @@ impl<S: Storage> StateMachine<S> {
         Arc::make_mut(&mut self.authorizer).set_quota(max_bytes.map(|bytes| Quota::new(bytes, None)));
     }
 
+    /// Opens a session outside the log, for lessons whose log holds only writes.
+    #[doc(hidden)]
+    pub fn assume_session(&mut self, nonce: u128, id: SessionId) {
+        self.sessions.open(nonce, id, None, self.limits.sessions);
+    }
+
     /// The tables that an archive doesn't have in full.
     pub(crate) fn sessions_and_leases(&mut self) -> (&mut Sessions, &mut Leases) {
         (&mut self.sessions, &mut self.leases)

@@ -31,7 +31,7 @@ async function parse(hash) {
   }
   if (tab === "play") {
     const [clients, proposers, acceptors, learners] = (name || "").split("-").map(Number), cast = acceptors ? { clients, proposers, acceptors, learners } : CAST;
-    return { tab, name: Object.values(cast).join("-"), about: { cast }, ...asked };
+    return { tab, name: Object.values(cast).join("-"), about: { cast: { ...cast, first_slot: 1 } }, ...asked };
   }
   const find = () => lessons.find(lesson => !name || lesson.name === name), about = ({ name, source }) => ({ lesson: name, source });
   if (!find() && name[0] === "@") lessons.push((await ask({ lesson: name, source: await unpack(name), load: true })).lesson);

@@ -99,8 +99,8 @@ function Race({ picture: { race, ballots } }) {
     ${race.note && html`<p>${race.note}</p>`}
     ${race.values.map(value => html`<div class="runner">
       <b style=${`color:${of(value.ballot)}`}>${value.value}</b>
-      <span class="pips">${Array.from({ length: race.needed }, (_, i) => html`<i class="pip" style=${`border-color:${of(value.ballot)};background:${i < value.votes ? of(value.ballot) : "none"}`} />`)}
-        ${Math.min(value.votes, race.needed)} of ${race.needed} accepted</span>
+      <span class="pips">${Array.from({ length: race.acceptors }, (_, i) => html`<i class="pip" style=${`border-color:${of(value.ballot)};background:${i < value.votes ? of(value.ballot) : "none"}`} />`)}
+        ${value.votes} of ${race.acceptors} accepted</span>
       <p>${value.note}</p>
     </div>`)}`;
 }

@@ -3,8 +3,8 @@
 // @ts-check
 import { html } from "./dom.js";
 
-/** Width of the column in which messages wait. */
-const DOOR = 240;
+/** Width of the column in which messages wait, and its width once they name their slots. */
+const DOOR = 240, LOG_DOOR = 300;
 /** Height of a message that waits. */
 const CHIP = 25;
 /** Free space before the black line. */
@@ -64,7 +64,8 @@ const badge = (x, y, text, dark) => html`<g transform=${`translate(${x} ${y})`}>
 
 /** All lanes with what happened on them. `act` is called with a move. */
 export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
-  const { y, height, row } = place, now = picture.at, edge = width - (hasDoors ? DOOR : 12);
+  const door = picture.letters.some(({ text }) => text.includes("#")) ? LOG_DOOR : DOOR;
+  const { y, height, row } = place, now = picture.at, edge = width - (hasDoors ? door : 12);
   const unit = Math.max(30, Math.min(62, (edge - ROOM - 92) / Math.max(now - 1, 1)));
   const x = time => edge - ROOM - (now - time) * unit;
   const { of, tint } = colours(picture.ballots);
@@ -124,6 +125,8 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
     // On narrow lanes, the word would lie under the next refusal.
     const covers = other => row < 40 && other.fate === "refused" && y[other.to] > y[letter.to] && Math.abs(x(other.end) - x2) < 36;
     if (letter.fate === "refused") above.push(badge(x2, y2, picture.letters.some(covers) ? "" : "refused", true));
+    if (letter.fate === "redirected" && x2 > 40)
+      above.push(html`<text class="halo" stroke="var(--card)" x=${x2} y=${y[letter.to] + 16} text-anchor="middle" font-size="11.5" fill="var(--soft)">not the leader</text>`);
   });
 
   // Words never cover each other: an older one gives way.
@@ -152,12 +155,12 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
     return waiting.map(({ letter, i, x1, y1, line, colour }, k) => {
       const at = y[to] + (k - (waiting.length - 1) / 2) * gap;
       below.push(html`<path d=${`M${x1} ${y1}L${edge} ${at}`} ...${line} />`);
-      return html`<${Chip} key=${i} letter=${letter} x=${edge + 16} y=${at} colour=${colour} pulses=${pulses} act=${act} />`;
+      return html`<${Chip} key=${i} letter=${letter} x=${edge + 16} y=${at} length=${door - 32} colour=${colour} pulses=${pulses} act=${act} />`;
     });
   });
   return html`<svg width=${width} height=${height} style="display:block" role="group" aria-label="Messages between processes">
     ${below}
-    ${hasDoors && html`<rect x=${edge} width=${DOOR} height=${height} fill="var(--bg)" opacity=".8" />`}
+    ${hasDoors && html`<rect x=${edge} width=${door} height=${height} fill="var(--bg)" opacity=".8" />`}
     <line x1=${edge} x2=${edge} y1="0" y2=${height} stroke="var(--ink)" stroke-width="1.8" />
     ${above}
     <text x=${edge + 15} y="18" font-size="11.2" fill="var(--soft)"><tspan font-weight="650" fill="var(--ink)">On the way</tspan>${!chips.length ? ": nothing" : act ? ". Click: arrives. ×: lost." : ""}</text>
@@ -166,8 +169,8 @@ export function Lanes({ picture, place, width, hasDoors, hot, pulses, act }) {
 }
 
 /** A message that waits at its receiver's door. */
-function Chip({ letter, x, y, colour, pulses, act }) {
-  const length = DOOR - 32, move = letter.move;
+function Chip({ letter, x, y, length, colour, pulses, act }) {
+  const move = letter.move;
   const does = (what, event) => {
     if (event.type === "click") event.stopPropagation();
     if (move) act?.(move + what);
@@ -182,7 +185,7 @@ function Chip({ letter, x, y, colour, pulses, act }) {
     data-move=${move} aria-disabled=${!move} aria-label=${`To ${letter.to} from ${letter.from}: ${letter.text}.${act ? " Enter: it arrives. X: it is lost. 2: it arrives twice." : ""}`}>
     <path d="M-15 0H0" stroke=${colour} stroke-width="1.5" />
     <rect class="box" y="-11" width=${length} height="22" rx="7" fill="var(--card)" stroke=${colour} stroke-width="1.5" />
-    <text x="9" y="4.2" textLength=${letter.text.length > 23 ? length - 32 : undefined} lengthAdjust="spacingAndGlyphs" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
+    <text x="9" y="4.2" textLength=${letter.text.length * 7.5 > length - 32 ? length - 32 : undefined} lengthAdjust="spacingAndGlyphs" font-size="12" font-weight="600" fill=${colour}><tspan font-weight="450" fill="var(--soft)">${letter.from}: </tspan>${letter.text}</text>
     ${act && html`<g class="tool twice" onClick=${event => does("*", event)}><title>It arrives twice</title>
       <rect x=${length - 44} y="-9" width="22" height="18" fill="var(--card)" /><text x=${length - 33} y="4.4" font-size="11.5" text-anchor="middle" fill="var(--ink)">2×</text></g>
     <g class="tool lose" onClick=${event => does("x", event)}><title>It is lost</title>

@@ -142,11 +142,12 @@ function Minutes({ scene, place, width, of, tint }) {
   const point = (value, i) => [x((seconds.length - i - 0.5) * 1000), y.all + high / 2 - (Number(value) / most) * high];
   const line = seconds.map((value, i) => [value, point(value, i)]).filter(([value]) => value !== null).map(([, at]) => at.join(" ")).join("L");
   if (line) below.push(html`<path d=${`M${line}L${now} ${y.all + high / 2}L${line.split("L")[0].split(" ")[0]} ${y.all + high / 2}Z`} fill="var(--lane)" /><path d=${`M${line}`} fill="none" stroke="var(--soft)" stroke-width="1.4" />`);
-  // Newest first. An older label that would cover a newer one is left out.
+  // The labels stand above the curve, newest first. An older label that would cover a newer one is left out.
   let free = Infinity;
   for (const gap of scene.gaps) {
-    const long = gap.words.length * 7, at = Math.max(0, Math.min(x(gap.from_ms) + 6, now - 4 - long));
-    if (at + long < free) above.push(note((free = at), y.all, gap.words));
+    const long = gap.words.length * 7, at = Math.max(0, Math.min(x(gap.from_ms), now - 4 - long));
+    below.push(html`<path d=${`M${x(gap.from_ms)} ${y.all - high / 2 - 4}v${high + 4}`} stroke="var(--bad)" stroke-width="1.4" />`);
+    if (at + long < free) above.push(note((free = at), y.all - high / 2 - 12, gap.words));
   }
   for (const lane of scene.lanes) {
     const at = y[lane.id], thick = lane.role === "acceptor" ? Math.min(13, row * 0.4) : 5;
@@ -181,33 +182,41 @@ const Happened = ({ scene }) => html`<h2>What happened</h2>
   ${scene.happened.length === 0 && html`<p>Nothing since this page watches.</p>`}
   ${scene.happened.slice(0, 12).map(({ ago_ms, sentence }) => html`<p><time>${clock(ago_ms)}</time> ${sentence}</p>`)}`;
 
-/** Which of the newest slots a process has. */
-const Slots = ({ scene: { columns }, lane, of, style }) => html`<svg class="slots" viewBox=${`0 0 ${columns.length * 8} 16`} preserveAspectRatio="none"
-  style=${style} role="img" aria-label=${`${lane.id} has ${lane.columns} of the newest ${columns.length} columns`}>
-  ${columns.map((column, i) => i < lane.columns
-    ? html`<rect x=${i * 8 + 0.6} width="6.8" height="16" rx="1.5" fill=${lane.role === "learner" ? "var(--soft)" : of(column.ballot)} />`
-    : html`<rect x=${i * 8 + 1} y=".8" width="6" height="14.4" rx="1.5" fill="none" stroke="var(--line)" stroke-width="1.2" />`)}</svg>`;
+/** The scene has up to 40 columns of slots. A cell shows three, so that square cells fit. */
+const PER_CELL = 3, CELLS = 14;
 
-function scale({ columns: [column] }) {
-  const each = column && column.last - column.first + 1;
-  return each > 0 && `each column: ${each === 1 ? "1 slot" : `${grouped(each)} slots`}; newest at the right`;
+/** Which of the newest slots a process has. A cell is filled if it has all of that cell's slots. */
+function Slots({ scene: { columns }, lane, of, style = "" }) {
+  const cells = Array.from({ length: Math.ceil(columns.length / PER_CELL) }, (_, i) => {
+    const end = Math.min((i + 1) * PER_CELL, columns.length), { last, ballot } = columns[end - 1], has = end <= lane.columns;
+    return html`<i title=${`${lane.id} ${has ? "has" : "lacks some of"} slots ${grouped(columns[i * PER_CELL].first)} to ${grouped(last)}`}
+      style=${has ? `border:0;background:${lane.role === "learner" ? "var(--soft)" : of(ballot)}` : ""} />`;
+  });
+  const says = lane.columns < columns.length ? `lacks slot ${grouped(columns[lane.columns].last)}` : "has the newest slots";
+  return html`<div class="slots" style=${`--cells:${CELLS};${style}`} role="img" aria-label=${`${lane.id} ${says}`}>${cells}</div>`;
 }
+
+/** The numbers of the first and the last slot that the cells show. */
+const Axis = ({ scene: { columns }, style = "" }) => columns.length > 0 && html`<div class="slots" style=${`--cells:${CELLS};${style}`}>
+  <span><small>slot ${grouped(columns[0].first)}</small><small>to ${grouped(columns.at(-1).last)}</small></span></div>`;
+
+const scale = ({ columns: [column] }) => column && `a cell: ${grouped((column.last - column.first + 1) * PER_CELL)} slots; hollow: missing`;
 
 /** What happened, and who has which of the newest slots, beside the lanes. */
 function Side({ scene, place, of }) {
-  const first = scene.lanes.find(lane => lane.role === "acceptor"), top = first ? place.y[first.id] - place.row / 2 - 18 : 200;
-  const high = Math.min(16, place.row - 10);
+  const first = scene.lanes.find(lane => lane.role === "acceptor"), top = first ? place.y[first.id] - place.row / 2 - 30 : 200;
   return html`<div class="table">
     <div class="race" style=${`max-height:${top - 16}px;overflow:auto`}><${Happened} scene=${scene} /></div>
     <div class="group" style=${`left:14px;top:${top}px`}><b>Slots on their disks</b></div>
-    ${scene.lanes.filter(lane => lane.columns !== null).map(lane => html`<${Slots} scene=${scene} lane=${lane} of=${of} style=${`top:${place.y[lane.id] - high / 2}px;height:${high}px`} />`)}
+    <${Axis} scene=${scene} style=${`top:${top + 17}px`} />
+    ${scene.lanes.filter(lane => lane.columns !== null).map(lane => html`<${Slots} scene=${scene} lane=${lane} of=${of} style=${`top:${place.y[lane.id] - 8}px`} />`)}
     <div class="group" style=${`left:14px;top:${place.height + 1}px`}>${scale(scene)}</div>
   </div>`;
 }
 
 /** The same below the lanes. */
 const Under = ({ scene, of, hasWords }) => html`<div class="under">
-  <table><tr><td />${hasWords && html`<td />`}<td><b>Slots on their disks</b></td></tr>
+  <table><tr><td />${hasWords && html`<td />`}<td><b>Slots on their disks</b><${Axis} scene=${scene} /></td></tr>
     ${scene.lanes.filter(lane => hasWords || lane.columns !== null).map(lane => html`<tr><th>${lane.id}</th>${hasWords && html`<td>${words(lane)}</td>`}
       <td class="bar">${lane.columns !== null && html`<${Slots} scene=${scene} lane=${lane} of=${of} />`}</td></tr>`)}
     <tr><td /><td colspan="2">${scale(scene)}</td></tr></table>

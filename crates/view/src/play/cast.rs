@@ -2,7 +2,7 @@
 
 use synod_acceptor::Record;
 use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
+    AcceptorId, ClientId, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters, Slot,
 };
 
 use super::actor::Disk;
@@ -46,11 +46,19 @@ pub(crate) struct Cast {
     /// Whether proposers and acceptors are a coordinator and participants of two-phase commit.
     #[serde(default)]
     pub(crate) two_phase: bool,
+    /// The slot of the first order: 1 or 2.
+    #[serde(default = "released_first_slot")]
+    pub(crate) first_slot: Slot,
+}
+
+/// The goals of lessons that were written without `first_slot` count from this slot.
+fn released_first_slot() -> Slot {
+    Slot(2)
 }
 
 impl Cast {
     pub(super) fn check(self) -> Result<(), &'static str> {
-        let Cast { clients, proposers, acceptors, learners, two_phase } = self;
+        let Cast { clients, proposers, acceptors, learners, two_phase, first_slot } = self;
         let check_length =
             (1..=3).contains(&clients) && (1..=3).contains(&proposers) && (1..=7).contains(&acceptors);
         if !check_length || learners > 3 || (learners == 0 && !two_phase) {
@@ -58,6 +66,9 @@ impl Cast {
         }
         if two_phase && (proposers, learners) != (1, 0) {
             return Err("two-phase commit has 1 proposer and no learners");
+        }
+        if !(1..=2).contains(&first_slot.0) {
+            return Err("`first_slot` is 1 or 2");
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A sandbox client: it puts a drink ("orders" it), and reads it back. Its session was opened in
-//! slot 1, so each put has a sequence number and retries are deduplicated.
+//! A sandbox client: it puts a drink ("orders" it), and reads it back. Its session is open from
+//! the start, so each put has a sequence number and retries are deduplicated.
 
 use bytes::Bytes;
 use synod_protocol::command::{BatchBuilder, Call, Command, Operation, SessionId, commands};
@@ -19,7 +19,7 @@ pub(crate) const NO_OP: &str = "no-op";
 /// A client.
 pub(crate) struct Client {
     id: ClientId,
-    session: SessionId,
+    pub(super) session: SessionId,
     proposers: Vec<ProposerId>,
     /// The index of the proposer that it asks next.
     at: usize,
@@ -63,7 +63,7 @@ impl Client {
     pub(crate) fn new(id: ClientId, proposers: Vec<ProposerId>) -> Client {
         let position = id.0 as u32 - 1;
         let at = position as usize % proposers.len();
-        let session = SessionId { slot: Slot::FIRST, position };
+        let session = SessionId { slot: Slot::ZERO, position };
         Client {
             id,
             session,
@@ -158,13 +158,6 @@ impl Client {
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// What opens the clients' sessions, in slot 1.
-pub(crate) fn openings(clients: u16) -> Value {
-    let mut batch = BatchBuilder::default();
-    (1..=clients).for_each(|client| batch.push(&Command::Open { nonce: client.into() }));
-    batch.finish().0
 }
 
 /// The drinks in these values: `tea`, `tea and coffee`; [`NO_OP`] for a no-op.

@@ -10,6 +10,8 @@ use synod_protocol::{Ballot, NodeId, SlotRange};
 pub(crate) enum Fate {
     Arrived,
     Refused,
+    /// An order has reached a proposer that doesn't lead. That is no refusal in the sense of Paxos.
+    Redirected,
     Lost,
 }
 

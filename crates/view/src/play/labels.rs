@@ -4,9 +4,10 @@ use synod_protocol::message::{Message, PhaseName, ProposeRefusal, ToClient, ToPr
 use synod_protocol::trace::summary::MessageSummary;
 use synod_protocol::{Ballot, NodeId, Slot};
 
-use super::client::{Client, NO_OP};
+use super::client::{Client, NO_OP, drinks};
 use super::envelope::{Envelope, Fate};
-use super::sandbox::{FIRST, Sandbox};
+use super::moment::count;
+use super::sandbox::Sandbox;
 
 pub(super) fn client_label(client: &Client) -> String {
     match (&client.order, &client.got, &client.read) {
@@ -66,12 +67,34 @@ pub(super) fn label(summary: MessageSummary, values: &str) -> String {
     }
 }
 
+/// The values that a message is about. Once the log has several slots, each comes with its slot:
+/// `#1 no-op, #2 tea`.
+fn values_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
+    let by_slot: Vec<(Slot, String)> = match (&envelope.message, envelope.summary) {
+        (Message::Proposer(ToProposer::Promise(promise)), _) => {
+            promise.votes.iter().map(|vote| (vote.slot, drinks([&vote.value]))).collect()
+        }
+        (_, MessageSummary::Accept { ballot, slots } | MessageSummary::Accepted { ballot, slots }) => {
+            slots.slots().filter_map(|slot| Some((slot, sandbox.proposals(slot).remove(&ballot)?))).collect()
+        }
+        (_, MessageSummary::Chosen { slots, .. } | MessageSummary::Fetched { slots: Some(slots) }) => {
+            slots.slots().map(|slot| (slot, sandbox.drinks_at(slot))).collect()
+        }
+        _ => Vec::new(),
+    };
+    if by_slot.is_empty() || sandbox.highest_slot() == sandbox.cast().first_slot {
+        return envelope.drinks.replace(" and ", ", ");
+    }
+    by_slot.iter().map(|(slot, value)| format!("#{slot} {value}")).collect::<Vec<_>>().join(", ")
+}
+
 /// What a message says, in three words.
 pub(super) fn envelope_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
+    let values = values_label(sandbox, envelope);
     if let Message::Proposer(ToProposer::Promise(promise)) = &envelope.message
         && let [vote] = &promise.votes[..]
     {
-        return format!("promise {} ({}: {})", promise.ballot, vote.ballot, envelope.drinks);
+        return format!("promise {} ({}: {values})", promise.ballot, vote.ballot);
     }
     match envelope.summary {
         MessageSummary::Replies { slots, .. } => format!("your {}", sandbox.drinks_at(slots.last)),
@@ -80,7 +103,7 @@ pub(super) fn envelope_label(sandbox: &Sandbox, envelope: &Envelope) -> String {
             Message::Client(ToClient::ReadReplies(replies)) => read(replies),
             _ => String::new(),
         },
-        summary => label(summary, &envelope.drinks.replace(" and ", ", ")),
+        summary => label(summary, &values),
     }
 }
 
@@ -109,7 +132,7 @@ pub(super) fn node_label(sandbox: &Sandbox, node: NodeId, state: &str) -> String
         NodeId::Learner(_) => {
             let applied =
                 sandbox.processes()[&node].actor.as_ref().map_or(Slot::ZERO, super::actor::Actor::applied);
-            match applied < FIRST {
+            match applied < sandbox.cast().first_slot {
                 true => "knows nothing yet".to_string(),
                 false => format!("knows slot **{applied}**: {}", sandbox.drinks_at(applied)),
             }
@@ -125,22 +148,19 @@ fn yes_so_far(sandbox: &Sandbox, coordinator: NodeId, ballot: Ballot) -> String 
 
 fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
     let Some(status) = sandbox.status(node) else { return String::new() };
-    let (ballot, quorums) = (status.ballot, &sandbox.cluster().quorums);
+    let ballot = status.ballot;
     match status.phase {
         _ if sandbox.cast().two_phase => match sandbox.leaders().contains(&node) {
             true => format!("**asks everybody**\n{}", yes_so_far(sandbox, node, ballot)),
             false => "waits for orders".to_string(),
         },
         PhaseName::Preparing => {
-            format!(
-                "**in Phase 1**\n{} of {} promises",
-                sandbox.promisers(node, ballot).len(),
-                quorums.phase1()
-            )
+            format!("**in Phase 1**\nhas {}", count(sandbox.promisers(node, ballot).len(), "promise"))
         }
         PhaseName::Leading => match votes_received(sandbox, node, ballot) {
-            Some((drinks, votes)) if status.in_flight > 0 => {
-                format!("**believes it leads**\n{votes} of {} for {drinks}", quorums.phase2())
+            Some(0) if status.in_flight > 0 => "**believes it leads**\nno answer yet".to_string(),
+            Some(votes) if status.in_flight > 0 => {
+                format!("**believes it leads**\n{} so far", count(votes, "answer"))
             }
             _ => "**believes it leads**".to_string(),
         },
@@ -151,15 +171,15 @@ fn proposer_label(sandbox: &Sandbox, node: NodeId) -> String {
     }
 }
 
-/// What a leader proposed last, and how many votes for it have reached it.
-pub(super) fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) -> Option<(String, usize)> {
+/// How many votes for a leader's latest proposal have reached it.
+fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) -> Option<usize> {
     let asked = sandbox.envelopes().iter().rev().find_map(|envelope| match envelope.summary {
         MessageSummary::Accept { ballot: asked, slots } if (envelope.from, asked) == (node, ballot) => {
-            Some((slots, envelope.drinks.clone()))
+            Some(slots)
         }
         _ => None,
     });
-    let (slots, drinks) = asked?;
+    let slots = asked?;
     let reported = |envelope: &&Envelope| {
         envelope.to == node
             && envelope.end.is_some_and(|(_, fate)| fate == Fate::Arrived)
@@ -167,5 +187,5 @@ pub(super) fn votes_received(sandbox: &Sandbox, node: NodeId, ballot: Ballot) ->
     };
     let voters: std::collections::BTreeSet<NodeId> =
         sandbox.envelopes().iter().filter(reported).map(|envelope| envelope.from).collect();
-    Some((drinks, voters.len()))
+    Some(voters.len())
 }

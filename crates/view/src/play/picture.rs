@@ -13,7 +13,7 @@ use super::envelope::{Envelope, Fate};
 use super::labels::{envelope_label, node_label, two_phase_label};
 use super::lanes::Vote;
 use super::moment::Moment;
-use super::sandbox::{FIRST, Sandbox};
+use super::sandbox::Sandbox;
 use super::tally::{Tally, tally};
 
 /// Number of slots in the page's table.
@@ -140,7 +140,7 @@ pub(super) fn group_of(node: NodeId) -> &'static str {
 /// The picture now. The race is about the slot `watched`, or else the highest.
 pub(crate) fn picture(sandbox: &Sandbox, watched: Option<Slot>) -> Picture {
     let highest = sandbox.highest_slot();
-    let last = highest.max(Slot(FIRST.0 + COLUMNS - 1));
+    let last = highest.max(Slot(sandbox.cast().first_slot.0 + COLUMNS - 1));
     let slots: Vec<Slot> = (last.0 + 1 - COLUMNS..=last.0).map(Slot).collect();
     let lanes = sandbox.cast().nodes().into_iter().map(|node| lane(sandbox, node, &slots)).collect();
     let mut numbers: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();

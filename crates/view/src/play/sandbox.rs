@@ -26,15 +26,12 @@ use synod_store::{MemoryStorage, StateMachine};
 
 use super::actor::{Actor, Disk, Sent, values};
 use super::cast::{Cast, Formed};
-use super::client::{Client, NO_OP, drinks, openings, with_article};
+use super::client::{Client, NO_OP, drinks, with_article};
 use super::envelope::{Envelope, Fate, accept_of, is_shown};
 use super::lanes::{Lanes, Vote};
 use super::mistake::Mistake;
 use super::moment::{join_with_and, names};
 use super::two_phase::{Coordinator, Participant};
-
-/// The first slot that people see: slot 1 opened the clients' sessions.
-pub(super) const FIRST: Slot = Slot(2);
 
 /// Maximum number of background messages after one move. More would be a livelock.
 const MAX_BACKGROUND_MESSAGES: usize = 10_000;
@@ -89,7 +86,7 @@ pub(crate) struct Sandbox {
 }
 
 impl Sandbox {
-    /// A formed cluster in which nothing has happened but the opening of the clients' sessions.
+    /// A formed cluster in which nothing has happened yet.
     pub(crate) fn new(cast: Cast, mistake: Option<Mistake>) -> Sandbox {
         let formed = Formed::new(cast.acceptors, cast.proposers, cast.learners);
         let mut sandbox = Sandbox {
@@ -117,8 +114,10 @@ impl Sandbox {
                 }
                 NodeId::Acceptor(acceptor) => {
                     let mut disk = formed.disk(acceptor);
-                    // Learners have synced slot 1, so acceptors have dropped it.
-                    disk.0.apply(&Record::Truncated { floor: Slot(2) });
+                    if cast.first_slot > Slot::FIRST {
+                        // Learners have synced the slot before, so acceptors have dropped it.
+                        disk.0.apply(&Record::Truncated { floor: cast.first_slot });
+                    }
                     let unsaved = (mistake == Some(Mistake::Forgets(node))).then(|| disk.clone());
                     sandbox
                         .processes
@@ -137,15 +136,21 @@ impl Sandbox {
         sandbox
     }
 
-    fn applied_slot_1(&self) -> StateMachine<MemoryStorage> {
+    /// A learner's state before the first order: the clients' sessions are open.
+    fn initial_state(&self) -> StateMachine<MemoryStorage> {
         let mut machine = StateMachine::new(self.cluster.limits, MemoryStorage::default());
-        machine.apply(Slot::FIRST, &openings(self.cast.clients));
+        for (nonce, client) in (1..).zip(self.clients.values()) {
+            machine.assume_session(nonce, client.session);
+        }
+        if self.cast.first_slot > Slot::FIRST {
+            machine.apply(Slot::FIRST, &Value::NOOP);
+        }
         machine
     }
 
     /// Starts a process from its disk, and connects it.
     fn start(&mut self, node: NodeId) {
-        let (machine, rosters) = (self.applied_slot_1(), self.rosters());
+        let (machine, rosters) = (self.initial_state(), self.rosters());
         let (cluster, id) = (&self.cluster, self.id);
         let acceptors = || cluster.acceptors.keys().copied().collect();
         let process = self.processes.get_mut(&node).expect("only processes of the cast start");
@@ -164,7 +169,8 @@ impl Sandbox {
             }
             NodeId::Proposer(proposer) if two_phase => {
                 let disk = disk.unwrap_or_else(|| Disk::empty(AcceptorId(proposer.0)));
-                Actor::coordinator(Coordinator::new(proposer, acceptors(), disk.0.clone()), disk, id)
+                let role = Coordinator::new(proposer, acceptors(), disk.0.clone(), self.cast.first_slot);
+                Actor::coordinator(role, disk, id)
             }
             NodeId::Proposer(proposer) => Actor::proposer(
                 Proposer::new(synod_proposer::Config::new(proposer, incarnation, cluster)),
@@ -452,7 +458,7 @@ impl Sandbox {
     pub(super) fn highest_slot(&self) -> Slot {
         let proposed =
             self.envelopes.iter().filter_map(|envelope| Some(accept_of(&envelope.summary)?.1.last));
-        proposed.chain(self.chosen.keys().copied()).max().unwrap_or(FIRST)
+        proposed.chain(self.chosen.keys().copied()).max().unwrap_or(self.cast.first_slot)
     }
 
     /// Why too few acceptors are left that may vote at a ballot, if that is so.

@@ -13,6 +13,7 @@ pub(super) struct Tally {
     title: String,
     note: Option<String>,
     needed: usize,
+    acceptors: usize,
     values: Vec<Candidate>,
 }
 
@@ -30,10 +31,11 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
     let candidate = |(ballot, value): (Ballot, String)| {
         let is_won = sandbox.cast().two_phase && value != NO_OP
             || !sandbox.cast().two_phase && sandbox.is_won(slot, ballot);
-        let votes = if is_won { needed } else { sandbox.voters(slot, ballot).len() };
+        // A chosen value has had its quorum, even if one of those disks is lost.
+        let votes = sandbox.voters(slot, ballot).len().max(if is_won { needed } else { 0 });
         let note = match sandbox.why_cannot_win(slot, ballot) {
             _ if sandbox.cast().two_phase => "The coordinator has decided so.".to_string(),
-            _ if is_won => format!("Chosen in proposal {ballot}."),
+            _ if is_won => format!("Chosen in proposal {ballot}, by a majority."),
             Some(why) => format!("Proposal {ballot} is preempted: {why}."),
             None if sandbox.drinks_at(slot) == value => {
                 format!("Chosen already; proposal {ballot} repeats it.")
@@ -64,6 +66,7 @@ pub(super) fn tally(sandbox: &Sandbox, slot: Slot) -> Tally {
         title,
         note: values.is_empty().then_some(rule),
         needed,
+        acceptors: quorums.count(),
         values: values.split_off(values.len().saturating_sub(3)),
     }
 }

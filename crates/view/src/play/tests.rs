@@ -5,6 +5,7 @@
 mod model;
 
 use serde_json::{Value, json};
+use synod_protocol::Slot;
 use synod_protocol::random::Random;
 
 use super::cast::Cast;
@@ -213,12 +214,44 @@ fn a_shared_lesson_opens_though_it_uses_other_words() {
 }
 
 #[test]
+fn lessons_without_a_first_slot_count_from_slot_2() {
+    for (name, text) in OWN {
+        let text = text.replace(", first_slot = 1", "").replace("lot 2", "lot 3").replace("lot 1", "lot 2");
+        assert_eq!(Lesson::load(name, &text).unwrap().warnings, [""; 0], "{name}");
+    }
+}
+
+#[test]
+fn messages_of_a_log_name_their_slots_and_a_redirect_is_no_refusal() {
+    let shown = |lesson: &str, field: &str| -> Vec<Value> {
+        let letters = ask(json!({ "lesson": lesson })).unwrap()["picture"]["letters"].take();
+        letters.as_array().unwrap().iter().map(|letter| letter[field].clone()).collect()
+    };
+    for text in ["accept 1.p1: #1 tea", "accept 1.p1: #2 coffee", "accepted 1.p1: #2 coffee"] {
+        assert!(shown("log", "text").contains(&json!(text)), "{text}");
+    }
+    assert!(shown("duel", "text").contains(&json!("accept 1.p1: tea")));
+    assert!(shown("duel", "fate").contains(&json!("refused")));
+    let fates = shown("log", "fate");
+    assert!(fates.contains(&json!("redirected")) && !fates.contains(&json!("refused")), "{fates:?}");
+}
+
+#[test]
 fn next_ends_every_duel() {
     for seed in 0..if is_long() { 600 } else { 25 } {
         println!("seed {seed}");
         let mut random = Random::new(seed);
-        let mut game =
-            Game::new(Cast { clients: 2, proposers: 2, acceptors: 3, learners: 1, two_phase: false }, None);
+        let mut game = Game::new(
+            Cast {
+                clients: 2,
+                proposers: 2,
+                acceptors: 3,
+                learners: 1,
+                two_phase: false,
+                first_slot: Slot::FIRST,
+            },
+            None,
+        );
         for _ in 0..5 + random.below(40) {
             let mut choices = choices(&game.sandbox);
             match random.below(8) {
@@ -240,7 +273,7 @@ fn two_runs_are_the_same_until_the_leader_chooses() {
     let at = |step: usize| ask(json!({ "lesson": "highest", "part": 1, "step": step })).unwrap();
     let (before, end) = (at(18), at(21));
     assert_eq!(before["picture"], before["twin"]["picture"]);
-    assert_eq!(end["picture"]["race"]["title"], "Slot 2: coffee is chosen");
+    assert_eq!(end["picture"]["race"]["title"], "Slot 1: coffee is chosen");
     assert_eq!(end["twin"]["told"][20]["mark"], "broken");
     assert_eq!(end, at(21), "the same moves give the same picture");
 }
@@ -258,6 +291,7 @@ fn bad_questions_and_lessons_get_an_answer_that_helps() {
         (json!({ "run": "{}" }), "no run of the judge"),
         (lesson("c1 has tea", "a1 has tea"), "is no goal"),
         (lesson("c1 has tea", "c2 has tea"), "the cast has no c2"),
+        (lesson("first_slot = 1", "first_slot = 0"), "is 1 or 2"),
         (lesson("begin = 2", "begin = 3"), "which has 2"),
         (lesson("put-c1-tea", "a1-p1"), "part 1: moment 2: `a1-p1` can't happen"),
         (lesson("goal = [\"tea", "goal = [\"juice"), "right answer 1 doesn't meet the goal"),

@@ -40,6 +40,8 @@ pub(crate) struct Coordinator {
     id: ProposerId,
     participants: BTreeSet<AcceptorId>,
     log: Durable,
+    /// The slot of the first transaction.
+    first_slot: Slot,
     /// Who asked for the transaction that is undecided, and for what.
     order: Option<(ClientId, Propose)>,
     /// Who has said yes to it.
@@ -48,8 +50,13 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     /// A coordinator with what is on its disk.
-    pub(crate) fn new(id: ProposerId, participants: BTreeSet<AcceptorId>, log: Durable) -> Coordinator {
-        Coordinator { id, participants, log, order: None, yes: BTreeSet::new() }
+    pub(crate) fn new(
+        id: ProposerId,
+        participants: BTreeSet<AcceptorId>,
+        log: Durable,
+        first_slot: Slot,
+    ) -> Coordinator {
+        Coordinator { id, participants, log, first_slot, order: None, yes: BTreeSet::new() }
     }
 
     /// The latest transaction.
@@ -57,9 +64,9 @@ impl Coordinator {
         self.log.head().promised
     }
 
-    /// Each transaction has a slot of its own. Slot 1 opened the clients' sessions.
+    /// Each transaction has a slot of its own.
     fn slot(&self) -> Slot {
-        Slot(self.ballot().round + 1)
+        Slot(self.first_slot.0 + self.ballot().round - 1)
     }
 
     fn record(&mut self, record: Record, effects: &mut Out) {

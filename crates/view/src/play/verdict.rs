@@ -144,7 +144,7 @@ fn check_read(sandbox: &Sandbox, client: NodeId, drink: &str, learner: NodeId, i
         return MET;
     }
     let applied = sandbox.applied(learner);
-    if drink == "nothing" && applied > Slot::FIRST {
+    if drink == "nothing" && applied >= sandbox.cast().first_slot {
         let standing = sandbox.describe_slot(applied);
         return State::Wrong
             .because(format!("{standing} {learner} has learned that, so it has no old answer any more."));
@@ -181,6 +181,7 @@ fn check_messages(sandbox: &Sandbox, max: usize) -> Verdict {
         let before = || arrived[..index].iter().filter(|(other, _)| other.summary == envelope.summary);
         let Envelope { from, to, .. } = envelope;
         match envelope.summary {
+            _ if *fate == Fate::Redirected => Some(format!("{from} asked {to}, which didn't lead.")),
             _ if *fate == Fate::Refused => {
                 Some(format!("{to} had to refuse “{}” when it came.", envelope_label(sandbox, envelope)))
             }

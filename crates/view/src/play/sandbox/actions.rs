@@ -167,12 +167,15 @@ impl Sandbox {
                 self.step(to, |actor| actor.receive(from, message))
             }
         };
-        let refuses = |envelope: &Envelope| {
-            matches!(envelope.summary, MessageSummary::Nack { .. } | MessageSummary::Refused { .. })
-        };
-        let is_refused = !matches!(summary, MessageSummary::Nack { .. })
-            && self.envelopes[replies.clone()].iter().any(refuses);
-        let fate = if is_refused { Fate::Refused } else { Fate::Arrived };
+        let fate = self.among(&replies, |reply| match (summary, reply) {
+            (_, MessageSummary::Nack { .. }) => Some(Fate::Refused),
+            (MessageSummary::Propose | MessageSummary::Forward, MessageSummary::Refused { reason }) => {
+                let is_redirect = matches!(reason, ProposeRefusal::NotLeader { .. });
+                Some(if is_redirect { Fate::Redirected } else { Fate::Refused })
+            }
+            _ => None,
+        });
+        let fate = fate.map_or(Fate::Arrived, |(fate, _)| fate);
         self.envelopes[index].end = Some((self.at, fate));
         self.settle();
         if delivery == Delivery::Twice {

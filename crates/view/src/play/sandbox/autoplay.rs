@@ -105,7 +105,7 @@ impl Sandbox {
         if !leaders.iter().any(|leader| viable_proposers.contains(leader)) {
             return leaders.into_iter().chain(viable_proposers).collect();
         }
-        let chosen = self.chosen.keys().next_back().copied().unwrap_or(Slot::FIRST);
+        let chosen = self.chosen.keys().next_back().copied().unwrap_or(Slot::ZERO);
         let attached_learner = self
             .attached_learner()
             .map(NodeId::from)

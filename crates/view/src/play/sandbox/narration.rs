@@ -167,8 +167,7 @@ fn response(sandbox: &Sandbox, delivered: &Delivered) -> Moment {
     let Delivered { from, to, summary, drinks, replies, .. } = delivered;
     match sandbox.envelopes().get(replies.clone()).and_then(|envelopes| envelopes.first()) {
         Some(answer) => {
-            let refuses =
-                matches!(answer.summary, MessageSummary::Nack { .. } | MessageSummary::Refused { .. });
+            let refuses = matches!(answer.summary, MessageSummary::Nack { .. });
             let mark = if refuses { Mark::Fault } else { Mark::Plain };
             let mut said = explain_drinks(*to, answer.to, answer.summary, &answer.drinks);
             if let MessageSummary::ReadReplies { .. } = answer.summary {
@@ -358,7 +357,7 @@ fn read_reason(sandbox: &Sandbox, answer: &Envelope) -> String {
             "{from} asked a majority of acceptors first. So it knows every order that was served before the question."
         );
     }
-    let newest = sandbox.chosen().keys().next_back().copied().unwrap_or(Slot::FIRST);
+    let newest = sandbox.chosen().keys().next_back().copied().unwrap_or(Slot::ZERO);
     match sandbox.applied(*from) < newest {
         true => format!("{from} asked nobody, and it is behind. {}", sandbox.describe_slot(newest)),
         false => format!("{from} asked nobody, so the answer may be old."),

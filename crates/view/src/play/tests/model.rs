@@ -124,6 +124,9 @@ impl Model {
             {
                 return Err(note.into());
             }
+            if !self.is_wiped && candidate["votes"] != self.count(slot, ballot) {
+                return Err(format!("{} accepted", candidate["votes"]));
+            }
             page += &format!(" {note}");
         }
         if !self.is_wiped
@@ -153,9 +156,9 @@ impl Model {
             |kind: &str| sandbox.played().iter().map(|moment| moment.matches(kind).count()).sum::<usize>();
         let has = |words: &str| praise.contains(words);
         if has("Tea is chosen in proposal 1.p1") {
-            chosen("2", "tea") && self.count("2", "1.p1") >= 2
+            chosen("1", "tea") && self.count("1", "1.p1") >= 2
         } else if has("That is a livelock") {
-            self.count("2", "3.p1") < 2
+            self.count("1", "3.p1") < 2
                 && self.promises.iter().filter(|(_, ballot)| ballot.round > 3).count() >= 2
         } else if has("Why that one") {
             let mut delivered: Vec<_> = arrived()
@@ -166,10 +169,10 @@ impl Model {
             delivered.sort_by(|one, other| one.end.unwrap().0.total_cmp(&other.end.unwrap().0));
             delivered.dedup_by_key(|envelope| envelope.from);
             delivered[..2].iter().any(|envelope| envelope.drinks == "coffee")
-        } else if has("found coffee in slot 3") {
-            chosen("2", "no-op") && chosen("3", "coffee")
+        } else if has("found coffee in slot 2") {
+            chosen("1", "no-op") && chosen("2", "coffee")
         } else if has("found the accepted tea") {
-            self.is_chosen(|vote| vote.slot == "2" && vote.drink == "tea" && vote.ballot.ends_with("p2"))
+            self.is_chosen(|vote| vote.slot == "1" && vote.drink == "tea" && vote.ballot.ends_with("p2"))
         } else if has("l2 first asked a majority") {
             arrived()
                 .filter(|it| {
