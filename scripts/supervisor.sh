@@ -2,7 +2,7 @@
 # Builds Synod's programs, then runs synod-supervisor with the arguments given:
 #   scripts/supervisor.sh up        start the cluster of deploy/local.toml (5 acceptors, 3 proposers, 3 learners) on this host
 #   scripts/supervisor.sh chaos     the same, and kill and restart acceptors at random
-#   scripts/supervisor.sh demo      30 s of chaos under a workload, every answer checked, and a verdict
+#   scripts/supervisor.sh demo      30 s of chaos under a workload, every answer checked, and a verdict (not optimized)
 #   scripts/supervisor.sh torture   every kind of fault, again and again, every call checked, and a report (--minutes N, --seed S)
 #   scripts/supervisor.sh --help    everything else
 # Works from any directory; CARGO_TARGET_DIR is respected.

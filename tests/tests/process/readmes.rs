@@ -31,7 +31,7 @@ const STAND_INS: &[(&str, &str)] = &[
     (
         "bin/cargo",
         r#"case "$*" in
-"build --release") exit ;;
+"build --release" | "build --profile quick --manifest-path "*) exit ;;
 "build --profile release --manifest-path "*" --workspace "*) to=${5%/*}/target/release && shift 6 ;;
 "install --locked --git "*) to=$HOME/bin && shift 4 ;;
 *) exit 1 ;;
@@ -89,7 +89,9 @@ fn top(name: &str, addresses: &[String]) -> PathBuf {
     for file in ["deploy/five-servers.toml", "scripts/build.sh", "scripts/hosts.sh", "scripts/install.sh"] {
         std::fs::copy(project.join(file), folder.join(file)).unwrap();
     }
-    symlink(bin_dir(), folder.join("target/release")).unwrap();
+    for profile in ["target/quick", "target/release"] {
+        symlink(bin_dir(), folder.join(profile)).unwrap();
+    }
     for (path, script) in STAND_INS {
         let path = folder.join(path);
         std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();

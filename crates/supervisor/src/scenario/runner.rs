@@ -42,7 +42,7 @@ pub(super) async fn run_scenario(
     if findings.failures().is_empty() {
         local.remove_data().context("cannot remove what the processes wrote")?;
         println!(
-            "watch such a cluster, and kill its processes yourself: cargo run --release -p synod-view -- demo"
+            "watch such a cluster, and kill its processes yourself: synod-view demo (scripts/install.sh installs it)"
         );
         return Ok(ExitCode::SUCCESS);
     }
