@@ -21,6 +21,7 @@ torture) profile=dev ;;
 up | chaos) programs+=(synod-gateway) ;;
 esac
 bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
+[[ $profile != quick ]] || echo "these programs aren't optimized, and several times slower than a release; scripts/bench.sh measures speed" >&2
 
 # The default cluster file, wherever this is called from; --cluster and SYNOD_CLUSTER go before it.
 [[ " $* " == *" --dev "* ]] || export SYNOD_CLUSTER=${SYNOD_CLUSTER:-$root/deploy/local.toml}
