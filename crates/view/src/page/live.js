@@ -198,9 +198,9 @@ function Slots({ scene: { columns }, lane, of, style = "" }) {
 
 /** The numbers of the first and the last slot that the cells show. */
 const Axis = ({ scene: { columns }, style = "" }) => columns.length > 0 && html`<div class="slots" style=${`--cells:${CELLS};${style}`}>
-  <span><small>slot ${grouped(columns[0].first)}</small><small>to ${grouped(columns.at(-1).last)}</small></span></div>`;
+  <span>slots ${grouped(columns[0].first)} to ${grouped(columns.at(-1).last)}</span></div>`;
 
-const scale = ({ columns: [column] }) => column && `a cell: ${grouped((column.last - column.first + 1) * PER_CELL)} slots; hollow: missing`;
+const scale = ({ columns: [column] }) => column && `a cell: up to ${grouped((column.last - column.first + 1) * PER_CELL)} slots; hollow: missing`;
 
 /** What happened, and who has which of the newest slots, beside the lanes. */
 function Side({ scene, place, of }) {

@@ -55,6 +55,7 @@ pub(super) fn label(summary: MessageSummary, values: &str) -> String {
         MessageSummary::Chosen { .. } => format!("chosen: {values}"),
         MessageSummary::Fetch { first, .. } => format!("slot {first}, please"),
         MessageSummary::QuorumRead => "highest slot?".to_string(),
+        MessageSummary::QuorumReadReply { highest: Slot::ZERO } => "none yet".to_string(),
         MessageSummary::QuorumReadReply { highest } => format!("slot {highest}"),
         MessageSummary::Rosters { .. } => "accept new members".to_string(),
         MessageSummary::Settle { slot } => format!("fill slot {slot}"),
