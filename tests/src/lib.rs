@@ -10,6 +10,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod binaries;
+#[path = "../tests/shared/daemons.rs"]
+mod daemons;
 mod overdue;
 mod ports;
 mod probe;
@@ -21,12 +23,11 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use synod::membership;
-use synod::membership::{Edit, MemberAddress};
+use rustix::process::{Pid, Signal, kill_process};
+use synod::membership::MemberAddress;
 use synod_protocol::cluster::tables;
-use synod_protocol::message::Status;
 use synod_protocol::metamorphic::{SmallCaps, SmallCapsGuard};
-use synod_protocol::{Cluster, NodeId, ProposerId};
+use synod_protocol::{Cluster, NodeId};
 use synod_supervisor::local_cluster::{LocalCluster, OwnedProcess, Ports};
 
 pub use binaries::{bin_dir, binary, command, compile, isolate};
@@ -114,15 +115,6 @@ impl Daemons {
         }
     }
 
-    /// A formed cluster with a leader, in which every process takes part.
-    pub async fn formed(name: &str, sizes: (u16, u16, u16)) -> Daemons {
-        let mut daemons = Daemons::prepare(name, sizes, "");
-        daemons.start_all();
-        daemons.form().await;
-        daemons.wait_until_serving().await;
-        daemons
-    }
-
     /// Makes certificates in the directory `keys`, and encrypts the connections of processes that
     /// are started from now on.
     pub fn encrypt(&mut self) {
@@ -158,12 +150,6 @@ impl Daemons {
         address
     }
 
-    /// Changes the members, like `synod admin change`. The cluster file stays as it is.
-    pub async fn change(&mut self, edit: &Edit) {
-        let (rosters, _) = membership::reconfigure(&self.cluster, edit, DEADLINE, |_| {}).await.unwrap();
-        self.cluster = self.cluster.with_rosters(&rosters, None);
-    }
-
     /// Stops a running node cleanly, and waits until it has ended.
     pub async fn stop(&mut self, node: impl Into<NodeId>) {
         let node = node.into();
@@ -172,18 +158,8 @@ impl Daemons {
         assert_eq!(code, Some(0), "{node} didn't stop well:\n{log}");
     }
 
-    /// Every node of the cluster file.
-    pub fn nodes(&self) -> Vec<NodeId> {
-        self.cluster.nodes().map(|(node, _)| node).collect()
-    }
-
-    /// Starts every node that isn't running.
-    pub fn start_all(&mut self) {
-        for node in self.nodes() {
-            if !self.running.contains_key(&node) {
-                self.start(node);
-            }
-        }
+    fn is_running(&self, node: NodeId) -> bool {
+        self.running.contains_key(&node)
     }
 
     /// Starts a node.
@@ -250,33 +226,11 @@ impl Daemons {
         let status = status.unwrap_or_else(|| panic!("{node} goes on; it logged:\n{}", self.log(node)));
         (status.code(), self.log(node))
     }
+}
 
-    /// A node's status; `None` if it doesn't answer.
-    pub async fn status(&self, node: impl Into<NodeId>) -> Option<Status> {
-        self.local().status(node.into()).await
-    }
-
-    /// The leader and its ballot, if a proposer says that it leads.
-    pub async fn leader(&self) -> Option<(ProposerId, synod_protocol::Ballot)> {
-        self.local().leader().await.map(|(id, status)| (id, status.ballot))
-    }
-
-    /// Waits until some proposer leads.
-    pub async fn wait_for_leader(&self) -> (ProposerId, synod_protocol::Ballot) {
-        let (id, status) = self.local().wait_for_leader(DEADLINE).await.unwrap();
-        (id, status.ballot)
-    }
-
-    /// Waits until a proposer leads and every running process answers.
-    pub async fn wait_until_serving(&self) {
-        let running = Vec::from_iter(self.running.keys().copied());
-        self.local().wait_until_serving(&running, DEADLINE).await.unwrap();
-    }
-
-    /// Polls until `ask` returns a value. Panics if that takes longer than [`DEADLINE`].
-    pub async fn wait_for<T>(&self, what: &str, ask: impl AsyncFn(&Daemons) -> Option<T>) -> T {
-        self.local().wait_for(what, DEADLINE, || ask(self)).await.unwrap()
-    }
+/// Signals a child that nobody has waited for.
+pub fn signal(pid: u32, signal: Signal) {
+    kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
 }
 
 /// A daemon's command with the tests' environment and log level.

@@ -26,11 +26,7 @@ const KEYS: usize = 400;
 type Records = BTreeMap<Bytes, Record>;
 
 async fn formed(name: &str, sizes: (u16, u16, u16)) -> Daemons {
-    let mut daemons = Daemons::prepare(name, sizes, TUNING);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
-    daemons
+    Daemons::prepare(name, sizes, TUNING).serving().await
 }
 
 pub(crate) fn client(daemons: &Daemons) -> Client {

@@ -18,9 +18,7 @@ fn days_ago(days: u64) -> SystemTime {
 async fn formed(name: &str) -> (Daemons, PathBuf) {
     let mut daemons = Daemons::prepare(name, (1, 1, 1), "");
     daemons.encrypt();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let keys = daemons.folder.join("keys");
     (daemons, keys)
 }

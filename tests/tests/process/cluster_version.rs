@@ -5,7 +5,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use synod_client::{CallError, Client, Failure, Refusal};
+use synod_client::{CallError, Failure, Refusal};
 use synod_engine::checkpoint_files::{CheckpointFiles, Options};
 use synod_engine::{CheckpointStep, CheckpointWriter};
 use synod_journal::Directory;
@@ -86,7 +86,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     daemons.start_all();
     expect(&daemons, &["admin", "form"], 0, &[]);
     daemons.wait_until_serving().await;
-    let client = Client::connect(daemons.cluster.clone(), synod_client::Options { deadline: DEADLINE });
+    let client = daemons.client();
     client.put("key", "before").await.unwrap();
     restart_all(&mut daemons, false).await;
     let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V4);
@@ -156,7 +156,7 @@ async fn s7_a_new_cluster_has_the_newest_version_though_a_learner_is_down() {
     let mut daemons = Daemons::prepare("newest-version", (1, 1, 2), "");
     daemons.nodes().into_iter().filter(|node| *node != L2.into()).for_each(|node| daemons.start(node));
     daemons.form().await;
-    let client = Client::connect(daemons.cluster.clone(), synod_client::Options { deadline: DEADLINE });
+    let client = daemons.client();
     client.administer(&AdminCommand::ConfirmVersion(ClusterVersion::NEWEST)).await.unwrap();
     client.limit_total_bytes(0).await.unwrap();
 }

@@ -22,9 +22,7 @@ async fn data_is_for_its_process_alone_and_missed_when_it_goes() {
     let a1 = daemons.data_dir(AcceptorId(1));
     fs::create_dir(&a1).unwrap();
     fs::set_permissions(&a1, Permissions::from_mode(0o755)).unwrap();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let nodes: [NodeId; 2] = [AcceptorId(1).into(), LearnerId(2).into()];
     for node in nodes {
         is_private(&daemons.data_dir(node));

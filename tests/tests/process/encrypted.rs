@@ -34,9 +34,7 @@ const YEAR: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 async fn formed(name: &str) -> (Daemons, PathBuf) {
     let mut daemons = Daemons::prepare(name, SIZES, "");
     daemons.encrypt();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let keys = daemons.folder.join("keys");
     (daemons, keys)
 }

@@ -23,6 +23,7 @@ mod lease_renewal;
 mod library;
 mod queue;
 mod racing;
+#[path = "../shared/entry_points/site.rs"]
 mod site;
 #[path = "../shared/entry_points/verdict.rs"]
 mod verdict;
@@ -30,5 +31,6 @@ mod verdict;
 mod visitors;
 #[path = "../shared/entry_points/waiting.rs"]
 mod waiting;
+mod wiring;
 
 use interface::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, text, times, until};

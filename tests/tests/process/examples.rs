@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use futures::{StreamExt, TryStreamExt};
-use synod_client::{Client, Codec, Namespace, Options};
+use synod_client::{Client, Codec, Namespace};
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 use synod_tests::{DEADLINE, Daemons, bin_dir, command, isolate};
 
@@ -39,7 +39,7 @@ impl Drop for Example {
 
 async fn start(name: &str) -> (Daemons, Client) {
     let daemons = Daemons::formed(name, (3, 2, 2)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     (daemons, client)
 }
 
@@ -163,9 +163,7 @@ async fn the_configuration_follows_through_an_outage() {
 async fn an_address_and_a_certificate_are_enough_for_a_cluster_with_its_own_limits() {
     let mut daemons = Daemons::prepare("endpoints", (1, 1, 1), "[limits]\nkey_bytes = 9");
     daemons.encrypt();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let (keys, file) = (daemons.folder.join("keys"), daemons.file.to_str().unwrap());
     let synod = |address: &str, arguments: &[&str]| {
         let mut synod = command("synod");

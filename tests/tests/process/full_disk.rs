@@ -123,9 +123,7 @@ async fn status_line(daemons: &Daemons, node: &str) -> String {
 async fn a_learner_with_a_full_disk_serves_reads_and_makes_checkpoints_again_when_there_is_space() {
     let tuning = "[tuning]\nsegment_bytes = 1048576\ncheckpoint_bytes = 262144\n";
     let mut daemons = Daemons::prepare("full-learner", (1, 1, 2), tuning);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     daemons.kill(L2);
     let directory = daemons.data_dir(L2);
     let mounted = match Mounted::over(&directory, DISK_BYTES / 2) {
@@ -242,9 +240,7 @@ async fn acceptors_on_small_disks_take_writes_without_end() {
             }
         }
     }
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     // Two of three learners are enough for acceptors to drop old votes.
     daemons.kill(LearnerId(3));
 

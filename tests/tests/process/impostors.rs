@@ -175,9 +175,7 @@ async fn no_word_of_a_stranger_stops_a_process_moves_a_floor_or_ends_a_connectio
 async fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
     let tuning = "[tuning]\nsegment_bytes = 1048576\nhello_timeout_ms = 1000\n";
     let mut daemons = Daemons::prepare("namesakes", (3, 2, 1), tuning);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let client = Steady::start(&daemons).await;
     let log = daemons.folder.join("second.log");
     let mut second = daemons.daemon(P1.into(), &daemons.file, "".as_ref());

@@ -3,7 +3,6 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use synod_client::{Client, Options};
 use synod_protocol::AcceptorId;
 use synod_tests::{DEADLINE, Daemons, command};
 use tokio::time::timeout;
@@ -13,7 +12,7 @@ const TTL: Duration = Duration::from_secs(4);
 #[tokio::test]
 async fn d24_leases_that_are_renewed_outlive_an_outage_and_the_others_end_after_it() {
     let mut daemons = Daemons::formed("lease-outage", (1, 1, 1)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     let held = client.lease(TTL).await.unwrap();
     let (kept, left) = (client.grant(TTL).await.unwrap(), client.grant(TTL).await.unwrap());
     let mut keep = command("synod");

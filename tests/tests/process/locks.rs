@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
-use synod_client::{Client, KeyRange, LeaseId, Options};
+use synod_client::{Client, KeyRange, LeaseId};
 use synod_tests::{DEADLINE, Daemons, command};
 
 use crate::command::synod;
@@ -65,7 +65,7 @@ async fn tickets(client: &Client, line: &str) -> Vec<(LeaseId, u64)> {
 #[tokio::test]
 async fn a_lock_whose_holder_is_killed_passes_on_after_its_lease_and_not_before() {
     let daemons = Daemons::formed("locks", (3, 2, 2)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     // The command prints its token, and goes on until its standard input closes.
     let lock = ["lock", "job", "--ttl", "2", "--", "sh", "-c", "echo $SYNOD_FENCING_TOKEN; exec cat"];
     let (mut first, first_token, _) = Running::start(&daemons, &lock).line().await;
@@ -141,7 +141,7 @@ async fn a_lease_takes_its_keys_with_it_and_candidates_lead_in_turn() {
 #[tokio::test]
 async fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
     let daemons = Daemons::formed("line", (3, 2, 2)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     // A wait queue with a longer name is another one.
     let _other = client.lock("job/part", DEADLINE).await.unwrap();
     let mut observer = client.observe("job");

@@ -26,12 +26,6 @@ fn prepare(name: &str, sizes: (u16, u16, u16), tuning: &str) -> Daemons {
     Daemons::prepare(name, sizes, &format!("[tuning]\nsegment_bytes = 65536\nchunk_bytes = 300\n{tuning}"))
 }
 
-async fn form(daemons: &mut Daemons) {
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
-}
-
 /// Runs `synod` in the cluster's folder, and checks its exit code. Returns what it printed.
 async fn synod(daemons: &Daemons, line: &str, code: i32) -> String {
     let mut synod = command("synod");
@@ -121,7 +115,7 @@ async fn runbook(daemons: &mut Daemons, files: &str) -> String {
 async fn i25_three_of_five_acceptors_are_lost_and_the_survivors_run_with_tls_and_logins() {
     let mut daemons = prepare("three-lost", (5, 1, 2), "");
     daemons.encrypt();
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     for line in ["user add root", "user give root root", "user login on"] {
         synod(&daemons, line, 0).await;
     }
@@ -160,7 +154,7 @@ async fn i25_three_of_five_acceptors_are_lost_and_the_survivors_run_with_tls_and
 #[tokio::test]
 async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_the_gap() {
     let mut daemons = prepare("learners-lost", (3, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     put(&daemons, 1, 3).await.close().await.unwrap();
     synod(&daemons, "backup early.backup", 0).await;
     let mut archiver = crate::archives::archiver(&daemons, &[]).await;
@@ -242,7 +236,7 @@ async fn i25_all_learners_are_lost_and_the_journals_continue_an_archive_or_name_
 async fn i25_one_of_three_hosts_is_left_as_directories_with_an_unacknowledged_vote() {
     let mut daemons = prepare("one-host", (3, 1, 3), "");
     daemons.start_with(L[0], ON_DISK);
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     let old = put(&daemons, 1, 10).await;
     daemons
         .wait_for("all keys", async |daemons| learner(daemons, L[0]).await.filter(|it| it.keys == 10))
@@ -280,7 +274,7 @@ async fn i25_one_of_three_hosts_is_left_as_directories_with_an_unacknowledged_vo
 #[tokio::test]
 async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk_is_not_counted() {
     let mut daemons = prepare("one-vote", (3, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     let client = put(&daemons, 1, 1).await;
     until_held(&daemons, &A[..3]).await;
     daemons.stop(A[0]).await;
@@ -322,7 +316,7 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
 #[tokio::test]
 async fn m10_a_learner_finds_its_cluster_though_no_member_of_its_file_is_left() {
     let mut daemons = prepare("outdated-file", (1, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     let (new_acceptor, new_proposer) = (daemons.start_new(A[1]), daemons.start_new(ProposerId(2)));
     let edit = Edit { replace: vec![(A[0], Some(new_acceptor))], add: vec![new_proposer], ..Edit::default() };
     daemons.change(&edit).await;

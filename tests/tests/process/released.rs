@@ -72,9 +72,7 @@ async fn programs_of_earlier_releases_compile_and_work() {
 async fn the_manuals_program_needs_one_dependency_and_finds_certificates_beside_the_cluster_file() {
     let mut daemons = Daemons::prepare("one-dependency", (1, 1, 1), "");
     daemons.encrypt();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let pages =
         [include_str!("../../../deploy/docs/client.md"), include_str!("../../../deploy/docs/locks.md")];
     let pages = pages.concat();

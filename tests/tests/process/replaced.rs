@@ -7,18 +7,13 @@ use std::process::Output;
 use synod_protocol::membership::disk_positions::POSITION_STEP;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{AcceptorId, NodeId};
-use synod_tests::{Daemons, command, connect};
+use synod_tests::{Daemons, connect};
+
+use crate::backups::synod;
 
 const A1: AcceptorId = AcceptorId(1);
 const A2: AcceptorId = AcceptorId(2);
 const A3: AcceptorId = AcceptorId(3);
-
-/// Runs `synod` on the cluster.
-async fn synod(daemons: &Daemons, arguments: &[&str]) -> Output {
-    let mut synod = command("synod");
-    synod.arg("--cluster").arg(&daemons.file).args(["--deadline-ms", "25000"]).args(arguments);
-    tokio::task::spawn_blocking(move || synod.output().unwrap()).await.unwrap()
-}
 
 #[track_caller]
 fn is_ok(output: &Output) -> String {

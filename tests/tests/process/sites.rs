@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use synod_client::{Client, Options};
 use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, NodeId, ProposerId};
@@ -46,7 +46,7 @@ fn synod(daemons: &Daemons, line: &str, code: i32) -> String {
 
 fn signal(daemons: &Daemons, nodes: &[NodeId], signal: Signal) {
     let pids = daemons.pids();
-    nodes.iter().for_each(|node| kill_process(Pid::from_raw(pids[node] as i32).unwrap(), signal).unwrap());
+    nodes.iter().for_each(|node| synod_tests::signal(pids[node], signal));
 }
 
 async fn wait_for_leader_among(daemons: &Daemons, ids: &[u16]) -> ProposerId {
@@ -69,7 +69,7 @@ async fn s8_either_site_or_the_witness_may_be_cut_off_or_destroyed() {
     let mut daemons = example();
     let all = "any one of east, west, witness may be lost";
     assert!(synod(&daemons, "admin form", 0).contains(all));
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     let says = async |daemons: &Daemons, text: &str| {
         daemons.wait_for(text, async |it| synod(it, "status", 0).contains(text).then_some(())).await;
     };
@@ -108,7 +108,7 @@ async fn s8_either_site_or_the_witness_may_be_cut_off_or_destroyed() {
 #[tokio::test]
 async fn the_lead_moves_on_request_and_no_call_fails_and_edits_outlast_a_restart_of_all() {
     let mut daemons = Daemons::formed("handover", (3, 3, 1)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let writes = std::thread::spawn({
         let cluster = daemons.cluster.clone();

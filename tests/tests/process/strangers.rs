@@ -119,9 +119,7 @@ async fn misdirected(daemons: &Daemons, node: NodeId) {
 async fn strangers_are_disconnected_while_a_client_goes_on() {
     let tuning = "[tuning]\nhello_timeout_ms = 700\nsegment_bytes = 1048576\n";
     let mut daemons = Daemons::prepare("strangers", (3, 2, 2), tuning);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     let mut random = StdRng::seed_from_u64(daemons.seed);
     let pids_before = daemons.pids();
     let client = crate::steady::Steady::start(&daemons).await;

@@ -15,11 +15,7 @@ pub(crate) const TUNING: &str = "[tuning]\nsegment_bytes = 65536\ncheckpoint_byt
 pub(crate) const L3: LearnerId = LearnerId(3);
 
 pub(crate) async fn formed(name: &str) -> Daemons {
-    let mut daemons = Daemons::prepare(name, SIZES, TUNING);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
-    daemons
+    Daemons::prepare(name, SIZES, TUNING).serving().await
 }
 
 /// Puts this many keys, each in a slot of its own.

@@ -1,25 +1,23 @@
-//! A cluster on virtual hosts, with real data directories. Its calls are those of the process
-//! tests' cluster, so that both programs can share a test.
+//! A cluster on virtual hosts, with real data directories. Most of its calls are shared
+//! with the process tests' cluster.
+
+#[path = "../shared/daemons.rs"]
+mod shared;
 
 use std::cell::Cell;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use synod::backup::{self, Target};
-use synod::membership::{self, Edit, MemberAddress};
-use synod_client::{Client, Options, Protection};
-use synod_protocol::message::{PhaseName, Status};
-use synod_protocol::{Ballot, ClientId, Cluster, LearnerId, NodeId, ProposerId};
+use synod::membership::MemberAddress;
+use synod_client::Protection;
+use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
 use synod_test_cluster::{Builder, VirtualCluster};
-use synod_tests::DEADLINE;
-use tokio::time::{Instant, sleep};
+use synod_tests::{DEADLINE, status};
 
 use crate::seeds;
-
-/// Time between two checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Daemons {
     /// The members as the test knows them. Those that start read the first cluster file.
@@ -67,19 +65,6 @@ impl Daemons {
         Daemons { cluster: hosts.config().clone(), folder, seed: seeds::seed(), hosts: hosts.into() }
     }
 
-    /// A formed cluster with a leader, in which every member takes part.
-    pub(crate) async fn formed(name: &str, sizes: (u16, u16, u16)) -> Daemons {
-        Daemons::prepare(name, sizes, "").serving().await
-    }
-
-    /// Starts all members, forms the cluster, and waits until it serves.
-    pub(crate) async fn serving(mut self) -> Daemons {
-        self.start_all();
-        self.form().await;
-        self.wait_until_serving().await;
-        self
-    }
-
     /// Makes certificates in the directory `keys`, and encrypts all connections.
     pub(crate) fn encrypt(&mut self) {
         let keys = self.folder.join("keys");
@@ -90,11 +75,6 @@ impl Daemons {
 
     pub(crate) async fn form(&self) {
         synod::bootstrap::form_with(&self.cluster, self.hosts.settings(), DEADLINE, |_, _| {}).await.unwrap();
-    }
-
-    /// A client with a long deadline, on the test's own host.
-    pub(crate) fn client(&self) -> Client {
-        Client::connect(self.cluster.clone(), Options { deadline: DEADLINE })
     }
 
     /// Makes a backup, like `synod backup`.
@@ -112,16 +92,12 @@ impl Daemons {
         client.close().await.unwrap();
     }
 
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.cluster.nodes().map(|(node, _)| node).collect()
+    fn is_running(&self, node: NodeId) -> bool {
+        self.hosts.is_running(node)
     }
 
     pub(crate) fn start(&mut self, node: impl Into<NodeId>) {
         self.hosts.start(node);
-    }
-
-    pub(crate) fn start_all(&mut self) {
-        self.nodes().into_iter().for_each(|node| self.start(node));
     }
 
     /// Starts a node that isn't a member.
@@ -129,12 +105,6 @@ impl Daemons {
         let node = node.into();
         self.start(node);
         MemberAddress { node, address: self.hosts.address(node) }
-    }
-
-    /// Changes the members, like `synod admin change`.
-    pub(crate) async fn change(&mut self, edit: &Edit) {
-        let (rosters, _) = membership::reconfigure(&self.cluster, edit, DEADLINE, |_| {}).await.unwrap();
-        self.cluster = self.cluster.with_rosters(&rosters, None);
     }
 
     pub(crate) fn kill(&mut self, node: impl Into<NodeId>) {
@@ -157,44 +127,5 @@ impl Daemons {
     /// Everything that a node has logged.
     pub(crate) fn log(&self, node: impl Into<NodeId>) -> String {
         seeds::log_of(self.hosts.address(node).parse::<std::net::SocketAddr>().unwrap().ip())
-    }
-
-    /// A node's status; `None` if it doesn't answer.
-    pub(crate) async fn status(&self, node: impl Into<NodeId>) -> Option<Status> {
-        synod_tests::status(&self.cluster, node.into()).await
-    }
-
-    /// The leader and its ballot, if a proposer says that it leads.
-    pub(crate) async fn leader(&self) -> Option<(ProposerId, Ballot)> {
-        let ask = async |id: &ProposerId| match self.status(*id).await? {
-            Status::Proposer(status) if status.phase == PhaseName::Leading => Some((*id, status.ballot)),
-            _ => None,
-        };
-        let leaders = futures::future::join_all(self.cluster.proposers.keys().map(ask)).await;
-        leaders.into_iter().flatten().max_by_key(|(_, ballot)| *ballot)
-    }
-
-    pub(crate) async fn wait_for_leader(&self) -> (ProposerId, Ballot) {
-        self.wait_for("a leader", Daemons::leader).await
-    }
-
-    /// Waits until a proposer leads and every running member answers.
-    pub(crate) async fn wait_until_serving(&self) {
-        self.wait_for_leader().await;
-        for node in self.nodes().into_iter().filter(|node| self.hosts.is_running(*node)) {
-            self.wait_for(&format!("{node} to answer"), async |daemons| daemons.status(node).await).await;
-        }
-    }
-
-    /// Polls until `ask` returns a value. Panics if that takes longer than [`DEADLINE`].
-    pub(crate) async fn wait_for<T>(&self, what: &str, ask: impl AsyncFn(&Daemons) -> Option<T>) -> T {
-        let began = Instant::now();
-        loop {
-            if let Some(answer) = ask(self).await {
-                return answer;
-            }
-            assert!(began.elapsed() < DEADLINE, "waited {DEADLINE:?} for {what}");
-            sleep(POLL_INTERVAL).await;
-        }
     }
 }

@@ -18,6 +18,7 @@ mod interface;
 mod library;
 mod queue;
 mod recipes;
+#[path = "../shared/entry_points/site.rs"]
 mod site;
 #[path = "../shared/entry_points/verdict.rs"]
 mod verdict;
@@ -25,5 +26,6 @@ mod verdict;
 mod visitors;
 #[path = "../shared/entry_points/waiting.rs"]
 mod waiting;
+mod wiring;
 
 use interface::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, text, times, until};

@@ -33,9 +33,7 @@ async fn acceptors_line(daemons: &Daemons, what: &str, is: impl Fn(&ClusterStatu
 fn s8_an_acceptor_that_missed_much_is_healed_from_the_others_disks_and_then_two_may_go() {
     for_seeds(async || {
         let mut daemons = Daemons::prepare("healing", (5, 1, 1), TUNING);
-        daemons.start_all();
-        daemons.form().await;
-        daemons.wait_until_serving().await;
+        daemons.bring_up().await;
         daemons.kill(A5);
         let client = Client::connect(daemons.cluster.clone(), Options { deadline: Duration::from_secs(20) });
         for first in (0..KEYS).step_by(AT_ONCE) {

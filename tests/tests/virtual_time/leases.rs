@@ -1,6 +1,5 @@
 //! A rolling restart of the learners extends no lease.
 
-use synod_client::{Client, Options};
 use synod_protocol::LearnerId;
 use synod_tests::DEADLINE;
 
@@ -11,7 +10,7 @@ fn d24_learners_that_restart_in_turn_go_on_counting_the_age_of_a_lease() {
     for_seeds(async || {
         const HEAD_START_MS: u64 = 2_000;
         let mut daemons = Daemons::formed("lease-restarts", (1, 1, 2)).await;
-        let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+        let client = daemons.client();
         let age_ms = async |lease| client.granted(lease).await.unwrap().unwrap().idle_ms;
         let (granted_at, old) = (tokio::time::Instant::now(), client.grant(DEADLINE * 100).await.unwrap());
         daemons

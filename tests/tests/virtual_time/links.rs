@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use synod_client::{Client, Options};
+use synod_client::Client;
 use synod_protocol::{AcceptorId, ClientId, LearnerId, NodeId, ProposerId};
-use synod_tests::DEADLINE;
 
 use crate::http::get;
 use crate::{Daemons, for_seeds};
@@ -61,7 +60,7 @@ fn a_learner_that_is_cut_off_from_the_leader_follows_through_others_and_is_ready
 
         // The third site is only a witness.
         cut(&daemons, L1, &[L2]);
-        let direct = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+        let direct = daemons.client();
         direct.put("key", "polled").await.unwrap();
         assert_eq!(client.get("key").await.unwrap().value.unwrap(), "polled");
         wait_for_readiness(&daemons, 200).await;

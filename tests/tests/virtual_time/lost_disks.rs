@@ -9,11 +9,7 @@ use crate::learners::{learner, put, wait_for_floor, wait_until_level, wait_until
 use crate::{Daemons, for_seeds};
 
 async fn formed(name: &str, sizes: (u16, u16, u16), tuning: &str) -> Daemons {
-    let mut daemons = Daemons::prepare(name, sizes, &format!("[tuning]\nsegment_bytes = 65536\n{tuning}"));
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
-    daemons
+    Daemons::prepare(name, sizes, &format!("[tuning]\nsegment_bytes = 65536\n{tuning}")).serving().await
 }
 
 /// Restarts learners once they have so many keys. Each writes a checkpoint as it stops.

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use synod::archive::{self, Moment};
 use synod::backup::Reader;
 use synod_client::txn::{Action, Txn};
@@ -72,7 +72,7 @@ fn has_all_from(directory: &Path, history: &History, first: Revision) {
 }
 
 async fn stop(mut archiver: Child) {
-    kill_process(Pid::from_raw(archiver.id().unwrap() as i32).unwrap(), Signal::TERM).unwrap();
+    synod_tests::signal(archiver.id().unwrap(), Signal::TERM);
     assert!(timeout(DEADLINE, archiver.wait()).await.unwrap().unwrap().success());
 }
 

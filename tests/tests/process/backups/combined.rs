@@ -28,11 +28,7 @@ const TUNING: &str = "[tuning]\nsegment_bytes = 1048576\nchunk_bytes = 20000\nsn
 const L: [LearnerId; 4] = [LearnerId(0), LearnerId(1), LearnerId(2), LearnerId(3)];
 
 async fn formed(name: &str, sizes: (u16, u16, u16), tuning: &str) -> Daemons {
-    let mut daemons = Daemons::prepare(name, sizes, tuning);
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
-    daemons
+    Daemons::prepare(name, sizes, tuning).serving().await
 }
 
 /// Starts `synod` in the test's folder. Its messages go to the file `log`.

@@ -7,11 +7,11 @@ use futures::stream::{self, LocalBoxStream};
 use futures::{FutureExt, StreamExt};
 use rustix::process::Signal;
 use serde_json::Value;
+use synod_tests::signal;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdout};
 
 use super::calls::{Answer, Call, Change, Entry, Span, Unanswered};
-use super::site::signal;
 use super::{End, EntryPoint, Heard, Hold, Line};
 
 /// The flags that each command gets.

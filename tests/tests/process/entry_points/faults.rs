@@ -10,9 +10,10 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use synod_client::{AcceptorId, LearnerId, NodeId};
 use synod_supervisor::network::Conditions;
+use synod_tests::signal;
 use tokio::time::sleep;
 
-use super::site::{HOSTS, Site, signal};
+use super::site::{HOSTS, Site};
 use super::visitors::{CALL, prepare, visit};
 use super::{times, until};
 
@@ -80,8 +81,9 @@ async fn suffer(site: &mut Site, fault: Fault, time: Duration) {
             Box::pin(suffer(site, Fault::Kill(leader.into()), time)).await;
         }
         Fault::KillGateway(host) => {
-            site.gateways[host].child.kill().await.unwrap();
-            site.gateways[host] = site.start_gateway(host).await;
+            drop(site.gateways.remove(host));
+            let gateway = site.start_gateway(host).await;
+            site.gateways.insert(host, gateway);
         }
         Fault::Pause(node) => {
             signal(site.daemons.pids()[&node], Signal::STOP);

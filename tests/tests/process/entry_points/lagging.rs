@@ -125,7 +125,7 @@ fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
 #[tokio::test]
 async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
     let site = Site::open(Daemons::prepare("lagging", (1, 1, 2), "")).await;
-    site.network.set([(LearnerId(1).into(), HOSTS[1])], Conditions::SILENT);
+    site.wiring.network.set([(LearnerId(1).into(), HOSTS[1])], Conditions::SILENT);
     let (host, address) = (site.host(1, DEADLINE).await, site.address(1));
     let reads = reads(&host, &address);
     let read_all = || join_all(reads.iter().map(|(what, read)| until(what, async || read().await)));

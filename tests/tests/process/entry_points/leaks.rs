@@ -56,7 +56,7 @@ async fn round(site: &Site, lasting: &Host, number: usize) {
 
 fn count(site: &Site) -> BTreeMap<String, ResourceUsage> {
     let daemons = site.daemons.pids().into_iter().map(|(node, pid)| (node.to_string(), pid));
-    let all = daemons.chain([("gateway".into(), site.gateways[0].child.id().unwrap())]);
+    let all = daemons.chain([("gateway".into(), site.gateways[0].process.id())]);
     all.map(|(name, pid)| (name.clone(), ResourceUsage::of(pid, &site.daemons.folder.join(name)))).collect()
 }
 

@@ -7,13 +7,13 @@ use rustix::process::Signal;
 use synod_client::rights::{ROOT, RightsChange};
 use synod_client::{Client, Options};
 use synod_supervisor::network::Conditions;
-use synod_tests::{DEADLINE, Daemons};
+use synod_tests::{DEADLINE, Daemons, signal};
 
 use super::gateway::grant;
 use super::library::tickets;
-use super::site::{HOSTS, Site, signal};
+use super::site::{HOSTS, Site};
 use super::waiting::{TTL, TTL_S, acquire, outlast, wait_for_tickets};
-use super::{AGAIN, EntryPoint, LINES, Line, in_time, until};
+use super::{AGAIN, EntryPoint, LINES, Line, until};
 
 #[tokio::test]
 async fn waiters_leave_the_queue_when_their_gateway_stops_or_their_rights_end() {
@@ -30,8 +30,8 @@ async fn waiters_leave_the_queue_when_their_gateway_stops_or_their_rights_end() 
             waiters.push(waiter);
         }
     }
-    signal(site.gateways[0].child.id().unwrap(), Signal::TERM);
-    in_time("the gateway's end", site.gateways[0].child.wait()).await.unwrap();
+    signal(site.gateways[0].process.id(), Signal::TERM);
+    until("the gateway's end", async || site.gateways[0].process.try_wait().unwrap()).await;
     assert_eq!(tickets(&site.operator, "job").await.len(), 3, "its waiters are still in the queue");
     assert_eq!(tickets(&site.operator, "held").await.len(), 1, "a reported lock outlives its gateway");
 
@@ -55,7 +55,7 @@ async fn in_own_runtime<F: Future<Output = ()>>(main: impl FnOnce() -> F + Send 
 #[tokio::test]
 async fn a_caller_without_timers_acquires_a_lock() {
     let daemons = Daemons::formed("queue-timers", (1, 1, 1)).await;
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     let (line, lease) = (client.wait_queue("a"), client.grant(TTL).await.unwrap());
     let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
     let acquired = tokio::task::spawn_blocking(move || runtime().block_on(line.acquire(lease, None)));

@@ -77,32 +77,23 @@ fn post(address: &str, token: &str, call: &str, ask: Value) -> ureq::http::Respo
 
 /// A gateway.
 pub(crate) struct Gateway {
-    pub(super) process: Child,
+    pub(crate) process: Child,
     pub(crate) address: String,
 }
 
 impl Gateway {
     pub(crate) fn start(cluster: &Path) -> Gateway {
-        Gateway::start_with(cluster, &[])
-    }
-
-    pub(super) fn start_with(cluster: &Path, flags: &[&str]) -> Gateway {
-        let mut process = command("synod-gateway")
-            .arg("--cluster")
-            .arg(cluster)
-            .args(["--listen", "127.0.0.1:0"])
-            .args(flags)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let address = invited(&mut process);
-        Gateway { process, address }
+        Gateway::spawn(command("synod-gateway").args(["--listen", "127.0.0.1:0", "--cluster"]).arg(cluster))
     }
 
     /// A cluster that takes etcd's place, with etcd's flags.
     pub(crate) fn like_etcd(flags: &[&str]) -> Gateway {
-        let mut command = command("synod-gateway");
-        let mut process = command.arg("--like-etcd").args(flags).stdout(Stdio::piped()).spawn().unwrap();
+        Gateway::spawn(command("synod-gateway").arg("--like-etcd").args(flags))
+    }
+
+    /// Starts the program, and waits until it is ready.
+    pub(crate) fn spawn(command: &mut Command) -> Gateway {
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let address = invited(&mut process);
         Gateway { process, address }
     }

@@ -49,9 +49,7 @@ async fn with_a_user(daemons: &Daemons) {
 async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
     let mut daemons = Daemons::prepare("user-certificate", (1, 1, 1), "");
     daemons.encrypt();
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     with_a_user(&daemons).await;
     let keys = daemons.folder.join("keys");
     let made =
@@ -112,9 +110,7 @@ async fn a7_a_certificate_lets_a_user_do_what_its_roles_may() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
     let mut daemons = Daemons::prepare("user-logins", (1, 1, 1), "");
-    daemons.start_all();
-    daemons.form().await;
-    daemons.wait_until_serving().await;
+    daemons.bring_up().await;
     with_a_user(&daemons).await;
     for arguments in [
         &["user", "add", "root", "--password"][..],

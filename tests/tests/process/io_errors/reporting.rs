@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use rustix::io::Errno;
-use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
-use synod_tests::{DEADLINE, Daemons, command, connect};
+use synod_tests::{Daemons, command, connect};
 
 use super::site::{Switch, TUNING};
 use crate::learners::{put, wait_until_synced};
@@ -120,7 +119,7 @@ async fn a_failed_read_of_a_table_is_tried_again() {
     let switch = start(&mut daemons, L1, "read", Errno::IO, true);
     logs(&daemons, L1, "waits for its disk").await;
     switch.set(false);
-    let client = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
+    let client = daemons.client();
     client.get("key-0").await.unwrap();
     switch.set(true);
     let passes = async {

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use synod_protocol::cluster::tables;
 use synod_supervisor::local_cluster::{LocalCluster, OwnedProcess, Ports};
 use synod_tests::{bin_dir, command, isolate, new_folder};
@@ -78,8 +78,7 @@ impl Unit {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        let pid = self.child.as_ref().unwrap().pid();
-        kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+        synod_tests::signal(self.child.as_ref().unwrap().pid(), signal);
     }
 
     fn poll(&mut self) {

@@ -68,7 +68,7 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
 #[tokio::test]
 async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_left_out_by_name() {
     let mut daemons = prepare("second-disaster", (3, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     put(&daemons, 1, 2).await.close().await.unwrap();
     synod(&daemons, "admin place a1 --site east", 0).await;
     start_anew(&mut daemons, "first").await;
@@ -109,7 +109,7 @@ async fn i25_a_second_disaster_is_recovered_from_its_own_survivors_or_they_are_l
 #[tokio::test]
 async fn i25_votes_after_an_archive_have_their_outcome_under_the_limit_of_their_time() {
     let mut daemons = prepare("archived-limit", (1, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     let old = client(&daemons);
     old.limit_total_bytes(10).await.unwrap();
     fs::create_dir(daemons.folder.join("far")).unwrap();
@@ -146,7 +146,7 @@ async fn i25_votes_after_an_archive_have_their_outcome_under_the_limit_of_their_
 #[tokio::test]
 async fn a_finished_restore_is_told_from_one_that_was_followed_by_a_grant_and_from_a_recovery() {
     let mut daemons = prepare("restored-twice", (1, 1, 1), "");
-    form(&mut daemons).await;
+    daemons.bring_up().await;
     let writer = put(&daemons, 1, 2).await;
     writer.grant(Duration::from_secs(600)).await.unwrap();
     synod(&daemons, "backup monday.backup", 0).await;

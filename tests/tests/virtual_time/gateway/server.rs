@@ -23,7 +23,7 @@ use crate::json::{request_text, strip};
 pub(crate) struct Gateway {
     pub(crate) host: ClientId,
     hosts: Rc<VirtualCluster>,
-    address: String,
+    pub(crate) address: String,
 }
 
 impl Gateway {

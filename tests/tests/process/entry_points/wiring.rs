@@ -1,29 +1,24 @@
-//! A cluster, and two hosts with an entry point of each kind. All dial each other through proxies,
-//! and the last learner has the disk engine.
+//! The site with real programs, and the command as a third entry point. All dial each other through
+//! proxies, and the last learner has the disk engine.
 
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
 use synod_client::{Client, Cluster, NodeId, Options, Protection};
-use synod_gateway::etcd_client;
 use synod_gateway::etcd_client::EtcdClient;
-use synod_protocol::ClientId;
 use synod_supervisor::network::{ADMIN_HOST, Conditions, Network};
 use synod_tests::{Block, DEADLINE, Daemons, command};
 
 use super::calls::{USERS, add_users};
-use super::command::{Running, Synod};
+use super::command::Synod;
+use super::site::{HOSTS, Site};
 use super::{EntryPoint, in_time};
+pub(super) use crate::gateway::servers::Gateway;
 
-pub(super) const HOSTS: [NodeId; 2] = [NodeId::Client(ClientId(1)), NodeId::Client(ClientId(2))];
-
-pub(super) struct Site {
-    pub(super) gateways: Vec<Running>,
-    pub(super) daemons: Daemons,
+pub(super) struct Wiring {
     pub(super) network: Network,
-    /// May do everything, and needs no proxy.
-    pub(super) operator: Client,
+    /// Where the gateways listen.
     ports: Block,
 }
 
@@ -39,22 +34,18 @@ impl Host {
     }
 }
 
-/// Signals a child that nobody has waited for.
-pub(super) fn signal(pid: u32, signal: Signal) {
-    kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
-}
-
 impl Site {
     pub(super) async fn open(daemons: Daemons) -> Site {
         let listeners = daemons.cluster.nodes().map(|(node, address)| (node, address.into())).collect();
         let network = Network::open(&listeners, &HOSTS, daemons.seed).unwrap();
-        let operator = Client::connect(daemons.cluster.clone(), Options { deadline: DEADLINE });
-        let mut site = Site { gateways: Vec::new(), daemons, network, operator, ports: Block::claim() };
+        let operator = daemons.client();
+        let wiring = Wiring { network, ports: Block::claim() };
+        let mut site = Site { gateways: Vec::new(), daemons, operator, wiring };
         let text = std::fs::read_to_string(&site.daemons.file).unwrap();
-        for from in site.network.parties().iter().chain([&ADMIN_HOST]) {
+        for from in site.wiring.network.parties().iter().chain([&ADMIN_HOST]) {
             std::fs::write(
                 site.file(*from),
-                site.network.cluster_file_for(*from, &site.daemons.cluster, &text),
+                site.wiring.network.cluster_file_for(*from, &site.daemons.cluster, &text),
             )
             .unwrap();
         }
@@ -65,17 +56,13 @@ impl Site {
         synod::bootstrap::form(&Cluster::read(site.file(ADMIN_HOST)).unwrap(), DEADLINE, |_, _| {})
             .await
             .unwrap();
-        site.network.set_admin_links_open(false);
+        site.wiring.network.set_admin_links_open(false);
         site.daemons.wait_until_serving().await;
         if site.is_encrypted() {
             site.add_users().await;
         }
         site.gateways = futures::future::join_all([0, 1].map(|host| site.start_gateway(host))).await;
         site
-    }
-
-    pub(super) fn is_encrypted(&self) -> bool {
-        matches!(self.daemons.cluster.protection, Protection::Tls(_))
     }
 
     async fn add_users(&self) {
@@ -103,38 +90,33 @@ impl Site {
     }
 
     pub(super) fn address(&self, host: usize) -> String {
-        self.ports.addresses().nth(host).unwrap()
+        self.wiring.ports.addresses().nth(host).unwrap()
     }
 
-    pub(super) async fn start_gateway(&self, host: usize) -> Running {
+    pub(super) async fn start_gateway(&self, host: usize) -> Gateway {
         let mut gateway = command("synod-gateway");
         gateway
             .args(["--lifeline", "--listen", &self.address(host), "--cluster"])
             .arg(self.file(HOSTS[host]));
         let log = std::fs::File::create(self.daemons.folder.join(format!("gateway-{host}.log")));
-        gateway.stderr(log.unwrap());
-        let mut gateway = Running::start(gateway);
-        in_time("a gateway", gateway.line()).await.expect("it says when it is ready");
-        gateway
+        gateway.stdin(Stdio::piped()).stderr(log.unwrap());
+        // Calls at the other entry points go on meanwhile.
+        in_time("a gateway", tokio::task::spawn_blocking(move || Gateway::spawn(&mut gateway))).await.unwrap()
     }
 
     /// New entry points on a host. Calls of its library and its commands have this deadline.
     pub(super) async fn host(&self, host: usize, deadline: Duration) -> Host {
         let file = self.file(HOSTS[host]);
-        let (mut cluster, mut access) =
-            (Cluster::read(&file).unwrap(), etcd_client::ConnectOptions::default());
+        let cluster = self.as_user(host, Cluster::read(&file).unwrap());
         let mut flags = vec![
             "--cluster".into(),
             file.display().to_string(),
             format!("--deadline-ms={}", deadline.as_millis()),
         ];
-        if self.is_encrypted() {
-            let keys = self.daemons.folder.join("keys").join(USERS[host]);
+        if let Protection::Tls(keys) = &cluster.protection {
             flags.push(format!("--tls={}", keys.display()));
-            (access.cacert, access.cert) = (Some(keys.join("ca.pem")), Some(keys.join("client.pem")));
-            cluster.protection = Protection::Tls(keys);
         }
-        let gateway = EtcdClient::connect_with(&self.address(host), &access).await.unwrap();
+        let gateway = self.etcd_client(host).await;
         Host { library: Client::connect(cluster, Options { deadline }), command: Synod(flags), gateway }
     }
 
@@ -150,13 +132,6 @@ impl Site {
     /// Sets the quality of a party's links to the daemons.
     pub(super) fn hears(&self, party: impl Into<NodeId>, conditions: Conditions) {
         let party = party.into();
-        self.network.set(self.daemons.nodes().into_iter().map(|from| (from, party)), conditions);
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        // Asked to stop, they would wait for the cluster.
-        self.gateways.iter_mut().for_each(|gateway| drop(gateway.child.start_kill()));
+        self.wiring.network.set(self.daemons.nodes().into_iter().map(|from| (from, party)), conditions);
     }
 }

@@ -1,26 +1,20 @@
-//! A cluster, and two hosts with the library and a gateway each.
+//! The site on virtual hosts, whose entry points are the library and a gateway.
 
+use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use synod_client::{Client, NodeId, Options, Protection};
-use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
-use synod_protocol::ClientId;
+use synod_gateway::etcd_client::EtcdClient;
 use synod_supervisor::network::Conditions;
-use synod_test_cluster::Link;
+use synod_test_cluster::{Link, VirtualCluster};
 
 use super::EntryPoint;
 use super::calls::{USERS, add_users};
+use super::site::{HOSTS, Site};
 use crate::Daemons;
-use crate::gateway::server::Gateway;
+pub(super) use crate::gateway::server::Gateway;
 
-pub(super) const HOSTS: [NodeId; 2] = [NodeId::Client(ClientId(1)), NodeId::Client(ClientId(2))];
-
-pub(super) struct Site {
-    pub(super) gateways: [Gateway; 2],
-    pub(super) daemons: Daemons,
-    /// May do everything, and its links never fail.
-    pub(super) operator: Client,
-}
+pub(super) type Wiring = Rc<VirtualCluster>;
 
 pub(super) struct Host {
     pub(super) library: Client,
@@ -43,25 +37,17 @@ impl Site {
             }
             add_users(&operator).await;
         }
-        let gateways = [Gateway::start(&daemons).await, Gateway::start(&daemons).await];
-        Site { gateways, daemons, operator }
-    }
-
-    pub(super) fn is_encrypted(&self) -> bool {
-        matches!(self.daemons.cluster.protection, Protection::Tls(_))
+        let gateways = vec![Gateway::start(&daemons).await, Gateway::start(&daemons).await];
+        Site { gateways, wiring: Rc::clone(&daemons.hosts), daemons, operator }
     }
 
     /// New entry points on a host. Calls of its library have this deadline.
     pub(super) async fn host(&self, host: usize, deadline: Duration) -> Host {
-        let (mut cluster, mut access) = (self.daemons.cluster.clone(), ConnectOptions::default());
-        if let Protection::Tls(keys) = &mut cluster.protection {
-            keys.push(USERS[host]);
-            (access.cacert, access.cert) = (Some(keys.join("ca.pem")), Some(keys.join("client.pem")));
-        }
+        let cluster = self.as_user(host, self.daemons.cluster.clone());
         let connect = async { Client::connect(cluster, Options { deadline }) };
         Host {
-            library: self.daemons.hosts.run_on(HOSTS[host], connect).await,
-            gateway: EtcdClient::connect_with(self.gateways[host].address(), &access).await.unwrap(),
+            library: self.wiring.run_on(HOSTS[host], connect).await,
+            gateway: self.etcd_client(host).await,
         }
     }
 
@@ -73,7 +59,7 @@ impl Site {
 
     /// The links from one party to another.
     pub(super) fn links(&self, from: NodeId, to: NodeId) -> Vec<Link> {
-        let to_all = |from| self.parts(to).into_iter().map(move |to| self.daemons.hosts.link(from, to));
+        let to_all = |from| self.parts(to).into_iter().map(move |to| self.wiring.link(from, to));
         self.parts(from).into_iter().flat_map(to_all).collect()
     }
 
@@ -89,6 +75,6 @@ impl Site {
     }
 
     pub(super) fn heal(&self) {
-        self.daemons.hosts.heal();
+        self.wiring.heal();
     }
 }
