@@ -79,11 +79,13 @@ impl Workshop {
         cargo
     }
 
-    /// Renews the copy, and builds all programs and the tests of `packages`: cargo's flags.
+    /// Renews the copy, and builds all programs, the tests of the whole stack, and those of
+    /// `packages`: cargo's flags.
     pub(crate) fn build(&self, switches: &[Switch], packages: &[String]) -> Result<Built> {
         let (mut tests, mut others) = (self.cargo_test(), self.cargo("build"));
         tests.args(["--no-run", "--timings"]).args(packages);
-        others.args(["--keep-going", "--workspace", "--bins", "--examples", "--test", "process"]);
+        others.args(["--keep-going", "--workspace", "--bins", "--examples"]);
+        others.args(["--test", "process", "--test", "virtual_time"]);
         self.run(switches, vec![tests, others])
     }
 
