@@ -434,6 +434,8 @@ impl Proposer {
             self.positions.merge(leader.collect_positions());
             leader.heartbeat(&self.subscribers, &self.config.tuning, effects);
             effects.set_timer(Timer::Heartbeat, Delay::exactly(self.config.tuning.times.heartbeat_ms));
+        } else if let Phase::Preparing(phase1) = &self.phase {
+            phase1.heartbeat(self.config.tuning.times, effects);
         }
     }
 
@@ -678,10 +680,7 @@ impl Role for Proposer {
                     self.step_down(effects);
                 }
             }
-            Timer::Heartbeat => match &self.phase {
-                Phase::Preparing(phase1) => phase1.heartbeat(self.config.tuning.times, effects),
-                Phase::PreVote(_) | Phase::Leading(_) => self.heartbeat(effects),
-            },
+            Timer::Heartbeat => self.heartbeat(effects),
             Timer::Heal => self.on_heal_timer(effects),
             Timer::Check => self.on_check_timer(effects),
             Timer::Turn => {}
