@@ -28,3 +28,11 @@ pub fn connection_limit() -> u64 {
 pub fn admits(connection: &impl AsRawFd) -> bool {
     u64::from(connection.as_raw_fd().unsigned_abs()) < connection_limit()
 }
+
+/// Like [`admits`], at a server's port for its roles. It gets half of the reserve too, so that the
+/// gateway's clients can't keep members out.
+#[doc(hidden)]
+pub fn admits_beside_gateway(connection: &impl AsRawFd) -> bool {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    u64::from(connection.as_raw_fd().unsigned_abs()) < connection_limit().midpoint(limit)
+}

@@ -1,4 +1,5 @@
-//! The user's local clusters: those that `synod-supervisor up` makes when no cluster file is named.
+//! The user's local clusters: those that `synod-supervisor up` and `synod-server` make when no
+//! cluster file is named.
 //!
 //! Each is a directory with a cluster file, data and logs. Its supervisor holds a lock on the
 //! directory while it runs.
@@ -18,6 +19,12 @@ pub fn directory(is_dev: bool) -> Option<PathBuf> {
     Some(data.join(if is_dev { "synod/dev" } else { "synod" }))
 }
 
+/// The directory of the cluster of `synod-server`.
+#[doc(hidden)]
+pub fn server_directory() -> Option<PathBuf> {
+    Some(directory(false)?.join("server"))
+}
+
 /// Marks the cluster in `directory` as running, until the result is dropped. None if it runs
 /// already.
 pub fn claim(directory: &Path) -> io::Result<Option<File>> {
@@ -35,12 +42,13 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
 /// The file of the cluster that runs; that of `up --dev` if both do. If none runs, one that exists.
 pub fn find() -> Option<PathBuf> {
     let (dev, regular) = (directory(true)?, directory(false)?);
+    let server = server_directory()?;
     let file = |directory: &PathBuf| Some(directory.join(FILE)).filter(|file| file.is_file());
     // In `synod-supervisor up & synod put ..`, the second command may be the quicker one.
     let running = retry_for_a_second(|| {
-        [&dev, &regular].into_iter().find(|directory| is_running(directory)).and_then(file)
+        [&dev, &regular, &server].into_iter().find(|directory| is_running(directory)).and_then(file)
     });
-    running.or_else(|| file(&regular)).or_else(|| file(&dev))
+    running.or_else(|| file(&regular)).or_else(|| file(&dev)).or_else(|| file(&server))
 }
 
 fn is_running(directory: &Path) -> bool {

@@ -130,6 +130,24 @@ impl MetricsPage {
         self.gauge("process_max_fds", "Files and connections that it may open").value(max_files as f64);
     }
 
+    /// Adds the samples of `other`. With a `node`, they get it as a label, unless they have one.
+    #[doc(hidden)]
+    pub fn merge(&mut self, other: MetricsPage, node: Option<&str>) {
+        for mut family in other.families {
+            for metric in family.mut_metric() {
+                let mut labels = metric.take_label();
+                if labels.iter().all(|label| label.name() != "node") {
+                    labels.extend(sample(node.map(|node| ("node", node))).take_label());
+                }
+                metric.set_label(labels);
+            }
+            match self.families.iter_mut().find(|known| known.name() == family.name()) {
+                Some(known) => known.mut_metric().append(family.mut_metric()),
+                None => self.families.push(family),
+            }
+        }
+    }
+
     /// The text of the page. A gauge or counter without samples has only its `HELP` and `TYPE`
     /// lines, and a histogram without samples is left out.
     ///

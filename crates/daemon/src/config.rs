@@ -189,15 +189,7 @@ impl Arguments {
         known: &BTreeSet<String>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<(Loaded, Settings), ConfigError> {
-        let (mut overrides, unknown) = overrides_of(known, environment);
-        for one in &self.set {
-            let (key, value) = one.split_once('=').ok_or_else(|| ConfigError::Set(one.clone()))?;
-            overrides.push(Override {
-                source_name: "--set".into(),
-                key: key.trim().into(),
-                value: value.into(),
-            });
-        }
+        let (overrides, unknown) = tuning_overrides(&self.set, known, environment)?;
         let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
         let node = self.node(kind, &cluster)?;
         let listen =
@@ -235,6 +227,21 @@ impl Arguments {
         }
         Ok(LearnerId(id).into())
     }
+}
+
+/// The tuning keys that the environment and then `--set` set, and the `SYNOD_*` variables that are
+/// neither such keys nor `known`.
+pub fn tuning_overrides(
+    set: &[String],
+    known: &BTreeSet<String>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<(Vec<Override>, Vec<String>), ConfigError> {
+    let (mut overrides, unknown) = overrides_of(known, environment);
+    for one in set {
+        let (key, value) = one.split_once('=').ok_or_else(|| ConfigError::Set(one.clone()))?;
+        overrides.push(Override { source_name: "--set".into(), key: key.trim().into(), value: value.into() });
+    }
+    Ok((overrides, unknown))
 }
 
 /// The tuning keys that the environment sets, and the unknown `SYNOD_*` variables.

@@ -519,7 +519,6 @@ where
             symptoms: self.monitor.symptoms(self.recorder.start().elapsed(), network),
             node: own,
             cluster: cluster.clone(),
-            started: self.recorder.start(),
             status: status.expect("every role answers this at once"),
             spare_disks: self.process.role.spare_disks(),
             history_truncations: self.process.role.history_truncations(),

@@ -15,14 +15,10 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use synod_console::{MetricsPage, host_check};
 use synod_link::ByteStream;
+use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
-use synod_protocol::{Cluster, NodeId};
-use tokio::sync::oneshot;
 
-use crate::data_dir::open::disk_wait;
-use crate::inbox::{Chore, InboxHandle};
-use crate::metrics::{self, MetricsSnapshot};
-use crate::readiness::{NO_READ, READ_TIMEOUT};
+use crate::probes::Probes;
 
 /// Answers one request. `hosts` are names of this host beside those in the cluster file.
 pub(crate) async fn serve(
@@ -30,7 +26,7 @@ pub(crate) async fn serve(
     hosts: &[String],
     stream: ByteStream,
     address: SocketAddr,
-    inputs: &InboxHandle,
+    probes: &Probes,
 ) {
     let (is_encrypted, is_open) =
         (stream.reader().is_encrypted(), cluster.protection == Protection::Insecure);
@@ -45,7 +41,7 @@ pub(crate) async fn serve(
                             another name, start this process with --host-whitelist NAME\n";
                 (StatusCode::MISDIRECTED_REQUEST, text.into())
             }
-            path => route(path, is_trusted, inputs).await,
+            path => route(path, is_trusted, probes).await,
         };
         let response = Response::builder().status(code).header(CONTENT_TYPE, MetricsPage::CONTENT_TYPE);
         Ok::<_, Infallible>(response.body(text).expect("these headers are right"))
@@ -63,42 +59,19 @@ fn is_foreign<B>(request: &Request<B>, cluster: &Cluster, allowed: &[String]) ->
     hosts.chain(request.uri().host()).any(|called| !host_check::is_allowed(called, own()))
 }
 
-async fn route(path: &str, is_trusted: bool, inputs: &InboxHandle) -> (StatusCode, String) {
-    if path == "/livez" {
-        return (StatusCode::OK, "ok\n".into());
-    }
-    if let Some(why) = &*disk_wait() {
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
-    }
-    let (sender, receiver) = oneshot::channel();
-    inputs.chore(Chore::Scrape(sender));
-    let Ok(snapshot) = receiver.await else {
-        return (StatusCode::SERVICE_UNAVAILABLE, "it isn't ready: it loads its data, or ends\n".into());
-    };
-    match path {
-        "/readyz" => match not_ready(&snapshot, inputs).await {
-            None => (StatusCode::OK, "ok\n".into()),
-            Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{} isn't ready: {why}\n", snapshot.node)),
-        },
-        "/metrics" if is_trusted => (StatusCode::OK, metrics::render(&snapshot)),
+async fn route(path: &str, is_trusted: bool, probes: &Probes) -> (StatusCode, String) {
+    let page = match path {
+        "/livez" => Ok("ok\n".into()),
+        "/readyz" => probes.readiness().await.map(|()| "ok\n".into()),
+        "/metrics" if is_trusted => probes.metrics().await,
         "/metrics" => {
             let text = "only for this host, or over TLS with a certificate of the cluster\n";
-            (StatusCode::FORBIDDEN, text.into())
+            return (StatusCode::FORBIDDEN, text.into());
         }
-        _ => (StatusCode::NOT_FOUND, "here are /metrics, /livez and /readyz\n".into()),
-    }
-}
-
-/// Why the process isn't ready, if it isn't.
-async fn not_ready(snapshot: &MetricsSnapshot, inputs: &InboxHandle) -> Option<&'static str> {
-    let why = snapshot.not_ready();
-    if why.is_some() || !matches!(snapshot.node, NodeId::Learner(_)) {
-        return why;
-    }
-    let (sender, receiver) = oneshot::channel();
-    inputs.chore(Chore::TryRead(sender));
-    match tokio::time::timeout(READ_TIMEOUT, receiver).await {
-        Ok(Ok(readiness)) => readiness.err(),
-        Ok(Err(_)) | Err(_) => Some(NO_READ),
+        _ => return (StatusCode::NOT_FOUND, "here are /metrics, /livez and /readyz\n".into()),
+    };
+    match page {
+        Ok(text) => (StatusCode::OK, text),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
 }

@@ -1,7 +1,10 @@
 //! The event loop's inbox: the one queue through which sockets, HTTP requests and signals reach it.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use synod_link::host::Spawner;
 use synod_link::{LinkError, PendingLink};
 use synod_process::{ConnectionId, HostEvent};
 use synod_protocol::rights::Actor;
@@ -108,21 +111,62 @@ pub(crate) enum Inbound {
     Chore(Chore),
 }
 
-/// The route to the event loop. There is none while the process loads its data.
-pub(crate) type Route = Option<Box<dyn Fn(Inbound) + Send + Sync>>;
+/// The route to a role's event loop.
+pub(crate) enum Route {
+    /// The role loads its data.
+    Loading,
+    /// The loop runs, where this spawns tasks.
+    Open(Box<dyn Fn(Inbound) + Send + Sync>, Spawner),
+    /// The role doesn't run in its server, for this reason.
+    Closed(String),
+}
 
 /// The listener's handle on an inbox that may not exist yet.
 #[derive(Clone)]
-pub(crate) struct InboxHandle(watch::Receiver<Route>);
+pub(crate) struct InboxHandle {
+    node: NodeId,
+    route: watch::Sender<Route>,
+    /// The inbound connections so far, at all ports.
+    connections: Arc<AtomicU64>,
+}
 
 impl InboxHandle {
-    pub(crate) fn new(route: watch::Receiver<Route>) -> InboxHandle {
-        InboxHandle(route)
+    pub(crate) fn new(node: NodeId, route: Route) -> InboxHandle {
+        InboxHandle { node, route: watch::Sender::new(route), connections: Arc::default() }
     }
 
-    /// Waits until the event loop runs. Returns false if the listener is closed first.
-    pub(crate) async fn wait_until_attached(&mut self) -> bool {
-        self.0.wait_for(Option::is_some).await.is_ok()
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(crate) fn set_route(&self, route: Route) {
+        self.route.send_replace(route);
+    }
+
+    pub(crate) fn next_connection(&self) -> ConnectionId {
+        ConnectionId::inbound(self.connections.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(*self.route.borrow(), Route::Open(..))
+    }
+
+    /// Why the role doesn't run in its server, if it doesn't.
+    pub(crate) fn why_closed(&self) -> Option<String> {
+        if let Route::Closed(why) = &*self.route.borrow() { Some(why.clone()) } else { None }
+    }
+
+    /// Waits while the role loads. Returns where its event loop runs, if it does.
+    pub(crate) async fn loaded(&self) -> Option<Spawner> {
+        let mut route = self.route.subscribe();
+        let route = route.wait_for(|route| !matches!(route, Route::Loading)).await.ok()?;
+        if let Route::Open(_, spawner) = &*route { Some(spawner.clone()) } else { None }
+    }
+
+    /// Waits while the event loop runs.
+    pub(crate) async fn ended(&self) {
+        let _has_sender =
+            self.route.subscribe().wait_for(|route| !matches!(route, Route::Open(..))).await.is_ok();
     }
 
     /// Queues a chore. Without an event loop, it is dropped.
@@ -131,7 +175,7 @@ impl InboxHandle {
     }
 
     pub(crate) fn send(&self, visit: Inbound) {
-        if let Some(route) = &*self.0.borrow() {
+        if let Route::Open(route, _) = &*self.route.borrow() {
             route(visit);
         }
     }

@@ -40,21 +40,31 @@ mod inbox;
 mod loading;
 mod logging;
 mod metrics;
+mod probes;
 mod readiness;
+mod role_set;
 mod service;
 mod setup;
 mod shutdown;
 mod transport;
 
 pub use compat::*;
+#[doc(hidden)]
+pub use config::tuning_overrides;
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
 pub use embedded::serve;
 pub use failure::Failure;
 pub use logging::READY;
 #[doc(hidden)]
+pub use probes::Probes;
+#[doc(hidden)]
+pub use role_set::{RolePort, RoleSet};
+#[doc(hidden)]
 pub use service::Service;
 pub use setup::{Setup, main};
+#[doc(hidden)]
+pub use setup::{begin_server, warn_of_settings};
 #[doc(hidden)]
 pub use synod_link::host;
 pub use synod_process::Maintenance;

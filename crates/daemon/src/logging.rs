@@ -7,8 +7,7 @@
 use synod_console::log;
 use synod_journal::io_errors::ClassifiedError;
 use synod_protocol::NodeId;
-use tracing::span::EnteredSpan;
-use tracing::{error, error_span};
+use tracing::{Span, error, error_span};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{ConfigError, LogFormat};
@@ -25,8 +24,8 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, ConfigError> {
         .map_err(|error| ConfigError::Filter { filter: text.to_string(), error: error.to_string() })
 }
 
-/// Starts logging. Every line names this process while the returned span lives.
-pub(crate) fn start(node: NodeId, format: LogFormat, filter: EnvFilter) -> EnteredSpan {
+/// Starts logging, in the process that is called `node`.
+pub(crate) fn start(node: String, format: LogFormat, filter: EnvFilter) {
     log::detach();
     let builder = synod_console::log_lines().with_env_filter(filter);
     // Fails only if this process has a subscriber already: then that one logs.
@@ -46,8 +45,12 @@ pub(crate) fn start(node: NodeId, format: LogFormat, filter: EnvFilter) -> Enter
         log::flush();
         std::process::abort();
     }));
+}
+
+/// The span in which every line names this role.
+pub(crate) fn span(node: NodeId) -> Span {
     // At error level, so that every filter but "off" shows the process's name.
-    error_span!("node", id = %node).entered()
+    error_span!("node", id = %node)
 }
 
 fn panic_text<'a>(panic: &'a std::panic::PanicHookInfo<'_>) -> &'a str {

@@ -14,7 +14,6 @@ use synod_protocol::message::{Formation, PhaseName, Status};
 use synod_protocol::trace::events::{Counters, Health};
 use synod_protocol::trace::histogram::DurationHistogram;
 use synod_protocol::{Ballot, Cluster, ClusterVersion, NodeId, Site, Slot, Symptom};
-use tokio::time::Instant;
 
 use crate::data_dir::used_bytes;
 
@@ -28,7 +27,6 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) node: NodeId,
     /// The cluster with the members known at the moment.
     pub(crate) cluster: Cluster,
-    pub(crate) started: Instant,
     pub(crate) complaints: ErrorCounters,
     /// Messages dropped because the peer reads too slowly.
     pub(crate) dropped: u64,
@@ -101,10 +99,9 @@ fn is_open(formation: &Formation) -> bool {
     matches!(formation, Formation::Open { .. })
 }
 
-/// The text of `/metrics`.
-pub(crate) fn render(snapshot: &MetricsSnapshot) -> String {
+/// A role's part of `/metrics`.
+pub(crate) fn render(snapshot: &MetricsSnapshot) -> MetricsPage {
     let mut page = Page::default();
-    page.0.process(snapshot.started.elapsed());
     page.common(snapshot);
     page.symptoms_and_sites(snapshot);
     match &snapshot.status {
@@ -197,7 +194,7 @@ pub(crate) fn render(snapshot: &MetricsSnapshot) -> String {
             page.counter("learner_reads_total", "Reads that it answered", snapshot.counts.reads);
         }
     }
-    page.0.encode()
+    page.0
 }
 
 /// An integer that can be the value of a gauge.

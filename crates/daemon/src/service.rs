@@ -30,7 +30,17 @@ impl std::fmt::Debug for Service {
 impl Service {
     /// Listens, and runs the role until it fails. Once `stop` completes, it shuts down cleanly.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), Failure> {
-        let (mut running, ask_to_stop) = (self.start)(self.endpoint.bind().await?);
+        let listener = self.endpoint.bind().await?;
+        self.serve_on(listener, stop).await
+    }
+
+    /// Like [`Service::serve`], at a port that is open.
+    pub(crate) async fn serve_on(
+        self,
+        listener: Listener,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), Failure> {
+        let (mut running, ask_to_stop) = (self.start)(listener);
         tokio::select! {
             biased;
             result = &mut running => return result,

@@ -21,7 +21,7 @@ use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, ClusterVersion, NodeId};
 use tracing::{error, info, warn};
 
-use crate::config::{Arguments, ExtraArguments, Loaded, RoleKind};
+use crate::config::{Arguments, ExtraArguments, Loaded, LogFormat, RoleKind};
 use crate::data_dir::DataDir;
 use crate::data_dir::open::open_data_dir;
 use crate::event_loop::EventLoop;
@@ -108,8 +108,32 @@ fn start(
     let (Loaded { mut cluster, node, listen, unknown }, settings) =
         arguments.load_with_settings(kind, known, std::env::vars_os())?;
     let filter = logging::filter(&arguments.log)?;
-    let _named = logging::start(node, arguments.log_format, filter);
-    fit_connections_to_fd_limit(&mut cluster);
+    logging::start(node.to_string(), arguments.log_format, filter);
+    let _named = logging::span(node).entered();
+    fit_connections_to_fd_limit(&mut cluster, 1);
+    warn_of_settings(&cluster, &settings, &unknown);
+    let setup =
+        Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };
+    let result = match LoadingPhase::begin(setup.endpoint()) {
+        Ok(loading) => body(Setup { loading: Arc::new(Some(loading).into()), ..setup }),
+        Err(error) => Err(Failure::fatal(format!("cannot start the tokio runtime: {error}"))),
+    };
+    if let Err(Failure::Data(text) | Failure::Fatal(text)) = &result {
+        error!("{text}");
+    }
+    result
+}
+
+/// Prepares a process with several roles as [`main`] does one with a single role: its files are
+/// private, it logs, and a panic ends it.
+pub fn begin_server(log: &str, format: LogFormat) -> Result<(), Failure> {
+    umask(Mode::RWXG | Mode::RWXO);
+    logging::start("server".into(), format, logging::filter(log)?);
+    Ok(())
+}
+
+/// Logs the settings that are ignored, corrected or risky. `unknown` are names of variables.
+pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[String]) {
     if !cluster.retired.is_empty() {
         let keys = cluster.retired.join(", ");
         warn!(%keys, "ignores these keys of [tuning]: these timeouts follow the network by themselves; delete the keys");
@@ -125,16 +149,6 @@ fn start(
     if cluster.protection == Protection::Insecure {
         warn!("--insecure: {INSECURE}");
     }
-    let setup =
-        Setup { lifeline: arguments.lifeline, extra, ..Setup::embedded(node, cluster, settings, listen) };
-    let result = match LoadingPhase::begin(setup.endpoint()) {
-        Ok(loading) => body(Setup { loading: Arc::new(Some(loading).into()), ..setup }),
-        Err(error) => Err(Failure::fatal(format!("cannot start the tokio runtime: {error}"))),
-    };
-    if let Err(Failure::Data(text) | Failure::Fatal(text)) = &result {
-        error!("{text}");
-    }
-    result
 }
 
 impl Setup {

@@ -6,8 +6,9 @@
 //! see [`backpressure`].
 
 mod backpressure;
-mod connection;
+pub(crate) mod connection;
 pub(crate) mod listener;
+pub(crate) mod reception;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

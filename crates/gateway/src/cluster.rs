@@ -1,9 +1,26 @@
-//! etcd's Cluster service. Only MemberList is served: it lists the gateways. The router refuses
-//! changes of the members, since reconfiguration is done with `synod admin change`.
+//! etcd's Cluster service.
+//!
+//! A cluster that was started with etcd's flags has a [member list](crate::member_list), which
+//! these calls change. In any other, the members are the gateways, and the router refuses changes:
+//! reconfiguration is done with `synod admin change`.
 
-use crate::api::etcdserverpb::{MemberListRequest, MemberListResponse};
+use std::time::Duration;
+
+use synod_link::host;
+use tokio::time::timeout;
+
+use crate::api::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, ResponseHeader,
+};
 use crate::context::CallContext;
 use crate::error::EtcdError;
+use crate::member_list::{Change, change, checked_urls};
+use crate::settings::REQUEST_TIMEOUT;
+
+/// How long a serializable MemberList waits for a newer list than this member has.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl CallContext {
     pub(crate) async fn member_list(
@@ -12,6 +29,63 @@ impl CallContext {
     ) -> Result<MemberListResponse, EtcdError> {
         let known = self.refresh_status().await?.value;
         let revision = if request.linearizable { self.current_revision().await? } else { known };
+        if let Some(registry) = self.membership.registry() {
+            if request.linearizable {
+                timeout(REQUEST_TIMEOUT, registry.settled()).await.map_err(|_| EtcdError::TimedOut)?;
+            } else if self.membership.poller().has_leader() {
+                let _or_as_known = timeout(REFRESH_TIMEOUT, registry.settled()).await;
+            }
+        }
         Ok(MemberListResponse { header: self.header(revision), members: self.membership.all() })
+    }
+
+    pub(crate) async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, EtcdError> {
+        let id = host::random::<u64>().max(1);
+        let add =
+            Change::Add { id, peer_urls: checked_urls(&request.peer_ur_ls)?, is_learner: request.is_learner };
+        let (header, members) = self.change_members(add).await?;
+        Ok(MemberAddResponse {
+            header,
+            member: members.iter().find(|member| member.id == id).cloned(),
+            members,
+        })
+    }
+
+    pub(crate) async fn member_remove(
+        &self,
+        request: MemberRemoveRequest,
+    ) -> Result<MemberRemoveResponse, EtcdError> {
+        let (header, members) = self.change_members(Change::Remove(request.id)).await?;
+        Ok(MemberRemoveResponse { header, members })
+    }
+
+    pub(crate) async fn member_update(
+        &self,
+        request: MemberUpdateRequest,
+    ) -> Result<MemberUpdateResponse, EtcdError> {
+        let update = Change::Update { id: request.id, peer_urls: checked_urls(&request.peer_ur_ls)? };
+        let (header, members) = self.change_members(update).await?;
+        Ok(MemberUpdateResponse { header, members })
+    }
+
+    pub(crate) async fn member_promote(
+        &self,
+        request: MemberPromoteRequest,
+    ) -> Result<MemberPromoteResponse, EtcdError> {
+        let (header, members) = self.change_members(Change::Promote(request.id)).await?;
+        Ok(MemberPromoteResponse { header, members })
+    }
+
+    async fn change_members(
+        &self,
+        wanted: Change,
+    ) -> Result<(Option<ResponseHeader>, Vec<Member>), EtcdError> {
+        self.check_root().await?;
+        let registry =
+            self.membership.registry().ok_or_else(|| EtcdError::internal("there is no member list"))?;
+        // A member that removes itself can't read afterwards.
+        let revision = self.current_revision().await?;
+        let list = change(registry, &wanted).await?;
+        Ok((self.header(revision), list.for_clients()))
     }
 }

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use crate::api::etcdserverpb::RangeRequest;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
-use crate::membership::etcd_cluster_id;
+use crate::membership::discover_etcd_cluster_id;
 use attachments::Attachments;
 #[doc(hidden)]
 pub use compare::compare;
@@ -298,7 +298,7 @@ impl Import {
     async fn check_identity(&self) -> Result<()> {
         let id = source::header(&self.source, &self.keys, 0).await?.cluster_id;
         let mut is_own = false;
-        if id == etcd_cluster_id(self.client.cluster())
+        if id == discover_etcd_cluster_id(self.client.cluster()).await
             && let Ok(probe) = self.client.grant(PROBE_TTL).await
         {
             let seen = source::life(&self.source, probe).await;

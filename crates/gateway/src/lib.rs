@@ -8,10 +8,11 @@
 //!
 //! | layer | modules |
 //! |---|---|
+//! | a whole server: `synod-server`, and a member in etcd's place | `composition`, `like_etcd` |
 //! | ports, HTTP, JSON, routing | `server` |
 //! | etcd's services | `kv`, `watch`, `lease`, `lock`, `election`, `auth`, `cluster`, `maintenance` |
 //! | one call | `grpc`, `context`, `metrics`, `list_keeper` |
-//! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache`, `origin` |
+//! | state that calls share | `authentication`, `membership`, `member_list`, `limits`, `shared_watch`, `count_cache`, `origin` |
 //! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
 
 pub mod api;
@@ -19,6 +20,8 @@ mod auth;
 mod authentication;
 mod cluster;
 mod compat;
+#[doc(hidden)]
+pub mod composition;
 mod context;
 mod convert;
 mod count_cache;
@@ -29,10 +32,13 @@ mod grpc;
 pub mod import;
 mod kv;
 mod lease;
+#[doc(hidden)]
+pub mod like_etcd;
 mod limits;
 mod list_keeper;
 mod lock;
 mod maintenance;
+mod member_list;
 mod membership;
 mod metrics;
 mod origin;

@@ -1,28 +1,23 @@
 //! The `synod-gateway` program: serves etcd's API, imports from an etcd, or stands in for one.
 
-mod like_etcd;
-
-use std::net::{ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use synod_client::KeyRange;
-use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
-use synod_console::{Shutdown, eprintln, fail, log};
+use synod_console::cluster::{ClusterFlags, check_listen};
+use synod_console::{Shutdown, eprintln, log};
+use synod_gateway::composition::{is_own_address, run_program};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
 use synod_gateway::import::{Import, compare};
 use synod_gateway::settings::Settings;
-use synod_gateway::{ListenConfig, Server, ready_message};
-use synod_journal::io_errors::is_transient;
-use synod_link::{CredentialsError, check_gateway_credentials};
+use synod_gateway::{ListenConfig, Server, like_etcd, ready_message};
+use synod_link::check_gateway_credentials;
 use synod_operator::restore::FirstCopy;
 use synod_protocol::ClusterVersion;
 
 /// Where clients connect if the cluster file names no gateway.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:2379";
-/// The exit code for a configuration error: restarting won't help.
-const EXIT_CONFIG_ERROR: u8 = 2;
 
 /// Let etcd's clients use a Synod cluster: `etcdctl`, client libraries, and systems built on them
 #[derive(Debug, Parser)]
@@ -43,8 +38,8 @@ struct Flags {
     command: Option<Command>,
 }
 
-const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags (--name, --data-dir, --listen-client-urls, ...) and starts a small \
-                     cluster in that directory: for programs and tests that start an etcd.\n\n\
+const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags (--name, --data-dir, --listen-client-urls, ...) and runs a whole \
+                     member in etcd's place, as synod-server --like-etcd does.\n\n\
                      Exit codes: 0 stopped as asked, 1 failed, 2 started wrongly; after 2, starting it again won't help.";
 
 #[derive(Debug, Subcommand)]
@@ -82,51 +77,24 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    synod_console::randomize_caps();
-    synod_console::reuse_large_buffers();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        match like_etcd::etcd_arguments(std::env::args()) {
-            Some(arguments) => {
-                log::detach();
-                runtime.block_on(like_etcd::run(arguments))
-            }
-            None => {
-                let flags = Flags::parse();
-                if flags.command.is_none() {
-                    log::detach();
-                }
-                runtime.block_on(run(flags))
-            }
-        }
-    });
-    let code = match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            fail("synod-gateway", error.as_ref());
-            let is_config_error = error.is::<ClusterFileError>() || error.is::<CredentialsError>();
-            if is_config_error && !is_transient(error.as_ref()) {
-                ExitCode::from(EXIT_CONFIG_ERROR)
-            } else {
-                ExitCode::FAILURE
-            }
-        }
-    };
-    log::flush();
-    code
+    if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
+        return like_etcd::main("synod-gateway", &arguments);
+    }
+    let flags = Flags::parse();
+    if flags.command.is_none() {
+        log::detach();
+    }
+    run_program("synod-gateway", run(flags))
 }
 
 /// The first address of `gateways` that belongs to this host, so that all hosts can run the same
 /// command. If none does, it is the first of all, and the attempt to listen there reports why.
 fn default_address(gateways: &[String]) -> &str {
-    let is_own = |address: &&String| {
-        let mut resolved = address.to_socket_addrs().into_iter().flatten();
-        // With `ip_nonlocal_bind`, any address can be bound, but only the host's own can connect.
-        // Connecting a UDP socket sends nothing.
-        let connect = |socket: UdpSocket| socket.connect(socket.local_addr()?);
-        resolved.any(|address| UdpSocket::bind((address.ip(), 0)).and_then(connect).is_ok())
-    };
-    gateways.iter().find(is_own).or(gateways.first()).map_or(DEFAULT_ADDRESS, String::as_str)
+    gateways
+        .iter()
+        .find(|address| is_own_address(address))
+        .or(gateways.first())
+        .map_or(DEFAULT_ADDRESS, String::as_str)
 }
 
 async fn run(flags: Flags) -> Result<()> {

@@ -57,6 +57,7 @@ impl CallContext {
             db_size: size,
             db_size_in_use: size,
             leader: if has_leader { self.membership.leader() } else { 0 },
+            is_learner: self.membership.is_learner(),
             raft_index: slot,
             raft_applied_index: slot,
             raft_term: poller.term(),

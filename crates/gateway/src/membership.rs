@@ -3,13 +3,16 @@
 //! Clients connect to the members' addresses. All gateways are equal; the first that serves is
 //! reported as the leader, since backup tools work only beside one. Synod's own processes aren't
 //! members here: `synod admin` reconfigures them. The [`poller`] discovers the other gateways.
+//!
+//! A cluster that was started with etcd's flags has a [replicated list](crate::member_list)
+//! instead.
 
 mod high_water;
 pub(crate) mod poller;
 pub(crate) mod signing_keys;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use prost::Message;
@@ -20,8 +23,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
+use crate::member_list::{MemberList, Registry};
 use crate::membership::poller::{Card, ClusterPoller};
-use crate::settings::{Settings, address, host, socket_path};
+use crate::settings::{REQUEST_TIMEOUT, Settings, address, is_connectable, socket_path};
 
 /// This gateway's identity and configuration, and what it knows of the others. All threads share
 /// it.
@@ -38,6 +42,7 @@ pub(crate) struct Membership {
     limiters: Arc<Limiters>,
     /// This gateway's entry in the member list.
     card: Member,
+    registry: Option<Arc<Registry>>,
 }
 
 pub(crate) fn scheme(cluster: &Cluster) -> &'static str {
@@ -53,6 +58,13 @@ pub(crate) fn etcd_cluster_id(cluster: &Cluster) -> u64 {
     stable_id(cluster, "")
 }
 
+/// Like [`etcd_cluster_id`], but asks whether the cluster has a member list with an id of its own.
+pub(crate) async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
+    let found = synod_operator::membership::discover(cluster, REQUEST_TIMEOUT).await.ok();
+    let list = found.and_then(|found| MemberList::of(&found.rosters.now));
+    list.map_or_else(|| etcd_cluster_id(cluster), |list| list.cluster_id)
+}
+
 fn stable_id(cluster: &Cluster, text: &str) -> u64 {
     xxh3_64(format!("{}/{text}", cluster.name).as_bytes()).max(1)
 }
@@ -66,11 +78,6 @@ fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
         format!("http://{name}")
     }];
     Member { id: stable_id(cluster, &name), name, peer_ur_ls, client_ur_ls, is_learner: false }
-}
-
-/// Whether a client can connect to this URL: its host is no wildcard, and its port isn't 0.
-fn is_connectable(url: &str) -> bool {
-    !host(url).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) && !url.ends_with(":0")
 }
 
 /// Where clients reach a gateway that listens at `bound`.
@@ -110,6 +117,7 @@ impl Membership {
         scheme: &str,
         bound: SocketAddr,
         settings: Settings,
+        registry: Option<Arc<Registry>>,
     ) -> Membership {
         let mut urls = settings.advertise_client_urls.clone();
         urls.retain(|url| is_connectable(url));
@@ -123,17 +131,21 @@ impl Membership {
         if !settings.peer_urls.is_empty() && settings.peer_urls.iter().all(|url| is_connectable(url)) {
             card.peer_ur_ls.clone_from(&settings.peer_urls);
         }
-        let (cluster_id, poller, limiters) =
-            (etcd_cluster_id(cluster), ClusterPoller::new(), Limiters::new(&cluster.tuning));
+        if let Some(own) = registry.as_ref().and_then(|it| it.own()).filter(|own| own.has_id()) {
+            card.id = own.id;
+        }
+        let cluster_id =
+            registry.as_ref().map_or_else(|| etcd_cluster_id(cluster), |it| it.list().cluster_id);
         Membership {
             cluster: cluster.clone(),
             cluster_id,
             settings,
             member_id: card.id,
             names,
-            poller,
-            limiters,
+            poller: ClusterPoller::new(),
+            limiters: Limiters::new(&cluster.tuning),
             card,
+            registry,
         }
     }
 
@@ -165,28 +177,54 @@ impl Membership {
         &self.limiters
     }
 
+    pub(crate) fn registry(&self) -> Option<&Registry> {
+        self.registry.as_deref()
+    }
+
+    /// This gateway's own entry.
+    pub(crate) fn card(&self) -> &Member {
+        &self.card
+    }
+
+    /// Whether this member is what etcd calls a learner.
+    pub(crate) fn is_learner(&self) -> bool {
+        self.registry().and_then(Registry::own).is_some_and(|own| own.is_learner)
+    }
+
+    /// The gateways that run.
+    pub(crate) fn running(&self) -> impl Iterator<Item = Member> + use<> {
+        self.poller.cards().into_iter().filter_map(|card| Member::decode(card.bytes).ok())
+    }
+
     /// Polls the cluster, and publishes this gateway's card, until the future is dropped.
     pub(crate) async fn run_poller(&self) {
         let card = synod_operator::gateway_card(&self.card.encode_to_vec(), synod_console::RELEASE);
         self.poller.run(&self.cluster, &card).await;
     }
 
-    /// The gateways of the cluster file and the running ones, sorted by their URLs.
+    /// The gateways of the cluster file and the running ones, sorted by their URLs; or the
+    /// replicated list.
     pub(crate) fn all(&self) -> Vec<Member> {
+        if let Some(registry) = &self.registry {
+            registry.learn_from(self.running());
+            return registry.list().for_clients();
+        }
         let listed = self.cluster.gateways.iter().filter(|listed| is_connectable(listed));
         let listed = listed
             .map(|candidate| member(&self.cluster, vec![format!("{}://{candidate}", scheme(&self.cluster))]));
-        let running = self.poller.cards().into_iter().filter_map(|card| Member::decode(card.bytes).ok());
-        let all = listed.chain(running).chain([self.card.clone()]).map(|member| (member.id, member));
+        let all = listed.chain(self.running()).chain([self.card.clone()]).map(|member| (member.id, member));
         let mut all = Vec::from_iter(BTreeMap::from_iter(all).into_values());
         all.sort_by(|one, other| one.client_ur_ls.cmp(&other.client_ur_ls));
         all
     }
 
-    /// The gateways that run and reach a quorum, and this one.
+    /// The gateways that run and reach a quorum, and this one. Of a replicated list, only voters.
     pub(crate) fn serving(&self) -> Vec<Member> {
         let serving = self.poller.cards().into_iter().filter(|card| card.is_serving);
-        serving.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]).collect()
+        let serving = serving.filter_map(|card| Member::decode(card.bytes).ok()).chain([self.card.clone()]);
+        let list = self.registry().map(Registry::list);
+        let votes = |id| list.as_ref().is_none_or(|list| list.by_id(id).is_some_and(|it| it.is_admitted));
+        serving.filter(|member| votes(member.id)).collect()
     }
 
     /// The id of the member that is reported as the leader: among the serving gateways, the one

@@ -10,7 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures::FutureExt;
+use futures::future::OptionFuture;
 use synod_console::MetricsPage;
+use synod_daemon::Probes;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -29,27 +32,51 @@ pub(crate) struct Exporter {
     started: Instant,
     /// Locked during a poll, so that any number of scrapes cause one poll at a time.
     processes: Mutex<Processes>,
+    /// Those of the server, if this gateway is part of one.
+    probes: Option<Probes>,
 }
 
 impl Exporter {
-    pub(crate) fn new(membership: Arc<Membership>) -> Exporter {
+    pub(crate) fn new(membership: Arc<Membership>, probes: Option<Probes>) -> Arc<Exporter> {
         let processes = Mutex::new(Processes::new(membership.cluster().clone()));
-        Exporter { membership, started: Instant::now(), processes }
+        let exporter = Arc::new(Exporter { membership, started: Instant::now(), processes, probes });
+        if let Some(probes) = &exporter.probes {
+            let weak = Arc::downgrade(&exporter);
+            probes.include_gateway(Box::new(move || {
+                let page = OptionFuture::from(weak.upgrade().map(|it| async move { it.page().await }));
+                page.map(Option::unwrap_or_default).boxed()
+            }));
+        }
+        exporter
+    }
+
+    pub(crate) fn probes(&self) -> Option<&Probes> {
+        self.probes.as_ref()
     }
 
     /// The text of `/metrics`.
     pub(crate) async fn render(&self) -> String {
+        if let Some(probes) = &self.probes {
+            return probes.metrics().await.expect("a server reports the roles that don't answer");
+        }
+        let mut page = MetricsPage::default();
+        page.process(self.started.elapsed());
+        page.merge(self.page().await, None);
+        page.encode()
+    }
+
+    /// The gateway's part of it.
+    async fn page(&self) -> MetricsPage {
         let asked_at = Instant::now();
         let mut processes = self.processes.lock().await;
         processes
             .poll_unless_since(asked_at, self.membership.cluster(), self.membership.poller().has_leader())
             .await;
         let mut page = MetricsPage::default();
-        page.process(self.started.elapsed());
         self.render_own(&mut page);
         processes.render(&mut page);
         calls::render(&mut page);
-        page.encode()
+        page
     }
 
     fn render_own(&self, page: &mut MetricsPage) {
@@ -60,6 +87,8 @@ impl Exporter {
             .value(poller.has_leader().into());
         page.gauge("etcd_server_is_leader", "Whether clients see this gateway as the leader.")
             .value((poller.has_leader() && self.membership.is_leader()).into());
+        page.gauge("etcd_server_is_learner", "Whether this member waits to be promoted.")
+            .value(self.membership.is_learner().into());
         page.counter("etcd_server_leader_changes_seen_total", "The leaders that this gateway has seen.")
             .value(poller.leader_changes() as f64);
         page.gauge("etcd_server_id", "This gateway's id in the member list.")

@@ -26,6 +26,7 @@ use std::time::Duration;
 use futures::future::select_all;
 use synod_client::Options;
 use synod_console::{eprintln, file_limit};
+use synod_daemon::Probes;
 use synod_link::host;
 use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -34,9 +35,11 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::authentication::Logins;
+use crate::member_list::Registry;
 use crate::membership::{Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
+pub(crate) use crate::server::port::bind_tcp;
 use crate::server::port::{Port, Socket};
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
@@ -50,6 +53,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long no call must have been open before a stopping gateway closes its connections. Until a
 /// client has read the GOAWAY, it may send more calls.
 const DRAIN_QUIET: Duration = Duration::from_millis(200);
+
+/// How long a stopping server waits for the cluster to end the gateway's sessions. The last member
+/// to stop has no quorum for that.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log line that says where clients connect. Programs that start an etcd wait for its first
 /// words.
@@ -91,6 +98,8 @@ pub struct Server {
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
     threads: Vec<thread::JoinHandle<()>>,
+    /// Each worker holds a receiver until it has drained.
+    draining: watch::Sender<()>,
 }
 
 impl Server {
@@ -109,7 +118,19 @@ impl Server {
     pub async fn bind_with(
         cluster: &Cluster,
         ports: Vec<ListenConfig>,
+        settings: Settings,
+    ) -> io::Result<Server> {
+        Server::bind_beside(cluster, ports, settings, None, None).await
+    }
+
+    /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
+    /// list of a cluster that was started with etcd's flags.
+    pub(crate) async fn bind_beside(
+        cluster: &Cluster,
+        ports: Vec<ListenConfig>,
         mut settings: Settings,
+        probes: Option<Probes>,
+        registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
         file_limit::raise_limit();
         let mut listeners = Vec::new();
@@ -126,8 +147,9 @@ impl Server {
             settings.advertise_client_urls.push(address.clone());
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
-        let membership = Arc::new(Membership::new(cluster, scheme(&port.cluster), bound, settings).await);
-        let (logins, exporter) = (Arc::default(), Arc::new(Exporter::new(Arc::clone(&membership))));
+        let membership =
+            Arc::new(Membership::new(cluster, scheme(&port.cluster), bound, settings, registry).await);
+        let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership), probes));
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.only_health);
         let addresses = open.map(|(listener, port)| announced(listener, port)).collect();
@@ -139,6 +161,7 @@ impl Server {
             poller,
             workers,
             threads,
+            draining: watch::Sender::new(()),
         };
         let cores = if host::is_virtual() { VIRTUAL_CORES } else { thread::available_parallelism()?.get() };
         for number in 0..cores {
@@ -156,7 +179,7 @@ impl Server {
     ) -> io::Result<()> {
         let membership = Arc::clone(&self.membership);
         let (worker, connections) = mpsc::unbounded_channel();
-        let work = run_worker(membership, logins, exporter, connections);
+        let work = run_worker(membership, logins, exporter, connections, self.draining.subscribe());
         if host::is_virtual() {
             host::spawn(work);
         } else {
@@ -200,6 +223,16 @@ impl Server {
         self.membership.poller().has_leader()
     }
 
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// Like [`Server::close`], but lets the calling thread go on serving the roles.
+    pub(crate) async fn drain(self) {
+        drop((self.listeners, self.workers));
+        self.draining.closed().await;
+    }
+
     async fn accept(&self) -> (io::Result<Socket>, Arc<ListenConfig>) {
         let mut listeners = self.listeners.lock().await;
         let (accepted, index, _) =
@@ -221,6 +254,7 @@ async fn run_worker(
     logins: Arc<Logins>,
     exporter: Arc<Exporter>,
     mut connections: mpsc::UnboundedReceiver<Accepted>,
+    draining: watch::Receiver<()>,
 ) {
     let (cluster, stopping) = (membership.cluster().clone(), watch::Sender::new(()));
     let pool = Arc::new(ClientPool::new(cluster, Options { deadline: REQUEST_TIMEOUT }, membership, logins));
@@ -239,7 +273,11 @@ async fn run_worker(
         // Connections with watches never end by themselves.
         _or_timed_out = tokio::time::timeout(REQUEST_TIMEOUT + 2 * DRAIN_QUIET, until_quiet()) => {}
     }
-    pool.close().await;
+    let mut closed = std::pin::pin!(pool.close());
+    if tokio::time::timeout(CLOSE_TIMEOUT, &mut closed).await.is_err() {
+        drop(draining);
+        closed.await;
+    }
 }
 
 /// Completes when no call but streams and waiting locks has been open for [`DRAIN_QUIET`].

@@ -98,3 +98,8 @@ pub fn socket_path(url: &str) -> Option<&str> {
 pub fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
+
+/// Whether a client can connect to this URL: its host is no wildcard, and its port isn't 0.
+pub(crate) fn is_connectable(url: &str) -> bool {
+    !host(url).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) && !url.ends_with(":0")
+}

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use crate::connection::{FrameReader, Link};
 use crate::error::LinkError;
+use crate::local;
 use crate::outbox::Outbox;
-use crate::socket::Socket;
+use crate::socket::{Detached, Socket};
 use crate::stream::{self, ByteStream, Incoming, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
 use synod_protocol::cluster::Protection;
@@ -20,12 +21,12 @@ use synod_protocol::transport::handshake::{
     self, CallbackRequest, Greeting, HandshakeRefusal, Hello, Members, StopOrder,
 };
 use synod_protocol::wire::{self, WireError};
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::io::Join;
 use tokio::net::TcpStream;
 
 /// How an HTTP request for metrics begins.
-const HTTP_PREFIX: &[u8; 4] = b"GET ";
+pub(crate) const HTTP_PREFIX: &[u8; 4] = b"GET ";
 
 /// Connects to `to` at this address, and sends the first greeting.
 pub async fn send_greeting(
@@ -35,26 +36,23 @@ pub async fn send_greeting(
     greeting: &Greeting,
 ) -> Result<PendingLink, LinkError> {
     let credentials = credentials(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
-    let tls =
-        credentials.map(|own| own.client_session(certified_name(&holder(to), &cluster.name))).transpose()?;
-    greet_at(cluster, address, tls, greeting).await
+    if let Some(socket) = local::connect(to, address)? {
+        return PendingLink::new(stream::plain(socket)).begin(Some(to), greeting).await;
+    }
+    let name = certified_name(&holder(to), &cluster.name);
+    let tls = credentials.map(|own| own.client_session(name, address)).transpose()?;
+    connect(cluster, address, tls).await?.begin(Some(to), greeting).await
 }
 
-/// Connects to an address, in this TLS session if there is one, and sends the first greeting.
-pub(crate) async fn greet_at(
+/// Connects to an address, in this TLS session if there is one.
+pub(crate) async fn connect(
     cluster: &Cluster,
     address: &str,
     tls: Option<(rustls::Connection, Credentials)>,
-    greeting: &Greeting,
 ) -> Result<PendingLink, LinkError> {
     let stream = Socket::connect(address).await?;
     stream.set_send_timeout()?;
-    let mut other = PendingLink::new(open(cluster, stream, tls).await?);
-    if let Greeting::AskRosters { .. } = greeting {
-        other.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
-    }
-    other.greet(greeting).await?;
-    Ok(other)
+    Ok(PendingLink::new(open(cluster, stream, tls).await?))
 }
 
 /// Greets `to` at its address in `cluster`. Returns its reply, unless that is a refusal.
@@ -165,14 +163,60 @@ pub async fn accept_socket(
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
     stream.set_send_timeout()?;
     let (incoming, outgoing) = open(cluster, stream, session).await?;
+    let is_external = tls.is_some_and(|own| own.is_external());
     if is_http || incoming.is_http() {
+        let operator = ClientId(0).into();
+        if is_external && !incoming.certificate().is_some_and(|it| tls::names_host_of(&it, cluster, operator))
+        {
+            return Err(LinkError::OtherName(operator));
+        }
         return Ok(Accepted::Web(tokio::io::join(incoming, outgoing)));
     }
-    let (greeting, pending) = PendingLink::new((incoming, outgoing)).authenticate(cluster, own).await?;
+    let pending = PendingLink::new((incoming, outgoing));
+    let (greeting, pending) = pending.authenticate(cluster, own, is_external).await?;
     Ok(Accepted::Greeted(greeting, Box::new(pending)))
 }
 
+/// [`accept_socket`], for a connection that another thread has accepted.
+pub async fn accept_detached(
+    cluster: &Cluster,
+    own: NodeId,
+    socket: Detached,
+) -> Result<Accepted, LinkError> {
+    let socket = match socket {
+        Detached::Tcp(stream) => Socket::Tcp(TcpStream::from_std(stream)?),
+        Detached::Memory(socket) => Socket::Memory(socket),
+        Detached::Local(stream) => {
+            let pending = PendingLink::new(stream::plain(Socket::from_unix(stream)?));
+            let (greeting, mut pending) = pending.read_greeting().await?;
+            // A client in this process has the rights of its certificate, as over the network.
+            if let Some(NodeId::Client(_)) = greeting.from() {
+                pending.user = tls::own_user(cluster)?;
+            }
+            return Ok(Accepted::Greeted(greeting, Box::new(pending)));
+        }
+    };
+    accept_socket(cluster, own, socket).await
+}
+
 impl PendingLink {
+    /// Sends the first greeting, to `to` or to whichever member answers.
+    pub(crate) async fn begin(
+        mut self,
+        to: Option<NodeId>,
+        greeting: &Greeting,
+    ) -> Result<PendingLink, LinkError> {
+        if let Greeting::AskRosters { .. } = greeting {
+            self.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
+        }
+        match to {
+            Some(to) => self.outbox.push_greeting_to(to, greeting),
+            None => self.outbox.push_greeting(greeting),
+        }
+        self.outbox.drain().await?;
+        Ok(self)
+    }
+
     /// Like [`accept_inbound`], but refuses HTTP clients.
     pub async fn accept(
         cluster: &Cluster,
@@ -209,11 +253,19 @@ impl PendingLink {
         self,
         cluster: &Cluster,
         own: NodeId,
+        is_external: bool,
     ) -> Result<(Greeting, PendingLink), LinkError> {
         let (greeting, mut pending) = self.read_greeting().await?;
+        let proves = |certificate: &_, from| {
+            if !is_external {
+                return tls::has_name(certificate, &certified_name(&holder(from), &cluster.name));
+            }
+            // As any user may, a host that was removed or never added may ask who the members are.
+            matches!(greeting, Greeting::AskRosters { .. }) || tls::names_host_of(certificate, cluster, from)
+        };
         if let Some(from) = greeting.from()
             && let Some(certificate) = pending.reader.incoming().certificate()
-            && !tls::has_name(&certificate, &certified_name(&holder(from), &cluster.name))
+            && !proves(&certificate, from)
         {
             if let NodeId::Client(_) = from
                 && let Some(user) = tls::user(&certificate, &cluster.name)
@@ -307,8 +359,7 @@ pub async fn accept_gateway_unix_socket(
     cluster: &Cluster,
     stream: std::os::unix::net::UnixStream,
 ) -> Result<(ByteStream, Option<Actor>), LinkError> {
-    // The halves only read, write and shut down, which is the same for every stream socket.
-    let stream = Socket::Tcp(TcpStream::from_std(std::os::fd::OwnedFd::from(stream).into())?);
+    let stream = Socket::from_unix(stream)?;
     let halves = match gateway_credentials(cluster)? {
         None => stream::plain(stream),
         Some(credentials) => stream::encrypted(stream, credentials.server_session()?).await?,

@@ -4,6 +4,7 @@
 //! [`synod_protocol::wire`] defines the bytes. Reconnecting, roles and timers are left to the users
 //! of this crate.
 
+mod addressee;
 mod compat;
 mod connection;
 mod discovery;
@@ -13,6 +14,7 @@ mod handshake;
 #[doc(hidden)]
 pub mod host;
 mod listener;
+mod local;
 mod memory;
 mod outbox;
 mod seed;
@@ -21,31 +23,39 @@ mod stream;
 mod tls;
 mod traffic;
 
+#[doc(hidden)]
+pub use addressee::Addressee;
 pub use compat::*;
 pub use connection::{Frame, FrameReader, Link, Received};
 pub use discovery::{dial_member, discover_members, locate_members};
 pub use dns::connect;
 pub use error::LinkError;
 #[doc(hidden)]
-pub use handshake::{Accepted, accept_gateway_socket, accept_gateway_unix_socket, accept_socket};
+pub use handshake::{
+    Accepted, accept_detached, accept_gateway_socket, accept_gateway_unix_socket, accept_socket,
+};
 pub use handshake::{
     Inbound, PendingLink, Stream, accept_gateway_client, accept_gateway_client_unix, accept_inbound,
     call_back, dial, fetch_members, send_greeting, send_stop, with_timeout,
 };
 pub use listener::Listener;
 #[doc(hidden)]
+pub use local::LocalPort;
+#[doc(hidden)]
 pub use memory::MemorySocket;
 pub use outbox::Outbox;
 pub use seed::describe_cluster;
 #[doc(hidden)]
-pub use socket::Socket;
+pub use seed::members_at;
+#[doc(hidden)]
+pub use socket::{Detached, Socket};
 #[doc(hidden)]
 pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
-#[doc(hidden)]
-pub use tls::ClientIdentity;
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,
 };
+#[doc(hidden)]
+pub use tls::{ClientIdentity, ExternalCertificates};
 pub use traffic::{received_bytes, sent_bytes};

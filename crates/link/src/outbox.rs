@@ -93,6 +93,13 @@ impl Outbox {
         self.queue_heads(start);
     }
 
+    /// Adds the first greeting to `to`.
+    pub(crate) fn push_greeting_to(&mut self, to: synod_protocol::NodeId, greeting: &Greeting) {
+        let start = self.heads.len();
+        wire::encode_greeting_to(to, greeting, &mut self.heads);
+        self.queue_heads(start);
+    }
+
     /// Adds a greeting that only a peer with at least this version of the protocol reads.
     pub(crate) fn push_greeting_from(&mut self, min_protocol: u32, greeting: &Greeting) {
         let start = self.heads.len();

@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures::future::select_ok;
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::ToClient;
-use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, UNKNOWN_LIMITS};
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
 use synod_protocol::{ClientId, Cluster, Control, NodeId};
 
 use crate::connection::Received;
 use crate::error::LinkError;
-use crate::handshake::{dial, greet_at, with_timeout};
+use crate::handshake::{connect, dial, with_timeout};
 use crate::tls::{cluster_name, credentials, holder};
 
 /// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
@@ -28,17 +28,8 @@ pub async fn describe_cluster(
 ) -> Result<Option<Cluster>, LinkError> {
     with_timeout(timeout, async {
         let blank = blank_cluster(protection)?;
-        let own = credentials(&blank, &holder(from.into()))?;
-        let tls = own.map(|own| own.session_with_any_member(&blank.name)).transpose()?;
-        let ask = Greeting::AskRosters { from: from.into() };
-        let cluster = match greet_at(&blank, address, tls, &ask).await?.read_greeting().await?.0 {
-            Greeting::Rosters(known) if known.rosters.now.is_known() => {
-                blank.with_rosters(&known.rosters, None)
-            }
-            Greeting::Rosters(_) => return Ok(None),
-            Greeting::Refused(refused) => return Err(LinkError::Refused(refused)),
-            _ => return Err(LinkError::OutOfTurn),
-        };
+        let Some(known) = members_at(&blank, address, from).await? else { return Ok(None) };
+        let cluster = blank.with_rosters(&known.rosters, None);
         // If the roster spells the address differently, any member may answer.
         let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
         let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);
@@ -46,6 +37,23 @@ pub async fn describe_cluster(
         Ok(Some(select_ok(asked).await?.0))
     })
     .await
+}
+
+/// Asks whichever member answers at `address` for its roster, with the protection of `cluster`.
+/// Returns `None` if it knows none.
+pub async fn members_at(
+    cluster: &Cluster,
+    address: &str,
+    from: ClientId,
+) -> Result<Option<Members>, LinkError> {
+    let own = credentials(cluster, &holder(from.into()))?;
+    let tls = own.map(|own| own.session_with_any_member(&cluster.name, address)).transpose()?;
+    let ask = Greeting::AskRosters { from: from.into() };
+    match connect(cluster, address, tls).await?.begin(None, &ask).await?.read_greeting().await?.0 {
+        Greeting::Rosters(known) => Ok(known.rosters.now.is_known().then_some(known)),
+        Greeting::Refused(refused) => Err(LinkError::Refused(refused)),
+        _ => Err(LinkError::OutOfTurn),
+    }
 }
 
 /// A cluster with the default settings, whose members are placeholders that are never dialed.

@@ -1,12 +1,15 @@
 //! A connected socket: the kernel's, or that of a virtual host.
 
-use std::io::{self, IoSlice};
+use std::future::poll_fn;
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::net::{Shutdown, shutdown, sockopt};
-use tokio::io::AsyncBufReadExt;
+use rustix::net::{RecvFlags, Shutdown, recv, shutdown, sockopt};
+use tokio::io::{AsyncBufReadExt, Interest};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 
@@ -26,7 +29,57 @@ pub enum Socket {
     Memory(MemorySocket),
 }
 
+/// An inbound connection that belongs to no runtime, so that any thread can take it.
+#[derive(Debug)]
+pub enum Detached {
+    /// The kernel's.
+    Tcp(std::net::TcpStream),
+    /// A virtual host's.
+    Memory(MemorySocket),
+    /// One from this very process.
+    Local(UnixStream),
+}
+
 impl Socket {
+    /// Wraps a non-blocking Unix socket. It may only be read, written and shut down, which is the
+    /// same for every stream socket.
+    pub(crate) fn from_unix(stream: UnixStream) -> io::Result<Socket> {
+        TcpStream::from_std(OwnedFd::from(stream).into()).map(Socket::Tcp)
+    }
+
+    /// Takes it out of its runtime.
+    pub fn detach(self) -> io::Result<Detached> {
+        match self {
+            Socket::Tcp(stream) => stream.into_std().map(Detached::Tcp),
+            Socket::Memory(socket) => Ok(Detached::Memory(socket)),
+        }
+    }
+
+    /// Up to `max` of the first bytes, once there are more than `known`, or the stream has ended.
+    /// They stay unread.
+    pub(crate) async fn peek_more(&mut self, known: usize, max: usize) -> io::Result<Vec<u8>> {
+        let stream = match self {
+            Socket::Tcp(stream) => &*stream,
+            Socket::Memory(socket) => {
+                let first = |bytes: &[u8]| bytes[..bytes.len().min(max)].to_vec();
+                return poll_fn(|context| socket.read.poll_more(context, known).map_ok(first)).await;
+            }
+        };
+        loop {
+            let has_ended = stream.ready(Interest::READABLE).await?.is_read_closed();
+            // `WouldBlock` clears the readiness, so the next round waits for new bytes.
+            let peeked = stream.try_io(Interest::READABLE, || {
+                let mut bytes = vec![0; max];
+                let (count, _) = recv(stream, &mut bytes[..], RecvFlags::PEEK)?;
+                bytes.truncate(count);
+                if count > known || has_ended { Ok(bytes) } else { Err(ErrorKind::WouldBlock.into()) }
+            });
+            if !peeked.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                return peeked;
+            }
+        }
+    }
+
     /// Connects to `host:port`. Virtual hosts have no name server.
     pub async fn connect(address: &str) -> io::Result<Socket> {
         if !host::is_virtual() {
@@ -89,7 +142,7 @@ impl Socket {
 
 pub(crate) fn virtual_address(address: &str) -> io::Result<SocketAddr> {
     let found = dns::resolve_literal(address).and_then(|addresses| addresses.first().copied());
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "virtual hosts have addresses, and no names"))
+    found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "virtual hosts have addresses, and no names"))
 }
 
 /// The write half of a socket.
@@ -126,7 +179,7 @@ impl WriteHalf {
     pub(crate) async fn writable(&self) -> io::Result<()> {
         match self {
             WriteHalf::Tcp(half) => half.writable().await,
-            WriteHalf::Memory(_) => std::future::poll_fn(|context| self.poll_writable(context)).await,
+            WriteHalf::Memory(_) => poll_fn(|context| self.poll_writable(context)).await,
         }
     }
 

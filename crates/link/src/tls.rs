@@ -6,13 +6,42 @@
 //! without session resumption.
 //!
 //! For etcd's clients, a gateway may have certificates of another CA, such as those of the etcd
-//! that it replaces.
+//! that it replaces. A directory may also refer to [`external`] certificates.
+
+/// The methods with which a verifier leaves signatures to the one in its field `authority`.
+macro_rules! signatures_by_authority {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.authority.verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.authority.verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.authority.supported_verify_schemes()
+        }
+    };
+}
 
 mod any_member;
 mod crypto;
 mod errors;
+mod external;
 pub mod inspect;
 mod reload;
+mod restrictions;
 
 use std::fs;
 use std::io;
@@ -36,7 +65,9 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 pub(crate) use errors::{Mismatch, describe, to_io_error};
-use reload::Source;
+pub use external::ExternalCertificates;
+use restrictions::ServerAt;
+pub(crate) use restrictions::names_host_of;
 
 /// The name of the file with the trusted certificate authorities.
 pub const CA_FILE: &str = "ca.pem";
@@ -46,17 +77,23 @@ pub const GATEWAY: &str = "gateway";
 
 /// Why a process has no usable certificate.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{}: {why}; `synod admin certificates` makes new ones", path.display())]
+#[error("{}: {why}{}", path.display(), if *is_external { "" } else { "; `synod admin certificates` makes new ones" })]
 pub struct CredentialsError {
     path: PathBuf,
     why: String,
+    is_external: bool,
     /// The system's error, if the file can't be read.
     source: Option<Arc<io::Error>>,
 }
 
 impl CredentialsError {
+    fn new(path: &Path, why: String) -> CredentialsError {
+        CredentialsError { path: path.into(), why, is_external: false, source: None }
+    }
+
     fn unreadable(path: &Path, error: io::Error) -> CredentialsError {
-        CredentialsError { path: path.into(), why: error.to_string(), source: Some(error.into()) }
+        let without_source = CredentialsError::new(path, error.to_string());
+        CredentialsError { source: Some(error.into()), ..without_source }
     }
 }
 
@@ -70,6 +107,16 @@ pub(crate) struct Credentials {
     source: Arc<Source>,
     /// When the certificate expires for other processes, if they verify it.
     expiry: Option<UnixTime>,
+    /// Verifies servers by their hosts, if the certificates are external.
+    by_host: Option<ServerAt>,
+}
+
+/// Where credentials are read from.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    file: PathBuf,
+    /// The name that other processes verify, if they do.
+    name: Option<String>,
 }
 
 /// The ALPN name of HTTP.
@@ -133,7 +180,7 @@ fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Credenti
 
 /// Loads the credentials in `file`. Without an `authority`, clients need no certificate.
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Credentials, CredentialsError> {
-    let refuse = |path: &Path, why: String| CredentialsError { path: path.into(), why, source: None };
+    let refuse = CredentialsError::new;
     let own = |error: rustls::Error| refuse(file, describe(&error));
     let mut roots = RootCertStore::empty();
     if let Some(authority) = authority {
@@ -193,7 +240,14 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         .map_err(own)?;
     client.resumption = Resumption::disabled();
     let source = Arc::new(Source { file: file.into(), name: name.map(Into::into) });
-    Ok(Credentials { client: Arc::new(client), server: Arc::new(server), verifier, source, expiry })
+    Ok(Credentials {
+        client: Arc::new(client),
+        server: Arc::new(server),
+        verifier,
+        source,
+        expiry,
+        by_host: None,
+    })
 }
 
 /// The first moment at which peers will refuse a certificate, by binary search. Fails if they
@@ -217,7 +271,7 @@ fn expiry(
 
 /// The certificates in a file: at least one.
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let refuse = |why: String| CredentialsError { path: path.into(), why, source: None };
+    let refuse = |why: String| CredentialsError::new(path, why);
     let text = fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let all = all.map_err(|error| refuse(error.to_string()))?;
@@ -231,12 +285,19 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
 /// If they have no certificate.
 pub fn own_user(cluster: &Cluster) -> Result<Option<String>, CredentialsError> {
     let Protection::Tls(directory) = &cluster.protection else { return Ok(None) };
+    if ExternalCertificates::read(directory)?.is_some() {
+        return Ok(None);
+    }
     let chain = certificates(&directory.join(holder(ClientId(0).into())).with_extension("pem"))?;
     Ok(user(&chain[0], &cluster.name))
 }
 
 /// The name of the cluster whose client certificate is in `directory`.
 pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError> {
+    // External certificates name no cluster, so any name will do.
+    if ExternalCertificates::read(directory)?.is_some() {
+        return Ok("any".into());
+    }
     let path = directory.join(holder(ClientId(0).into())).with_extension("pem");
     let chain = certificates(&path)?;
     let name = |name: &str| {
@@ -244,11 +305,7 @@ pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError>
         Some(labels.rsplit_once(".client.")?.1.to_string())
     };
     let found = EndEntityCert::try_from(&chain[0]).ok().and_then(|own| own.valid_dns_names().find_map(name));
-    found.ok_or_else(|| CredentialsError {
-        path,
-        why: "it isn't a client's certificate".into(),
-        source: None,
-    })
+    found.ok_or_else(|| CredentialsError::new(&path, "it isn't a client's certificate".into()))
 }
 
 /// The user that a certificate names. The cluster's own client certificate names none: it is
@@ -322,22 +379,40 @@ pub(crate) fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
 }
 
 impl Credentials {
-    /// Starts a TLS session as the client, with the process that has this certified name.
-    pub(crate) fn client_session(&self, name: String) -> io::Result<(Connection, Credentials)> {
+    /// Whether certificates name hosts, and not processes.
+    pub(crate) fn is_external(&self) -> bool {
+        self.by_host.is_some()
+    }
+
+    /// Starts a TLS session as the client, with the process that has this certified name and
+    /// address.
+    pub(crate) fn client_session(
+        &self,
+        name: String,
+        address: &str,
+    ) -> io::Result<(Connection, Credentials)> {
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let session = ClientConnection::new(Arc::clone(&self.client), name);
+        let mut config = Arc::clone(&self.client);
+        if let Some(verifier) = &self.by_host {
+            Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(verifier.at(address)));
+        }
+        let session = ClientConnection::new(config, name);
         session
             .map(|session| (session.into(), self.clone()))
             .map_err(|error| io::Error::other(describe(&error)))
     }
 
     /// Starts a TLS session as the client, with whichever member of the cluster answers.
-    pub(crate) fn session_with_any_member(&self, cluster: &str) -> io::Result<(Connection, Credentials)> {
+    pub(crate) fn session_with_any_member(
+        &self,
+        cluster: &str,
+        address: &str,
+    ) -> io::Result<(Connection, Credentials)> {
         let mut config = ClientConfig::clone(&self.client);
         let verifier = any_member::AnyMember::new(Arc::clone(&self.verifier), &certified_name("", cluster));
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         Credentials { client: Arc::new(config), ..self.clone() }
-            .client_session(certified_name("any", cluster))
+            .client_session(certified_name("any", cluster), address)
     }
 
     /// Starts a TLS session as the server.

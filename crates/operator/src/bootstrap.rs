@@ -7,6 +7,8 @@
 //! data from a release without rosters are opened in the same way, and their combined records
 //! determine the first roster.
 
+mod unattended;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -22,6 +24,8 @@ use synod_protocol::{
 pub use crate::membership::AcceptorList;
 use crate::poller::{StatusPoller, wait_until_listening};
 use crate::rpc::{Connection, RpcError};
+#[doc(hidden)]
+pub use unattended::UnattendedFormation;
 
 /// Timeout for one acceptor's reply to one step.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -207,13 +211,23 @@ pub async fn form_successor(
     timeout: Duration,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    let disk = |_, _| loop {
+    form_on_disks(cluster, settings, |_, _| serving_disk(old), timeout, report).await
+}
+
+/// The id of a disk in a cluster that serves at once, and replaces `old`.
+fn serving_disk(old: Option<ClusterId>) -> DiskId {
+    loop {
         let disk = old.map_or(DiskId(host::random()), |old| DiskId::succeeding(old, host::random()));
         if !is_for_load(disk) {
             break disk;
         }
-    };
-    form_on_disks(cluster, settings, disk, timeout, report).await
+    }
+}
+
+/// The id of an acceptor's disk in a cluster that is formed to be loaded, and replaces `old`.
+fn load_disk(cluster: &Cluster, old: Option<ClusterId>, formation: u128, acceptor: NodeId) -> DiskId {
+    let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
+    disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
 }
 
 /// Like [`form_successor`], for a cluster that serves nothing until a backup is restored into it.
@@ -223,10 +237,7 @@ pub(crate) async fn form_for_load(
     old: Option<ClusterId>,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    let disk = |formation: u128, acceptor: NodeId| {
-        let rank = cluster.acceptors.keys().take_while(|id| NodeId::from(**id) != acceptor).count();
-        disk_for_load(old, (formation as u32).wrapping_add(rank as u32), host::random())
-    };
+    let disk = |formation, acceptor| load_disk(cluster, old, formation, acceptor);
     form_on_disks(cluster, settings, disk, STARTUP_TIMEOUT, report).await
 }
 

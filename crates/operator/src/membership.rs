@@ -156,8 +156,8 @@ pub fn describe(Membership { id, rosters, .. }: &Membership, next: Option<u64>) 
         quorums.phase1(),
         quorums.phase2()
     );
-    let width = now.addresses.values().map(String::len).max().unwrap_or(0);
-    for (node, address) in &now.addresses {
+    let width = now.nodes().map(|(_, address)| address.len()).max().unwrap_or(0);
+    for (node, address) in now.nodes() {
         let disk = match node {
             NodeId::Acceptor(id) => now.disks.get(id).map(|disk| format!("  disk {disk}")),
             NodeId::Proposer(_) | NodeId::Learner(_) | NodeId::Client(_) => None,

@@ -158,7 +158,8 @@ impl Connection {
 
     /// Requests the process's release and cluster version. Returns `None` if its release is too old
     /// to report them.
-    pub(crate) async fn versions(&mut self) -> Result<Option<VersionReport>, RpcError> {
+    #[doc(hidden)]
+    pub async fn versions(&mut self) -> Result<Option<VersionReport>, RpcError> {
         Ok(self.versions_and_stall().await?.0)
     }
 

@@ -21,6 +21,7 @@ use crate::membership::placement::{Location, Placement, Site};
 use crate::quorum::{QuorumError, QuorumSystem};
 use crate::transport::timeouts::{RoundTrips, Timeouts};
 use crate::tuning::{RETIRED, Tuning};
+use crate::version::ClusterVersion;
 
 pub use crate::compat::in_cluster::*;
 pub use crate::limits::Limits;
@@ -221,15 +222,16 @@ impl Cluster {
         let retired = RETIRED.iter().filter(|key| file.tuning.remove(**key).is_some());
         let retired: Vec<String> = retired.map(|key| key.to_string()).collect();
         let mut tuning: Tuning = file.tuning.try_into()?;
+        let acceptors = nodes("acceptors", file.acceptors, AcceptorId, &mut BTreeSet::new())?;
+        let proposers = nodes("proposers", file.proposers, ProposerId, &mut BTreeSet::new())?;
         let mut addresses = BTreeSet::new();
-        let acceptors = nodes("acceptors", file.acceptors, AcceptorId, &mut addresses)?;
-        let proposers = nodes("proposers", file.proposers, ProposerId, &mut addresses)?;
         let learners = nodes("learners", file.learners, LearnerId, &mut addresses)?;
         let observers = if file.observers.is_empty() {
             BTreeMap::new()
         } else {
             nodes("observers", file.observers, LearnerId, &mut addresses)?
         };
+        addresses.extend(acceptors.values().chain(proposers.values()).cloned());
         for address in &file.gateways {
             check_address("a gateway", address, &mut addresses)?;
         }
@@ -246,7 +248,7 @@ impl Cluster {
         tuning.clamp_to_effective(&file.limits);
         tuning.times = Timeouts::new(tuning.election_timeout_ms, RoundTrips::default());
         file.settings.check()?;
-        Ok(Cluster {
+        let cluster = Cluster {
             name: file.name,
             members: file.members,
             acceptors,
@@ -260,7 +262,14 @@ impl Cluster {
             tuning,
             retired,
             protection: file.tls.map_or(Protection::OwnHost, Protection::Tls),
-        })
+        };
+        if file.settings.initial_cluster_version < ClusterVersion::V4
+            && let Some((node, address)) = cluster.shared_address()
+        {
+            let what = "is used twice, which needs an initial_cluster_version of 4 or more";
+            return Err(ClusterError::Address { whose: node.to_string(), address: address.into(), what });
+        }
+        Ok(cluster)
     }
 
     /// Hash of the limits, which are fixed at formation.
@@ -371,7 +380,13 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         assert!(refused(&SMALL.replace("name", "nam")).contains("nam"));
-        assert!(refused(&SMALL.replace("7201", "7101")).contains("used twice"));
+        let shared = SMALL.replace("7201", "7101");
+        assert!(Cluster::parse(&shared, &[]).unwrap().shared_address().is_some());
+        assert!(
+            refused(&format!("{shared}\n[settings]\ninitial_cluster_version = 3")).contains("used twice")
+        );
+        let second = format!("{SMALL}\n[[acceptors]]\nid = 9\naddress = \"127.0.0.1:7101\"");
+        assert!(refused(&second).contains("used twice"));
         assert!(refused(&SMALL.replace("127.0.0.1:7301", "nowhere")).contains("host:port"));
         assert!(refused(&SMALL.replacen("id = 1", "id = 0", 1)).contains("from 1"));
         assert!(refused("name = \"x\"").contains("acceptors"));

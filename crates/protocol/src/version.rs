@@ -73,6 +73,8 @@ impl ClusterVersion {
                 "refusal of release 0.1.1",
                 "replicated compaction revision",
                 "lineage of restores and recoveries",
+                "roles that share an address",
+                "etcd's member commands",
             ],
             _ => &[],
         }

@@ -20,6 +20,7 @@ pub use crate::codec::{
 use crate::command::Command;
 pub use crate::compat::in_wire::*;
 use crate::control::Control;
+use crate::ids::NodeId;
 use crate::message::Message;
 use crate::trace::events::TraceMessage;
 use crate::transport::handshake::Greeting;
@@ -222,10 +223,42 @@ pub fn encode_greeting_from(min_protocol: u32, greeting: &Greeting, out: &mut Ve
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
+/// Like [`encode_greeting`], for the first greeting to `to`. Roles may share an address, so a
+/// request for the roster, which has no field for it, ends with its addressee.
+#[doc(hidden)]
+pub fn encode_greeting_to(to: NodeId, greeting: &Greeting, out: &mut Vec<u8>) {
+    let start = out.len();
+    encode_greeting(greeting, out);
+    if let Greeting::AskRosters { .. } = greeting {
+        encode(&to, out);
+        let length = (out.len() - start - 4) as u32;
+        out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    }
+}
+
+/// The node that the body of a greeting's frame is meant for, if it says so.
+#[doc(hidden)]
+pub fn addressee_of_greeting(body: &[u8]) -> Option<NodeId> {
+    let (release, bytes) = release::split_versions(body).ok()?;
+    match decode_greeting(body).ok()?.0 {
+        Greeting::Hello(hello) | Greeting::Stop(hello, _) => Some(hello.to),
+        Greeting::AskBack(request) => Some(request.to),
+        Greeting::AskRosters { .. } => {
+            decode_from::<(Greeting, NodeId)>(bytes, release).ok().map(|(_, to)| to)
+        }
+        Greeting::Refused(_) | Greeting::Made(_) | Greeting::Rosters(_) => None,
+    }
+}
+
 /// Decodes the body of a greeting's frame. Also returns how to decode its sender's messages.
 pub fn decode_greeting(body: &[u8]) -> Result<(Greeting, Release), WireError> {
-    let (release, greeting) = release::split_versions(body)?;
-    Ok((decode_from(greeting, release)?, release))
+    let (release, bytes) = release::split_versions(body)?;
+    let greeting =
+        decode_from(bytes, release).or_else(|error| match decode_head::<(Greeting, NodeId)>(bytes) {
+            Ok((ask @ Greeting::AskRosters { .. }, _addressee)) => Ok(ask),
+            Ok(_) | Err(_) => Err(error),
+        })?;
+    Ok((greeting, release))
 }
 
 /// Appends a command to `out`.

@@ -60,6 +60,7 @@ mod recovery;
 mod release;
 mod released;
 mod replaced;
+mod server;
 mod service;
 mod shell;
 mod sites;

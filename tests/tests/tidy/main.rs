@@ -48,8 +48,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
     // The supervisor's library starts the clusters that are measured.
     ("bench", &["protocol", "client", "operator", "supervisor", "console"]),
-    // The journal says what an error of the system means.
-    ("gateway", &["protocol", "journal", "link", "client", "operator", "console"]),
+    // The journal says what an error of the system means. With `--like-etcd` it runs all roles.
+    (
+        "gateway",
+        &[
+            "protocol", "journal", "link", "client", "operator", "console", "daemon", "acceptor",
+            "proposer", "learner", "recovery",
+        ],
+    ),
+    ("server", &["protocol", "link", "console", "daemon", "operator", "gateway"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",

@@ -41,6 +41,7 @@ mod members;
 mod moving;
 mod operator;
 mod seeds;
+mod servers;
 #[path = "../shared/steady.rs"]
 mod steady;
 

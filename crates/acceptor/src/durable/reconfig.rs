@@ -35,6 +35,10 @@ impl Head {
         if rosters.now.number == self.joined + 1 && is_outside(&self.rosters) && is_outside(rosters) {
             self.joined = rosters.now.number;
         }
+        // An announced one waits through any number of them.
+        if is_outside(&self.rosters) && rosters.now.announces(self.acceptor) {
+            self.joined = rosters.now.number;
+        }
         self.rosters = rosters.clone();
         self.positions.retain_members(rosters);
     }

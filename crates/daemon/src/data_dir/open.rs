@@ -3,6 +3,7 @@
 //! Each attempt starts from the path, like a new process, since a volume may have been mounted
 //! there meanwhile.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,10 +18,10 @@ use crate::config::RoleKind;
 use crate::data_dir::cluster_version;
 use crate::data_dir::{DataDir, is_read_only, lock_holder, roles_in};
 
-/// The refusal that peers and probes get while this process waits for its disk.
-pub(crate) fn disk_wait() -> MutexGuard<'static, Option<HandshakeRefusal>> {
-    static DISK_WAIT: Mutex<Option<HandshakeRefusal>> = Mutex::new(None);
-    DISK_WAIT.lock().unwrap_or_else(PoisonError::into_inner)
+/// For each role that waits for its disk, the refusal that peers and probes get.
+pub(crate) fn disk_waits() -> MutexGuard<'static, BTreeMap<NodeId, HandshakeRefusal>> {
+    static DISK_WAITS: Mutex<BTreeMap<NodeId, HandshakeRefusal>> = Mutex::new(BTreeMap::new());
+    DISK_WAITS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Opens the directory for `node`, and recovers from it with `read`. `known_version` is the cluster
@@ -50,14 +51,15 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
         if failure.meaning == ErrorClass::Passing {
             let refusal =
                 HandshakeRefusal::WaitsForDisk { refused_by: node, is_read_only: is_read_only(path) };
-            if disk_wait().replace(refusal).is_none() && lifeline {
+            if disk_waits().insert(node, refusal).is_none() && lifeline {
                 synod_console::on_end_of_input(exit_if_waiting);
             }
         }
         failure.meaning
     };
-    let (data, version, recovered) = retry_transient(Duration::MAX, classify, &mut attempt)?;
-    *disk_wait() = None;
+    let opened = retry_transient(Duration::MAX, classify, &mut attempt);
+    disk_waits().remove(&node);
+    let (data, version, recovered) = opened?;
     if version.is_none() && known_version.is_none() && matches!(node, NodeId::Learner(_)) {
         cluster_version::mark(path, None);
     }
@@ -67,7 +69,7 @@ pub(crate) fn open_data_dir<T, E: Into<ClassifiedError>>(
 /// Exits if the lifeline closes during a wait for the disk. Recovery may be interrupted anywhere
 /// (I16). After recovery, the event loop watches the lifeline.
 fn exit_if_waiting() {
-    if disk_wait().is_some() {
+    if !disk_waits().is_empty() {
         synod_console::log::flush();
         std::process::exit(0);
     }

@@ -33,6 +33,14 @@ impl AbortOnDrop {
         AbortOnDrop(host::spawn(work).abort_handle())
     }
 
+    /// Aborts the task, and waits until it has dropped what it owns.
+    pub(crate) async fn end(self) {
+        self.0.abort();
+        while !self.is_finished() {
+            tokio::task::yield_now().await;
+        }
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.0.is_finished()
     }

@@ -9,19 +9,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use synod_console::file_limit;
-use synod_link::{Accepted, LinkError, Listener as Port, Socket, with_timeout};
-use synod_process::{ConnectionId, RateLimitedCounter};
-use synod_protocol::transport::handshake::Greeting;
+use synod_link::host::Spawner;
+use synod_link::{Listener as Port, Socket};
+use synod_process::RateLimitedCounter;
 use synod_protocol::{Cluster, NodeId};
-use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
-use crate::data_dir::open::disk_wait;
 use crate::failure::Failure;
-use crate::http;
 use crate::inbox::{Chore, Inbound, InboxHandle, InboxSender, Input, Route};
+use crate::probes::Probes;
 use crate::transport::connection::AbortOnDrop;
+use crate::transport::reception::Reception;
 
 /// Maximum number of concurrent handshakes.
 pub(crate) const MAX_HANDSHAKES: usize = 1_024;
@@ -49,7 +48,9 @@ impl Endpoint {
         let hosts = Arc::clone(&self.hosts);
         let start = |port| Listener::start(*node, self.cluster.clone(), hosts, port, MAX_HANDSHAKES);
         Port::bind(listen).await.map(start).map_err(|error| {
+            let shares = self.cluster.nodes().any(|(other, address)| other != *node && address == listen);
             let advice = match error.kind() {
+                ErrorKind::AddrInUse if shares => "roles that share an address run in one synod-server".into(),
                 ErrorKind::AddrInUse => format!(
                     "another process listens there; find it with `ss -ltnp`; if it is an \
                      older {node}, stop it, else give one of them another address"
@@ -70,8 +71,9 @@ impl Endpoint {
 /// An open port. Dropping it closes it.
 pub(crate) struct Listener {
     address: SocketAddr,
-    route: watch::Sender<Route>,
-    _task: AbortOnDrop,
+    inbox: InboxHandle,
+    /// Absent if a server accepts for the role.
+    _task: Option<AbortOnDrop>,
 }
 
 impl Listener {
@@ -84,19 +86,16 @@ impl Listener {
         port: Port,
         max: usize,
     ) -> Listener {
-        let (address, (route, receiver)) = (port.address(), watch::channel(None));
-        Listener {
-            address,
-            route,
-            _task: AbortOnDrop::spawn(listen(
-                node,
-                cluster.into(),
-                hosts,
-                port,
-                InboxHandle::new(receiver),
-                max,
-            )),
-        }
+        let inbox = InboxHandle::new(node, Route::Loading);
+        let reception = Reception::new(cluster, hosts, Probes::of_daemon(inbox.clone()));
+        let address = port.address();
+        let task = AbortOnDrop::spawn(listen(reception, [inbox.clone()].into(), port, max));
+        Listener { address, inbox, _task: Some(task) }
+    }
+
+    /// A role's side of its server's port at `address`.
+    pub(crate) fn of_server(address: SocketAddr, inbox: InboxHandle) -> Listener {
+        Listener { address, inbox, _task: None }
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -105,39 +104,42 @@ impl Listener {
 
     /// Passes connections to this event loop, beginning with those that have waited for it.
     pub(crate) fn attach<M: Send + 'static>(&self, inputs: InboxSender<M>) {
-        self.route.send_replace(Some(Box::new(move |visit| match visit {
+        let send = move |visit| match visit {
             Inbound::Greeted(connection, from, greeting, caller) => {
                 inputs.send(Input::Greeted(connection, Some(from), greeting, caller))
             }
             Inbound::Chore(chore) => inputs.chore(chore),
-        })));
+        };
+        self.inbox.set_route(Route::Open(Box::new(send), Spawner::current()));
     }
 }
 
 /// Raises the limit of open files, and lowers `connections` to what it allows. Members and
-/// handshakes must find file descriptors however many clients there are.
-pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster) {
+/// handshakes must find file descriptors however many clients each of the process's `roles` has.
+pub(crate) fn fit_connections_to_fd_limit(cluster: &mut Cluster, roles: usize) {
     file_limit::raise_limit();
     let files = file_limit::connection_limit();
-    let max = files.saturating_sub(32 + (files / 4).min(2 * MAX_HANDSHAKES as u64)).max(files / 4);
+    let max =
+        files.saturating_sub(32 + (files / 4).min(2 * MAX_HANDSHAKES as u64)).max(files / 4) / roles as u64;
     if max < cluster.tuning.connections {
         info!(max, "the limit of open files (ulimit -Hn) allows fewer clients than `connections`");
         cluster.tuning.connections = max;
     }
 }
 
-async fn listen(
-    node: NodeId,
-    cluster: Arc<Cluster>,
-    hosts: Arc<[String]>,
+/// Accepts for `roles`, of which there is at least one, until the future is dropped.
+pub(crate) async fn listen(
+    reception: Arc<Reception>,
+    roles: Arc<[InboxHandle]>,
     mut listener: Port,
-    inputs: InboxHandle,
     max: usize,
 ) {
+    let inputs = &roles[0];
+    let admits = if reception.is_server() { file_limit::admits_beside_gateway } else { file_limit::admits };
     let (mut handshakes, mut failed, start) =
         (VecDeque::<AbortOnDrop>::new(), RateLimitedCounter::default(), Instant::now());
     let max = max.min(file_limit::connection_limit().div_ceil(8) as usize);
-    for connection in (0..).map(ConnectionId::inbound) {
+    loop {
         let caller = match listener.accept_socket().await {
             Ok(caller) => caller,
             Err(error) => {
@@ -148,7 +150,7 @@ async fn listen(
                 continue;
             }
         };
-        if matches!(&caller.0, Socket::Tcp(stream) if !file_limit::admits(stream)) {
+        if matches!(&caller.0, Socket::Tcp(stream) if !admits(stream)) {
             inputs.chore(Chore::Refused(file_limit::TOO_MANY.into()));
             continue;
         }
@@ -161,48 +163,6 @@ async fn listen(
             handshakes.pop_front();
             inputs.chore(Chore::Refused("too many pending handshakes: closed the oldest".into()));
         }
-        let task =
-            handshake(node, Arc::clone(&cluster), Arc::clone(&hosts), connection, caller, inputs.clone());
-        handshakes.push_back(AbortOnDrop::spawn(task));
-    }
-}
-
-async fn handshake(
-    node: NodeId,
-    cluster: Arc<Cluster>,
-    hosts: Arc<[String]>,
-    connection: ConnectionId,
-    (stream, address): (Socket, SocketAddr),
-    mut inputs: InboxHandle,
-) {
-    let exchange = async {
-        match synod_link::accept_socket(&cluster, node, stream).await? {
-            Accepted::Greeted(greeting, caller) => {
-                let waiting = disk_wait().clone();
-                if let Some(why) = waiting {
-                    return caller.reply(&Greeting::Refused(why)).await;
-                }
-                if inputs.wait_until_attached().await {
-                    inputs.send(Inbound::Greeted(connection, address, greeting.into(), caller));
-                }
-            }
-            Accepted::Web(stream) => http::serve(&cluster, &hosts, stream, address, &inputs).await,
-        }
-        Ok(())
-    };
-    match with_timeout(Duration::from_millis(cluster.tuning.hello_timeout_ms), exchange).await {
-        Ok(()) => {}
-        // The peer only checked whether the port is open, as a health check does.
-        Err(LinkError::ClosedEarly) => debug!("a peer disconnected during the handshake"),
-        // A short-lived client exits while it still connects to processes that it didn't need.
-        Err(LinkError::Io(error))
-            if matches!(
-                error.kind(),
-                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-            ) =>
-        {
-            debug!(%error, "a peer disconnected during the handshake");
-        }
-        Err(error) => inputs.chore(Chore::Refused(error.to_string())),
+        handshakes.push_back(AbortOnDrop::spawn(Arc::clone(&reception).receive(Arc::clone(&roles), caller)));
     }
 }

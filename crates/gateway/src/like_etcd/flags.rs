@@ -11,21 +11,27 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use serde_json::Value;
 use serde_saphyr::DuplicateKeyPolicy;
-use synod_gateway::settings::url;
 use synod_operator::text::excerpt;
+
+use crate::settings::url;
 
 /// The supported flags. `insecure` is Synod's own.
 pub(super) const SUPPORTED: &str = "name data-dir config-file listen-client-urls listen-client-http-urls \
     listen-metrics-urls advertise-client-urls listen-peer-urls initial-advertise-peer-urls initial-cluster \
     initial-cluster-state force-new-cluster cert-file key-file trusted-ca-file client-cert-auth auto-tls peer-cert-file peer-key-file \
     peer-trusted-ca-file peer-client-cert-auth peer-auto-tls host-whitelist max-txn-ops max-request-bytes \
-    auth-token-ttl watch-progress-notify-interval experimental-watch-progress-notify-interval insecure";
+    auth-token-ttl watch-progress-notify-interval experimental-watch-progress-notify-interval insecure \
+    initial-cluster-token wal-dir client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn \
+    peer-cert-allowed-hostname peer-client-cert-file peer-client-key-file cipher-suites tls-min-version tls-max-version \
+    auth-token quota-backend-bytes auto-compaction-mode auto-compaction-retention max-learners experimental-max-learners \
+    log-level";
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
 
-/// The flags that only tune TLS, and so mean nothing without it.
-const TLS_TUNING: [&str; 3] = ["cipher-suites", "tls-min-version", "tls-max-version"];
+/// The flags of etcd's that concern security and aren't supported. As in etcd, a variable that is
+/// no flag at all is ignored, whatever its name.
+const RETIRED_SECURITY: [&str; 2] = ["ca-file", "peer-ca-file"];
 /// The flags by which etcd finds its cluster without `--initial-cluster`, or serves another one.
 const MEMBERSHIP: [&str; 5] =
     ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints", "proxy"];
@@ -43,9 +49,20 @@ impl Flags {
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
     ) -> Result<(Flags, Vec<String>)> {
-        let flag_name = |name: &str| Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"));
+        let flag_name = |name: &str| match name {
+            "SYNOD_INSECURE" => Some("insecure".into()),
+            _ => Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-")),
+        };
+        let variables = variables.filter(|(name, value)| name != "SYNOD_INSECURE" || value == "true");
         let mut flags =
             Flags(variables.filter_map(|(name, value)| Some((flag_name(&name)?, value))).collect());
+        let mut unused = Vec::new();
+        flags.0.retain(|name, value| {
+            let is_flag =
+                is_supported(name) || MEMBERSHIP.iter().chain(&RETIRED_SECURITY).any(|it| it == name);
+            unused.extend((!is_flag && !value.is_empty()).then(|| name.clone()));
+            is_flag
+        });
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {
             ensure!(argument.starts_with('-'), "{:?} is no flag; --help lists them", excerpt(argument));
@@ -56,7 +73,6 @@ impl Flags {
             flags.0.insert(name.into(), value.into());
         }
         flags.0.retain(|_, value| !value.is_empty());
-        let mut unused = Vec::new();
         if let Some(path) = flags.0.remove("config-file") {
             let file = read_text(&path).and_then(|text| Flags::parse_file(&text));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
@@ -67,9 +83,7 @@ impl Flags {
                 unused.push(name);
             }
         }
-        for (name, value) in
-            flags.0.iter().filter(|(name, _)| !SUPPORTED.split(' ').any(|known| known == *name))
-        {
+        for (name, value) in flags.0.iter().filter(|(name, _)| !is_supported(name)) {
             // In its file, etcd takes a name in any case.
             let usual = name.to_lowercase().replace('_', "-");
             ensure!(
@@ -82,7 +96,7 @@ impl Flags {
                  leave it out, and name all members with --initial-cluster"
             );
             ensure!(
-                !is_security_flag(name, value) || TLS_TUNING.contains(&name.as_str()) && !flags.uses_tls(),
+                !is_security_flag(name, value),
                 "--{name} can't be obeyed here, and whom it keeps out would be let in: leave it out"
             );
             unused.push(name.clone());
@@ -126,10 +140,9 @@ impl Flags {
         Ok(flags)
     }
 
-    fn uses_tls(&self) -> bool {
-        let is_address = |name: &str| name.starts_with("listen-") || name == "initial-cluster";
-        let mut addresses = self.0.iter().filter(|(name, _)| is_address(name));
-        addresses.any(|(_, urls)| urls.contains("https://") || urls.contains("unixs://"))
+    /// The items of a flag's list.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        items(self.get(name).unwrap_or_default()).map(Into::into).collect()
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -179,6 +192,10 @@ fn as_flag(value: &Value) -> String {
     }
 }
 
+fn is_supported(name: &str) -> bool {
+    SUPPORTED.split(' ').any(|known| known == name)
+}
+
 fn is_off(value: &str) -> bool {
     ["false", "f", "0"].iter().any(|off| value.eq_ignore_ascii_case(off))
 }
@@ -187,7 +204,8 @@ fn is_off(value: &str) -> bool {
 fn is_security_flag(name: &str, value: &str) -> bool {
     match (name, value) {
         ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3") | ("auth-token", "simple") => false,
-        ("self-signed-cert-validity", _) => false,
+        // The last two are what etcd shows when it calls itself.
+        ("self-signed-cert-validity" | "client-cert-file" | "client-key-file", _) => false,
         _ => !is_off(value) && name.split(['-', '_']).any(|word| SECURITY_WORDS.contains(&word)),
     }
 }
@@ -243,20 +261,14 @@ pub(super) mod tests {
 
     #[test]
     fn security_flags_are_never_ignored() {
-        for line in [
-            "--client-crl-file x",
-            "--peer-cert-allowed-cn x",
-            "--cipher-suites x --listen-client-urls http://localhost:1,https://localhost:2",
-            "--tls-min-version TLS1.3 --listen-metrics-urls unixs://x",
-            "--auth-token jwt",
-            "ETCD_ROOT_PASSWORD=x",
-        ] {
+        for line in ["--peer-ca-file x", "ETCD_CA_FILE=x", "--client-cert-allowed-cn x", "--root-password x"]
+        {
             assert!(read(line).unwrap_err().to_string().contains("let in"), "{line}");
         }
         assert!(
             read("--config-file /dev/null --client-cert-auth").unwrap_err().to_string().contains("beside")
         );
-        read("--auth-token simple --tls-min-version TLS1.2 --initial-cluster-token t --log-level info")
+        read("ETCD_ROOT_PASSWORD=x --auth-token simple --tls-min-version TLS1.2 --initial-cluster-token t --log-level info")
             .unwrap();
     }
 }

@@ -37,7 +37,12 @@ impl CallContext {
             |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
         let leader = synod_operator::current_leader(&cluster).await;
-        let near = proposers_at(&cluster, &target.client_ur_ls).await;
+        let near = match membership.registry() {
+            Some(registry) => {
+                Vec::from_iter(registry.list().by_id(id).map(|member| ProposerId(member.number)))
+            }
+            None => proposers_at(&cluster, &target.client_ur_ls).await,
+        };
         if let Some(to) = near.into_iter().find(|proposer| Some(*proposer) != leader) {
             synod_operator::move_leader(&cluster, Some(to), TIMEOUT)
                 .await

@@ -131,6 +131,8 @@ pub(crate) struct ClusterPoller {
     reports: watch::Sender<LearnerReports>,
     /// Changes when a call wants the learners to be polled at once.
     poll_requested: watch::Sender<()>,
+    /// Wakes the discovery of the roster.
+    roster_changed: Notify,
     /// When a proposer last reported that it leads.
     leader_seen_at: watch::Sender<Instant>,
     has_leader: watch::Sender<bool>,
@@ -160,6 +162,7 @@ impl ClusterPoller {
         ClusterPoller {
             reports,
             poll_requested,
+            roster_changed: Notify::new(),
             leader_seen_at,
             has_leader,
             epoch,
@@ -319,6 +322,11 @@ impl ClusterPoller {
         self.reports.borrow().edits.leading_gateway()
     }
 
+    /// Discovers the processes anew.
+    pub(crate) fn on_roster_changed(&self) {
+        self.roster_changed.notify_one();
+    }
+
     /// Polls the learners at once, and waits a moment for the first reply.
     pub(crate) async fn refresh(&self) {
         let mut reports = self.reports.subscribe();
@@ -343,8 +351,15 @@ impl ClusterPoller {
                     // A restored cluster may have the file's members again.
                     known = file.clone();
                 }
-                sleep(DISCOVERY_INTERVAL).await;
-                polls.node_failed.notified().await;
+                let failure = async {
+                    sleep(DISCOVERY_INTERVAL).await;
+                    polls.node_failed.notified().await;
+                };
+                tokio::select! {
+                    biased;
+                    () = self.roster_changed.notified() => {}
+                    () = failure => {}
+                }
             }
         };
         let is_polled = |node| !matches!(node, NodeId::Acceptor(_));

@@ -1,5 +1,6 @@
 //! Health probes, `/version`, `/metrics` and gRPC's health service. None of them needs a login.
 
+use futures::future::join_all;
 use futures::{Stream, StreamExt, stream};
 use hyper::{Response, StatusCode, Uri};
 use serde_json::json;
@@ -15,9 +16,12 @@ use crate::metrics::Exporter;
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// etcd's readiness checks. Only the first can fail here. Only the second counts for `/livez`,
-/// because restarting a gateway that responds would fix nothing.
+/// etcd's readiness checks. Only the second counts for `/livez`, because restarting
+/// a gateway that responds would fix nothing.
 const CHECKS: [&str; 4] = ["linearizable_read", "serializable_read", "data_corruption", "non_learner"];
+
+/// The check that a server adds: whether all its roles are ready.
+const ROLES: &str = "roles";
 
 /// Responds to a probe or a scrape. Returns `None` for any other path.
 pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> Option<Response<Body>> {
@@ -43,25 +47,26 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
             return Some(reservation.attach_to_first_frame(response));
         }
         "/health" if has_param("serializable=true") => Vec::new(),
-        "/health" | "/readyz" => CHECKS.to_vec(),
+        "/health" => vec![CHECKS[0]],
+        "/readyz" => CHECKS.into_iter().chain(exporter.probes().map(|_| ROLES)).collect(),
         "/livez" | "/livez/serializable_read" => vec![CHECKS[1]],
-        path => vec![path.strip_prefix("/readyz/").filter(|check| CHECKS.contains(check))?],
+        path => {
+            vec![path.strip_prefix("/readyz/").filter(|check| CHECKS.contains(check) || *check == ROLES)?]
+        }
     };
     checks.retain(|check| !has_param(&format!("exclude={check}")));
-    let needs_quorum = checks.contains(&CHECKS[0]);
-    let error = if needs_quorum {
-        ctx.membership.poller().while_has_leader(ctx.current_revision()).await.err()
-    } else {
-        None
-    };
-    let code = if error.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let reason = error.as_ref().map(EtcdError::message);
-    let reason = reason.as_deref();
+    // The roles need a quorum, and those of etcd's learner a promotion.
+    if !checks.contains(&CHECKS[0]) || !checks.contains(&CHECKS[3]) && ctx.membership.is_learner() {
+        checks.retain(|check| *check != ROLES || uri.path() != "/readyz");
+    }
+    let failures = join_all(checks.iter().map(|check| failure(ctx, exporter, check))).await;
+    let reason = failures.iter().find_map(Option::as_deref);
+    let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     if uri.path() == "/health" {
         let health = json!({"health": reason.is_none().to_string(), "reason": reason.unwrap_or_default()});
         return Some(text_response(code, "application/json", health.to_string()));
     }
-    let lines = checks.iter().map(|check| match reason.filter(|_| *check == CHECKS[0]) {
+    let lines = checks.iter().zip(&failures).map(|(check, failure)| match failure {
         Some(reason) => format!("[-]{check} failed: {reason}\n"),
         None => format!("[+]{check} ok\n"),
     });
@@ -71,6 +76,22 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
         None => "ok\n".into(),
     };
     Some(text_response(code, "text/plain", text))
+}
+
+/// Why this check fails, if it does.
+async fn failure(ctx: &CallContext, exporter: &Exporter, check: &str) -> Option<String> {
+    match check {
+        "linearizable_read" => ctx
+            .membership
+            .poller()
+            .while_has_leader(ctx.current_revision())
+            .await
+            .err()
+            .map(|error| error.message()),
+        "non_learner" => ctx.membership.is_learner().then(|| "not supported for learner".into()),
+        ROLES => exporter.probes()?.readiness().await.err(),
+        _ => None,
+    }
 }
 
 impl CallContext {

@@ -44,19 +44,11 @@ impl Port {
             }
             return Ok(Port::Unix(UnixListener::bind(path)?, path.into()));
         }
-        let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
-            let listener = Listener::bind(address).await?;
-            let bound = listener.address();
-            return Ok(Port::Tcp(listener, bound));
-        };
-        let dual_stack =
-            if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
-        let listener = match dual_stack {
-            Ok(listener) => listener,
-            Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(error),
-            Err(_no_ipv6) => Listener::bind(&format!("0.0.0.0:{port}")).await?,
-        };
-        let bound = (Ipv4Addr::UNSPECIFIED, listener.address().port()).into();
+        let listener = bind_tcp(address).await?;
+        let mut bound = listener.address();
+        if address.starts_with(':') && !address.starts_with("::") {
+            bound.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         Ok(Port::Tcp(listener, bound))
     }
 
@@ -77,6 +69,21 @@ impl Port {
             },
             Port::Unix(listener, _) => listener.accept().await?.0.into_std().map(Socket::Unix),
         }
+    }
+}
+
+/// Listens at `HOST:PORT`, or with `:PORT` on every interface.
+pub(crate) async fn bind_tcp(address: &str) -> io::Result<Listener> {
+    let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
+        return Listener::bind(address).await;
+    };
+    let dual_stack =
+        if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
+    match dual_stack {
+        Err(no_ipv6) if no_ipv6.kind() != ErrorKind::AddrInUse => {
+            Listener::bind(&format!("0.0.0.0:{port}")).await
+        }
+        bound => bound,
     }
 }
 

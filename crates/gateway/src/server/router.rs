@@ -172,9 +172,13 @@ fn route<'a>(
         "/etcdserverpb.Cluster/MemberAdd"
         | "/etcdserverpb.Cluster/MemberRemove"
         | "/etcdserverpb.Cluster/MemberUpdate"
-        | "/etcdserverpb.Cluster/MemberPromote" => unimplemented(
-            "members are gateways here: start or stop one; `synod admin change` changes the processes behind them",
-        ),
+        | "/etcdserverpb.Cluster/MemberPromote"
+            if ctx.membership.registry().is_none() =>
+        {
+            unimplemented(
+                "members are gateways here: start or stop one; `synod admin change` changes the processes behind them",
+            )
+        }
         "/etcdserverpb.Maintenance/Downgrade" => unimplemented("there is no etcd to downgrade"),
         _ => route_unary(ctx, reader),
     }
@@ -204,6 +208,10 @@ fn route_unary(ctx: Arc<CallContext>, reader: RequestReader) -> ResponseFuture<'
         "/etcdserverpb.Lease/LeaseTimeToLive" => lease_time_to_live,
         "/etcdserverpb.Lease/LeaseLeases" => lease_leases,
         "/etcdserverpb.Cluster/MemberList" => member_list,
+        "/etcdserverpb.Cluster/MemberAdd" => member_add,
+        "/etcdserverpb.Cluster/MemberRemove" => member_remove,
+        "/etcdserverpb.Cluster/MemberUpdate" => member_update,
+        "/etcdserverpb.Cluster/MemberPromote" => member_promote,
         "/etcdserverpb.Maintenance/Alarm" => alarm,
         "/etcdserverpb.Maintenance/Status" => status,
         "/etcdserverpb.Maintenance/Defragment" => defragment,

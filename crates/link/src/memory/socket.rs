@@ -141,21 +141,28 @@ impl MemorySocket {
     }
 }
 
-impl AsyncBufRead for ReadHalf {
-    fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        let ReadHalf { network, pipe, buffer } = self.get_mut();
-        if buffer.is_empty() {
+impl ReadHalf {
+    /// The unconsumed bytes, once there are more than `known`, or the stream has ended.
+    pub(crate) fn poll_more(&mut self, context: &mut Context<'_>, known: usize) -> Poll<io::Result<&[u8]>> {
+        let ReadHalf { network, pipe, buffer } = self;
+        if buffer.len() <= known {
             let mut state = network.state();
             let pipe = state.pipe(*pipe);
             if pipe.arrived.is_empty() && !pipe.has_ended {
                 pipe.reader = Some(context.waker().clone());
                 return pipe.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error.into())));
             }
-            *buffer = std::mem::take(&mut pipe.arrived);
-            pipe.unread_bytes -= buffer.len();
+            pipe.unread_bytes -= pipe.arrived.len();
+            buffer.unsplit(std::mem::take(&mut pipe.arrived));
             pipe.writers.drain(..).for_each(Waker::wake);
         }
         Poll::Ready(Ok(buffer))
+    }
+}
+
+impl AsyncBufRead for ReadHalf {
+    fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        self.get_mut().poll_more(context, 0)
     }
 
     fn consume(self: Pin<&mut Self>, bytes: usize) {

@@ -45,6 +45,8 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "another process answers: its certificate has another name"
             }
+            CertificateError::Revoked => "the certificate is on the revocation list",
+            CertificateError::Other(why) if why.0.is::<Mismatch>() => return why.to_string(),
             other => return format!("the certificate doesn't work: {other}"),
         },
         Tls::AlertReceived(AlertDescription::CertificateExpired) => {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -15,19 +15,11 @@ use rustix::net::Shutdown;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tracing::{Span, warn};
 
-use super::{CA_FILE, Credentials, CredentialsError, load};
+use super::{CA_FILE, Credentials, CredentialsError, ExternalCertificates, Source, load};
 use crate::socket::WriteHalf;
 
 /// Time between two checks of the files, while connections are open.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Where credentials are read from.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Source {
-    pub(super) file: PathBuf,
-    /// The name that other processes verify, if they do.
-    pub(super) name: Option<String>,
-}
 
 /// Changes whenever a file does: its inode, its length, and its ctime.
 type Fingerprint = (u64, u64, i64, i64);
@@ -35,8 +27,8 @@ type Fingerprint = (u64, u64, i64, i64);
 /// The latest usable credentials of a source.
 struct Loaded {
     credentials: Credentials,
-    /// The fingerprints of the own file, and of the CA file if there is one.
-    fingerprints: (Fingerprint, Option<Fingerprint>),
+    /// The fingerprints of the files that they were read from.
+    fingerprints: Vec<Fingerprint>,
     /// What is wrong with newer files, as logged last.
     logged_error: String,
 }
@@ -60,19 +52,33 @@ impl Source {
     }
 
     fn reload(&self, known: Option<&Loaded>) -> Result<Option<Loaded>, CredentialsError> {
+        if let Some(external) = ExternalCertificates::read(&self.file.with_file_name(""))? {
+            let own = self.file.with_file_name(ExternalCertificates::FILE);
+            return load_if_changed(known, external.files().chain([&*own]), || external.load(self.clone()))
+                .map_err(|error| CredentialsError { is_external: true, ..error });
+        }
         // A gateway's clients need no certificate if it has never seen a CA file. One that
         // disappears may be in the middle of being replaced.
         let authority = self.file.with_file_name(CA_FILE);
-        let was_anonymous = self.name.is_none() && known.is_none_or(|known| known.fingerprints.1.is_none());
+        let was_anonymous = self.name.is_none()
+            && known.is_none_or(|known| !known.credentials.verifier.client_auth_mandatory());
         let is_anonymous = was_anonymous && matches!(authority.try_exists(), Ok(false));
-        let authority = Some(&*authority).filter(|_| !is_anonymous);
-        let fingerprints = (fingerprint(&self.file)?, authority.map(fingerprint).transpose()?);
-        if known.is_some_and(|known| known.fingerprints == fingerprints) {
-            return Ok(None);
-        }
-        let credentials = load(&self.file, authority, self.name.as_deref())?;
-        Ok(Some(Loaded { credentials, fingerprints, logged_error: String::new() }))
+        let authority = (!is_anonymous).then_some(&*authority);
+        let files = [&*self.file].into_iter().chain(authority);
+        load_if_changed(known, files, || load(&self.file, authority, self.name.as_deref()))
     }
+}
+
+fn load_if_changed<'a>(
+    known: Option<&Loaded>,
+    files: impl Iterator<Item = &'a Path>,
+    load: impl FnOnce() -> Result<Credentials, CredentialsError>,
+) -> Result<Option<Loaded>, CredentialsError> {
+    let fingerprints = files.map(fingerprint).collect::<Result<Vec<_>, _>>()?;
+    if known.is_some_and(|known| known.fingerprints == fingerprints) {
+        return Ok(None);
+    }
+    Ok(Some(Loaded { credentials: load()?, fingerprints, logged_error: String::new() }))
 }
 
 fn fingerprint(path: &Path) -> Result<Fingerprint, CredentialsError> {

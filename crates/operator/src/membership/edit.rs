@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::discriminant;
 use std::str::FromStr;
 
 use synod_protocol::cluster::port_of;
@@ -153,8 +154,10 @@ pub fn next_roster(
         }
     }
     next.disks.extend(disks);
-    for (node, address) in &next.addresses {
-        let other = next.addresses.iter().find(|(other, taken)| *other != node && *taken == address);
+    for (node, address) in next.nodes() {
+        // Roles of different kinds may share a server's address.
+        let is_rival = |other: &NodeId| other != node && discriminant(other) == discriminant(node);
+        let other = next.nodes().find(|(other, taken)| is_rival(other) && *taken == address);
         if let Some((other, _)) = other {
             return Err(EditError::Address(*node, *other, address.clone()));
         }
@@ -263,7 +266,8 @@ mod tests {
         let next = |edit| next_roster(&current(), &edit, &BTreeMap::new()).unwrap_err().to_string();
         let moved = |text| Edit { moved: Some(member(text)), ..Edit::default() };
         assert!(next(moved("p7@h:9")).contains("no member p7"));
-        assert!(next(moved("p1@h:1")).contains("one address"));
+        assert!(next(moved("a2@h:1")).contains("one address"));
+        assert!(next(moved("p1@h:1")).contains("p1 moves to h:1"));
         assert!(
             next(Edit { remove: vec![ProposerId(1).into()], ..Edit::default() })
                 .contains("at least one proposer")

@@ -48,6 +48,12 @@ pub async fn reconfigure(
         refuse_older_releases(&membership, edit, timeout).await?;
         let disks = join_acceptors(&membership, edit, timeout, &mut report).await?;
         let next = next_roster(now, edit, &disks)?;
+        if file.with_rosters(&Rosters::formed(next.clone()), None).shared_address().is_some()
+            && cluster_version(&membership.cluster).await < Some(ClusterVersion::V4)
+        {
+            let why = "two members would have one address, which needs cluster version 4: `synod admin upgrade` raises it";
+            return Err(edit::EditError::Fault(why).into());
+        }
         let is_same = Roster { number: now.number, ..next.clone() } == **now;
         if is_same && reported_number.is_none() {
             return Ok((membership.rosters, false));

@@ -82,7 +82,7 @@ impl Membership {
         rosters: &Rosters,
         other: Option<&Arc<Roster>>,
     ) -> bool {
-        for (node, address) in &self.rosters.now.addresses {
+        for (node, address) in self.rosters.now.nodes() {
             if rosters.now.addresses.get(node) != Some(address) {
                 self.former_addresses.entry(*node).or_default().push(address.clone());
             }

@@ -111,6 +111,13 @@ impl Cluster {
         acceptors.chain(proposers).chain(learners)
     }
 
+    /// A node whose address another one has too, so that only a server can run them.
+    #[doc(hidden)]
+    pub fn shared_address(&self) -> Option<(NodeId, &str)> {
+        let mut seen = BTreeSet::new();
+        self.nodes().chain(self.observers()).find(|(_, address)| !seen.insert(*address))
+    }
+
     /// A node of the file that may be on another host, if there is one.
     pub fn remote_node(&self) -> Option<(NodeId, &str)> {
         self.nodes().chain(self.observers()).find(|(_, address)| !is_loopback(address))
@@ -151,7 +158,13 @@ pub(super) fn check_address(
         return Err(refuse(NO_ADDRESS));
     }
     let is_new = addresses.insert(address.into());
-    if is_new { Ok(()) } else { Err(refuse("is used twice; every process needs its own")) }
+    if is_new {
+        Ok(())
+    } else {
+        Err(refuse(
+            "is used twice; only an acceptor, a proposer and a learner may share one, in a synod-server",
+        ))
+    }
 }
 
 /// Reads a table of nodes.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::ids::{AcceptorId, Ballot, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
+use crate::ids::{AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
 use crate::limits::Limits;
 use crate::quorum::QuorumSystem;
 
@@ -30,8 +30,39 @@ pub struct Roster {
     pub quorums: QuorumSystem,
     /// The disk of each acceptor.
     pub disks: BTreeMap<AcceptorId, DiskId>,
-    /// `host:port` of every acceptor, proposer and learner.
+    /// `host:port` of every acceptor, proposer and learner. In a cluster that was started with
+    /// etcd's flags, entries under clients' ids hold its member list, and aren't addresses.
     pub addresses: BTreeMap<NodeId, String>,
+}
+
+/// A roster's annotation: a text that changes with it in one reconfiguration, and the acceptors
+/// that are announced to join later. Both stand under clients' ids, which every release stores and
+/// passes on, and none dials.
+#[doc(hidden)]
+impl Roster {
+    const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
+
+    /// Every acceptor, proposer and learner, with its address.
+    pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &String)> {
+        self.addresses.iter().filter(|(node, _)| !matches!(node, NodeId::Client(_)))
+    }
+
+    /// The text of the annotation.
+    pub fn annotation(&self) -> Option<&str> {
+        self.addresses.get(&Roster::ANNOTATION).map(String::as_str)
+    }
+
+    /// Whether this acceptor is announced, and has no disk in this roster yet.
+    pub fn announces(&self, acceptor: AcceptorId) -> bool {
+        self.contains(ClientId(acceptor.0.into())) && !self.disks.contains_key(&acceptor)
+    }
+
+    /// Replaces the annotation.
+    pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
+        self.addresses.retain(|node, _| !matches!(node, NodeId::Client(_)));
+        self.addresses.extend(announced.into_iter().map(|id| (ClientId(id.0.into()).into(), String::new())));
+        self.addresses.insert(Roster::ANNOTATION, text);
+    }
 }
 
 impl Roster {

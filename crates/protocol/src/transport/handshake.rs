@@ -166,8 +166,9 @@ pub enum HandshakeRefusal {
         /// The node that the caller wanted to reach.
         expected: NodeId,
     },
-    /// This process doesn't serve the caller.
-    #[error("{refused_by} doesn't serve {from}, which isn't a member; `synod admin change` makes it one")]
+    /// This process doesn't serve the caller. If both fields are equal, that role doesn't run in
+    /// its server.
+    #[error("{}", not_served(*refused_by, *from))]
     NotServed {
         /// The process that refused.
         refused_by: NodeId,
@@ -236,6 +237,14 @@ pub enum HandshakeRefusal {
         /// Whether the disk is read-only.
         is_read_only: bool,
     },
+}
+
+fn not_served(refused_by: NodeId, from: NodeId) -> String {
+    if refused_by == from {
+        format!("{refused_by} is stopped, though its server runs; that server's log and /readyz say why")
+    } else {
+        format!("{refused_by} doesn't serve {from}, which isn't a member; `synod admin change` makes it one")
+    }
 }
 
 impl HandshakeRefusal {

@@ -333,18 +333,20 @@ fn clients_come_with_the_certificates_that_their_etcd_had() {
     };
     // A refused client tries until its time is over. One that is let in may take longer.
     let patient = "--command-timeout=30s";
-    let strict = start(&["--cert-file", &own, "--key-file", &own, "--trusted-ca-file", &authority]);
+    let trusted = file("trusted.pem");
+    std::fs::copy(&authority, &trusted).unwrap();
+    let strict = start(&["--cert-file", &own, "--key-file", &own, "--trusted-ca-file", &trusted]);
     let Ok(taken) = put(&[patient, "--cacert", &authority, "--cert", &client, "--key", &client]) else {
         synod_tests::skip("etcdctl isn't there");
         return;
     };
     assert!(taken.status.success(), "{taken:?}");
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "without a certificate");
-    std::fs::remove_file(folder.join("data/client-tls/ca.pem")).unwrap();
+    std::fs::remove_file(trusted).unwrap();
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "while that file is replaced");
     drop(strict);
     let _open = start(&["--auto-tls"]);
-    assert!(folder.join("data/peer-tls").is_dir(), "its own keys lie outside its data directory");
+    assert!(folder.join("data/member/peer-tls").is_dir(), "its own keys lie outside its data directory");
     let taken = put(&[patient, "--insecure-transport=false", "--insecure-skip-tls-verify"]).unwrap();
     assert!(taken.status.success(), "{taken:?}");
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "it signs its certificate itself");

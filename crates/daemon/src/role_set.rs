@@ -1,0 +1,194 @@
+//! The roles of a server: several in one process, behind ports that they may share.
+//!
+//! Each role has a thread and a runtime of its own, with a daemon's event loop. So one that is busy
+//! or stuck on its disk delays no other. A role whose data can't be used, or that was removed,
+//! stops alone. Any other failure is the whole server's, which upholds S3.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::{fmt, io, thread};
+
+use futures::future::join_all;
+use synod_link::{Listener as Port, LocalPort, host};
+use synod_protocol::cluster::Settings;
+use synod_protocol::{Cluster, NodeId};
+use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::time::{Duration, timeout};
+use tracing::{Instrument, error, info};
+
+use crate::failure::Failure;
+use crate::inbox::{InboxHandle, Route};
+use crate::logging;
+use crate::probes::Probes;
+use crate::service::Service;
+use crate::setup::Setup;
+use crate::transport::connection::AbortOnDrop;
+use crate::transport::listener::{Listener, MAX_HANDSHAKES, fit_connections_to_fd_limit, listen};
+use crate::transport::reception::Reception;
+
+/// The stack of a role's thread: that of a daemon's main thread.
+const STACK_BYTES: usize = 8 << 20;
+/// Time between two notifications of the service manager, while roles load.
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An open port, and the roles behind it.
+#[derive(Debug)]
+pub struct RolePort {
+    /// The listening sockets.
+    pub port: Port,
+    /// At least one role, each with the address at which this process means it; `None` for any.
+    pub roles: BTreeMap<NodeId, Option<String>>,
+}
+
+struct Slot {
+    inbox: InboxHandle,
+    address: SocketAddr,
+    stop: Arc<Notify>,
+}
+
+/// The roles of a server. Dropping it closes their ports.
+pub struct RoleSet {
+    cluster: Cluster,
+    settings: Settings,
+    slots: BTreeMap<NodeId, Slot>,
+    reception: Arc<Reception>,
+    report_failure: mpsc::UnboundedSender<Failure>,
+    failures: Mutex<mpsc::UnboundedReceiver<Failure>>,
+    listeners: Vec<AbortOnDrop>,
+}
+
+impl fmt::Debug for RoleSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.slots.keys()).finish()
+    }
+}
+
+impl RoleSet {
+    /// Accepts at `ports`, and starts no role yet. `hosts` are the names of `--host-whitelist`.
+    pub fn new(mut cluster: Cluster, settings: Settings, ports: Vec<RolePort>, hosts: &[String]) -> RoleSet {
+        let mut slots = BTreeMap::new();
+        let mut local_ports = Vec::new();
+        for RolePort { port, roles } in &ports {
+            for (node, address) in roles {
+                slots.entry(*node).or_insert_with(|| {
+                    let inbox =
+                        InboxHandle::new(*node, Route::Closed("it waits to be admitted to a cluster".into()));
+                    local_ports.push((inbox.clone(), LocalPort::open(*node, address.clone())));
+                    Slot { inbox, address: port.address(), stop: Arc::default() }
+                });
+            }
+        }
+        fit_connections_to_fd_limit(&mut cluster, slots.len().max(1));
+        let probes = Probes::of_server(slots.values().map(|slot| slot.inbox.clone()).collect());
+        let reception = Reception::new(cluster.clone(), hosts.into(), probes);
+        let remote = ports.into_iter().map(|RolePort { port, roles }| {
+            let roles = roles.keys().map(|node| slots[node].inbox.clone()).collect();
+            AbortOnDrop::spawn(listen(Arc::clone(&reception), roles, port, MAX_HANDSHAKES))
+        });
+        let local = local_ports
+            .into_iter()
+            .map(|(role, port)| AbortOnDrop::spawn(Arc::clone(&reception).receive_local(role, port)));
+        let listeners = remote.chain(local).collect();
+        let (report_failure, failures) = mpsc::unbounded_channel();
+        RoleSet { cluster, settings, slots, reception, report_failure, failures: failures.into(), listeners }
+    }
+
+    /// The server's readiness and metrics.
+    pub fn probes(&self) -> &Probes {
+        self.reception.probes()
+    }
+
+    /// Lets the hosts of this cluster's nodes connect, if certificates are external.
+    pub fn admit_hosts_of(&self, cluster: Cluster) {
+        self.reception.set_cluster(cluster);
+    }
+
+    /// Starts `node`, which must be one of the ports' roles. `open` loads it, on its own thread.
+    pub fn start(&self, node: NodeId, open: impl FnOnce(Setup) -> Result<Service, Failure> + Send + 'static) {
+        let Slot { inbox, address, stop } = &self.slots[&node];
+        inbox.set_route(Route::Loading);
+        let setup = Setup::embedded(node, self.cluster.clone(), self.settings.clone(), address.to_string());
+        let listener = Listener::of_server(*address, inbox.clone());
+        let stop = Arc::clone(stop);
+        let run = async move {
+            let service = open(setup)?;
+            info!(address = %listener.address(), "runs");
+            service.serve_on(listener, stop.notified()).await
+        };
+        let inbox = inbox.clone();
+        let report_failure = self.report_failure.clone();
+        let end = move |result: Result<(), Failure>| {
+            let Err(failure) = result else { return inbox.set_route(Route::Closed("it has stopped".into())) };
+            error!("has stopped: {failure}");
+            let why = format!("it has stopped: {failure}");
+            inbox.set_route(Route::Closed(why));
+            let _server_may_have_ended = report_failure.send(failure);
+        };
+        if host::is_virtual() {
+            host::spawn(async move { end(run.await) }.instrument(logging::span(node)));
+        } else if let Err(error) = spawn_thread(node, run, end) {
+            let _is_received =
+                self.report_failure.send(Failure::fatal(format!("cannot start {node}: {error}")));
+        }
+    }
+
+    /// Waits until each role that was started has loaded its data, or has stopped.
+    pub async fn loaded(&self) {
+        for slot in self.slots.values() {
+            while timeout(NOTIFY_INTERVAL, slot.inbox.loaded()).await.is_err() {
+                synod_console::still_starting();
+            }
+        }
+    }
+
+    /// Waits until the server must end: a role has failed, or none is left. Cancel-safe.
+    pub async fn failed(&self) -> Failure {
+        let mut failures = self.failures.lock().await;
+        loop {
+            let failure = failures.recv().await.expect("this holds a sender");
+            let is_last =
+                self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
+            if is_last || !matches!(failure, Failure::Data(_)) {
+                return failure;
+            }
+        }
+    }
+
+    /// Stops the roles cleanly, and closes the ports. Proposers go first, because their handover
+    /// needs the others. A role that still loads isn't waited for: recovery may be interrupted
+    /// anywhere (I16).
+    pub async fn stop(self) -> Result<(), Failure> {
+        for are_proposers in [true, false] {
+            let slots =
+                self.slots.iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)) == are_proposers);
+            let ended = slots.map(|(_, slot)| {
+                slot.stop.notify_one();
+                slot.inbox.ended()
+            });
+            join_all(ended).await;
+        }
+        join_all(self.listeners.into_iter().map(AbortOnDrop::end)).await;
+        let mut failures = self.failures.into_inner();
+        let mut all = std::iter::from_fn(|| failures.try_recv().ok());
+        all.find(|failure| matches!(failure, Failure::Fatal(_))).map_or(Ok(()), Err)
+    }
+}
+
+fn spawn_thread(
+    node: NodeId,
+    run: impl Future<Output = Result<(), Failure>> + Send + 'static,
+    end: impl FnOnce(Result<(), Failure>) + Send + 'static,
+) -> io::Result<()> {
+    let work = move || {
+        let _named = logging::span(node).entered();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        end(runtime.map_err(Failure::fatal).and_then(|runtime| {
+            // The loop is a task for the sake of its batching; see `event_loop`.
+            let result = runtime.block_on(runtime.spawn(run));
+            runtime.shutdown_background();
+            result.map_err(Failure::fatal)?
+        }));
+    };
+    thread::Builder::new().name(node.to_string()).stack_size(STACK_BYTES).spawn(work).map(drop)
+}

@@ -1,0 +1,163 @@
+//! The handshake of one inbound connection, up to the role's inbox.
+//!
+//! A server first finds out which role the caller wants, and moves the socket to that role's
+//! thread. From there on it is the same as in a daemon. Probes, and callers of a role that doesn't
+//! run, are answered on the server's own thread.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
+use synod_protocol::Cluster;
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal};
+use tokio::task::JoinSet;
+use tokio::time::Duration;
+use tracing::debug;
+
+use crate::data_dir::open::disk_waits;
+use crate::http;
+use crate::inbox::{Chore, Inbound, InboxHandle};
+use crate::probes::Probes;
+
+/// What the handshakes at all ports of a process share.
+pub(crate) struct Reception {
+    /// With external certificates, its members say who may connect.
+    cluster: Mutex<Arc<Cluster>>,
+    /// The names of `--host-whitelist`.
+    hosts: Arc<[String]>,
+    probes: Probes,
+}
+
+impl Reception {
+    pub(crate) fn new(cluster: Cluster, hosts: Arc<[String]>, probes: Probes) -> Arc<Reception> {
+        Arc::new(Reception { cluster: Mutex::new(cluster.into()), hosts, probes })
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        self.probes.is_server()
+    }
+
+    pub(crate) fn probes(&self) -> &Probes {
+        &self.probes
+    }
+
+    fn cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: Cluster) {
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster.into();
+    }
+
+    /// Runs the handshake of a caller of one of `roles`.
+    pub(crate) async fn receive(
+        self: Arc<Self>,
+        roles: Arc<[InboxHandle]>,
+        (mut socket, from): (Socket, SocketAddr),
+    ) {
+        let exchange = async {
+            let mut role = &roles[0];
+            if self.is_server() {
+                let addressee = Addressee::of(&mut socket).await?;
+                // Any role can say who the members are. The first is the acceptor, which has them
+                // on its disk.
+                let named = roles.iter().find(|role| addressee.is(role.node()));
+                role = named.or_else(|| roles.iter().find(|role| role.is_open())).unwrap_or(role);
+                if !addressee.is_web {
+                    return self.hand_over(role, socket.detach()?, from).await;
+                }
+            }
+            let accepted = synod_link::accept_socket(&self.cluster(), role.node(), socket).await?;
+            self.deliver(role, accepted, from).await
+        };
+        self.run(&roles[0], exchange).await;
+    }
+
+    /// Runs the handshakes of this process's own connections to `role`.
+    pub(crate) async fn receive_local(self: Arc<Self>, role: InboxHandle, mut port: LocalPort) {
+        while let Some(socket) = port.accept().await {
+            let reception = Arc::clone(&self);
+            let role = role.clone();
+            host::spawn(async move {
+                reception
+                    .run(&role, reception.hand_over(&role, socket, (Ipv4Addr::LOCALHOST, 0).into()))
+                    .await;
+            });
+        }
+    }
+
+    /// Continues a handshake on the role's thread, if the role runs.
+    async fn hand_over(
+        self: &Arc<Self>,
+        role: &InboxHandle,
+        socket: Detached,
+        from: SocketAddr,
+    ) -> Result<(), LinkError> {
+        let waits_for_disk = disk_waits().contains_key(&role.node());
+        let spawner = if waits_for_disk { None } else { role.loaded().await };
+        // A stuck thread drops no aborted task. So the socket is owned here until its task runs.
+        let socket = Arc::new(Mutex::new(Some(socket)));
+        let offered = Arc::downgrade(&socket);
+        let reception = Arc::clone(self);
+        let role = role.clone();
+        let rest = async move {
+            let socket =
+                offered.upgrade().and_then(|it| it.lock().ok()?.take()).ok_or(LinkError::ClosedEarly)?;
+            let accepted =
+                Box::pin(synod_link::accept_detached(&reception.cluster(), role.node(), socket)).await?;
+            Box::pin(reception.deliver(&role, accepted, from)).await
+        };
+        let Some(spawner) = spawner else { return rest.await };
+        let mut task = JoinSet::new();
+        spawner.spawn_in(&mut task, rest);
+        // The task is cancelled if the role ends.
+        task.join_next().await.and_then(Result::ok).unwrap_or(Ok(()))
+    }
+
+    async fn deliver(
+        &self,
+        role: &InboxHandle,
+        accepted: Accepted,
+        from: SocketAddr,
+    ) -> Result<(), LinkError> {
+        let node = role.node();
+        match accepted {
+            Accepted::Greeted(greeting, caller) => {
+                let waiting = disk_waits().get(&node).cloned();
+                if waiting.is_some() || role.loaded().await.is_none() {
+                    let why = waiting.unwrap_or(HandshakeRefusal::NotServed { refused_by: node, from: node });
+                    return caller.reply(&Greeting::Refused(why)).await;
+                }
+                role.send(Inbound::Greeted(role.next_connection(), from, greeting.into(), caller));
+            }
+            Accepted::Web(stream) => {
+                http::serve(&self.cluster(), &self.hosts, stream, from, &self.probes).await
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a handshake within its time, and lets `role` log its failure.
+    async fn run(&self, role: &InboxHandle, exchange: impl Future<Output = Result<(), LinkError>>) {
+        let timeout = Duration::from_millis(self.cluster().tuning.hello_timeout_ms);
+        match with_timeout(timeout, exchange).await {
+            Ok(()) => {}
+            // The peer only checked whether the port is open, as a health check does.
+            Err(LinkError::ClosedEarly) => debug!("a peer disconnected during the handshake"),
+            // A short-lived client exits while it still connects to processes that it didn't need.
+            Err(LinkError::Io(error))
+                if matches!(
+                    error.kind(),
+                    ErrorKind::UnexpectedEof
+                        | ErrorKind::ConnectionReset
+                        | ErrorKind::BrokenPipe
+                        | ErrorKind::NotConnected
+                ) =>
+            {
+                debug!(%error, "a peer disconnected during the handshake");
+            }
+            Err(error) => role.chore(Chore::Refused(error.to_string())),
+        }
+    }
+}

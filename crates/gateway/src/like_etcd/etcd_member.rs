@@ -1,0 +1,146 @@
+//! Reads a `member` directory of etcd's.
+//!
+//! `etcdutl snapshot restore` writes the snapshot's database, and a WAL that has the ids and one
+//! entry of Raft's first term for each member. Any leader adds an entry of a later term. Then etcd
+//! has served from the directory, and its database may lack the last writes.
+
+use std::fs::{self, File};
+use std::io::{BufReader, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use serde::Deserialize;
+use synod_daemon::Failure;
+
+use crate::member_list::Entry;
+
+const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
+/// The kinds of a WAL's records.
+const METADATA: i64 = 1;
+const ENTRY: i64 = 2;
+/// No record of a restored WAL is nearly so large.
+const MAX_RECORD_BYTES: u64 = 1 << 20;
+const HAS_SERVED: &str = "etcd has served from it, so its last writes may be only in its WAL";
+
+#[derive(Message)]
+struct WalRecord {
+    #[prost(int64, tag = "1")]
+    kind: i64,
+    #[prost(bytes = "vec", tag = "3")]
+    data: Vec<u8>,
+}
+
+#[derive(Message)]
+struct Metadata {
+    #[prost(uint64, tag = "1")]
+    member_id: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_id: u64,
+}
+
+#[derive(Message)]
+struct RaftEntry {
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    data: Vec<u8>,
+}
+
+#[derive(Message)]
+struct ConfChange {
+    #[prost(bytes = "vec", tag = "4")]
+    context: Vec<u8>,
+}
+
+#[derive(Deserialize)]
+struct AddedMember {
+    id: u64,
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+}
+
+/// What `etcdutl snapshot restore` has made.
+#[derive(Debug, Default)]
+pub(super) struct RestoredMember {
+    pub(super) database: PathBuf,
+    /// Tells this restore from another one of the same snapshot.
+    pub(super) fingerprint: String,
+    pub(super) cluster_id: u64,
+    pub(super) member_id: u64,
+    /// The members, without numbers.
+    pub(super) members: Vec<Entry>,
+}
+
+impl RestoredMember {
+    /// `None` if `member` has no file of etcd's. `wal` is `--wal-dir`.
+    pub(super) fn read(member: &Path, wal: Option<&str>) -> Result<Option<RestoredMember>> {
+        let has_files = |name: &str| match fs::read_dir(member.join(name)) {
+            Ok(mut files) => files.next().is_some(),
+            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        };
+        if !["snap", "wal", "member"].into_iter().any(has_files) {
+            return Ok(None);
+        }
+        let wal = wal.map(PathBuf::from).filter(|wal| wal.exists() && !has_files("wal"));
+        let restored = RestoredMember::read_files(member, &wal.unwrap_or_else(|| member.join("wal")));
+        restored.map(Some).map_err(|why| {
+            let text = format!(
+                "{} has files of etcd's that can't be loaded: {why:#}. Nothing was changed. Take a snapshot of the running etcd with \
+                 `etcdctl snapshot save FILE`. Then, on each member, move that directory away, and put one in its place that \
+                 `etcdutl snapshot restore FILE --data-dir DIR --name ... --initial-cluster ... --initial-advertise-peer-urls ...` has made",
+                member.display()
+            );
+            Failure::data(text).into()
+        })
+    }
+
+    fn read_files(member: &Path, wal: &Path) -> Result<RestoredMember> {
+        ensure!(!member.join("member").exists(), "a second `member` was moved into it, and not in its place");
+        let database = member.join("snap/db");
+        let file = fs::metadata(&database).context("snap/db")?;
+        let fingerprint = format!("{} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
+        let mut restored = RestoredMember { database, fingerprint, ..RestoredMember::default() };
+        for file in fs::read_dir(wal).with_context(|| wal.display().to_string())? {
+            let path = file?.path();
+            ensure!(path.extension() != Some("wal".as_ref()) || path.ends_with(FIRST_WAL), HAS_SERVED);
+        }
+        let mut input = BufReader::new(File::open(wal.join(FIRST_WAL)).context("its WAL")?);
+        while let Some(record) = next_record(&mut input)? {
+            if record.kind == METADATA {
+                Metadata { member_id: restored.member_id, cluster_id: restored.cluster_id } =
+                    Metadata::decode(&*record.data)?;
+            } else if record.kind == ENTRY {
+                let entry = RaftEntry::decode(&*record.data)?;
+                ensure!(entry.term == 1, HAS_SERVED);
+                let AddedMember { id, name, peer_urls } =
+                    serde_json::from_slice(&ConfChange::decode(&*entry.data)?.context)?;
+                ensure!(!peer_urls.is_empty(), "a member in its WAL has no URL");
+                restored.members.push(Entry { id, name, peer_urls, ..Entry::default() });
+            }
+        }
+        // A member that has joined a cluster begins without these entries.
+        ensure!(restored.members.iter().any(|member| member.id == restored.member_id), HAS_SERVED);
+        Ok(restored)
+    }
+}
+
+/// A frame has the record's length in 7 bytes, that of its padding in one, and then both.
+fn next_record(input: &mut impl Read) -> Result<Option<WalRecord>> {
+    let mut head = [0; 8];
+    match input.read_exact(&mut head) {
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+        read => read?,
+    }
+    let padding = usize::from(std::mem::take(&mut head[7]) & 7);
+    let length = u64::from_le_bytes(head);
+    if length == 0 {
+        return Ok(None);
+    }
+    ensure!(length <= MAX_RECORD_BYTES, "its WAL is damaged, or {HAS_SERVED}");
+    let mut frame = vec![0; length as usize + padding];
+    input.read_exact(&mut frame).context("its WAL is cut")?;
+    Ok(Some(WalRecord::decode(&frame[..length as usize]).context("its WAL is damaged")?))
+}

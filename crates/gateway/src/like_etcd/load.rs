@@ -1,0 +1,252 @@
+//! Loads a new cluster before the member serves: from a snapshot that `etcdutl` has restored, or
+//! with `--force-new-cluster` from the member's own state, as `synod admin recover` does.
+//!
+//! The roles run in a directory beside `member`, without a gateway. The members form a cluster only
+//! if their snapshots have the same content, and the first of them loads it. Then each lets the new
+//! directory take the old one's place. Up to there nothing else is changed, and a restart resumes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use synod_client::{Client, Options};
+use synod_daemon::Failure;
+use synod_link::host;
+use synod_operator::backup::Reader;
+use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
+use synod_operator::rpc;
+use synod_protocol::{Cluster, ClusterId, LearnerId, ProposerId, Stage, wire};
+use synod_recovery::Rescue;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::certificates::PeerSecurity;
+use super::config::MemberConfig;
+use super::directory::DataDirectory;
+use super::etcd_member::RestoredMember;
+use super::files::make_directory;
+use super::home::{Home, Record};
+use super::plan::{self, DEFAULT_PEER_URL};
+use super::roles::{Formed, MemberRoles};
+use crate::composition::Waiting;
+use crate::member_list::{Entry, MemberList};
+
+/// The result of a recovery, until it is loaded.
+const RESCUE_FILE: &str = "recovered";
+/// How long the member's own learner may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two notifications of the service manager.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the new cluster is loaded from.
+enum Source {
+    Snapshot(RestoredMember),
+    OwnState(Home),
+}
+
+impl Source {
+    fn find(config: &MemberConfig, directory: &DataDirectory, is_loaded: bool) -> Result<Option<Source>> {
+        if let Some(restored) = RestoredMember::read(&directory.member(), config.flags.get("wal-dir"))? {
+            return Ok(Some(Source::Snapshot(restored)));
+        }
+        if is_loaded || !config.forces_new_cluster() {
+            return Ok(None);
+        }
+        let has_others = |home: &Home| {
+            let Record { known, was_forced, .. } = &home.record;
+            !was_forced && known.list.members.len() > 1 && (known.cluster.is_some() || home.is_legacy)
+        };
+        Ok(directory.home(config)?.filter(has_others).map(Source::OwnState))
+    }
+
+    fn fingerprint(&self) -> String {
+        match self {
+            Source::Snapshot(restored) => restored.fingerprint.clone(),
+            Source::OwnState(_) => "own state".into(),
+        }
+    }
+
+    /// Makes the new home at `path`.
+    async fn prepare(&self, config: &MemberConfig, path: PathBuf) -> Result<Home> {
+        let mut record = match self {
+            Source::Snapshot(restored) => {
+                let database = restored.database.clone();
+                let value_bytes = plan::value_bytes(&config.flags)?;
+                let content = host::spawn_blocking(move || content_hash(&database, value_bytes)).await?;
+                let content = content.map_err(|why| {
+                    Failure::data(format!("{}: {why:#}; nothing was changed", restored.database.display()))
+                })?;
+                Record::of_founder(config, restored_members(config, restored)?, content)?
+            }
+            Source::OwnState(old) => recover(config, old, &path).await?,
+        };
+        record.source = Some(self.fingerprint());
+        Home::create(path, record)
+    }
+}
+
+/// Loads what the directory or the flags ask for, if anything. Returns `None` after `stop`.
+pub(super) async fn load_if_asked(
+    config: &MemberConfig,
+    directory: &DataDirectory,
+    mut stop: impl Future<Output = ()> + Unpin,
+) -> Result<Option<()>> {
+    let path = directory.loading();
+    let begun = Record::read(&path)?;
+    let source = Source::find(config, directory, begun.as_ref().is_some_and(|record| record.is_loaded))?;
+    let begun = begun.filter(|record| match &source {
+        Some(source) => record.source == Some(source.fingerprint()),
+        None => record.is_loaded,
+    });
+    if begun.is_none() && path.exists() {
+        directory.set_aside(&path, "abandoned")?;
+    }
+    if begun.as_ref().is_none_or(|record| !record.is_loaded) {
+        let Some(source) = source else { return Ok(Some(())) };
+        let home = match begun {
+            Some(record) => Home::new(path.clone(), record),
+            None => tokio::select! {
+                biased;
+                () = &mut stop => return Ok(None),
+                home = still_starting(source.prepare(config, path.clone())) => home?,
+            },
+        };
+        let roles = MemberRoles::start(config, home).await?;
+        let ended = roles.server.run(load(&roles, &source), stop).await;
+        let MemberRoles { server, mut home, .. } = roles;
+        let Some(cluster) = server.finish(ended).await? else { return Ok(None) };
+        home.record.known.cluster = cluster;
+        home.record.is_loaded = true;
+        home.save_record()?;
+    }
+    let _only_of_a_recovery = fs::remove_file(path.join(RESCUE_FILE));
+    directory.install_loaded().map(Some)
+}
+
+/// As in etcd, the restore has said who the members are. Only if it has named none do the flags.
+fn restored_members(config: &MemberConfig, restored: &RestoredMember) -> Result<(MemberList, u16)> {
+    let mut members = restored.members.clone();
+    if config.forces_new_cluster() {
+        members.retain(|member| member.id == restored.member_id);
+    } else if matches!(&members[..], [only] if only.name == "default" && only.peer_urls == [DEFAULT_PEER_URL])
+        && plan::listed_members(&config.flags)?.len() > 1
+        && !config.joins
+    {
+        return plan::first_members(&config.flags);
+    }
+    plan::founders(restored.cluster_id, members, restored.member_id)
+}
+
+/// The hash of keys, leases, users and revision. The files of two members differ in other ways.
+fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
+    let mut reader = Reader::open(database)?;
+    let mut hash = 0;
+    while let Some(records) = reader.records()? {
+        hash = records.iter().fold(hash, |hash, record| wire::hash_of(&(hash, record)));
+    }
+    hash = wire::hash_of(&(hash, reader.leases(), reader.rights()));
+    let verified = reader.finish()?;
+    if verified.longest_value > value_bytes {
+        bail!(
+            "it has a value of {} bytes, and the limit is {value_bytes}: --max-request-bytes raises that up to 4 MiB",
+            verified.longest_value
+        );
+    }
+    Ok(wire::hash_of(&(hash, verified.summary.revision)))
+}
+
+/// Saves the state of `old`, with its acceptor's later votes, in `path`. Returns the record of a
+/// cluster that has only this member.
+async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Record> {
+    let own = old.record.own();
+    let (file, _) = old.cluster(config, &PeerSecurity::OwnHost)?;
+    let (acceptors, proposers, learners) = Default::default();
+    let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
+    let paths = Vec::from_iter(
+        own.roles().map(|(node, _)| old.directory_of(node)).into_iter().filter(|it| it.exists()),
+    );
+    let rescue = host::spawn_blocking(move || examine(&nobody, &paths))
+        .await?
+        .context("--force-new-cluster has changed nothing")?;
+    warn!("--force-new-cluster drops the other members, which must stay stopped:\n{}", rescue.report());
+    make_directory(path)?;
+    rescue.save(&path.join(RESCUE_FILE))?;
+    let members = vec![Entry { is_learner: false, is_admitted: true, separate: None, ..own.clone() }];
+    let mut record =
+        Record::of_founder(config, (MemberList { members, ..old.record.known.list }, own.number), 0)?;
+    record.value_bytes = old.record.value_bytes;
+    record.quota_bytes = old.record.quota_bytes;
+    Ok(record)
+}
+
+/// A recovery blocks, and can't move between threads. So it gets a thread and a runtime of its own.
+fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
+    let work = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(runtime.block_on(synod_recovery::examine(cluster, paths, false))?)
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
+}
+
+/// Forms the cluster, and waits until this member's learner has all of its state.
+async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>> {
+    let (file, replaces) = match source {
+        Source::Snapshot(restored) => (restored.database.clone(), None),
+        Source::OwnState(old) => (roles.home.path.join(RESCUE_FILE), old.record.known.cluster),
+    };
+    let Formed::With(members) = roles.form(replaces).await? else {
+        bail!(
+            "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed: stop all \
+             members, restore the same snapshot on each, and start them again"
+        );
+    };
+    roles.start_role(LearnerId);
+    roles.start_role(ProposerId);
+    let record = &roles.home.record;
+    let mut has_to_send = record.known.list.members[0].number == record.number;
+    let mut waiting = Waiting::begin();
+    while !is_loaded(&roles.cluster, LearnerId(record.number)).await {
+        if has_to_send {
+            has_to_send = !still_starting(send(&roles.cluster, &file)).await?;
+        }
+        synod_console::still_starting();
+        waiting.pause(format!("{} loads the cluster", record.known.list.members[0].name)).await;
+    }
+    Ok(members.cluster)
+}
+
+async fn is_loaded(cluster: &Cluster, learner: LearnerId) -> bool {
+    let freshness = async { rpc::connect(cluster, learner.into(), REPLY_TIMEOUT).await?.freshness().await };
+    freshness.await.ok().flatten().is_some_and(|it| it.stage == Some(Stage::Serving))
+}
+
+/// Restores the file. Returns false if the cluster doesn't answer.
+async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
+    let client = Client::connect(cluster.clone(), Options::default());
+    // The reader warns of a WAL, which is known to be empty.
+    let report = |line: &str| {
+        if !line.contains("WAL") {
+            info!("{line}");
+        }
+    };
+    match restore::load(&client, &cluster.limits, File::open(file)?, LoadOptions::default(), report).await {
+        Ok(_) | Err(LoadError::WrittenSince(_)) => Ok(true),
+        Err(LoadError::Restore(RestoreError::NoAnswer(_))) => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("cannot load {}", file.display())),
+    }
+}
+
+/// Asks the service manager to wait for `work`.
+async fn still_starting<T>(work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        synod_console::still_starting();
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = sleep(NOTIFY_INTERVAL) => {}
+        }
+    }
+}

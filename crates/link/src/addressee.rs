@@ -1,0 +1,110 @@
+//! Which of the roles at one address a new connection is for.
+//!
+//! Its first bytes say so: the server name of a TLS handshake, or else the greeting. They are only
+//! peeked at, so the role's own thread runs the whole handshake, and checks all that they claim.
+
+use std::io;
+
+use rustls::server::Acceptor;
+use synod_protocol::{NodeId, wire};
+
+use crate::handshake::HTTP_PREFIX;
+use crate::socket::Socket;
+use crate::tls::{HTTP, holder};
+
+/// More than the first message of a TLS client, and than any greeting.
+const MAX_PEEKED_BYTES: usize = 16 << 10;
+
+/// What the first bytes of a connection ask for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Addressee {
+    /// A node's name such as `a1`, if they name one.
+    holder: Option<String>,
+    /// Whether they ask for HTTP.
+    pub is_web: bool,
+}
+
+impl Addressee {
+    /// Waits for the first bytes. Those that make no sense name nobody.
+    pub async fn of(socket: &mut Socket) -> io::Result<Addressee> {
+        let mut known = 0;
+        loop {
+            let bytes = socket.peek_more(known, MAX_PEEKED_BYTES).await?;
+            match Addressee::parse(&bytes) {
+                None if (known + 1..MAX_PEEKED_BYTES).contains(&bytes.len()) => known = bytes.len(),
+                found => return Ok(found.unwrap_or_default()),
+            }
+        }
+    }
+
+    /// Whether the connection is for this node.
+    pub fn is(&self, node: NodeId) -> bool {
+        self.holder == Some(holder(node))
+    }
+
+    /// `None` if more bytes are needed.
+    fn parse(mut bytes: &[u8]) -> Option<Addressee> {
+        let (first, rest) = bytes.split_first_chunk()?;
+        let length = u32::from_le_bytes(*first) as usize;
+        if first == HTTP_PREFIX {
+            return Some(Addressee { holder: None, is_web: true });
+        }
+        if length <= wire::CAP_BEFORE_HELLO {
+            let holder = wire::addressee_of_greeting(rest.get(..length)?).map(holder);
+            return Some(Addressee { holder, is_web: false });
+        }
+        let mut tls = Acceptor::default();
+        while !bytes.is_empty() && tls.read_tls(&mut bytes).is_ok() {}
+        let Ok(accepted) = tls.accept().transpose()? else { return Some(Addressee::default()) };
+        let hello = accepted.client_hello();
+        Some(Addressee {
+            holder: hello.server_name().and_then(|name| name.split('.').next()).map(Into::into),
+            is_web: hello.alpn().is_some_and(|mut names| names.any(|name| name == HTTP)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::transport::handshake::{Greeting, Hello};
+    use synod_protocol::{AcceptorId, ClientId, Cluster, LearnerId};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Sends the bytes one by one, and closes the connection.
+    async fn addressee(bytes: &[u8]) -> Addressee {
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut caller = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        caller.set_nodelay(true).unwrap();
+        let mut socket = Socket::Tcp(port.accept().await.unwrap().0);
+        let send = async move {
+            for byte in bytes {
+                caller.write_all(&[*byte]).await.unwrap();
+                tokio::task::yield_now().await;
+            }
+        };
+        let (found, ()) = tokio::join!(Addressee::of(&mut socket), send);
+        let mut unread = Vec::new();
+        socket.into_stream().unwrap().read_to_end(&mut unread).await.unwrap();
+        assert_eq!(unread, bytes);
+        found.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_greeting_names_its_role_however_slowly_it_arrives() {
+        let (from, to) = (NodeId::from(ClientId(7)), NodeId::from(LearnerId(1)));
+        let hello = Hello::new(from, to, &Cluster::example((1, 1, 1), ""));
+        for greeting in [Greeting::Hello(hello), Greeting::AskRosters { from }] {
+            let mut frame = Vec::new();
+            wire::encode_greeting_to(to, &greeting, &mut frame);
+            assert_eq!(wire::decode_greeting(&frame[4..]).unwrap().0, greeting);
+            let found = addressee(&frame).await;
+            assert!(found.is(to) && !found.is(AcceptorId(1).into()) && !found.is_web);
+            assert_eq!(addressee(&frame[..frame.len() - 1]).await, Addressee::default());
+        }
+        assert!(addressee(b"GET /livez").await.is_web);
+        assert_eq!(addressee(b"no protocol at all").await, Addressee::default());
+    }
+}

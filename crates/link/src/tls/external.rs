@@ -1,0 +1,198 @@
+//! External certificates: those that an operator has made for etcd, and names with etcd's flags.
+//!
+//! A directory with `external.toml` has no certificates of its own, and refers to these. They name
+//! hosts and not processes, so one serves all roles of a host, and the `synod` command there.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use serde::{Deserialize, Serialize};
+
+use super::restrictions::{RestrictedClients, Restrictions, ServerAt, revoked_serials};
+use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, describe, inspect};
+
+/// The content of `external.toml`. Paths are absolute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ExternalCertificates {
+    /// The files of the certificate and of its key.
+    pub identity: [PathBuf; 2],
+    /// The same for outbound connections, if they differ.
+    pub client_identity: Option<[PathBuf; 2]>,
+    /// The trusted authorities. Without them, callers need no certificate.
+    pub authority: Option<PathBuf>,
+    /// A revocation list.
+    pub revoked: Option<PathBuf>,
+    /// Unless this is empty, the other side must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// Unless this is empty, the other side must name one of these hosts.
+    pub allowed_hosts: Vec<String>,
+    /// Unless this is empty, the only cipher suites of TLS 1.2. As in Go, those of TLS 1.3 are
+    /// fixed.
+    pub cipher_suites: Vec<String>,
+    /// Whether TLS 1.2 is refused.
+    pub refuses_tls12: bool,
+    /// Whether TLS 1.3 is refused.
+    pub refuses_tls13: bool,
+}
+
+impl ExternalCertificates {
+    /// The name of the file.
+    pub const FILE: &str = "external.toml";
+
+    /// The text of the file, unless a path isn't UTF-8.
+    pub fn text(&self) -> Option<String> {
+        toml::to_string(self).ok()
+    }
+
+    /// Whether this is the name of a cipher suite, supported or not.
+    pub fn is_cipher_suite(name: &str) -> bool {
+        // rustls has no names for the suites that it would never support.
+        let is_obsolete = name.starts_with("TLS_") && (name.contains("_RC4_") || name.contains("_3DES_"));
+        is_obsolete || (0..=u16::MAX).any(|number| is_called(number.into(), name))
+    }
+
+    /// Reads the file in `directory`, if it has one.
+    pub(super) fn read(directory: &Path) -> Result<Option<ExternalCertificates>, CredentialsError> {
+        let path = directory.join(ExternalCertificates::FILE);
+        match fs::read_to_string(&path) {
+            Ok(text) => {
+                toml::from_str(&text).map(Some).map_err(|why| CredentialsError::new(&path, why.to_string()))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound || !path.exists() => Ok(None),
+            Err(error) => Err(CredentialsError::unreadable(&path, error)),
+        }
+    }
+
+    /// The files that it refers to.
+    pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
+        let identities = self.identity.iter().chain(self.client_identity.iter().flatten());
+        identities.chain(&self.authority).chain(&self.revoked).map(PathBuf::as_path)
+    }
+
+    pub(super) fn load(&self, source: Source) -> Result<Credentials, CredentialsError> {
+        let refuse = |why: String| CredentialsError::new(&self.identity[0], why);
+        let (provider, versions) = self.algorithms().map_err(refuse)?;
+        // Only a gateway's certificate has no name that members verify.
+        let is_gateway = source.name.is_none();
+        let (verifier, by_host) = match &self.authority {
+            Some(authority) => {
+                self.verifiers(authority, &provider).map(|(clients, servers)| (clients, Some(servers)))?
+            }
+            None if is_gateway => (WebPkiClientVerifier::no_client_auth(), None),
+            None => return Err(refuse("members need an authority to verify each other".into())),
+        };
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions)
+            .map_err(|error| refuse(describe(&error)))?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_cert_resolver(identity(&self.identity, &provider)?);
+        server.send_tls13_tickets = 0;
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.alpn_protocols = if is_gateway { vec![b"h2".into(), HTTP.into()] } else { vec![HTTP.into()] };
+        // It trusts nobody, until a session sets the verifier for its host.
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions)
+            .map_err(|error| refuse(describe(&error)))?
+            .with_root_certificates(RootCertStore::empty())
+            .with_client_cert_resolver(identity(
+                self.client_identity.as_ref().unwrap_or(&self.identity),
+                &provider,
+            )?);
+        client.resumption = Resumption::disabled();
+        let expiry = inspect::names_and_expiry(&self.identity[0])
+            .map(|(_, seconds)| UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
+        Ok(Credentials {
+            client: client.into(),
+            server: server.into(),
+            verifier,
+            source: source.into(),
+            expiry,
+            by_host,
+        })
+    }
+
+    fn algorithms(&self) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), String> {
+        let mut provider = Arc::unwrap_or_clone(crypto::provider()?);
+        provider.cipher_suites.retain(|suite| {
+            if suite.tls13().is_some() {
+                return !self.refuses_tls13;
+            }
+            let is_listed = self.cipher_suites.iter().any(|name| is_called(suite.suite(), name));
+            !self.refuses_tls12 && (is_listed || self.cipher_suites.is_empty())
+        });
+        let mut versions = vec![&TLS13, &TLS12];
+        versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
+        if versions.is_empty() {
+            return Err("the allowed versions of TLS and cipher suites leave none to use: allow TLS 1.3, or a suite with \
+                        ECDHE and GCM or CHACHA20"
+                .into());
+        }
+        Ok((provider.into(), versions))
+    }
+
+    /// The verifiers of clients and of servers.
+    fn verifiers(
+        &self,
+        authority: &Path,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<(Arc<dyn ClientCertVerifier>, ServerAt), CredentialsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(authority)?);
+        let roots = Arc::new(roots);
+        let refuse =
+            |error: rustls::server::VerifierBuilderError| CredentialsError::new(authority, error.to_string());
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build();
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
+        let serials = self.revoked.as_deref().map(revoked_serials).transpose()?.unwrap_or_default();
+        let on_clients = Restrictions {
+            revoked_serials: serials.clone(),
+            common_names: self.allowed_common_names.clone(),
+            hosts: self.allowed_hosts.clone(),
+        };
+        // Where servers have other certificates than clients, the allowed names are the clients'.
+        let on_servers = match self.client_identity {
+            Some(_) => Restrictions { revoked_serials: serials, ..Restrictions::default() },
+            None => on_clients.clone(),
+        };
+        let clients = RestrictedClients::new(clients.map_err(refuse)?, on_clients);
+        Ok((Arc::new(clients), ServerAt::new(servers.map_err(refuse)?, on_servers)))
+    }
+}
+
+/// Whether Go has this name for the suite. It also takes those of ChaCha20 without their hash.
+fn is_called(suite: CipherSuite, name: &str) -> bool {
+    suite.as_str().map(|own| own.replace("TLS13_", "TLS_")).is_some_and(|own| {
+        own == name || name.ends_with("POLY1305") && own.strip_suffix("_SHA256") == Some(name)
+    })
+}
+
+fn identity(
+    [certificate, key]: &[PathBuf; 2],
+    provider: &CryptoProvider,
+) -> Result<Arc<SingleCertAndKey>, CredentialsError> {
+    let chain = certificates(certificate)?;
+    let text = fs::read(key).map_err(|error| CredentialsError::unreadable(key, error))?;
+    let secret = PrivateKeyDer::from_pem_slice(&text)
+        .map_err(|_| CredentialsError::new(key, "it has no private key".into()))?;
+    let both = CertifiedKey::from_der(chain, secret, provider).map_err(|error| {
+        CredentialsError::new(
+            certificate,
+            format!("it can't be used with {}: {}", key.display(), describe(&error)),
+        )
+    })?;
+    Ok(Arc::new(both.into()))
+}

@@ -1,0 +1,166 @@
+//! What an external certificate needs beyond its authority's signature.
+//!
+//! One authority may sign both members and etcd's clients, as kubeadm's does. So a member's
+//! certificate must name its host. Allowed names and revocation lists restrict it further. As in
+//! etcd, a revocation list is a set of serial numbers, whoever has signed it and whenever it ends.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+};
+use synod_protocol::{Cluster, NodeId};
+use webpki::EndEntityCert;
+use x509_cert::der::{AnyRef, Decode, Tag, Tagged};
+
+use super::{CredentialsError, Mismatch, common_name, has_name};
+
+/// Whether the certificate names the host of `node`. For a client, that of any member will do.
+pub(crate) fn names_host_of(certificate: &CertificateDer<'_>, cluster: &Cluster, node: NodeId) -> bool {
+    let mut members = cluster.nodes().chain(cluster.observers());
+    members.any(|(member, address)| {
+        (member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
+    })
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// The serial numbers in a file of revocation lists, in PEM or DER.
+pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, CredentialsError> {
+    let bytes = std::fs::read(path).map_err(|error| CredentialsError::unreadable(path, error))?;
+    let unreadable = || CredentialsError::new(path, "it isn't a revocation list, in PEM or DER".into());
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+    let mut lists = lists.map_err(|_| unreadable())?;
+    if lists.is_empty() {
+        lists.push(bytes.into());
+    }
+    let serials: Option<Vec<_>> = lists.iter().map(|list| serials_in(list)).collect();
+    Ok(serials.ok_or_else(unreadable)?.into_iter().flatten().collect())
+}
+
+/// Reads a list of version 1 or 2 (RFC 5280, 5.1). The parsers of our libraries lack the first.
+fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
+    fn items<'a>(sequence: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
+        sequence.decode_as().ok()
+    }
+    let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
+    let issued =
+        fields.iter().position(|field| matches!(field.tag(), Tag::UtcTime | Tag::GeneralizedTime))?;
+    let Some(entries) = fields[issued..].iter().find(|field| field.tag() == Tag::Sequence) else {
+        return Some(Vec::new());
+    };
+    items(entries)?.iter().map(|entry| Some(items(entry)?.first()?.value().to_vec())).collect()
+}
+
+/// An empty list of names allows all.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Restrictions {
+    pub(super) revoked_serials: BTreeSet<Vec<u8>>,
+    pub(super) common_names: Vec<String>,
+    pub(super) hosts: Vec<String>,
+}
+
+impl Restrictions {
+    fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+        let is_revoked =
+            |one| EndEntityCert::try_from(one).is_ok_and(|one| self.revoked_serials.contains(one.serial()));
+        if is_revoked(own) || intermediates.iter().any(is_revoked) {
+            return Err(CertificateError::Revoked.into());
+        }
+        if !self.common_names.is_empty() && common_name(own).is_none_or(|it| !self.common_names.contains(&it))
+        {
+            return Err(refusal("the certificate has none of the allowed common names".into()));
+        }
+        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| has_name(own, host)) {
+            return Err(refusal("the certificate has none of the allowed host names".into()));
+        }
+        Ok(())
+    }
+}
+
+fn refusal(why: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
+}
+
+/// Verifies clients by their authority and by the restrictions.
+#[derive(Debug)]
+pub(super) struct RestrictedClients {
+    authority: Arc<dyn ClientCertVerifier>,
+    restrictions: Restrictions,
+}
+
+impl RestrictedClients {
+    pub(super) fn new(
+        authority: Arc<dyn ClientCertVerifier>,
+        restrictions: Restrictions,
+    ) -> RestrictedClients {
+        RestrictedClients { authority, restrictions }
+    }
+}
+
+impl ClientCertVerifier for RestrictedClients {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.authority.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.authority.verify_client_cert(certificate, intermediates, now)?;
+        self.restrictions.check(certificate, intermediates).map(|()| verified)
+    }
+
+    signatures_by_authority!();
+}
+
+/// Verifies a server by the host at which it is dialed. The session's server name only selects the
+/// role there.
+#[derive(Clone, Debug)]
+pub(super) struct ServerAt {
+    authority: Arc<WebPkiServerVerifier>,
+    restrictions: Arc<Restrictions>,
+    host: String,
+}
+
+impl ServerAt {
+    /// It accepts nobody without [`ServerAt::at`].
+    pub(super) fn new(authority: Arc<WebPkiServerVerifier>, restrictions: Restrictions) -> ServerAt {
+        ServerAt { authority, restrictions: restrictions.into(), host: String::new() }
+    }
+
+    pub(super) fn at(&self, address: &str) -> ServerAt {
+        ServerAt { host: host_of(address).into(), ..self.clone() }
+    }
+}
+
+impl ServerCertVerifier for ServerAt {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _role: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let host = ServerName::try_from(self.host.as_str()).map_err(|_| CertificateError::NotValidForName)?;
+        if !has_name(certificate, &self.host) {
+            return Err(refusal(format!("its certificate doesn't name the host {}", self.host)));
+        }
+        let verified = self.authority.verify_server_cert(certificate, intermediates, &host, ocsp, now)?;
+        self.restrictions.check(certificate, intermediates).map(|()| verified)
+    }
+
+    signatures_by_authority!();
+}

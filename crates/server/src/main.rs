@@ -1,0 +1,188 @@
+//! `synod-server`: a host's acceptor, proposer, learner and gateway in one process. This file turns
+//! its flags into a plan, which the gateway's `composition` runs.
+
+mod selection;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use clap::{CommandFactory, Parser};
+use synod_console::cluster::{ClusterFileError, ClusterFlags, check_listen};
+use synod_console::{local_cluster, log};
+use synod_daemon::{Failure, LogFormat};
+use synod_gateway::composition::{
+    self, Engine, RolePlan, ServerPlan, is_own_address, run_program, stop_request,
+};
+use synod_gateway::like_etcd;
+use synod_gateway::settings::Settings;
+use synod_protocol::cluster::tables;
+use synod_protocol::{ClientId, Cluster, NodeId};
+use tracing::{info, warn};
+
+use selection::Selection;
+
+const PROGRAM: &str = "synod-server";
+/// The ports of the cluster that runs without a file.
+const LOCAL_ADDRESS: &str = "127.0.0.1:7101";
+const LOCAL_GATEWAY: &str = "127.0.0.1:2379";
+
+const AFTER_HELP: &str = "Examples:\n  synod-server\n  synod-server --cluster cluster.toml --data-dir /var/lib/synod --new-cluster\n\n\
+    Without a cluster file, it serves a cluster of one host on loopback, with its data in ~/.local/share/synod/server.\n\n\
+    With --like-etcd as its first argument, or under the name etcd, it takes etcd's flags instead: see --like-etcd --help.\n\n\
+    SIGTERM and SIGINT drain the gateway, hand the lead over, and stop the roles. A role whose data can't be used stops alone. \
+    Exit codes: 0 stopped as asked, 1 failed, 2 started wrongly, 3 no role is left; after 2 and 3, starting it again won't help.";
+
+/// Synod's server: a host's acceptor, proposer, learner and gateway in one process
+#[derive(Debug, Parser)]
+#[command(name = PROGRAM, version, about = "Synod's server: a host's acceptor, proposer, learner and gateway in one process", long_about = None, after_help = AFTER_HELP)]
+struct Flags {
+    #[command(flatten)]
+    cluster: ClusterFlags,
+    #[command(flatten)]
+    selection: Selection,
+    /// Directory for the roles' directories, such as a1 and l1; created if missing
+    #[arg(long, env = "SYNOD_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The acceptor's directory, if it lies elsewhere: synod-acceptor's --data-dir
+    #[arg(long, env = "SYNOD_ACCEPTOR_DIR", value_name = "DIR")]
+    acceptor_dir: Option<PathBuf>,
+    /// The learner's directory, if it lies elsewhere: synod-learner's --data-dir
+    #[arg(long, env = "SYNOD_LEARNER_DIR", value_name = "DIR")]
+    learner_dir: Option<PathBuf>,
+    /// Form the cluster, once all its acceptors answer and none belongs to a cluster. It may stay
+    /// set, except before a restore
+    #[arg(long, env = "SYNOD_NEW_CLUSTER")]
+    new_cluster: bool,
+    /// Where the keys are: in memory, with checkpoints on disk; or on disk, for data larger than
+    /// memory
+    #[arg(long, env = "SYNOD_ENGINE", value_enum, default_value_t = Engine::Memory)]
+    engine: Engine,
+    /// Set a tuning key, over environment and file; may be repeated. synod-learner --help lists the
+    /// keys
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Format of log lines on standard error
+    #[arg(long, env = "SYNOD_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
+    log_format: LogFormat,
+    /// What is logged: error, warn, info, debug, trace, or by module (info,synod_proposer=debug)
+    #[arg(long, env = "SYNOD_LOG", value_name = "FILTER", default_value = "info")]
+    log: String,
+    /// Stop when standard input closes, so that this process doesn't outlive its supervisor
+    #[arg(long)]
+    lifeline: bool,
+    #[command(flatten, next_help_heading = "The gateway")]
+    gateway_settings: Settings,
+}
+
+fn main() -> ExitCode {
+    if let Some(arguments) = like_etcd::etcd_arguments(std::env::args()) {
+        return like_etcd::main(PROGRAM, &arguments);
+    }
+    let mut flags = Flags::parse();
+    log::detach();
+    run_program(PROGRAM, async {
+        synod_daemon::begin_server(&flags.log, flags.log_format)?;
+        let _claim = if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster()?) } else { None };
+        composition::serve(flags.plan()?, stop_request(flags.lifeline)?).await
+    })
+}
+
+impl Flags {
+    /// Writes the file of a cluster on loopback. The `synod` command finds it while the result
+    /// lives.
+    fn use_local_cluster(&mut self) -> Result<File> {
+        // These flags show that a cluster file was meant, and forgotten.
+        if self.selection.names_roles()
+            || self.new_cluster
+            || self.acceptor_dir.is_some()
+            || self.learner_dir.is_some()
+        {
+            return Err(ClusterFileError::Unnamed.into());
+        }
+        let directory = self.data_dir.clone().or_else(local_cluster::server_directory);
+        let directory =
+            directory.ok_or_else(|| Failure::configuration("this user has no home: set --data-dir"))?;
+        let claim = local_cluster::claim(&directory)
+            .with_context(|| format!("cannot use {}", directory.display()))?;
+        let claim = claim.with_context(|| format!("a cluster runs in {} already", directory.display()))?;
+        let file = directory.join(local_cluster::FILE);
+        if !file.exists() {
+            let mut names = directory.read_dir()?.flatten().map(|entry| entry.file_name());
+            if names.any(|name| synod_operator::membership::parse_node(&name.to_string_lossy()).is_ok()) {
+                return Err(ClusterFileError::Unnamed.into());
+            }
+            let address = self.selection.listen().unwrap_or(LOCAL_ADDRESS).replace("0.0.0.0:", "127.0.0.1:");
+            let gateways = Vec::from_iter(self.selection.gateway_or(LOCAL_GATEWAY));
+            let text = format!(
+                "name = \"local\"\ngateways = {gateways:?}\n{}",
+                tables((1, 1, 1), |_| address.clone())
+            );
+            Cluster::parse(&text, &[]).map_err(Failure::configuration)?;
+            let new = file.with_extension("new");
+            let written = std::fs::write(&new, text).and_then(|()| File::open(&new)?.sync_all());
+            written
+                .and_then(|()| std::fs::rename(&new, &file))
+                .with_context(|| format!("cannot write {}", file.display()))?;
+        }
+        info!("serves a cluster of one host, whose file is {}", file.display());
+        self.cluster.cluster = Some(file);
+        self.data_dir = Some(directory);
+        self.new_cluster = true;
+        Ok(claim)
+    }
+
+    fn plan(&self) -> Result<ServerPlan> {
+        let command = Flags::command();
+        let variables = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
+        let known: BTreeSet<String> = variables.chain(["SYNOD_ENDPOINTS"]).map(Into::into).collect();
+        let (overrides, unknown) =
+            synod_daemon::tuning_overrides(&self.set, &known, std::env::vars_os()).map_err(Failure::from)?;
+        let (cluster, settings) = self.cluster.load_with_settings(&overrides)?;
+        synod_daemon::warn_of_settings(&cluster, &settings, &unknown);
+        let (nodes, gateway) = self.selection.select(&cluster, is_own_address)?;
+        let mut roles = Vec::new();
+        for (node, listen) in nodes {
+            check_listen(&cluster, &listen)?;
+            synod_link::certificate_expiry(&cluster, node)?;
+            roles.push(RolePlan { node, listen, directory: self.directory_of(node)? });
+        }
+        if let Some(address) = &gateway {
+            if cluster.gateway_tls.is_none() {
+                check_listen(&cluster, address)?;
+            }
+            synod_link::check_gateway_credentials(&cluster)?;
+        }
+        let mut is_new_cluster = self.new_cluster;
+        if is_new_cluster && let Err(error) = synod_link::certificate_expiry(&cluster, ClientId(0).into()) {
+            warn!(%error, "leaves it to a server with client.pem to form the cluster");
+            is_new_cluster = false;
+        }
+        let gateway_settings = self.gateway_settings.clone();
+        Ok(ServerPlan {
+            cluster,
+            settings,
+            roles,
+            engine: self.engine,
+            gateway,
+            gateway_settings,
+            is_new_cluster,
+        })
+    }
+
+    fn directory_of(&self, node: NodeId) -> Result<PathBuf, Failure> {
+        let own = match node {
+            NodeId::Acceptor(_) => &self.acceptor_dir,
+            NodeId::Learner(_) => &self.learner_dir,
+            NodeId::Proposer(_) | NodeId::Client(_) => return Ok(PathBuf::new()),
+        };
+        let directory = own.clone().or_else(|| Some(self.data_dir.as_ref()?.join(node.to_string())));
+        directory.ok_or_else(|| {
+            Failure::configuration(format!(
+                "{node} needs --data-dir DIR (SYNOD_DATA_DIR); nothing was started"
+            ))
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! Which roles of the cluster file a server runs, and which gateway.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use synod_console::host_check::host;
+use synod_daemon::Failure;
+use synod_operator::membership::parse_node;
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
+
+/// The value of `--gateway` for a server without one.
+const NONE: &str = "none";
+
+/// The flags that say what this host runs.
+#[derive(Debug, clap::Parser)]
+pub(crate) struct Selection {
+    /// Run the file's acceptor, proposer and learner with this id [default: those whose addresses
+    /// are this host's]
+    #[arg(long, env = "SYNOD_ID", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    id: Option<u16>,
+    /// Run these roles instead, such as a5,p2,l2
+    #[arg(long, env = "SYNOD_ROLES", value_name = "NAMES", value_delimiter = ',', value_parser = parse_node)]
+    roles: Vec<NodeId>,
+    /// Where the roles listen, instead of the address that they share in the cluster file (in a
+    /// container: 0.0.0.0:7101). Roles that aren't in the file need it
+    #[arg(long, env = "SYNOD_LISTEN", value_name = "ADDRESS")]
+    listen: Option<String>,
+    /// Where etcd's clients connect, or `none` [default: this host's entry of `gateways` in the
+    /// cluster file]
+    #[arg(long, env = "SYNOD_GATEWAY", value_name = "ADDRESS")]
+    gateway: Option<String>,
+}
+
+impl Selection {
+    pub(crate) fn names_roles(&self) -> bool {
+        self.id.is_some() || !self.roles.is_empty()
+    }
+
+    pub(crate) fn listen(&self) -> Option<&str> {
+        self.listen.as_deref()
+    }
+
+    pub(crate) fn gateway_or<'a>(&'a self, default: &'a str) -> Option<&'a str> {
+        Some(self.gateway.as_deref().unwrap_or(default)).filter(|address| *address != NONE)
+    }
+
+    /// The roles with the addresses at which they listen, and the gateway's. `is_own` says whether
+    /// an address is this host's.
+    pub(crate) fn select(
+        &self,
+        cluster: &Cluster,
+        is_own: impl Fn(&str) -> bool,
+    ) -> Result<(BTreeMap<NodeId, String>, Option<String>), Failure> {
+        let wrong = |text: String| Failure::configuration(format!("{text}; nothing was started"));
+        let listed = BTreeMap::from_iter(cluster.nodes().chain(cluster.observers()));
+        let mut nodes = self.roles.clone();
+        match self.id {
+            _ if !nodes.is_empty() => {}
+            Some(id) => {
+                nodes = vec![AcceptorId(id).into(), ProposerId(id).into(), LearnerId(id).into()];
+                if nodes.iter().any(|node| listed.contains_key(node)) {
+                    nodes.retain(|node| listed.contains_key(node));
+                }
+            }
+            None => nodes.extend(listed.iter().filter(|(_, address)| is_own(address)).map(|(node, _)| *node)),
+        }
+        let addresses = BTreeSet::from_iter(nodes.iter().filter_map(|node| listed.get(node).copied()));
+        if self.listen.is_some() && addresses.len() > 1 {
+            let all = Vec::from_iter(addresses).join(", ");
+            return Err(wrong(format!("--listen needs roles that share one address, and these have {all}")));
+        }
+        let mut roles = BTreeMap::new();
+        for node in nodes {
+            let address = self.listen().or(listed.get(&node).copied()).ok_or_else(|| {
+                wrong(format!("the cluster file has no {node}: correct --id or --roles, or set --listen for a new member"))
+            })?;
+            roles.insert(node, address.to_string());
+        }
+        let listed_gateway = || listed_gateway(cluster, &roles, &is_own).unwrap_or(NONE);
+        let gateway =
+            self.gateway_or(if self.gateway.is_none() { listed_gateway() } else { NONE }).map(String::from);
+        if roles.is_empty() && (gateway.is_none() || self.gateway.is_some()) {
+            // A name may not resolve yet, so a restart may help.
+            return Err(Failure::fatal(
+                "no address in the cluster file is this host's; nothing was started: name its roles with --id or --roles",
+            ));
+        }
+        Ok((roles, gateway))
+    }
+}
+
+/// This host's entry of `gateways`. Servers that share a host take its entries in the order of
+/// their learners.
+fn listed_gateway<'a>(
+    cluster: &'a Cluster,
+    roles: &BTreeMap<NodeId, String>,
+    is_own: impl Fn(&str) -> bool,
+) -> Option<&'a str> {
+    let hosts = BTreeSet::from_iter(roles.keys().filter_map(|node| cluster.address(*node)).map(host));
+    let gateways = || cluster.gateways.iter().map(String::as_str);
+    let learners =
+        || cluster.nodes().chain(cluster.observers()).filter(|(node, _)| matches!(node, NodeId::Learner(_)));
+    let neighbours = Vec::from_iter(learners().filter(|(_, address)| hosts.contains(host(address))));
+    let rank = neighbours.iter().position(|(node, _)| roles.contains_key(node));
+    let mut named = gateways().filter(|address| hosts.contains(host(address))).peekable();
+    if named.peek().is_some() {
+        return named.nth(if neighbours.is_empty() { 0 } else { rank? });
+    }
+    // An address that every host has, such as 0.0.0.0, is for those with a learner.
+    let is_anybodys = |address: &str| {
+        synod_protocol::cluster::is_loopback(address) || ["0.0.0.0", "::"].contains(&host(address))
+    };
+    let is_anothers = |address: &str| cluster.nodes().any(|(_, other)| host(other) == host(address));
+    gateways()
+        .filter(|it| !is_anothers(it) && (rank.is_some() || !is_anybodys(it)) && is_own(it))
+        .nth(rank.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    /// What a server on this host runs. Host 3 is a witness.
+    fn select(gateways: &str, own_host: &str, flags: &str) -> String {
+        let table = |count| {
+            Vec::from_iter((1..=count).map(|id| format!("{{ id = {id}, address = 's{id}:1' }}"))).join(",")
+        };
+        let text = format!(
+            "name = 'x'\ngateways = [{gateways}]\nacceptors = [{}]\nproposers = [{1}]\nlearners = [{1}]",
+            table(3),
+            table(2)
+        );
+        let selection = Selection::parse_from(format!("server {flags}").split_whitespace());
+        match selection.select(&Cluster::parse(&text, &[]).unwrap(), |address| {
+            [own_host, "0.0.0.0"].contains(&host(address))
+        }) {
+            Ok((roles, gateway)) => {
+                Vec::from_iter(roles.iter().map(|(node, at)| format!("{node}@{at}")).chain(gateway)).join(" ")
+            }
+            Err(failure) => format!("{}: {failure}", failure.exit_code()),
+        }
+    }
+
+    #[test]
+    fn a_host_runs_what_the_file_gives_it() {
+        let each = "'s1:9', 's2:9', 'front:9'";
+        assert_eq!(select(each, "s2", ""), "a2@s2:1 p2@s2:1 l2@s2:1 s2:9");
+        assert_eq!(select(each, "s3", ""), "a3@s3:1");
+        assert_eq!(select(each, "front", ""), "front:9");
+        assert_eq!(select("'0.0.0.0:9'", "s3", "--id 3"), "a3@s3:1");
+        assert_eq!(select("'0.0.0.0:9'", "other", "--id 1 --listen h:2"), "a1@h:2 p1@h:2 l1@h:2 0.0.0.0:9");
+        assert_eq!(select(each, "s1", "--roles a1,l1 --gateway none"), "a1@s1:1 l1@s1:1");
+        assert_eq!(select(each, "s4", "--id 4 --listen s4:1 --gateway s4:9"), "a4@s4:1 p4@s4:1 l4@s4:1 s4:9");
+        assert!(select("'0.0.0.0:9'", "other", "").starts_with("1: no address"));
+        assert!(select(each, "s1", "--id 4").starts_with("2: the cluster file has no a4"));
+        assert!(select(each, "s1", "--roles a1,a2 --listen h:2").contains("share one address"));
+    }
+}

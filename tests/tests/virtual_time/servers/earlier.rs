@@ -1,0 +1,98 @@
+//! Members whose directories have the layout, the addresses and the cluster version of release
+//! 0.1.1.
+
+use std::time::Duration;
+
+use serde_json::json;
+use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_protocol::cluster::{Settings, tables};
+use synod_protocol::{Cluster, ClusterVersion, NodeId};
+use tokio::time::sleep;
+
+use super::etcds::{Etcd, hosts};
+use super::{Running, until};
+use crate::for_seeds;
+
+fn member_of(members: &[Etcd], node: NodeId) -> &Etcd {
+    &members[node.to_string()[1..].parse::<usize>().unwrap() - 1]
+}
+
+/// Runs the roles and an ordinary gateway of each member, as that release did.
+fn start_as_before(members: &[Etcd]) -> (Cluster, Vec<Running>) {
+    let address = |node| {
+        let second = match node {
+            NodeId::Acceptor(_) => 65,
+            NodeId::Proposer(_) => 129,
+            _ => 193,
+        };
+        member_of(members, node).peer_url().replace("http://127.1.", &format!("127.{second}."))
+    };
+    let text =
+        format!("name = \"like-etcd\"\n[limits]\nvalue_bytes = 1572864\n{}", tables((3, 3, 3), address));
+    let mut cluster = Cluster::parse(&text, &[]).unwrap();
+    cluster.tuning.segment_bytes = 65_536;
+    let start = |member: &Etcd| {
+        std::fs::create_dir_all(member.directory()).unwrap();
+        std::fs::write(member.directory().join("cluster.toml"), &text).unwrap();
+        let own = cluster.nodes().filter(|(node, _)| member_of(members, *node).name == member.name);
+        let mut plan = ServerPlan {
+            cluster: cluster.clone(),
+            settings: Settings::default(),
+            roles: own
+                .map(|(node, at)| RolePlan {
+                    node,
+                    listen: at.into(),
+                    directory: member.directory().join(node.to_string()),
+                })
+                .collect(),
+            engine: Engine::Memory,
+            gateway: Some(member.address()),
+            gateway_settings: Default::default(),
+            is_new_cluster: true,
+        };
+        plan.settings.initial_cluster_version = ClusterVersion::V3;
+        plan.gateway_settings.name = Some(member.name.clone());
+        plan.gateway_settings.peer_urls = vec![member.peer_url()];
+        Running::start(&member.host, |stop| composition::serve(plan, stop))
+    };
+    let running = members.iter().map(start).collect();
+    (cluster, running)
+}
+
+#[test]
+fn members_of_an_earlier_release_keep_their_ids_and_change_once_upgraded() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        let (old, new) = (&all[..3], &all[3]);
+        let (cluster, mut running) = start_as_before(old);
+        until("three members", async || old[0].members().await.len() == 3).await;
+        old[0].put("a", "kept").await;
+        let before = old[0].members().await;
+        for (member, running) in old.iter().zip(&mut running) {
+            running.terminate().await;
+            member.start_new(old, "");
+            member.ready().await;
+            assert_eq!(member.get("a").await, "kept");
+            until("the same list", async || member.members().await == before).await;
+            let file = Cluster::read(member.directory().join("cluster.toml")).unwrap();
+            assert!(file.nodes().eq(cluster.nodes()));
+        }
+        old[2].kill();
+        sleep(Duration::from_secs(5)).await;
+        old[0].restart("");
+        old[0].ready().await;
+        assert_eq!(old[0].members().await, before, "a stopped member has left the list");
+        let entry = json!({"peerURLs": [new.peer_url()]});
+        assert!(old[0].change("add", entry.clone()).await.contains("synod admin upgrade"));
+
+        old[2].restart("");
+        old[2].ready().await;
+        synod_operator::upgrade(&cluster, Duration::from_secs(30), |_| {}).await.unwrap();
+        assert_eq!(old[0].change("add", entry).await, "");
+        new.join(old);
+        new.ready().await;
+        let mut after = new.members().await;
+        assert!(after.remove(&new.peer_url()).is_some());
+        assert_eq!(after, before);
+    });
+}

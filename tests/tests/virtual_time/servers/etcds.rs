@@ -1,0 +1,176 @@
+//! Hosts whose servers are started with etcd's flags, and called as etcd's tools would.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use synod_gateway::like_etcd::{self, MemberConfig};
+use synod_link::host::Host;
+use tokio::time::timeout;
+
+use super::{Running, page, request, until};
+use crate::json::{request_text, strip};
+use crate::seeds::folder;
+
+/// How long kubeadm waits for one call.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a gateway takes for any answer.
+const PATIENT: Duration = Duration::from_secs(30);
+
+pub(super) struct Etcd {
+    pub(super) name: String,
+    pub(super) host: Host,
+    /// The flags of the last start, beyond its name and addresses.
+    flags: RefCell<String>,
+    running: RefCell<Option<Running>>,
+}
+
+pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
+    std::array::from_fn(|index| Etcd {
+        name: format!("m{}", index + 1),
+        host: Host::add(),
+        flags: RefCell::default(),
+        running: RefCell::default(),
+    })
+}
+
+fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Etcd>) -> String {
+    let all = members.into_iter().map(|member| format!("{}={}", member.name, member.peer_url()));
+    format!("--initial-cluster {}", Vec::from_iter(all).join(","))
+}
+
+/// Starts a new cluster, and waits until it serves.
+pub(super) async fn found(members: &[Etcd], flags: &str) {
+    members.iter().for_each(|member| member.start_new(members, flags));
+    for member in members {
+        member.ready().await;
+    }
+}
+
+impl Etcd {
+    pub(super) fn peer_url(&self) -> String {
+        format!("http://{}:2380", self.host.address())
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("{}:2379", self.host.address())
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        folder().join(&self.name)
+    }
+
+    pub(super) fn start_new(&self, members: &[Etcd], flags: &str) {
+        self.flags.replace(format!("{} {flags}", initial_cluster(members)));
+        self.restart("");
+    }
+
+    pub(super) fn join<'a>(&'a self, others: impl IntoIterator<Item = &'a Etcd>) {
+        let all = initial_cluster(others.into_iter().chain([self]));
+        self.flags.replace(format!("{all} --initial-cluster-state existing"));
+        self.restart("");
+    }
+
+    /// Kills it if it runs, and starts it with these further flags.
+    pub(super) fn restart(&self, more: &str) {
+        self.kill();
+        let line = format!(
+            "--name {} --listen-peer-urls {} --listen-client-urls http://{} {} {more} --data-dir",
+            self.name,
+            self.peer_url(),
+            self.address(),
+            self.flags.borrow()
+        );
+        let mut arguments = Vec::from_iter(line.split_whitespace().map(String::from));
+        arguments.push(self.directory().to_str().unwrap().into());
+        let variables = BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), "65536".into())]);
+        let config = MemberConfig::read(&arguments, &variables).unwrap();
+        let running = Running::start(&self.host, |stop| like_etcd::run(config, stop));
+        self.running.replace(Some(running));
+    }
+
+    pub(super) fn kill(&self) {
+        assert!(!self.host.has_panicked(), "{} has panicked", self.name);
+        self.host.crash();
+        self.running.take();
+    }
+
+    pub(super) fn wipe(&self) {
+        self.kill();
+        let _may_be_absent = std::fs::remove_dir_all(self.directory());
+    }
+
+    /// Whether it was started, and not killed.
+    pub(super) fn is_started(&self) -> bool {
+        self.running.borrow().is_some()
+    }
+
+    /// The error with which it has ended by itself, if it has.
+    pub(super) fn error(&self) -> Option<String> {
+        self.running.borrow().as_ref()?.end.borrow().clone()
+    }
+
+    pub(super) async fn ended(&self) -> String {
+        self.running.take().unwrap().ended().await
+    }
+
+    pub(super) async fn ready(&self) {
+        until(&format!("{} to be ready", self.name), async || {
+            assert_eq!(self.error(), None, "{}", self.name);
+            page(&self.address(), "/readyz").await.0 == 200
+        })
+        .await;
+    }
+
+    /// The answer, or `Null` if none comes in this time.
+    pub(super) async fn call_within(&self, time: Duration, token: &str, call: &str, ask: Value) -> Value {
+        let (address, path) = (self.address(), format!("/v3/{call}"));
+        let answer = timeout(time, request(&address, &path, token, request_text(call, ask))).await;
+        let Ok(Some((_, text))) = answer else { return Value::Null };
+        let mut answer = text.parse().unwrap();
+        strip(&mut answer);
+        answer
+    }
+
+    pub(super) async fn call(&self, call: &str, ask: Value) -> Value {
+        self.call_within(PATIENT, "", call, ask).await
+    }
+
+    pub(super) async fn put(&self, key: &str, value: &str) {
+        let answer = self.call("kv/put", json!({"key": key, "value": value})).await;
+        assert!(answer["header"].is_object(), "{answer}");
+    }
+
+    pub(super) async fn get(&self, key: &str) -> Value {
+        self.call("kv/range", json!({"key": key})).await["kvs"][0]["value"].clone()
+    }
+
+    /// The entries of its list, by their first peer URL.
+    pub(super) async fn members(&self) -> BTreeMap<String, Value> {
+        by_url(&self.call("cluster/member/list", json!({})).await)
+    }
+
+    pub(super) async fn id_of(&self, member: &Etcd) -> Value {
+        json!({"ID": self.members().await[&member.peer_url()]["ID"]})
+    }
+
+    /// A change of the members. Returns its error's code and text, or an empty text.
+    pub(super) async fn change(&self, call: &str, ask: Value) -> String {
+        error_of(&self.call(&format!("cluster/member/{call}"), ask).await)
+    }
+}
+
+pub(super) fn by_url(answer: &Value) -> BTreeMap<String, Value> {
+    let members = answer["members"].as_array().into_iter().flatten();
+    members.map(|member| (member["peerURLs"][0].as_str().unwrap().into(), member.clone())).collect()
+}
+
+pub(super) fn error_of(answer: &Value) -> String {
+    match answer["message"].as_str() {
+        Some(text) => format!("{} {}", answer["code"], text.trim_start_matches("etcdserver: ")),
+        None if answer.is_null() => "no answer".into(),
+        None => String::new(),
+    }
+}

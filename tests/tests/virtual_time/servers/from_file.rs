@@ -1,0 +1,143 @@
+//! `synod-server` with a cluster file in which each host's roles share one address.
+
+use std::time::{Duration, SystemTime};
+
+use synod_client::{Client, Endpoints, Options};
+use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_link::host::Host;
+use synod_operator::membership::{Edit, reconfigure};
+use synod_operator::{certificates, current_leader, rpc};
+use synod_protocol::cluster::{Protection, tables};
+use synod_protocol::message::{FormStep, Formation};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, ProposerId};
+use tokio::time::sleep;
+
+use super::{Running, page, until};
+use crate::seeds::{folder, for_several_seeds, log_of};
+use crate::{for_seeds, seed};
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Three hosts. With an even seed they use TLS.
+struct Hosts {
+    hosts: [Host; 3],
+    cluster: Cluster,
+}
+
+impl Hosts {
+    fn new() -> Hosts {
+        let hosts = [(); 3].map(|()| Host::add());
+        let index = |node: synod_protocol::NodeId| node.to_string()[1..].parse::<usize>().unwrap() - 1;
+        let tables = tables((3, 3, 3), |node| format!("{}:7101", hosts[index(node)].address()));
+        let mut cluster =
+            Cluster::parse(&format!("name = 'x'\n[tuning]\nsegment_bytes = 65536\n{tables}"), &[]).unwrap();
+        if seed().is_multiple_of(2) {
+            certificates::make(&cluster, &folder().join("keys"), SystemTime::now()).unwrap();
+            cluster.protection = Protection::Tls(folder().join("keys"));
+        }
+        Hosts { hosts, cluster }
+    }
+
+    fn address(&self, id: u16) -> &str {
+        &self.cluster.acceptors[&AcceptorId(id)]
+    }
+
+    fn start(&self, id: u16) -> Running {
+        let own = self.cluster.nodes().filter(|(_, address)| *address == self.address(id));
+        let roles = own.map(|(node, listen)| RolePlan {
+            node,
+            listen: listen.into(),
+            directory: folder().join(node.to_string()),
+        });
+        let plan = ServerPlan {
+            cluster: self.cluster.clone(),
+            settings: Default::default(),
+            roles: roles.collect(),
+            engine: Engine::Memory,
+            gateway: Some(self.address(id).replace(":7101", ":2379")),
+            gateway_settings: Default::default(),
+            is_new_cluster: true,
+        };
+        Running::start(&self.hosts[usize::from(id) - 1], |stop| composition::serve(plan, stop))
+    }
+
+    async fn formation(&self, id: u16) -> Formation {
+        rpc::form(&self.cluster, AcceptorId(id), FormStep::Query, TIMEOUT).await.unwrap().0
+    }
+
+    fn client(&self) -> Client {
+        Client::connect(self.cluster.clone(), Options { deadline: TIMEOUT })
+    }
+}
+
+#[test]
+fn s12_servers_form_only_when_all_answer_and_none_is_open() {
+    for_several_seeds(2, async || {
+        let hosts = Hosts::new();
+        let mut servers = vec![hosts.start(1), hosts.start(2)];
+        sleep(TIMEOUT).await;
+        assert_eq!(hosts.formation(1).await, Formation::Empty, "a majority forms nothing");
+        servers.push(hosts.start(3));
+        let seed = Endpoints::new([hosts.address(2)]).protection(hosts.cluster.protection.clone());
+        Client::connect_to(seed).await.unwrap().put("a", "kept").await.unwrap();
+
+        // First the third acceptor shows that a cluster exists, and then only the learners do.
+        for wiped in [1..=2, 3..=3] {
+            for id in wiped {
+                servers[usize::from(id) - 1].terminate().await;
+                std::fs::remove_dir_all(folder().join(format!("a{id}"))).unwrap();
+                servers[usize::from(id) - 1] = hosts.start(id);
+            }
+            sleep(TIMEOUT / 4).await;
+            assert_eq!(hosts.formation(1).await, Formation::Empty, "S12: an empty acceptor was prepared");
+        }
+    });
+}
+
+#[test]
+fn a_role_stops_alone_and_the_server_ends_with_the_last() {
+    for_seeds(async || {
+        let hosts = Hosts::new();
+        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        let client = hosts.client();
+        client.put("a", "1").await.unwrap();
+        until("readiness", async || page(hosts.address(3), "/readyz").await.0 == 200).await;
+        let remove = async |remove| {
+            let edit = Edit { remove, survive: Some(0), ..Edit::default() };
+            reconfigure(&hosts.cluster, &edit, TIMEOUT, |_| {}).await.unwrap();
+        };
+        remove(vec![LearnerId(3).into()]).await;
+        until("the reason", async || page(hosts.address(3), "/readyz").await.1.contains("l3 was removed"))
+            .await;
+        let status = rpc::status(&hosts.cluster, LearnerId(3).into(), TIMEOUT).await;
+        assert!(status.unwrap_err().to_string().contains("l3 is stopped, though its server runs"));
+        let metrics = page(hosts.address(3), "/metrics").await.1;
+        for line in
+            ["synod_role_up{node=\"l3\"} 0", "synod_acceptor_open{node=\"a3\"} 1", "etcd_server_has_leader 1"]
+        {
+            assert!(metrics.lines().any(|found| found == line), "{line} in {metrics}");
+        }
+        assert_eq!(metrics.matches("# TYPE synod_info ").count(), 1);
+
+        hosts.hosts[0].crash();
+        client.put("a", "needs a3").await.unwrap();
+        servers[0] = hosts.start(1);
+        remove(vec![AcceptorId(3).into(), ProposerId(3).into()]).await;
+        assert!(servers[2].ended().await.contains("M10"));
+    });
+}
+
+#[test]
+fn a_server_that_stops_hands_the_lead_over() {
+    for_seeds(async || {
+        let hosts = Hosts::new();
+        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        hosts.client().put("a", "1").await.unwrap();
+        sleep(TIMEOUT / 4).await;
+        let leader = usize::from(current_leader(&hosts.cluster).await.unwrap().0) - 1;
+        servers[leader].terminate().await;
+        let log = log_of(hosts.hosts[leader].address());
+        assert!(log.contains("hands over"), "{log}");
+        until("a successor", async || current_leader(&hosts.cluster).await.is_some()).await;
+    });
+}
