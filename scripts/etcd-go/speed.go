@@ -101,7 +101,7 @@ type side struct {
 
 // Starts a new cluster. If it is the only one, its processes are named, for a profiler.
 func (s *side) start(isAlone bool) {
-	// Synod ignores these flags. The quota is far above what any case stores.
+	// Synod ignores the first flag. The quota is far above what any case stores.
 	program, flags := s.program, []string{"--snapshot-count=10000", fmt.Sprint("--quota-backend-bytes=", int64(64<<30))}
 	if outside.Must(os.Stat(program)).IsDir() {
 		program, flags = filepath.Join(program, "synod-gateway"), []string{"--like-etcd"}

@@ -13,11 +13,7 @@
 //! println!("{}", certificate(&history).unwrap_err());
 //! ```
 //!
-//! [`certificate`] trusts the slots in replies. It replays every reply in slot order, and checks
-//! that this order agrees with real time. It is fast and strict: a wrong order is a violation even
-//! if another order would explain the replies. [`search`] uses only calls, replies and times. Key
-//! by key (linearizability is local), it looks for any order that explains them. This is Wing and
-//! Gong's search (1993) with Lowe's memoization (2017), as in Porcupine.
+//! [`certificate`] trusts the slots in replies. It replays every reply in slot order, and checks that this order agrees with real time. It is fast and strict: a wrong order is a violation even if another order would explain the replies. [`search`] uses only calls, replies and times. Key by key (linearizability is local), it looks for any order that explains them. This is Wing and Gong's search (1993) with Lowe's memoization (2017), as in Porcupine.
 //!
 //! Time is any number that grows. If one call returns at the moment at which another begins, they
 //! overlap. A call of unknown outcome takes effect at any time after it began, or never. A call

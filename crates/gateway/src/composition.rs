@@ -191,9 +191,10 @@ impl Composition {
     ) -> Result<Option<T>> {
         tokio::select! {
             biased;
-            failure = self.roles.failed() => Err(failure.into()),
             () = stop => Ok(None),
+            // It may start more roles, so that one that has failed isn't the last.
             done = work => done.map(Some),
+            failure = self.roles.failed() => Err(failure.into()),
         }
     }
 

@@ -98,7 +98,10 @@ async fn open_home(config: &MemberConfig, directory: &DataDirectory) -> Result<H
     let found = directory.home(config)?;
     if let Some(home) = &found {
         let is_same = || Record::of_flags(config).is_ok_and(|new| new.formation == home.record.formation);
-        if home.record.known.cluster.is_some() || home.is_legacy || is_same() {
+        if home.record.known.cluster.is_some()
+            || home.is_legacy
+            || is_same() && !(config.joins && home.record.is_unlisted)
+        {
             return Ok(home.clone());
         }
         directory.set_aside(&home.path, "unformed")?;

@@ -106,8 +106,7 @@ impl Member<'_> {
                 let record = &self.roles.home.record;
                 let list = MemberList::of(&members.rosters.now).unwrap_or_default();
                 if list.cluster_id != record.known.list.cluster_id || list.by_id(record.own().id).is_none() {
-                    // Its acceptor has never been open, so the next start needn't keep it.
-                    self.update(|record| record.formation = 0).await?;
+                    self.update(|record| record.is_unlisted = true).await?;
                     bail!(
                         "the other members run a cluster that isn't the one of this --initial-cluster and --initial-cluster-token, or \
                          that has removed this member. To join it, run `etcdctl member add`, and start with --initial-cluster-state existing"
@@ -215,6 +214,11 @@ impl Member<'_> {
             self.insist(&Change::Admit(own.id)).await;
             info!("this member is admitted, and votes");
         }
+        // All other members may leave while this one runs. Its own learner then leads clients to
+        // the new ones.
+        let mut seeds = Cluster { members: 0, ..cluster.clone() };
+        seeds.learners.append(&mut seeds.observers);
+        let cluster = if cluster.observers.is_empty() { cluster } else { &seeds };
         let client = Client::connect(cluster.clone(), Options { deadline: REQUEST_TIMEOUT });
         let mut served = Box::pin(self.wait_until_served(&client));
         let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();

@@ -120,7 +120,13 @@ impl Registry {
         self.known.send_if_modified(|known| {
             if roster.number >= known.roster {
                 let mut addresses = lock(&self.addresses);
-                addresses.retain(|(node, _)| roster.contains(*node));
+                // Whoever has an address answers there, so a former one mustn't be another
+                // member's.
+                let list = MemberList::of(roster).unwrap_or_default();
+                addresses.retain(|(node, address)| {
+                    let is_own = |member: &Entry| member.roles().iter().any(|(role, _)| role == node);
+                    roster.contains(*node) && list.at(std::slice::from_ref(address)).all(is_own)
+                });
                 addresses.extend(roster.nodes().map(|(node, address)| (*node, address.clone())));
             }
             if roster.number <= known.roster {

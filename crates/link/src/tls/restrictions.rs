@@ -164,3 +164,28 @@ impl ServerCertVerifier for ServerAt {
 
     signatures_by_authority!();
 }
+
+#[cfg(test)]
+mod tests {
+    use synod_protocol::cluster::tables;
+    use synod_protocol::{AcceptorId, ClientId};
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_counts_only_for_the_members_on_its_host() {
+        let address = |node| {
+            if node == NodeId::from(AcceptorId(2)) { "[::2]:1".into() } else { "one.example:1".into() }
+        };
+        let cluster = Cluster::parse(&format!("name = 'x'\n{}", tables((2, 1, 1), address)), &[]).unwrap();
+        let counts = |host: &str| {
+            let made = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
+            let nodes =
+                [AcceptorId(1).into(), AcceptorId(2).into(), AcceptorId(3).into(), ClientId(7).into()];
+            nodes.map(|node| names_host_of(made.cert.der(), &cluster, node))
+        };
+        assert_eq!(counts("other.example"), [false; 4], "another host");
+        assert_eq!(counts("one.example"), [true, false, false, true]);
+        assert_eq!(counts("::2"), [false, true, false, true]);
+    }
+}

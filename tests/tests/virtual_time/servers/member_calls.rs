@@ -42,6 +42,9 @@ fn a_cluster_grows_to_five_and_shrinks_to_its_last_member() {
             assert_eq!(all[4].change("remove", id).await, "5 member not found");
         }
         let last = &all[4];
+        let metrics = page(&last.address(), "/metrics").await.1;
+        assert!(metrics.contains("etcd_server_is_leader 1"), "{metrics}");
+        last.put("last", "without any member that it knew at its start").await;
         last.restart("");
         last.ready().await;
         assert_eq!([last.get("first").await, last.get("m3").await], ["kept"; 2]);

@@ -132,6 +132,23 @@ fn m10_a_removed_disk_ends_itself_and_one_that_is_to_join_does_not() {
 }
 
 #[test]
+fn m10_an_announced_acceptor_waits_through_any_rosters() {
+    let mut joins = World::empty();
+    let rosters = Rosters::formed(roster(3, &[(3, 33)])).into();
+    joins.form(FormStep::Join { disk: DISK, cluster: first().cluster(5, &Limits::default()), rosters });
+    for (number, announced, ends) in [(6, 1, false), (9, 1, false), (12, 2, true)] {
+        let mut reported = roster(number, &[(3, 33)]);
+        reported.annotate(String::new(), [AcceptorId(announced)]);
+        assert_eq!(
+            joins.batch([(P1, in_force(reported))]).halt.is_some(),
+            ends,
+            "M10: members number {number}"
+        );
+        joins.restart();
+    }
+}
+
+#[test]
 fn m2_only_its_own_leader_asks_for_a_vote() {
     let mut world = World::open();
     for from in [P2, L1, ADMIN] {
