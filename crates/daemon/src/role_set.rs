@@ -12,8 +12,9 @@ use std::{fmt, io, thread};
 use futures::future::join_all;
 use synod_link::{Listener as Port, LocalPort, host};
 use synod_protocol::cluster::Settings;
+use synod_protocol::transport::handshake::Hello;
 use synod_protocol::{Cluster, NodeId};
-use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::sync::{Mutex, Notify, broadcast, mpsc};
 use tokio::time::{Duration, timeout};
 use tracing::{Instrument, error, info};
 
@@ -97,6 +98,12 @@ impl RoleSet {
     /// The server's readiness and metrics.
     pub fn probes(&self) -> &Probes {
         self.reception.probes()
+    }
+
+    /// From here on, the hellos with which proposers and learners call, whether they are let in or
+    /// not.
+    pub fn hellos(&self) -> broadcast::Receiver<Hello> {
+        self.reception.hellos()
     }
 
     /// Lets the hosts of this cluster's nodes connect, if certificates are external.

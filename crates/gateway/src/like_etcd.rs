@@ -21,6 +21,7 @@ mod load;
 mod plan;
 mod roles;
 mod serving;
+mod sole_voter;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -97,7 +98,11 @@ async fn run_member(config: &MemberConfig, mut stop: Stop) -> Result<()> {
 async fn open_home(config: &MemberConfig, directory: &DataDirectory) -> Result<Home> {
     let found = directory.home(config)?;
     if let Some(home) = &found {
-        let is_same = || Record::of_flags(config).is_ok_and(|new| new.formation == home.record.formation);
+        let is_same = || {
+            Record::of_flags(config).is_ok_and(|new| {
+                new.formation == home.record.formation && new.value_bytes == home.record.value_bytes
+            })
+        };
         if home.record.known.cluster.is_some()
             || home.is_legacy
             || is_same() && !(config.joins && home.record.is_unlisted)

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use synod_protocol::NodeId;
-use synod_protocol::transport::handshake::HandshakeRefusal;
+use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
 use synod_protocol::wire::WireError;
 
 use crate::tls::{CredentialsError, Mismatch};
@@ -50,7 +50,20 @@ pub enum LinkError {
     OtherName(NodeId),
 }
 
+/// The caller's external certificate names its own address, but not the host of the member that it
+/// claims to be.
+#[derive(Debug, thiserror::Error)]
+#[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
+pub(crate) struct UnlistedHost(pub(crate) Hello);
+
 impl LinkError {
+    /// The hello of a caller that has proved its host, which is no known member's.
+    #[doc(hidden)]
+    pub fn hello_of_unlisted_host(&self) -> Option<&Hello> {
+        let LinkError::Io(error) = self else { return None };
+        error.get_ref()?.downcast_ref().map(|UnlistedHost(hello)| hello)
+    }
+
     /// Whether the caller's cluster file or certificate doesn't fit, so that waiting won't help.
     pub fn is_mismatch(&self) -> bool {
         match self {

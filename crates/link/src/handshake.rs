@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::connection::{FrameReader, Link};
-use crate::error::LinkError;
+use crate::error::{LinkError, UnlistedHost};
 use crate::local;
 use crate::outbox::Outbox;
 use crate::socket::{Detached, Socket};
@@ -162,6 +162,7 @@ pub async fn accept_socket(
     let tls = if is_http { None } else { credentials(cluster, &holder(own))? };
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
     stream.set_send_timeout()?;
+    let caller = stream.peer_address()?;
     let (incoming, outgoing) = open(cluster, stream, session).await?;
     let is_external = tls.is_some_and(|own| own.is_external());
     if is_http || incoming.is_http() {
@@ -173,7 +174,7 @@ pub async fn accept_socket(
         return Ok(Accepted::Web(tokio::io::join(incoming, outgoing)));
     }
     let pending = PendingLink::new((incoming, outgoing));
-    let (greeting, pending) = pending.authenticate(cluster, own, is_external).await?;
+    let (greeting, pending) = pending.authenticate(cluster, own, caller, is_external).await?;
     Ok(Accepted::Greeted(greeting, Box::new(pending)))
 }
 
@@ -253,6 +254,7 @@ impl PendingLink {
         self,
         cluster: &Cluster,
         own: NodeId,
+        caller: SocketAddr,
         is_external: bool,
     ) -> Result<(Greeting, PendingLink), LinkError> {
         let (greeting, mut pending) = self.read_greeting().await?;
@@ -275,6 +277,11 @@ impl PendingLink {
             }
             let refused = HandshakeRefusal::Certificate { refused_by: own, from };
             pending.greet(&Greeting::Refused(refused)).await?;
+            if let (true, Greeting::Hello(hello)) = (is_external, greeting)
+                && tls::has_name(&certificate, &caller.ip().to_canonical().to_string())
+            {
+                return Err(std::io::Error::other(UnlistedHost(hello)).into());
+            }
             return Err(LinkError::OtherName(from));
         }
         Ok((greeting, pending))

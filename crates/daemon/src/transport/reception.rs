@@ -9,8 +9,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
-use synod_protocol::Cluster;
-use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal};
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello};
+use synod_protocol::{Cluster, NodeId};
+use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Duration;
 use tracing::debug;
@@ -20,6 +21,9 @@ use crate::http;
 use crate::inbox::{Chore, Inbound, InboxHandle};
 use crate::probes::Probes;
 
+/// The hellos that wait for a slow subscriber.
+const KEPT_HELLOS: usize = 32;
+
 /// What the handshakes at all ports of a process share.
 pub(crate) struct Reception {
     /// With external certificates, its members say who may connect.
@@ -27,11 +31,17 @@ pub(crate) struct Reception {
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
     probes: Probes,
+    hellos: broadcast::Sender<Hello>,
 }
 
 impl Reception {
     pub(crate) fn new(cluster: Cluster, hosts: Arc<[String]>, probes: Probes) -> Arc<Reception> {
-        Arc::new(Reception { cluster: Mutex::new(cluster.into()), hosts, probes })
+        Arc::new(Reception {
+            cluster: Mutex::new(cluster.into()),
+            hosts,
+            probes,
+            hellos: broadcast::Sender::new(KEPT_HELLOS),
+        })
     }
 
     pub(crate) fn is_server(&self) -> bool {
@@ -40,6 +50,16 @@ impl Reception {
 
     pub(crate) fn probes(&self) -> &Probes {
         &self.probes
+    }
+
+    pub(crate) fn hellos(&self) -> broadcast::Receiver<Hello> {
+        self.hellos.subscribe()
+    }
+
+    fn on_hello(&self, hello: &Hello) {
+        if !matches!(hello.from, NodeId::Client(_)) {
+            let _may_have_no_subscriber = self.hellos.send(hello.clone());
+        }
     }
 
     fn cluster(&self) -> Arc<Cluster> {
@@ -124,6 +144,9 @@ impl Reception {
         let node = role.node();
         match accepted {
             Accepted::Greeted(greeting, caller) => {
+                if let Greeting::Hello(hello) = &greeting {
+                    self.on_hello(hello);
+                }
                 let waiting = disk_waits().get(&node).cloned();
                 if waiting.is_some() || role.loaded().await.is_none() {
                     let why = waiting.unwrap_or(HandshakeRefusal::NotServed { refused_by: node, from: node });
@@ -157,7 +180,10 @@ impl Reception {
             {
                 debug!(%error, "a peer disconnected during the handshake");
             }
-            Err(error) => role.chore(Chore::Refused(error.to_string())),
+            Err(error) => {
+                error.hello_of_unlisted_host().inspect(|hello| self.on_hello(hello));
+                role.chore(Chore::Refused(error.to_string()));
+            }
         }
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct Record {
     pub(super) source: Option<String>,
     pub(super) is_loaded: bool,
     pub(super) is_removed: bool,
+    /// Whether it has turned out to be a copy from before the cluster has grown.
+    pub(super) is_outdated: bool,
     /// Whether it has found the others in a cluster that doesn't list it.
     pub(super) is_unlisted: bool,
     /// Whether the last start had `--force-new-cluster`, which counts only once.

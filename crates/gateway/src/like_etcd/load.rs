@@ -56,7 +56,9 @@ impl Source {
         }
         let has_others = |home: &Home| {
             let Record { known, was_forced, .. } = &home.record;
-            !was_forced && known.list.members.len() > 1 && (known.cluster.is_some() || home.is_legacy)
+            !was_forced
+                && (known.list.members.len() > 1 || home.record.is_outdated)
+                && (known.cluster.is_some() || home.is_legacy)
         };
         Ok(directory.home(config)?.filter(has_others).map(Source::OwnState))
     }
@@ -96,7 +98,9 @@ pub(super) async fn load_if_asked(
     let path = directory.loading();
     let begun = Record::read(&path)?;
     let source = Source::find(config, directory, begun.as_ref().is_some_and(|record| record.is_loaded))?;
+    let value_bytes = plan::value_bytes(&config.flags)?;
     let begun = begun.filter(|record| match &source {
+        Some(Source::Snapshot(_)) if !record.is_loaded && record.value_bytes != value_bytes => false,
         Some(source) => record.source == Some(source.fingerprint()),
         None => record.is_loaded,
     });

@@ -19,8 +19,8 @@ use super::config::MemberConfig;
 use super::home::{Home, Record};
 use super::join::how_to_replace;
 use super::legacy::FORMING_FILE;
-use super::plan;
 use super::roles::{Formed, MemberRoles, with_announced};
+use super::{plan, sole_voter};
 use crate::composition::{Waiting, announce, form_new_cluster};
 use crate::error::EtcdError;
 use crate::member_list::{Change, Entry, MemberList, Registry, change};
@@ -51,7 +51,16 @@ pub(super) async fn serve(
     if home.record.is_removed {
         return Err(removed());
     }
+    if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
+        warn!(
+            "ignores --force-new-cluster, which has counted already: to use it again, start once without it"
+        );
+    }
     home.record.was_forced = config.forces_new_cluster();
+    if home.record.is_outdated {
+        home.save_record()?;
+        return Err(sole_voter::outdated(&home.record));
+    }
     let limit = home.record.value_bytes;
     if config.flags.number("max-request-bytes")?.is_some_and(|wanted| wanted as u64 != limit) {
         warn!("--max-request-bytes is {limit} here: 1.5 to 4 MiB, fixed at the first start");
@@ -84,9 +93,33 @@ struct Member<'a> {
 
 impl Member<'_> {
     async fn run(&self) -> Result<Infallible> {
-        if self.registry.known().cluster.is_none() && !self.roles.home.is_legacy {
+        let MemberRoles { server, cluster, home, .. } = self.roles;
+        let mut hellos = server.roles().hellos();
+        let mut listening = sole_voter::listening_time(self.config, &home.record, cluster);
+        if self.registry.known().cluster.is_none() && !home.is_legacy {
+            if !listening.is_zero() {
+                sole_voter::check_new(&mut hellos, &home.record, std::mem::take(&mut listening)).await?;
+            }
             self.form().await?;
         }
+        let serve = async {
+            if !listening.is_zero() {
+                sleep(listening).await;
+                // A caller's roster is compared with the acceptor's.
+                let _or_damaged = timeout(LEADER_WAIT, self.registry.settled()).await;
+            }
+            self.serve().await
+        };
+        tokio::select! {
+            biased;
+            () = sole_voter::until_outdated(&mut hellos, &self.registry) => {}
+            failed = serve => return failed,
+        }
+        self.update(|record| record.is_outdated = true).await?;
+        Err(sole_voter::outdated(&home.record))
+    }
+
+    async fn serve(&self) -> Result<Infallible> {
         self.roles.start_role(LearnerId);
         let loaded = async {
             self.roles.server.roles().loaded().await;

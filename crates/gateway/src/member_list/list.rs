@@ -147,13 +147,9 @@ impl MemberList {
     pub(crate) fn at(&self, urls: &[String]) -> impl Iterator<Item = &Entry> {
         let plain = |url: &String| address(url).to_lowercase().replacen("localhost:", "127.0.0.1:", 1);
         let wanted = Vec::from_iter(urls.iter().map(plain));
-        self.members.iter().filter(move |member| {
-            member
-                .peer_urls
-                .iter()
-                .chain(member.separate.iter().flatten())
-                .any(|url| wanted.contains(&plain(url)))
-        })
+        self.members
+            .iter()
+            .filter(move |member| member.peer_urls.iter().any(|url| wanted.contains(&plain(url))))
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Entry> {
@@ -195,9 +191,17 @@ impl MemberList {
         let mut next = self.clone();
         let not_found = || EtcdError::new(Code::NotFound, "member not found");
         let index = |id: &u64| self.members.iter().position(|member| member.id == *id).ok_or_else(not_found);
-        let check_unused = |id: &u64, urls| {
-            let is_taken = self.at(urls).any(|member| member.id != *id);
-            if is_taken { Err(precondition("Peer URLs already exists")) } else { Ok(()) }
+        let check_unused = |id: &u64, urls: &[String]| {
+            if self.at(urls).any(|member| member.id != *id) {
+                return Err(precondition("Peer URLs already exists"));
+            }
+            let mut others = self.members.iter().filter(|member| member.id != *id).flat_map(Entry::roles);
+            match others.find(|(_, taken)| taken == address(&urls[0])) {
+                Some((node, taken)) => Err(precondition(&format!(
+                    "release 0.1.1 has given {taken} to {node}: choose another port"
+                ))),
+                None => Ok(()),
+            }
         };
         match change {
             Change::Add { id, peer_urls, is_learner } => {

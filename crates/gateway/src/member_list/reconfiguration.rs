@@ -150,13 +150,11 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
     }
 }
 
-/// Refuses a roster of which no quorum answers, not counting one that is about to restart.
+/// Refuses a roster of which no quorum answers at its addresses, not counting one that is about to
+/// restart.
 async fn check_quorum(registry: &Registry, roster: &Roster, moved: Option<NodeId>) -> Result<(), EtcdError> {
-    let mut places = registry.addresses();
-    places.extend(roster.nodes().map(|(node, address)| (*node, address.clone())));
-    places.retain(|(node, _)| {
-        matches!(node, NodeId::Acceptor(_)) && roster.contains(*node) && Some(*node) != moved
-    });
+    let mut places = Vec::from_iter(roster.nodes().map(|(node, address)| (*node, address.clone())));
+    places.retain(|(node, _)| matches!(node, NodeId::Acceptor(_)) && Some(*node) != moved);
     let ask =
         |(node, address): (NodeId, String)| async move { registry.ask(node, &address).await.map(|_| node) };
     let mut replies: FuturesUnordered<_> = places.into_iter().map(ask).collect();

@@ -187,6 +187,44 @@ fn a_new_cluster_is_forced_once() {
 }
 
 #[test]
+fn s12_a_first_member_that_has_forgotten_the_others_is_no_second_cluster() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let first = &all[0];
+        found(&all[..1], "").await;
+        let copy = first.directory().with_extension("copy");
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-a")
+                .args([&first.directory(), &copy])
+                .status()
+                .unwrap()
+                .success()
+        );
+        for member in &all[1..] {
+            assert_eq!(first.change("add", entry(member, false)).await, "");
+            member.join([first]);
+            member.ready().await;
+        }
+        first.wipe();
+        sleep(Duration::from_secs(5)).await;
+        first.restart("");
+        assert!(first.ended().await.contains("no second cluster was formed"));
+        first.wipe();
+        std::fs::rename(copy, first.directory()).unwrap();
+        let led = || crate::seeds::log_of(first.host.address()).matches("leads").count();
+        let before = led();
+        first.restart("");
+        assert!(first.ended().await.contains("from before its cluster has grown"));
+        assert_eq!(led(), before, "S12: it has led");
+        all[1].put("a", "1").await;
+        first.host.isolate();
+        first.restart("");
+        assert!(first.ended().await.contains("from before its cluster has grown"));
+    });
+}
+
+#[test]
 fn members_with_different_tokens_form_no_cluster() {
     for_seeds(async || {
         let all = hosts::<2>();
@@ -195,6 +233,8 @@ fn members_with_different_tokens_form_no_cluster() {
         for member in &all {
             assert!(member.ended().await.contains("--initial-cluster-token"));
         }
+        all[1].start_new(&all, "--initial-cluster-token one --max-request-bytes 3000000");
+        sleep(Duration::from_secs(1)).await;
         found(&all, "--initial-cluster-token one").await;
     });
 }
