@@ -33,7 +33,7 @@ pub enum BackupError {
     /// The file is truncated: its end mark is missing.
     #[error("the backup is cut after {offset} bytes: it was copied or written only in part")]
     Cut {
-        /// Bytes up to the last whole part.
+        /// Where the file ends.
         offset: u64,
     },
     /// There are bytes after the end mark.
@@ -105,6 +105,9 @@ impl<R: Read> BackupReader<R> {
         let file_header = file_header();
         let mut found = Vec::new();
         input.by_ref().take(file_header.len() as u64).read_to_end(&mut found)?;
+        if (1..file_header.len()).contains(&found.len()) && file_header.starts_with(&found) {
+            return Err(BackupError::Cut { offset: found.len() as u64 });
+        }
         if found != file_header {
             return Err(BackupError::NotABackup);
         }
@@ -117,11 +120,11 @@ impl<R: Read> BackupReader<R> {
         if self.ended {
             return Ok(None);
         }
-        let frame_header = self.take(12)?;
+        let frame_header = self.take(0, 12)?;
         let (length, checksum) = frame_header.split_at(4);
         let length = u32::from_le_bytes(length.try_into().expect("four bytes"));
         let checksum = u64::from_le_bytes(checksum.try_into().expect("eight bytes"));
-        let chunk = self.take(u64::from(length))?;
+        let chunk = self.take(12, u64::from(length))?;
         if checksum != chained_checksum(self.checksum, length, &chunk) {
             return Err(BackupError::Damaged { offset: self.offset });
         }
@@ -147,10 +150,15 @@ impl<R: Read> BackupReader<R> {
         self.offset
     }
 
-    fn take(&mut self, length: u64) -> Result<Vec<u8>, BackupError> {
+    /// Reads the next bytes of a frame, of which `taken` are read already.
+    fn take(&mut self, taken: u64, length: u64) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         self.input.by_ref().take(length).read_to_end(&mut bytes)?;
-        if bytes.len() as u64 == length { Ok(bytes) } else { Err(BackupError::Cut { offset: self.offset }) }
+        if bytes.len() as u64 == length {
+            Ok(bytes)
+        } else {
+            Err(BackupError::Cut { offset: self.offset + taken + bytes.len() as u64 })
+        }
     }
 }
 
@@ -207,8 +215,10 @@ mod tests {
         let whole = written(&[b"first chunk", b"2", b"the third"]);
         assert_eq!(read(&whole).unwrap(), ["first chunk", "2", "the third"]);
         assert_eq!(read(&written(&[])).unwrap(), [""; 0]);
-        for cut in 0..whole.len() {
-            assert!(read(&whole[..cut]).is_err(), "cut at {cut}");
+        assert!(read(&[]).is_err());
+        for cut in 1..whole.len() {
+            let error = read(&whole[..cut]).unwrap_err();
+            assert!(matches!(error, BackupError::Cut { offset } if offset == cut as u64), "{cut}: {error}");
         }
         for bit in 0..8 * whole.len() {
             let mut damaged = whole.clone();
@@ -237,6 +247,6 @@ mod tests {
     fn i14_a_reader_takes_no_memory_for_a_false_length() {
         let mut bytes = file_header();
         bytes.extend_from_slice(&[0xff; 14]);
-        assert!(matches!(read(&bytes), Err(BackupError::Cut { offset: 12 })));
+        assert!(matches!(read(&bytes), Err(BackupError::Cut { offset: 26 })));
     }
 }
