@@ -3,6 +3,7 @@
 mod examples;
 mod prompt;
 mod tools;
+mod typos;
 
 use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;
@@ -142,7 +143,9 @@ pub(crate) fn run() -> ExitCode {
     if let Some(ended) = lock::guard::run_if_asked() {
         return ended;
     }
-    let matches = Arguments::with_examples().get_matches();
+    let words = Vec::from_iter(std::env::args_os());
+    let matches = typos::parse(&mut Arguments::with_examples(), Arguments::with_examples, &words)
+        .unwrap_or_else(|error| error.exit());
     let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Some commands need no cluster, and so no cluster file.
     if let Some(ended) = arguments.command.as_ref().and_then(|command| command.run_offline(false).transpose())

@@ -100,6 +100,33 @@ async fn put_get_and_delete_keep_data_and_messages_apart() {
 }
 
 #[tokio::test]
+async fn a_mistyped_word_is_refused_with_the_nearest_known_one() {
+    let cluster = cluster("typos").await;
+    for (line, advice) in [
+        ("put k --if-absnet", &["'--if-absent'", "KEY -- VALUE"][..]),
+        ("put k --if-absnet v", &["'--if-absent'"]),
+        ("put k --if-absnet --", &["'--if-absent'"]),
+        ("put k -5 --if-not-exists", &["'--if-absent'"]),
+        ("put k --ttl=60", &["'--lease'", "KEY -- VALUE"]),
+        ("put k --prev-kv", &["KEY -- VALUE"]),
+        ("set user v", &["'put'"]),
+        ("rm k", &["'delete'"]),
+        ("lease rm 1", &["'revoke'"]),
+    ] {
+        let as_arguments = cluster.synod(&Vec::from_iter(line.split(' ')), b"new").await;
+        for output in [as_arguments, cluster.synod(&[], line.as_bytes()).await] {
+            let said = messages(&output);
+            assert!(code(&output) == 2 && advice.iter().all(|words| said.contains(words)), "{line}: {said}");
+        }
+    }
+    assert_eq!(code(&cluster.synod(&["get", "k"], b"").await), 1);
+    for value in [&["-5"][..], &["-----BEGIN"], &["-- a comment"], &["--two words"], &["--", "--meant"]] {
+        cluster.synod(&[&["put", "k"], value].concat(), b"").await;
+        assert_eq!(cluster.synod(&["get", "k"], b"").await.stdout, value[value.len() - 1].as_bytes());
+    }
+}
+
+#[tokio::test]
 async fn usage_and_a_bad_cluster_file_exit_with_2() {
     let cluster = cluster("usage").await;
     for arguments in [&["put"][..], &["fly"], &["get", "k", "--fast"], &["workload", "--put", "90"]] {

@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 
 use super::Command;
 use super::DeadlineFlag;
-use crate::cli::examples;
+use crate::cli::{examples, typos};
 use crate::exit::{Exit, report_exit};
 use crate::input::utf8;
 use crate::invocation::{Invocation, Source};
@@ -126,7 +126,7 @@ fn parse(commands: &mut clap::Command, line: &str) -> Result<(Command, Option<Du
     if words.is_empty() {
         return Err(Exit::Ok);
     }
-    let parsed = commands.try_get_matches_from_mut(words).and_then(|matches| {
+    let parsed = typos::parse(commands, self::commands, words).and_then(|matches| {
         let has_deadline = matches.value_source("deadline_ms") == Some(ValueSource::CommandLine);
         let Line { deadline_flag, command } = Line::from_arg_matches(&matches)?;
         Ok((command, has_deadline.then(|| Duration::from_millis(deadline_flag.deadline_ms))))

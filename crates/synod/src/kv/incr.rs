@@ -7,7 +7,7 @@ use synod_operator::text;
 use crate::exit::Exit;
 use crate::invocation::Invocation;
 
-/// Add to a counter atomically, and print the sum
+/// Add to a counter atomically, and print the sum. The key keeps its lease
 #[derive(Debug, Args)]
 pub(crate) struct Incr {
     /// The counter: a key whose value is a whole number. One that isn't there counts as 0

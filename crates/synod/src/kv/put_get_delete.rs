@@ -43,7 +43,8 @@ pub(crate) struct Put {
     condition: Condition,
     /// The key
     key: String,
-    /// The value; read from standard input, any bytes, if it isn't given
+    /// The value; read from standard input, any bytes, if it isn't given. One that looks like a
+    /// --flag must follow `--`
     #[arg(allow_hyphen_values = true)]
     value: Option<String>,
 }

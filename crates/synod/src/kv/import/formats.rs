@@ -81,6 +81,8 @@ struct Doubts {
     /// Whether one of the latter has base64's padding, or decodes to readable text. Plain words
     /// hardly ever do.
     is_evident: bool,
+    /// Whether an unmarked object has a value in base64, and `flags` that may have been a number.
+    may_be_consuls: bool,
 }
 
 impl Doubts {
@@ -89,6 +91,9 @@ impl Doubts {
         let is_text =
             |bytes: Vec<u8>| str::from_utf8(&bytes).is_ok_and(|key| !key.contains(char::is_control));
         self.unmarked += 1;
+        self.may_be_consuls |=
+            object.get("flags").is_some_and(|flags| !flags.is_array() && !flags.is_object())
+                && BASE64_STANDARD.decode(value).is_ok_and(|value| !value.is_empty());
         if BASE64_STANDARD.decode(key).is_ok_and(is_text) && BASE64_STANDARD.decode(value).is_ok() {
             self.encoded += 1;
             let is_readable = |coded: &&str| {
@@ -109,6 +114,11 @@ impl Doubts {
             !self.is_evident || self.encoded < self.unmarked,
             "all keys and values look like base64, as in etcd's exports: add --from etcd to decode them, or \
              --from synod to store them as they are"
+        );
+        ensure!(
+            !self.may_be_consuls,
+            "an object has `flags` and a value that looks like base64, as in Consul's exports: add --from consul to \
+             decode the values, or --from synod to store them as they are"
         );
         Ok(())
     }
@@ -193,19 +203,18 @@ fn has_any(object: &Value, fields: &[&str]) -> bool {
 /// The program whose own fields the object has. Users add fields of their own to Synod's objects,
 /// so its marks win, and the others count only if they are numbers.
 fn writer(object: &Value) -> Option<Source> {
-    // etcd's JSON API writes its numbers in quotes.
-    let is_revision = |field: &str| {
-        object[field].is_number() || object[field].as_str().is_some_and(|text| text.parse::<u64>().is_ok())
+    // etcd's JSON API writes its numbers in quotes, and so do tools that convert exports.
+    let is_number = |field: &str| {
+        object[field].is_number()
+            || object[field].as_str().is_some_and(|text| text.trim().parse::<u64>().is_ok())
     };
     if has_any(object, &["created", "modified", "value_base64"]) {
         Some(Source::Synod)
-    } else if ["create_revision", "mod_revision", "createRevision", "modRevision"]
-        .into_iter()
-        .any(is_revision)
+    } else if ["create_revision", "mod_revision", "createRevision", "modRevision"].into_iter().any(is_number)
     {
         Some(Source::Etcd)
     } else {
-        (object["flags"].is_number() || object["Flags"].is_number()).then_some(Source::Consul)
+        ["flags", "Flags", "CreateIndex", "ModifyIndex"].into_iter().any(is_number).then_some(Source::Consul)
     }
 }
 
@@ -254,6 +263,10 @@ mod tests {
                 r"a= \xff=80",
             ),
             (r#"{"key":"YQ==","mod_revision":"2","value":"ODA="}"#, "a=80"),
+            (
+                r#"[{"key":"a","flags":"0","value":"ODA="},{"Key":"b","Flags":"0","Value":"ODA="}]"#,
+                "a=80 b=80",
+            ),
             (r#"{"header":{"revision":1}}"#, ""),
             (r#"{"key":"a","value":"abcd","created":1,"flags":0,"mod_revision":2}"#, "a=abcd"),
             (r#"{"key":"a","value":"abcd","flags":["x"],"mod_revision":"new"}"#, "a=abcd"),
@@ -274,6 +287,8 @@ mod tests {
             (r#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
             (r#"{"header":{},"count":3}"#, "no `kvs`"),
             (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
+            (r#"{"key":"a","flags":null,"value":"ODA="}"#, "--from consul"),
+            (r#"{"key":"a","flags":"0x2a","value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":0}"#, "needs a `value`"),
             (r#"{"key":"a","value":1}"#, "needs a `value`"),
             (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't copied"),

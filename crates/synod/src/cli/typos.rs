@@ -1,0 +1,106 @@
+//! Catches mistyped flags, and suggests commands and flags by meaning where spelling would mislead.
+//!
+//! The value of `put` may begin with a hyphen, so clap takes any unknown flag for it. A line with
+//! such a value is parsed again without that permission, which passes only after `--`.
+
+use std::ffi::OsStr;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{ArgMatches, Command, Error};
+
+/// Names that other programs have for one command. The first that exists here is suggested.
+const COMMANDS: &[&[&str]] = &[
+    &["put", "add", "grant", "set", "write", "create", "insert", "update", "new", "cas"],
+    &["get", "read", "cat", "show", "fetch"],
+    &["delete", "remove", "revoke", "del", "rm", "unset", "drop"],
+    &["list", "ls", "keys", "scan", "range", "export", "dump"],
+    &["incr", "increment", "incrby", "decr", "counter"],
+    &["watch", "subscribe", "tail", "follow"],
+    &["status", "health", "info", "ping", "endpoint"],
+    &["backup", "snapshot", "save"],
+    &["log", "history"],
+    &["txn", "transaction", "multi"],
+    &["lease", "ttl", "expire"],
+    &["keep", "keep-alive", "renew"],
+    &["admin", "members", "member"],
+];
+/// The same for flags.
+const FLAGS: &[&[&str]] = &[
+    &["lease", "ttl", "expire", "expires", "ex"],
+    &["if-absent", "if-not-exists", "if-missing", "nx"],
+    &["prefix", "recurse", "recursive"],
+    &["output", "write-out", "format", "json"],
+];
+
+/// Parses `words` with `commands`, which `build` has made.
+pub(super) fn parse(
+    commands: &mut Command,
+    build: fn() -> Command,
+    words: &[impl AsRef<OsStr>],
+) -> Result<ArgMatches, Error> {
+    let mut parsed = commands.try_get_matches_from_mut(words);
+    let is_doubtful = match &parsed {
+        Ok(matches) => {
+            let value = matches.subcommand_matches("put").and_then(|put| put.get_one::<String>("value"));
+            value.is_some_and(|value| is_flag(value))
+        }
+        // In `put KEY --flag VALUE`, clap blames the value.
+        Err(error) => error.kind() == ErrorKind::UnknownArgument,
+    };
+    if is_doubtful {
+        let strict = build()
+            .mut_subcommand("put", |put| put.mut_arg("value", |value| value.allow_hyphen_values(false)));
+        if let Err(error) = strict.try_get_matches_from(words)
+            && text(&error, ContextKind::InvalidArg).is_some_and(|word| is_flag(&word))
+        {
+            parsed = Err(error);
+        }
+    }
+    parsed.map_err(|error| advise(error, commands, words))
+}
+
+/// Whether a word has the form `--name` or `--name=value`.
+fn is_flag(word: &str) -> bool {
+    let name = word.strip_prefix("--").and_then(|rest| rest.split('=').next()).unwrap_or_default();
+    name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || "-_".contains(c))
+}
+
+fn text(error: &Error, kind: ContextKind) -> Option<String> {
+    error.get(kind).map(ToString::to_string)
+}
+
+fn synonym(table: &[&[&'static str]], typed: &str, exists: impl Fn(&str) -> bool) -> Option<&'static str> {
+    let typed = typed.to_lowercase();
+    table.iter().find(|names| names.contains(&typed.as_str()))?.iter().copied().find(|name| exists(name))
+}
+
+fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> Error {
+    // The subcommand in which a word stands.
+    let command_at = |typed: &str| {
+        let earlier = words.iter().map(AsRef::as_ref).take_while(|word| *word != typed);
+        earlier.fold(commands, |command, word| command.find_subcommand(word).unwrap_or(command))
+    };
+    if error.kind() == ErrorKind::InvalidSubcommand
+        && let Some(typed) = text(&error, ContextKind::InvalidSubcommand)
+        && let Some(name) =
+            synonym(COMMANDS, &typed, |name| command_at(&typed).find_subcommand(name).is_some())
+    {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name.into()));
+    }
+    if error.kind() == ErrorKind::UnknownArgument
+        && let Some(typed) = text(&error, ContextKind::InvalidArg).filter(|typed| is_flag(typed))
+    {
+        let command = command_at(&typed);
+        let exists = |name: &str| command.get_arguments().any(|flag| flag.get_long() == Some(name));
+        if let Some(name) = synonym(FLAGS, &typed[2..], exists) {
+            error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{name}")));
+            // Clap's usage line has its own guess.
+            error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
+        }
+        if command.get_name() == "put" {
+            let tip = "nothing was done; to store a value that looks like a flag, write `put KEY -- VALUE`";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
+    }
+    error
+}
