@@ -24,9 +24,11 @@ use crate::cache::Cache;
 use crate::client::{Client, Options};
 use crate::clock::{FOREVER, timeout_at};
 use crate::codec::{Codec, Encode, Json};
-use crate::connect::{ConnectError, Endpoints};
+use crate::connect::Endpoints;
+use crate::connect_error::ConnectError;
 use crate::driver::IMPLICIT_CLOSE_DEADLINE;
 use crate::error::Error;
+use crate::key_bounds::KeyBounds;
 use crate::lease::Lease;
 use crate::namespace::{Changes, Entry, Namespace};
 use crate::outcome::{At, CallError, Committed, ReadResult};
@@ -58,6 +60,7 @@ pub type BlockingClient = Blocking<Client>;
 /// iterators. It dereferences to `T` for the methods that never wait, such as [`Lock::token`], and
 /// [`Blocking::wait`] makes any other call.
 #[derive(Clone, Debug)]
+#[must_use = "dropping a handle releases what it holds, such as a lock or a lease"]
 pub struct Blocking<T> {
     // This is dropped first, so that a lock is released before its runtime stops.
     inner: T,
@@ -200,7 +203,6 @@ impl Blocking<Client> {
     }
 
     /// See [`Client::with_deadline`].
-    #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> BlockingClient {
         self.wrap(self.inner.with_deadline(deadline))
     }
@@ -216,6 +218,14 @@ impl Blocking<Client> {
         mut closure: impl FnMut(&Blocking<Transaction>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         block_on(self.inner.transact(|tx| std::future::ready(closure(&self.wrap(tx)))))
+    }
+
+    /// See [`Client::try_transact`].
+    pub fn try_transact<T, E: From<Error>>(
+        &self,
+        mut closure: impl FnMut(&Blocking<Transaction>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        block_on(self.inner.try_transact(|tx| std::future::ready(closure(&self.wrap(tx)))))
     }
 
     /// See [`Client::list`].
@@ -350,6 +360,11 @@ impl<C: Codec> Blocking<Namespace<C>> {
         block_on(self.inner.compare_and_swap(key, expected, new))
     }
 
+    /// See [`Namespace::counter`].
+    pub fn counter(&self, key: impl AsRef<[u8]>) -> Blocking<Counter> {
+        self.wrap(self.inner.counter(key))
+    }
+
     /// See [`Namespace::list`].
     pub fn list(&self) -> Iter<Entry<C::Value>, Error> {
         self.wrap(self.inner.list())
@@ -395,6 +410,26 @@ impl Blocking<Transaction> {
     /// See [`Transaction::first`].
     pub fn first<C: Codec>(&self, namespace: &Namespace<C>) -> Result<Option<Entry<C::Value>>, Error> {
         block_on(self.inner.first(namespace))
+    }
+
+    /// See [`Transaction::range`].
+    pub fn range<C: Codec>(
+        &self,
+        namespace: &Namespace<C>,
+        range: impl KeyBounds,
+        limit: usize,
+    ) -> Result<Vec<Entry<C::Value>>, Error> {
+        block_on(self.inner.range(namespace, range, limit))
+    }
+
+    /// See [`Transaction::put_keeping_lease`].
+    pub fn put_keeping_lease<C: Encode<V>, V>(
+        &self,
+        namespace: &Namespace<C>,
+        key: impl AsRef<[u8]>,
+        value: V,
+    ) -> Result<(), Error> {
+        block_on(self.inner.put_keeping_lease(namespace, key, value))
     }
 
     blocking! { Transaction: fn fence(&self, holder: &impl AsRef<Ticket>) -> Result<(), Error>; }

@@ -5,7 +5,6 @@
 //! changed, so each second the task reads the cluster's revision linearizably. Once the watch has
 //! reached that revision, the copy has every write that was acknowledged before that read began.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::pin::pin;
@@ -14,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use imbl::OrdMap;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyRange, RangeQuery, WatchEvent};
 use tokio::sync::{Notify, watch};
@@ -37,8 +37,10 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 /// A local copy of a [`Namespace`] that keeps itself up to date, created by [`Namespace::cache`].
 ///
 /// Reads need no network, and go on through outages. The copy always shows the keys as they were at
-/// one revision, so never a part of a transaction. It may lag: [`Cache::staleness`] says by how
-/// much, and [`Cache::sync`] catches up. Clones share the copy, which is dropped with the last one.
+/// one revision, but it may move on between two calls: to read several keys without seeing a part
+/// of a transaction, take a [`Cache::snapshot`]. It may lag: [`Cache::staleness`] says by how much,
+/// and [`Cache::sync`] catches up. Clones share the copy, which is dropped with the last one.
+#[must_use = "dropping a cache discards its copy"]
 pub struct Cache<C = Raw> {
     namespace: Namespace<C>,
     copy: watch::Receiver<Contents>,
@@ -49,14 +51,26 @@ pub struct Cache<C = Raw> {
     _task: Arc<JoinSet<()>>,
 }
 
+/// One revision of a [`Cache`], returned by [`Cache::snapshot`]. It never changes.
+#[must_use]
+pub struct CacheSnapshot<C = Raw> {
+    namespace: Namespace<C>,
+    keys: Values,
+    revision: Revision,
+}
+
+/// The value and the revision of each whole key. Clones share all that hasn't changed.
+type Values = OrdMap<Bytes, (Bytes, Revision)>;
+
 struct Contents {
-    /// The value and the revision of each whole key.
-    keys: BTreeMap<Bytes, (Bytes, Revision)>,
+    keys: Values,
     revision: Revision,
     /// How often `keys` has changed.
     updates: u64,
     /// The copy has every write that was acknowledged before this time.
     confirmed_at: Instant,
+    /// The latest refusal of the task's calls since it listed the keys, and when that came.
+    refusal: Option<(CallError, Instant)>,
 }
 
 impl<C: Codec> Namespace<C> {
@@ -92,8 +106,23 @@ impl<C: Codec> Cache<C> {
 
     /// All keys in order, at one revision. A value that can't be decoded is an error of its own.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = Result<Entry<C::Value>, Error>> + use<C> {
-        let (namespace, keys) = (self.namespace.clone(), self.copy.borrow().keys.clone());
-        keys.into_iter().map(move |(key, (value, revision))| namespace.entry(&key, value, revision))
+        self.snapshot().entries()
+    }
+
+    /// The copy's present revision, for reads that belong together. This copies no key, and delays
+    /// no update. While it is kept, so are the values that have been replaced since.
+    ///
+    /// ```no_run
+    /// # use synod_client::{Cache, Error, Json};
+    /// # fn example(accounts: Cache<Json<u64>>) -> Result<u64, Error> {
+    /// let snapshot = accounts.snapshot();
+    /// let total = snapshot.get("alice")?.unwrap_or(0) + snapshot.get("bob")?.unwrap_or(0);
+    /// # Ok(total)
+    /// # }
+    /// ```
+    pub fn snapshot(&self) -> CacheSnapshot<C> {
+        let copy = self.copy.borrow();
+        CacheSnapshot { namespace: self.namespace.clone(), keys: copy.keys.clone(), revision: copy.revision }
     }
 
     /// The revision that the copy shows.
@@ -128,12 +157,56 @@ impl<C: Codec> Cache<C> {
     pub async fn sync(&self) -> Result<(), Error> {
         let (called_at, mut copy) = (Instant::now(), self.copy.clone());
         self.confirm.notify_one();
-        let confirmed = async { copy.wait_for(|copy| copy.confirmed_at > called_at).await.is_ok() };
-        match timeout_at(called_at + self.namespace.client().driver().deadline(), confirmed).await {
-            Some(true) => Ok(()),
-            Some(false) => Err(Failure::Closed.into()),
-            None => Err(Failure::NoQuorum { trouble: None }.into()),
+        let result = |copy: &Contents| match &copy.refusal {
+            _ if copy.confirmed_at > called_at => Some(Ok(())),
+            Some((error, at)) if *at > called_at && !error.is_transient() => Some(Err(error.clone())),
+            _ => None,
+        };
+        let ended = async { result(&*copy.wait_for(|copy| result(copy).is_some()).await.ok()?) };
+        let driver = self.namespace.client().driver();
+        if let Some(ended) = timeout_at(called_at + driver.deadline(), ended).await {
+            return Ok(ended.ok_or(Failure::Closed)??);
         }
+        let refusal = self.copy.borrow().refusal.clone();
+        match refusal {
+            Some((error, at)) if at > called_at => Err(error.into()),
+            _ => Err(driver.diagnose().await.into()),
+        }
+    }
+}
+
+impl<C: Codec> CacheSnapshot<C> {
+    /// A key's value. This fails only if the value can't be decoded.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<C::Value>, Error> {
+        let key = self.namespace.key(key);
+        self.keys.get(&key).map(|(value, _)| self.namespace.decode(&key, value.clone())).transpose()
+    }
+
+    /// All keys in order. A value that can't be decoded is an error of its own.
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = Result<Entry<C::Value>, Error>> + use<C> {
+        let CacheSnapshot { namespace, keys, .. } = self.clone();
+        keys.into_iter().map(move |(key, (value, revision))| namespace.entry(&key, value, revision))
+    }
+
+    /// The revision that this shows.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+}
+
+impl<C> Clone for CacheSnapshot<C> {
+    fn clone(&self) -> Self {
+        CacheSnapshot { namespace: self.namespace.clone(), keys: self.keys.clone(), revision: self.revision }
+    }
+}
+
+impl<C> fmt::Debug for CacheSnapshot<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CacheSnapshot { namespace, revision, .. } = self;
+        f.debug_struct("CacheSnapshot")
+            .field("namespace", namespace)
+            .field("revision", revision)
+            .finish_non_exhaustive()
     }
 }
 
@@ -156,11 +229,17 @@ impl<C> fmt::Debug for Cache<C> {
 }
 
 async fn list(client: &Client, keys: KeyRange) -> Result<Contents, CallError> {
-    let (confirmed_at, mut list, mut keys) = (Instant::now(), client.list(keys), BTreeMap::new());
+    let (confirmed_at, mut list, mut keys) = (Instant::now(), client.list(keys), Values::new());
     while let Some(found) = list.next().await? {
         keys.insert(found.key, (found.record.value, found.record.stamp.modified));
     }
-    Ok(Contents { keys, revision: list.revision().unwrap_or(Revision::ZERO), updates: 0, confirmed_at })
+    Ok(Contents {
+        keys,
+        revision: list.revision().unwrap_or(Revision::ZERO),
+        updates: 0,
+        confirmed_at,
+        refusal: None,
+    })
 }
 
 /// The task that keeps a copy up to date.
@@ -177,6 +256,9 @@ impl Reflector {
         let Err(mut error) = self.follow().await;
         while error != Failure::Closed.into() {
             debug!(%error, "a cache lists its keys again");
+            if matches!(error, CallError::Failed(Failure::Refused(_) | Failure::Mismatch { .. })) {
+                self.copy.send_modify(|copy| copy.refusal = Some((error, Instant::now())));
+            }
             self.client.background().pause_before_retry().await;
             let Err(next) = self.list_and_follow().await;
             error = next;

@@ -4,17 +4,20 @@
 //! the client follows reconfigurations as it does with a file.
 
 use std::ffi::OsString;
+use std::fmt;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
-use synod_link::{LinkError, describe_cluster};
-use synod_protocol::cluster::{Protection, ReadError, port_of};
+use synod_link::{LinkError, describe_cluster_observed};
+use synod_protocol::cluster::{Protection, port_of};
 use synod_protocol::{ClientId, Cluster};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{Client, Options};
 use crate::clock::FOREVER;
+use crate::connect_error::ConnectError;
 use crate::driver::DEFAULT_DEADLINE;
 
 /// The pause before a seed is asked again.
@@ -29,37 +32,6 @@ pub struct Endpoints {
     addresses: Vec<String>,
     protection: Protection,
     timeout: Duration,
-}
-
-/// Why no client was created.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConnectError {
-    /// An address, a variable of the environment or a certificate's file is missing or wrong.
-    #[error("{0}")]
-    Invalid(String),
-    /// The cluster file can't be used.
-    #[error(transparent)]
-    File(#[from] ReadError),
-    /// Each address has refused this client's certificate, its lack of one, or its limits.
-    #[error(
-        "the cluster doesn't accept this client ({0}); if it uses TLS, name the certificates (SYNOD_TLS); if it runs an \
-         earlier release with its own [limits], use its cluster file"
-    )]
-    Mismatch(String),
-    /// No member has answered in time.
-    #[error(
-        "no member of a cluster has answered ({0}); name acceptors, proposers or learners that are up, not a gateway; a new \
-         cluster needs `synod admin form` first"
-    )]
-    Unreachable(String),
-}
-
-impl ConnectError {
-    /// Whether connecting may succeed later without a change of the settings.
-    pub fn is_retryable(&self) -> bool {
-        matches!(self, ConnectError::Unreachable(_))
-    }
 }
 
 impl Endpoints {
@@ -98,31 +70,96 @@ impl Endpoints {
             port_of(address)
                 .map_err(|why| ConnectError::Invalid(format!("the address {address:?} {why}")))?;
         }
+        // The members that the first seed has named, and that seed.
+        let roster = &OnceLock::new();
         let ask = |index: usize, pause| async move {
             sleep(pause).await;
+            let address = &self.addresses[index];
             let own_id = ClientId(host::random());
+            let on_roster = |cluster: &Cluster| _ = roster.get_or_init(|| (cluster.clone(), index));
             (
                 index,
-                describe_cluster(&self.addresses[index], &self.protection, own_id, DEFAULT_DEADLINE).await,
+                describe_cluster_observed(address, &self.protection, own_id, DEFAULT_DEADLINE, on_roster)
+                    .await,
             )
         };
         let mut asked: FuturesUnordered<_> =
             (0..self.addresses.len()).map(|index| ask(index, Duration::ZERO)).collect();
-        let (end, mut errors) =
-            (Instant::now() + self.timeout, vec!["no answer".to_string(); self.addresses.len()]);
+        let end = Instant::now() + self.timeout;
+        let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
         while let Ok(Some((index, reply))) = timeout_at(end, asked.next()).await {
-            let is_final = matches!(&reply, Err(error) if error.is_mismatch() || matches!(error, LinkError::OtherHost(_)));
-            errors[index] = match reply {
+            seeds[index] = match reply {
                 Ok(Some(cluster)) => return Ok(cluster),
-                Ok(None) => "knows no members yet".into(),
+                Ok(None) => Seed::Unformed,
                 Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
-                Err(error) => error.to_string(),
+                Err(error) => Seed::Failed(error),
             };
-            asked.extend((!is_final).then(|| ask(index, RETRY_PAUSE)));
+            asked.extend((!seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
         }
-        let errors = self.addresses.iter().zip(errors).map(|(address, error)| format!("{address}: {error}"));
-        let errors = Vec::from_iter(errors).join("; ");
-        Err(if asked.is_empty() { ConnectError::Mismatch(errors) } else { ConnectError::Unreachable(errors) })
+        let why = self.explain(&seeds, roster.get());
+        Err(if asked.is_empty() { ConnectError::Mismatch(why) } else { ConnectError::Unreachable(why) })
+    }
+
+    /// Says why no cluster was found. The seed that got furthest decides the advice.
+    fn explain(&self, seeds: &[Seed], roster: Option<&(Cluster, usize)>) -> String {
+        let all = self.addresses.iter().zip(seeds).map(|(address, seed)| format!("{address}: {seed}"));
+        let all = Vec::from_iter(all).join("; ");
+        if seeds.iter().any(|seed| matches!(seed, Seed::Failed(error) if error.is_mismatch())) {
+            format!(
+                "the cluster doesn't accept this client ({all}); if it uses TLS, name the certificates (SYNOD_TLS); if it \
+                 runs an earlier release with its own [limits], use its cluster file"
+            )
+        } else if let Some((cluster, index)) = roster {
+            let members =
+                Vec::from_iter(cluster.nodes().map(|(node, address)| format!("{node} at {address}")));
+            format!(
+                "{} has answered, and names the members {}, but connecting there has failed ({}); a client must reach the \
+                 members at these addresses, or use a cluster file with those at which it does",
+                self.addresses[*index],
+                members.join(", "),
+                seeds[*index]
+            )
+        } else if seeds.iter().any(|seed| matches!(seed, Seed::Unformed)) {
+            format!(
+                "the members that answer know no cluster yet ({all}); a new cluster needs `synod admin form` first; \
+                 otherwise see whether its acceptors are up"
+            )
+        } else if seeds.iter().all(Seed::is_final) {
+            all
+        } else if seeds.iter().all(|seed| matches!(seed, Seed::Silent)) {
+            format!(
+                "connecting ran out of time after {:?} ({all}); allow more time, or check the addresses and the network",
+                self.timeout
+            )
+        } else {
+            format!(
+                "no member of a cluster has answered ({all}); name acceptors, proposers or learners that are up, not a gateway"
+            )
+        }
+    }
+}
+
+/// The latest result of asking one address.
+enum Seed {
+    Silent,
+    Unformed,
+    Failed(LinkError),
+}
+
+impl Seed {
+    /// Whether asking again won't help.
+    fn is_final(&self) -> bool {
+        matches!(self, Seed::Failed(error) if error.is_mismatch() || matches!(error, LinkError::OtherHost(_)))
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Seed::Silent => f.write_str("no answer"),
+            Seed::Unformed => f.write_str("knows no members yet"),
+            Seed::Failed(error) => error.fmt(f),
+        }
     }
 }
 

@@ -213,6 +213,7 @@ impl Driver {
             Request::StartWatch(reply_to, _) if reply_to.is_closed() => {}
             Request::StartWatch(reply_to, keys) => self.session.start_watch(reply_to, keys),
             Request::Settle(reply_to, deadline) => self.session.settle(reply_to, now + deadline),
+            Request::Diagnose(reply_to) => self.session.diagnose(reply_to),
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
             Request::CancelDroppedWatches => self.has_dropped_watches = true,
@@ -234,6 +235,7 @@ impl Driver {
                 }
             }
             Event::Cluster(cluster) => {
+                self.session.set_cluster_unknown(false);
                 if self.cluster_id.replace(cluster).is_some_and(|known| known != cluster) {
                     self.shared.cluster_generation.fetch_add(1, Ordering::Relaxed);
                     self.session.on_cluster_replaced(now);
@@ -245,6 +247,7 @@ impl Driver {
                     outbox.push_control(&Control::SerializableReads);
                 }
                 connection.outbox = Some(outbox);
+                self.session.set_cluster_unknown(self.cluster_id.is_none());
                 self.session.on_link_up(node, now);
             }
             Event::Message(message) => self.session.on_message(node, message, now),

@@ -1,7 +1,11 @@
 //! The error type of namespaces, transactions and caches.
 
-use bytes::Bytes;
+use std::fmt;
 
+use bytes::Bytes;
+use synod_protocol::cluster::ReadError;
+
+use crate::connect_error::ConnectError;
 use crate::outcome::{CallError, Failure};
 use crate::recipe_error::RecipeError;
 
@@ -11,7 +15,21 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Why a call of a [`Namespace`](crate::Namespace), a [`Transaction`](crate::Transaction) or a
 /// [`Cache`](crate::Cache) didn't succeed. Unless it [is unknown](Error::is_unknown), the call has
 /// written nothing. `?` converts the errors of all other calls of a client to this type.
-#[derive(Debug, thiserror::Error)]
+///
+/// It also converts strings, a [`BoxError`], and the errors of parsing, I/O and JSON, which become
+/// [`Error::Aborted`]. For other errors, write `.map_err(Error::abort)?`, or keep their type with
+/// [`Client::try_transact`](crate::Client::try_transact).
+///
+/// ```no_run
+/// use synod_client::{Client, Error};
+///
+/// async fn port() -> Result<u16, Error> {
+///     let client = Client::from_env().await?;
+///     let value = client.get("port").await?.value.ok_or("no port is set")?;
+///     Ok(str::from_utf8(&value)?.parse()?)
+/// }
+/// ```
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// A call to the cluster has failed, or its outcome is unknown.
@@ -19,8 +37,9 @@ pub enum Error {
     Call(#[from] CallError),
     /// A transaction's deadline came before it could commit.
     #[error(
-        "the transaction didn't commit before its deadline, after {conflicts} conflicts: nothing was done; try again, or \
-         give it more time with `Client::with_deadline`"
+        "the transaction didn't commit before its deadline, {}: nothing was done; try again, or give it more time with \
+         `Client::with_deadline`",
+        time_spent(*.conflicts)
     )]
     #[non_exhaustive]
     TimedOut {
@@ -46,6 +65,37 @@ pub enum Error {
     /// A transaction's closure has given up with [`Error::abort`].
     #[error(transparent)]
     Aborted(BoxError),
+    /// No client was created.
+    #[error(transparent)]
+    Connect(Box<ConnectError>),
+    /// A [`Transaction`](crate::Transaction) was used after its closure had ended.
+    #[error(
+        "the transaction's closure has ended: nothing was done; await all work on a transaction inside its closure"
+    )]
+    TransactionEnded,
+}
+
+fn time_spent(conflicts: u32) -> String {
+    match conflicts {
+        0 => "which was too short for its closure".into(),
+        _ => format!("after {conflicts} conflicts"),
+    }
+}
+
+/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Call(error) => write!(f, "Call({error:?})"),
+            Error::TimedOut { conflicts } => write!(f, "TimedOut {{ conflicts: {conflicts} }}: {self}"),
+            Error::Codec { .. } => write!(f, "Codec {{ .. }}: {self}"),
+            Error::Fenced => write!(f, "Fenced: {self}"),
+            Error::Recipe(error) => write!(f, "Recipe({error:?})"),
+            Error::Aborted(reason) => write!(f, "Aborted({reason:?})"),
+            Error::Connect(error) => write!(f, "Connect({error:?})"),
+            Error::TransactionEnded => write!(f, "TransactionEnded: {self}"),
+        }
+    }
 }
 
 impl Error {
@@ -59,8 +109,9 @@ impl Error {
         match self {
             Error::Call(error) => error.is_retryable(),
             Error::Recipe(error) => error.is_retryable(),
+            Error::Connect(error) => error.is_retryable(),
             Error::TimedOut { .. } => true,
-            Error::Codec { .. } | Error::Fenced | Error::Aborted(_) => false,
+            Error::Codec { .. } | Error::Fenced | Error::Aborted(_) | Error::TransactionEnded => false,
         }
     }
 
@@ -85,3 +136,45 @@ impl From<RecipeError> for Error {
         }
     }
 }
+
+impl From<ConnectError> for Error {
+    fn from(error: ConnectError) -> Error {
+        Error::Connect(Box::new(error))
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Error {
+        ConnectError::File(error).into()
+    }
+}
+
+/// A boxed error of this crate keeps its kind, so an unknown outcome stays unknown.
+impl From<BoxError> for Error {
+    fn from(error: BoxError) -> Error {
+        fn unbox<E: std::error::Error + Into<Error> + 'static>(error: BoxError) -> Result<Error, BoxError> {
+            error.downcast::<E>().map(|error| (*error).into())
+        }
+        unbox::<Error>(error)
+            .or_else(unbox::<CallError>)
+            .or_else(unbox::<Failure>)
+            .or_else(unbox::<RecipeError>)
+            .or_else(unbox::<ConnectError>)
+            .unwrap_or_else(Error::Aborted)
+    }
+}
+
+/// Lets `?` convert these types to [`Error::Aborted`].
+macro_rules! aborts {
+    ($($reason:ty),+) => {$(
+        impl From<$reason> for Error {
+            fn from(reason: $reason) -> Error {
+                Error::abort(reason)
+            }
+        }
+    )+};
+}
+
+aborts!(&str, String, std::io::Error, serde_json::Error, std::array::TryFromSliceError);
+aborts!(std::num::ParseIntError, std::num::ParseFloatError, std::num::TryFromIntError);
+aborts!(std::str::ParseBoolError, std::str::Utf8Error, std::string::FromUtf8Error);

@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::outcome::{At, CallError, CallResult, Committed, Failure, ReadResult, Response};
 
 impl Client {
-    /// Sets `key` to `value`, and returns the revision of this put.
+    /// Sets `key` to `value`, and returns the revision of this put. The key leaves its lease.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {

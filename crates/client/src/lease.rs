@@ -37,6 +37,7 @@ const MIN_TTL: Duration = Duration::from_secs(1);
 /// renewed until it has [ended](Lease::ended) for certain. If a renewal succeeds, the lease never
 /// expired, and stops counting as lost.
 #[derive(Debug)]
+#[must_use = "dropping a lease revokes it: bind it, as in `let lease = ..`"]
 pub struct Lease {
     id: LeaseId,
     client: Client,

@@ -26,7 +26,8 @@
 //! # Change several keys atomically
 //!
 //! [`Client::transact`] runs a closure as a serializable transaction, and runs it again after a
-//! conflict. For one key there are also [`Namespace::compare_and_swap`] and [`Client::counter`].
+//! conflict. For one key there are also [`Namespace::compare_and_swap`] and
+//! [`Namespace::counter`].
 //!
 //! ```no_run
 //! # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -44,7 +45,8 @@
 //! # Follow changes
 //!
 //! A [`Cache`] is a local copy of a namespace that keeps itself up to date, and says when it may be
-//! stale. [`Namespace::watch`] is a [`Stream`](futures::Stream) of every single change.
+//! stale. [`Namespace::watch`] is a [`Stream`](futures::Stream) of every single change. To read
+//! several keys of a cache at one revision, take a [`Cache::snapshot`].
 //!
 //! ```no_run
 //! # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
@@ -122,8 +124,10 @@ mod clock;
 mod codec;
 mod compat;
 mod connect;
+mod connect_error;
 mod driver;
 mod error;
+mod key_bounds;
 mod kv;
 mod lease;
 mod list;
@@ -141,14 +145,16 @@ pub mod workload;
 pub use auth::Password;
 pub use blocking::{Blocking, BlockingClient};
 pub use bytes::Bytes;
-pub use cache::Cache;
+pub use cache::{Cache, CacheSnapshot};
 pub use client::{Client, Options};
 pub use codec::{Codec, Encode, Json, Raw};
 pub use compat::*;
-pub use connect::{ConnectError, Endpoints};
+pub use connect::Endpoints;
+pub use connect_error::ConnectError;
 pub use error::{BoxError, Error};
 /// The traits of streams, such as `StreamExt`, for programs that have no such dependency.
 pub use futures;
+pub use key_bounds::KeyBounds;
 pub use lease::Lease;
 pub use list::List;
 pub use namespace::{Changes, Entry, Namespace};

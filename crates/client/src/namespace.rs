@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
@@ -14,6 +15,7 @@ use synod_protocol::{LeaseId, Revision};
 use crate::client::Client;
 use crate::codec::{Codec, Encode, Json, Raw};
 use crate::error::Error;
+use crate::key_bounds::KeyBounds;
 
 /// The keys under one prefix, created by [`Client::namespace`]. Cloning is cheap.
 ///
@@ -102,7 +104,7 @@ impl<C: Codec> Namespace<C> {
         value.map(|value| self.decode(&key, value)).transpose()
     }
 
-    /// Sets a key, and returns the revision of this put.
+    /// Sets a key, and returns the revision of this put. The key leaves its lease.
     pub async fn put<V>(&self, key: impl AsRef<[u8]>, value: V) -> Result<Revision, Error>
     where
         C: Encode<V>,
@@ -196,6 +198,23 @@ impl<C: Codec> Namespace<C> {
     /// The range of all keys of this namespace.
     pub(crate) fn keys(&self) -> KeyRange {
         KeyRange::prefix(self.prefix.clone())
+    }
+
+    /// The range of this namespace's keys within these bounds.
+    pub(crate) fn keys_within(&self, bounds: &impl KeyBounds) -> KeyRange {
+        let after = |key: &[u8]| self.key([key, &[0]].concat());
+        let (start, end) = bounds.key_bounds();
+        let first = match start {
+            Bound::Included(key) => self.key(key),
+            Bound::Excluded(key) => after(key),
+            Bound::Unbounded => self.prefix.clone(),
+        };
+        let end = match end {
+            Bound::Included(key) => Some(after(key)),
+            Bound::Excluded(key) => Some(self.key(key)),
+            Bound::Unbounded => self.keys().end,
+        };
+        KeyRange { first, end }
     }
 
     /// The whole key, and the encoded value.

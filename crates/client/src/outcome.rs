@@ -3,6 +3,8 @@
 //! "Failed for certain" relies on connections that deliver a message at most once, as TCP does: a
 //! refused proposal has no effect only if no second copy of it is on its way.
 
+use std::fmt;
+
 use synod_protocol::command::{Outcome, Record, Refusal};
 use synod_protocol::message::{LeaseInfo, RangePage, WatchCursor, WatchEvent};
 use synod_protocol::rights::Rights;
@@ -21,14 +23,10 @@ pub struct At<T> {
 /// Why a call has had no effect, and never will.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// No node took the call before its deadline.
-    #[error(
-        "nobody took the call before its deadline{}: nothing was done; see with `synod status` whether a quorum of \
-         acceptors, a proposer and a learner are up, then try again; a new cluster needs `synod admin form` first",
-        last_error_suffix(.trouble.as_deref())
-    )]
+    /// No node took the call before its deadline. See also [`Failure::OUT_OF_TIME`].
+    #[error("{}", untaken_message(.trouble.as_deref()))]
     NoQuorum {
-        /// The latest connection error, if there was one.
+        /// The fault that the client has seen, if any, with its connection errors and advice.
         trouble: Option<String>,
     },
     /// The cluster file is another cluster's, or this client has no certificate that works.
@@ -38,10 +36,11 @@ pub enum Failure {
         why: String,
     },
     /// The cluster was overloaded, or its disks were full, until the deadline. Or this client
-    /// applies backpressure, because too many of its calls are waiting already.
+    /// applies backpressure, because too many of its calls are waiting already. Or other
+    /// clients kept changing a counter.
     #[error(
-        "nothing was done: the cluster is overloaded, or too many calls wait in this client already. Try again later, or \
-         with fewer calls at once. `synod status` shows whether disks are full, or learners suspect divergence"
+        "nothing was done: the cluster is overloaded, or too many calls wait in this client already, or contend for one \
+         counter. Try again later, or with fewer calls at once. `synod status` shows whether disks are full, or learners suspect divergence"
     )]
     Busy,
     /// The cluster is at its limit of sessions, or this user is at its quota.
@@ -78,14 +77,23 @@ impl Failure {
     /// The failure of a watch whose revisions are those of another cluster, because the cluster was
     /// restored or formed anew.
     pub const OTHER_HISTORY: Failure = Failure::Compacted { oldest: Revision::ZERO };
+
+    /// The failure of a call whose deadline came before the client had seen any fault of the
+    /// cluster. It takes the client about 300 ms to count a member's silence as a fault.
+    pub const OUT_OF_TIME: Failure = Failure::NoQuorum { trouble: None };
 }
 
-fn last_error_suffix(error: Option<&str>) -> String {
-    error.map_or_else(String::new, |error| format!(" (last error: {error})"))
+fn untaken_message(trouble: Option<&str>) -> String {
+    match trouble {
+        Some(trouble) => format!("nobody took the call before its deadline: nothing was done; {trouble}"),
+        None => "the call ran out of time before this client had seen any fault of the cluster: nothing was done; try \
+                 again with a longer deadline, and check that this program isn't blocked or paused"
+            .into(),
+    }
 }
 
 /// Why a call didn't succeed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The call has had no effect, and never will.
     #[error(transparent)]
@@ -97,6 +105,19 @@ pub enum CallError {
          it; nothing else is affected; call `Client::settle` before you read, or repeat the write only with a condition"
     )]
     Unknown,
+}
+
+/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+impl fmt::Debug for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CallError::Failed(Failure::NoQuorum { trouble: Some(_) }) => {
+                write!(f, "Failed(NoQuorum {{ .. }}): {self}")
+            }
+            CallError::Failed(failure) => write!(f, "Failed({failure:?}): {self}"),
+            CallError::Unknown => write!(f, "Unknown: {self}"),
+        }
+    }
 }
 
 impl CallError {

@@ -1,9 +1,11 @@
 //! The error type of locks, elections and counters.
 
+use std::fmt;
+
 use crate::outcome::CallError;
 
 /// Why a lock, an election or a counter has failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecipeError {
     /// A call has failed.
     #[error(transparent)]
@@ -20,6 +22,17 @@ pub enum RecipeError {
         "the key's value isn't a whole number from -2^63 to 2^63 - 1, or the sum wouldn't be one: nothing was done"
     )]
     NotANumber,
+}
+
+/// Shows the message too, since `unwrap` and a `main` that returns the error print this form.
+impl fmt::Debug for RecipeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RecipeError::Call(error) => write!(f, "Call({error:?})"),
+            RecipeError::Lost => write!(f, "Lost: {self}"),
+            RecipeError::NotANumber => write!(f, "NotANumber: {self}"),
+        }
+    }
 }
 
 impl RecipeError {

@@ -161,6 +161,12 @@ impl<T> Session<T> {
         }
     }
 
+    /// Fails a call at once, as if nobody had taken it until its deadline.
+    #[cold]
+    pub(crate) fn diagnose(&mut self, reply_to: T) {
+        self.effects.fail(reply_to, self.router.failure());
+    }
+
     /// The reason to fail a call without sending it: the client is closing, or `checked` says that
     /// the call exceeds the cluster's limits.
     fn early_failure(&self, checked: Result<(), Refusal>) -> Option<Failure> {

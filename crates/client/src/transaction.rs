@@ -6,13 +6,15 @@
 //! serialized at its commit, and one that only reads at its snapshot. The closure runs again only
 //! after an attempt that has had no effect for certain.
 
+mod write_set;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use synod_protocol::command::Record;
 use synod_protocol::message::{Consistency, KeyRange};
-use synod_protocol::txn::{Action, Comparison, Condition, Predicate, Step, Txn};
+use synod_protocol::txn::{Comparison, Condition, Predicate, Step, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::time::Instant;
 
@@ -20,20 +22,42 @@ use crate::client::Client;
 use crate::clock::{Deadline, conflict_pause, sleep_until, timeout_at, until};
 use crate::codec::{Codec, Encode};
 use crate::error::Error;
+use crate::key_bounds::KeyBounds;
 use crate::namespace::{Entry, Namespace};
 use crate::outcome::{CallError, Failure};
 use crate::recipes::Ticket;
+use write_set::{KeyState, WriteSet, before};
 
 /// One attempt of [`Client::transact`], through which its closure reads and writes.
 ///
 /// All reads show one revision, with the attempt's own writes on top. Writes are buffered until the
 /// closure returns. Each call names a [`Namespace`] for its prefix and its codec, so one
 /// transaction can span several. All reads are cancel-safe, and may run concurrently.
+///
+/// Once the closure has ended, calls fail with [`Error::TransactionEnded`].
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
     deadline: Deadline,
+    /// How many earlier attempts have conflicted.
+    conflicts: u32,
     attempt: Arc<Mutex<Attempt>>,
+}
+
+/// Ends an attempt when it is dropped, so also if its transaction is cancelled.
+#[derive(Default)]
+struct Running(Arc<Mutex<Attempt>>);
+
+impl Running {
+    fn end(&self) -> Attempt {
+        std::mem::replace(&mut *lock(&self.0), Attempt { has_ended: true, ..Attempt::default() })
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.end();
+    }
 }
 
 #[derive(Debug, Default)]
@@ -44,10 +68,26 @@ struct Attempt {
     read: BTreeMap<Bytes, Revision>,
     /// The conditions on ranges and on locks.
     conditions: Vec<Condition<Bytes>>,
-    /// The new value and lease of each written key, or `None` if it is deleted.
-    written: BTreeMap<Bytes, Option<(Bytes, Option<LeaseId>)>>,
+    written: WriteSet,
     /// The first read that has failed. Such an attempt never commits, whatever its closure returns.
-    failure: Option<CallError>,
+    failure: Option<ReadFailure>,
+    has_ended: bool,
+}
+
+#[derive(Clone, Debug)]
+enum ReadFailure {
+    Cluster(CallError),
+    /// The closure, or earlier attempts, had left too little time for the read.
+    TooLate,
+}
+
+impl ReadFailure {
+    fn into_error(self, conflicts: u32) -> Error {
+        match self {
+            ReadFailure::Cluster(error) => error.into(),
+            ReadFailure::TooLate => Error::TimedOut { conflicts },
+        }
+    }
 }
 
 impl Attempt {
@@ -56,13 +96,9 @@ impl Attempt {
             keys: KeyRange::one(key),
             test: Predicate::Modified(Comparison::Equal, modified),
         };
-        let write = |(key, written)| match written {
-            Some((value, lease)) => Step::Do(Action::Put { key, value, lease }),
-            None => Step::Do(Action::Delete(KeyRange::one(key))),
-        };
         Txn {
             when: self.read.into_iter().map(unchanged).chain(self.conditions).collect(),
-            then: self.written.into_iter().map(write).collect(),
+            then: self.written.into_actions().into_iter().map(Step::Do).collect(),
             otherwise: Vec::new(),
         }
     }
@@ -99,37 +135,120 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// Write the closure as `async |tx| { .. }` without `move`, and return its results. To change a
-    /// captured variable, write `|tx| { runs += 1; async move { .. } }`.
+    /// `?` in the closure converts [common errors](Error). For an error type of your own, use
+    /// [`Client::try_transact`].
+    ///
+    /// # Captured values
+    ///
+    /// The closure may run several times, so it only borrows: write `async |tx|` without `move`.
+    /// A task that owns values moves them into a block around the call. To collect values, return
+    /// them, since a captured list would keep those of attempts that didn't commit.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
+    /// # use synod_client::tokio;
+    /// let jobs = client.namespace("jobs/");
+    /// let worker = String::from("worker-1");
+    /// let task = tokio::spawn(async move {
+    ///     client.transact(async |tx| {
+    ///         let mut taken = Vec::new();
+    ///         for job in tx.range(&jobs, .., 10).await? {
+    ///             tx.put(&jobs, &job.key, &worker)?;
+    ///             taken.push(job.key);
+    ///         }
+    ///         Ok(taken)
+    ///     }).await
+    /// });
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// To change a captured value in every attempt, do so before an `async move` block, and give
+    /// that block references or clones. Inside the block, it takes a `Mutex` or an atomic.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
+    /// let jobs = client.namespace("jobs/");
+    /// let mut attempts = 0;
+    /// let seen = std::sync::Mutex::new(Vec::new());
+    /// client.transact(|tx| {
+    ///     attempts += 1;
+    ///     let (jobs, seen) = (&jobs, &seen);
+    ///     async move {
+    ///         let state = tx.get(jobs, "17").await?;
+    ///         seen.lock().unwrap().push(state);
+    ///         tx.put(jobs, "17", "taken")
+    ///     }
+    /// }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     // With the bound `AsyncFnMut`, the compiler couldn't prove that this future is `Send`.
-    pub async fn transact<T, F>(&self, mut closure: impl FnMut(Transaction) -> F) -> Result<T, Error>
+    pub async fn transact<T, F>(&self, closure: impl FnMut(Transaction) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
+    {
+        self.try_transact(closure).await
+    }
+
+    /// Like [`Client::transact`], for a closure with any error type that converts from [`Error`],
+    /// such as an enum of your own or `anyhow::Error`. If `?` follows the call, name that type in
+    /// the closure, as in `Ok::<_, ShopError>(())`.
+    ///
+    /// ```no_run
+    /// #[derive(Debug, thiserror::Error)]
+    /// enum ShopError {
+    ///     #[error("sold out")]
+    ///     SoldOut,
+    ///     #[error(transparent)]
+    ///     Store(#[from] synod_client::Error),
+    /// }
+    ///
+    /// async fn sell(client: &synod_client::Client, item: &str) -> Result<(), ShopError> {
+    ///     let stock = client.namespace("stock/").json::<u32>();
+    ///     client.try_transact(async |tx| {
+    ///         let count = tx.get(&stock, item).await?.unwrap_or(0);
+    ///         Ok(tx.put(&stock, item, count.checked_sub(1).ok_or(ShopError::SoldOut)?)?)
+    ///     }).await
+    /// }
+    /// ```
+    pub async fn try_transact<T, E, F>(&self, mut closure: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
     {
         let (deadline, queues) =
             (Deadline::after(self.driver().deadline()), self.background().retry_queues());
         let (mut conflicts, mut queue_head) = (0, None);
         while deadline.allows_commit() {
-            let (started_at, shared) = (Instant::now(), Arc::<Mutex<Attempt>>::default());
-            let output =
-                closure(Transaction { client: self.clone(), deadline, attempt: Arc::clone(&shared) }).await;
-            let mut attempt = std::mem::take(&mut *lock(&shared));
+            let started_at = Instant::now();
+            let running = Running::default();
+            let tx =
+                Transaction { client: self.clone(), deadline, conflicts, attempt: Arc::clone(&running.0) };
+            let output = closure(tx).await;
+            let mut attempt = running.end();
             let generation = self.driver().cluster_generation();
             if attempt.snapshot.is_some_and(|(_, then)| then != generation) {
-                attempt.failure.get_or_insert(Failure::OTHER_HISTORY.into());
+                attempt.failure.get_or_insert(ReadFailure::Cluster(Failure::OTHER_HISTORY.into()));
             }
             let mut contended = None;
             match attempt.failure.take() {
-                Some(error) if error.needs_new_snapshot() => {}
-                Some(error) => return Err(error.into()),
+                Some(ReadFailure::Cluster(error)) if error.needs_new_snapshot() => {}
+                Some(failure) => return Err(failure.into_error(conflicts).into()),
                 None if output.is_err() || attempt.written.is_empty() => return output,
                 None if !deadline.allows_commit() => break,
                 None => {
-                    let mut updated = attempt.written.keys().filter(|key| attempt.read.contains_key(*key));
+                    let mut updated = attempt.read.keys().filter(|key| attempt.written.get(key).is_some());
                     contended = updated.next().filter(|_| queue_head.is_none()).cloned();
                     // A first attempt doesn't overtake the transactions that have lost before.
                     if !contended.as_ref().is_some_and(|key| queues.is_in_use(key))
-                        && self.with_deadline(until(deadline.end)).txn(attempt.into_txn()).await?.value.held
+                        && self
+                            .with_deadline(until(deadline.end))
+                            .txn(attempt.into_txn())
+                            .await
+                            .map_err(Error::Call)?
+                            .value
+                            .held
                     {
                         return output;
                     }
@@ -144,7 +263,7 @@ impl Client {
                 sleep_until(deadline.last_commit.min(Instant::now() + pause)).await;
             }
         }
-        Err(Error::TimedOut { conflicts })
+        Err(Error::TimedOut { conflicts }.into())
     }
 }
 
@@ -152,7 +271,8 @@ impl<C: Codec> Namespace<C> {
     /// Sets a key to `new` if its value equals `expected`, atomically. `None` stands for an absent
     /// key, so this can create and delete too. Returns whether the values were equal.
     ///
-    /// It compares decoded values, and fails and is cancelled as [`Client::transact`] is.
+    /// It compares decoded values, and fails and is cancelled as [`Client::transact`] is. Like any
+    /// put, it detaches the key from its lease; [`Transaction::put_keeping_lease`] doesn't.
     ///
     /// ```no_run
     /// # async fn example(jobs: synod_client::Namespace) -> Result<(), synod_client::Error> {
@@ -175,11 +295,11 @@ impl<C: Codec> Namespace<C> {
             |value: Option<V>| value.map(|value| Ok::<_, Error>(self.encode(&key, value)?.1)).transpose();
         let (expected, new, key) = (&encode(expected)?, &encode(new)?, &self.key(&key));
         let swap = |tx: Transaction| async move {
-            let current = tx.read(key.clone()).await?;
+            let current = tx.read(key.clone()).await?.map(|(value, _)| value);
             let decode = |value: Option<Bytes>| value.map(|value| self.decode(key, value)).transpose();
             let is_equal = current == *expected || decode(current)? == decode(expected.clone())?;
             if is_equal {
-                tx.attempt().written.insert(key.clone(), new.clone().map(|value| (value, None)));
+                tx.open()?.written.set(key.clone(), new.clone().map(|value| (value, None)));
             }
             Ok(is_equal)
         };
@@ -199,7 +319,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<C::Value>, Error> {
         let key = namespace.key(key);
-        self.read(key.clone()).await?.map(|value| namespace.decode(&key, value)).transpose()
+        self.read(key.clone()).await?.map(|(value, _)| namespace.decode(&key, value)).transpose()
     }
 
     /// Reads all keys of a namespace, in order. The transaction conflicts with any change of them,
@@ -208,16 +328,44 @@ impl Transaction {
     /// Each key becomes a condition of the commit. With the default limit on a transaction's size,
     /// that allows about 10,000 short keys. A transaction that writes nothing has no such limit.
     pub async fn list<C: Codec>(&self, namespace: &Namespace<C>) -> Result<Vec<Entry<C::Value>>, Error> {
-        self.read_range(namespace, usize::MAX).await
+        self.range(namespace, .., usize::MAX).await
     }
 
     /// Reads the first key of a namespace. The transaction conflicts with a change of that key, and
     /// with a new key before it, but not with later keys.
     pub async fn first<C: Codec>(&self, namespace: &Namespace<C>) -> Result<Option<Entry<C::Value>>, Error> {
-        Ok(self.read_range(namespace, 1).await?.pop())
+        Ok(self.range(namespace, .., 1).await?.pop())
     }
 
-    /// Sets a key at the commit. This fails only if the value can't be encoded.
+    /// Reads the first `limit` keys of a range, in order; `usize::MAX` reads all. If it finds that
+    /// many, the transaction doesn't conflict with the keys after the last one. Otherwise this is
+    /// like [`Transaction::list`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
+    /// let events = client.namespace("events/");
+    /// let oldest = client.transact(async |tx| {
+    ///     let oldest = tx.range(&events, "2025".."2026", 100).await?;
+    ///     if let Some((first, last)) = oldest.first().zip(oldest.last()) {
+    ///         tx.delete_range(&events, &first.key..=&last.key)?;
+    ///     }
+    ///     Ok(oldest)
+    /// }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn range<C: Codec>(
+        &self,
+        namespace: &Namespace<C>,
+        range: impl KeyBounds,
+        limit: usize,
+    ) -> Result<Vec<Entry<C::Value>>, Error> {
+        let found = self.read_range(namespace.keys_within(&range), limit).await?.into_iter().take(limit);
+        found.map(|(key, (value, revision))| namespace.entry(&key, value, revision)).collect()
+    }
+
+    /// Sets a key at the commit, and detaches it from its lease. Within the closure, this fails
+    /// only if the value can't be encoded.
     pub fn put<C: Encode<V>, V>(
         &self,
         namespace: &Namespace<C>,
@@ -225,7 +373,7 @@ impl Transaction {
         value: V,
     ) -> Result<(), Error> {
         let (key, value) = namespace.encode(key, value)?;
-        self.attempt().written.insert(key, Some((value, None)));
+        self.open()?.written.set(key, Some((value, None)));
         Ok(())
     }
 
@@ -238,22 +386,68 @@ impl Transaction {
         lease: LeaseId,
     ) -> Result<(), Error> {
         let (key, value) = namespace.encode(key, value)?;
-        self.attempt().written.insert(key, Some((value, Some(lease))));
+        self.open()?.written.set(key, Some((value, Some(lease))));
         Ok(())
     }
 
-    /// Deletes a key at the commit.
+    /// Like [`Transaction::put`], but the key stays attached to its lease, if it has one. This
+    /// reads the key, so the closure runs again if the lease ends before the commit.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::Error> {
+    /// let carts = client.namespace("carts/").json::<u32>();
+    /// client.transact(async |tx| {
+    ///     let items = tx.get(&carts, "ada").await?.ok_or("the cart has expired")?;
+    ///     tx.put_keeping_lease(&carts, "ada", items + 1).await
+    /// }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn put_keeping_lease<C: Encode<V>, V>(
+        &self,
+        namespace: &Namespace<C>,
+        key: impl AsRef<[u8]>,
+        value: V,
+    ) -> Result<(), Error> {
+        let (key, value) = namespace.encode(key, value)?;
+        let lease = self.read(key.clone()).await?.and_then(|(_, lease)| lease);
+        self.open()?.written.set(key, Some((value, lease)));
+        Ok(())
+    }
+
+    /// Deletes a key at the commit. After the closure has ended, this only logs the error that
+    /// [`Transaction::try_delete`] returns.
     pub fn delete<C: Codec>(&self, namespace: &Namespace<C>, key: impl AsRef<[u8]>) {
-        self.attempt().written.insert(namespace.key(key), None);
+        if let Err(error) = self.try_delete(namespace, key) {
+            tracing::error!(%error, "a key isn't deleted");
+        }
+    }
+
+    /// Deletes a key at the commit. This fails only if the closure has ended.
+    pub fn try_delete<C: Codec>(&self, namespace: &Namespace<C>, key: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.open()?.written.set(namespace.key(key), None);
+        Ok(())
+    }
+
+    /// Deletes all keys that a range has at the commit, except those that the transaction puts
+    /// afterwards. `..` is the whole namespace. It reads nothing, so it causes no conflict. This
+    /// fails only if the closure has ended. [`Transaction::range`] has an example.
+    pub fn delete_range<C: Codec>(
+        &self,
+        namespace: &Namespace<C>,
+        range: impl KeyBounds,
+    ) -> Result<(), Error> {
+        self.open()?.written.delete_range(&namespace.keys_within(&range));
+        Ok(())
     }
 
     /// Lets the transaction commit only while the cluster counts this [`Lock`](crate::Lock) or
     /// [`Leadership`](crate::Leadership) as held. Fails with [`Error::Fenced`] if it is lost.
     pub async fn fence(&self, holder: &impl AsRef<Ticket>) -> Result<(), Error> {
         let Ticket { key, made, .. } = holder.as_ref();
-        let record = self.record(key).await.inspect_err(|error| self.fail(error))?;
+        let record = self.checked(self.record(key)).await?;
         let test = Predicate::Created(Comparison::Equal, *made);
-        self.attempt().conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
+        self.open()?.conditions.push(Condition { keys: KeyRange::one(key.clone()), test });
         if record.is_some_and(|record| record.stamp.created == *made) { Ok(()) } else { Err(Error::Fenced) }
     }
 
@@ -261,8 +455,25 @@ impl Transaction {
         lock(&self.attempt)
     }
 
-    fn fail(&self, error: &CallError) {
-        self.attempt().failure.get_or_insert_with(|| error.clone());
+    /// The attempt, unless it has ended.
+    fn open(&self) -> Result<MutexGuard<'_, Attempt>, Error> {
+        let attempt = self.attempt();
+        if attempt.has_ended { Err(Error::TransactionEnded) } else { Ok(attempt) }
+    }
+
+    /// Makes a read, whose failure is also that of the attempt.
+    async fn checked<T>(&self, read: impl Future<Output = Result<T, CallError>>) -> Result<T, Error> {
+        drop(self.open()?);
+        let had_time = self.deadline.allows_commit();
+        let had_most_time = until(self.deadline.end) > self.client.driver().deadline() / 2;
+        let failure = match read.await {
+            Ok(found) => return Ok(found),
+            Err(CallError::Failed(Failure::NoQuorum { .. })) if !had_time => ReadFailure::TooLate,
+            Err(CallError::Failed(Failure::OUT_OF_TIME)) if !had_most_time => ReadFailure::TooLate,
+            Err(error) => ReadFailure::Cluster(error),
+        };
+        self.open()?.failure.get_or_insert_with(|| failure.clone());
+        Err(failure.into_error(self.conflicts))
     }
 
     /// The client with the time that remains.
@@ -275,16 +486,14 @@ impl Transaction {
         self.attempt().snapshot.get_or_insert((revision, self.client.driver().cluster_generation())).0
     }
 
-    /// The value of a whole key, as this attempt sees it.
-    async fn read(&self, key: Bytes) -> Result<Option<Bytes>, CallError> {
+    /// A whole key, as this attempt sees it.
+    async fn read(&self, key: Bytes) -> Result<KeyState, Error> {
         if let Some(written) = self.attempt().written.get(&key) {
-            return Ok(written.clone().map(|(value, _)| value));
+            return Ok(written);
         }
-        let record = self.record(&key).await.inspect_err(|error| self.fail(error))?;
-        self.attempt()
-            .read
-            .insert(key, record.as_ref().map_or(Revision::ZERO, |record| record.stamp.modified));
-        Ok(record.map(|record| record.value))
+        let record = self.checked(self.record(&key)).await?;
+        self.open()?.read.insert(key, record.as_ref().map_or(Revision::ZERO, |record| record.stamp.modified));
+        Ok(record.map(|record| (record.value, record.lease)))
     }
 
     /// A key's record in the snapshot. The present record mostly is that one, and is cheaper to
@@ -325,46 +534,48 @@ impl Transaction {
         }
     }
 
-    /// The first `limit` entries of a namespace, as this attempt sees them when the call begins.
-    async fn read_range<C: Codec>(
+    /// The values and revisions in a range, as this attempt sees them when the call begins. Only
+    /// the first `limit` of them count.
+    async fn read_range(
         &self,
-        namespace: &Namespace<C>,
+        keys: KeyRange,
         limit: usize,
-    ) -> Result<Vec<Entry<C::Value>>, Error> {
-        let mut keys = namespace.keys();
-        let written: Vec<_> = {
-            let attempt = self.attempt();
-            let own = attempt.written.range(keys.first.clone()..).take_while(|(key, _)| keys.contains(key));
-            own.map(|(key, written)| (key.clone(), written.clone())).collect()
+    ) -> Result<BTreeMap<Bytes, (Bytes, Revision)>, Error> {
+        let (written, parts) = {
+            let attempt = self.open()?;
+            (attempt.written.keys_in(&keys), attempt.written.undeleted(&keys))
         };
+        let Some(last_index) = limit.checked_sub(1) else { return Ok(BTreeMap::new()) };
         // Each own write may hide one stored key.
-        let stored = self.records(&keys, limit.saturating_add(written.len())).await;
-        let (stored, snapshot) = stored.inspect_err(|error| self.fail(error))?;
-        let mut merged: BTreeMap<Bytes, (Bytes, Revision)> = stored
-            .iter()
-            .map(|(key, record)| (key.clone(), (record.value.clone(), record.stamp.modified)))
-            .collect();
+        let wanted = limit.saturating_add(written.len());
+        let mut stored = BTreeMap::new();
+        let mut snapshot = Revision::ZERO;
+        for part in &parts {
+            if stored.len() < wanted {
+                let (records, revision) = self.checked(self.records(part, wanted - stored.len())).await?;
+                stored.extend(
+                    records.into_iter().map(|(key, record)| (key, (record.value, record.stamp.modified))),
+                );
+                snapshot = revision;
+            }
+        }
+        let mut merged = stored.clone();
         for (key, written) in written {
             match written {
                 Some((value, _)) => merged.insert(key, (value, Revision::ZERO)),
                 None => merged.remove(&key),
             };
         }
-        if let Some(last) = merged.keys().nth(limit - 1) {
-            keys.end = KeyRange::one(last.clone()).end;
-        }
-        // The condition on the range detects new keys. Only those on single keys detect deletions.
-        let mut attempt = self.attempt();
+        let keys =
+            before(&keys, merged.keys().nth(last_index).and_then(|last| KeyRange::one(last.clone()).end));
+        // The conditions on ranges detect new keys. Only those on single keys detect deletions.
+        let mut attempt = self.open()?;
         let seen = stored.into_iter().filter(|(key, _)| keys.contains(key));
-        attempt.read.extend(seen.map(|(key, record)| (key, record.stamp.modified)));
-        attempt
-            .conditions
-            .push(Condition { keys, test: Predicate::Modified(Comparison::Less, snapshot.next()) });
-        drop(attempt);
-        merged
-            .into_iter()
-            .take(limit)
-            .map(|(key, (value, revision))| namespace.entry(&key, value, revision))
-            .collect()
+        attempt.read.extend(seen.map(|(key, (_, modified))| (key, modified)));
+        let parts = parts.iter().map(|part| before(part, keys.end.clone())).filter(|part| !part.is_empty());
+        let unchanged =
+            |keys| Condition { keys, test: Predicate::Modified(Comparison::Less, snapshot.next()) };
+        attempt.conditions.extend(parts.map(unchanged));
+        Ok(merged)
     }
 }

@@ -22,6 +22,7 @@ use crate::stream;
 /// that falls further behind fails with [`Failure::Compacted`], and so does a watch whose cluster
 /// was restored meanwhile. Then list the keys, and watch from that list's revision on.
 #[derive(Debug)]
+#[must_use = "dropping a watch ends it"]
 pub struct Watch {
     client: Client,
     keys: KeyRange,
@@ -111,7 +112,6 @@ impl Watch {
     /// # Ok(())
     /// # }
     /// ```
-    #[must_use]
     pub fn after(self, revision: Revision) -> Watch {
         self.resume(WatchCursor { revision, more: 0 })
     }
@@ -131,7 +131,6 @@ impl Watch {
     /// # Ok(())
     /// # }
     /// ```
-    #[must_use]
     pub fn resume(mut self, cursor: WatchCursor) -> Watch {
         self.cancel_poll();
         (self.start, self.cursor) = (None, Some(cursor));

@@ -46,7 +46,7 @@ pub use memory::MemorySocket;
 pub use outbox::Outbox;
 pub use seed::describe_cluster;
 #[doc(hidden)]
-pub use seed::members_at;
+pub use seed::{describe_cluster_observed, members_at};
 #[doc(hidden)]
 pub use socket::{Detached, Socket};
 #[doc(hidden)]

@@ -26,10 +26,24 @@ pub async fn describe_cluster(
     from: ClientId,
     timeout: Duration,
 ) -> Result<Option<Cluster>, LinkError> {
+    describe_cluster_observed(address, protection, from, timeout, |_| {}).await
+}
+
+/// Like [`describe_cluster`], and calls `on_roster` once `address` has named the members. Any later
+/// error is that of a member.
+#[doc(hidden)]
+pub async fn describe_cluster_observed(
+    address: &str,
+    protection: &Protection,
+    from: ClientId,
+    timeout: Duration,
+    on_roster: impl FnOnce(&Cluster),
+) -> Result<Option<Cluster>, LinkError> {
     with_timeout(timeout, async {
         let blank = blank_cluster(protection)?;
         let Some(known) = members_at(&blank, address, from).await? else { return Ok(None) };
         let cluster = blank.with_rosters(&known.rosters, None);
+        on_roster(&cluster);
         // If the roster spells the address differently, any member may answer.
         let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
         let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);

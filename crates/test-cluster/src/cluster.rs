@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsRawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use synod_client::{BlockingClient, Client, Options};
+use synod_console::file_limit;
 use synod_operator::bootstrap;
 use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
@@ -14,6 +16,8 @@ use crate::member::Member;
 
 /// How long a start may take on an overloaded machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// About how many more files a member opens besides its port: for its runtime and its connections.
+const FILES_PER_MEMBER: u64 = 10;
 
 /// A running cluster without keys. Dropping it stops all members.
 ///
@@ -21,6 +25,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// panic if something fails, as a test would. Its members run in real time: a test with a paused
 /// clock takes a [`VirtualCluster`](crate::VirtualCluster).
 #[derive(Debug)]
+#[must_use = "dropping a cluster stops it"]
 pub struct TestCluster {
     cluster: Cluster,
     members: BTreeMap<NodeId, Mutex<Member>>,
@@ -40,6 +45,7 @@ impl TestCluster {
 
     /// Starts a cluster whose file has these further tables.
     pub(crate) fn with_settings(members: (u16, u16, u16), settings: &str) -> TestCluster {
+        file_limit::raise_limit();
         let mut ports = BTreeMap::new();
         let members = tables(members, |node| {
             let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a loopback port is free");
@@ -47,6 +53,13 @@ impl TestCluster {
             ports.insert(node, port);
             address.to_string()
         });
+        // The kernel hands out the lowest free descriptor, so at least this many are in use.
+        let open = ports.values().map(|port| port.as_raw_fd().unsigned_abs()).max().unwrap_or(0);
+        assert!(
+            u64::from(open) + FILES_PER_MEMBER * ports.len() as u64 <= file_limit::connection_limit(),
+            "too many open files for another test cluster: raise the hard limit (ulimit -Hn), run fewer tests at once \
+             (--test-threads), or use a VirtualCluster, which needs none"
+        );
         let cluster = Cluster::parse(&format!("name = 'test'\n{settings}\n{members}"), &[])
             .unwrap_or_else(|error| panic!("{error}"));
         let member = |(node, port)| (node, Mutex::new(Member::new(node, cluster.clone(), port)));

@@ -21,9 +21,10 @@
 //! ```
 //!
 //! The members are the real roles in the daemons' event loop, each on a thread of its own, and they
-//! talk over loopback ports that the system picks. So any number of tests can run at once. Only the
+//! talk over loopback ports that the system picks. So many tests can run at once. Only the
 //! disks are replaced, by memory. The log is never truncated, so a cluster's memory grows with all
-//! that is written to it.
+//! that is written to it. A cluster takes about 80 open files, so it raises the process's soft
+//! limit of them to the hard one.
 //!
 //! # In virtual time
 //!

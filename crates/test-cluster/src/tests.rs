@@ -1,6 +1,9 @@
 //! Tests of the test cluster, and of the client's calls against it.
 
 mod calls;
+mod errors;
+mod handles;
+mod ranges;
 mod transactions;
 mod virtual_time;
 mod watches;
@@ -98,4 +101,21 @@ fn dropping_a_blocking_client_ends_its_session() -> Result<(), Error> {
         cluster.blocking_client().with_deadline(LONG).put("k", "v")?;
     }
     Ok(())
+}
+
+/// The limit belongs to the process, so the test runs itself in another one.
+#[test]
+fn a_cluster_raises_the_soft_limit_of_open_files_and_names_the_hard_one() {
+    if std::env::var_os("FILES_ARE_LIMITED").is_some() {
+        let cluster = TestCluster::new();
+        cluster.blocking_client().with_deadline(LONG).put("k", "v").unwrap();
+        return;
+    }
+    for (limit, expected) in [("-Sn 64", "ok. 1 passed"), ("-n 64", "raise the hard limit")] {
+        let script = format!("ulimit {limit} && FILES_ARE_LIMITED=1 exec \"$0\" limit_of_open_files 2>&1");
+        let mut shell = std::process::Command::new("sh");
+        let output = shell.args(["-c", &script]).arg(std::env::current_exe().unwrap()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains(expected), "{said}");
+    }
 }

@@ -122,6 +122,7 @@ impl Builder {
 ///
 /// Its methods panic if something fails, as a test would.
 #[derive(Debug)]
+#[must_use = "dropping a cluster stops it"]
 pub struct VirtualCluster {
     cluster: Cluster,
     settings: Settings,

@@ -43,7 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator"]),
     ("synod", &["protocol", "link", "operator", "recovery", "client", "console"]),
     // The three roles in the daemons' event loop, inside a user's test.
-    ("test-cluster", &["protocol", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
+    ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
     // These form clusters or ask processes how they are, as the `synod` command does.
     ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
     // The supervisor's library starts the clusters that are measured.

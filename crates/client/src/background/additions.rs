@@ -99,7 +99,7 @@ impl Additions {
         }
         match timeout_at(deadline.end, &mut caller.reply).await {
             Some(sum) => sum.unwrap_or(Err(CallError::Unknown)),
-            None if caller.withdraw() => Err(Failure::NoQuorum { trouble: None }.into()),
+            None if caller.withdraw() => Err(driver.diagnose().await),
             None => caller.reply.try_recv().unwrap_or(Err(CallError::Unknown)),
         }
     }
@@ -118,6 +118,7 @@ impl Combiner {
         let mut conflicts = 0;
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
+            let too_late = CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
             let read = self.driver.with_deadline(until(deadline.last_commit));
             let read = async {
                 read.submit_read(self.key.clone(), Consistency::Linearizable)?.await.map_err(closed)?
@@ -126,11 +127,14 @@ impl Combiner {
                 Ok(At { value: Response::Known(read), .. }) => read.record,
                 other => {
                     let error = other.err().unwrap_or(Failure::Closed.into());
-                    self.fail(before_id, &error, |late| !error.is_transient() || !late.allows_commit());
+                    let error = if error == Failure::OUT_OF_TIME.into() { too_late } else { error };
+                    // A cluster that is loading refuses at once, so retries would spin.
+                    let is_final = !error.is_transient() || error.is_loading();
+                    self.fail(before_id, &error, |late| is_final || !late.allows_commit());
                     continue;
                 }
             };
-            self.fail(before_id, &Failure::Busy.into(), |late| !late.allows_commit());
+            self.fail(before_id, &too_late, |late| !late.allows_commit());
             let (combined, write) = self.submit(before_id, record.as_ref(), deadline);
             let succeeded = match write {
                 Some(write) => match async { write?.await.unwrap_or(Err(CallError::Unknown)) }.await {
@@ -192,10 +196,11 @@ impl Combiner {
             combined.push((id, addition, sum));
         }
         let modified = record.map_or(Revision::ZERO, |record| record.stamp.modified);
+        let lease = record.and_then(|record| record.lease);
         let write = |total: i64| {
             let body = Txn::new()
                 .when(KeyRange::one(self.key.clone()), Predicate::Modified(Comparison::Equal, modified))
-                .then(Action::put(self.key.clone(), total.to_string()))
+                .then(Action::Put { key: self.key.clone(), value: total.to_string().into(), lease })
                 .encode();
             self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body })
         };

@@ -12,14 +12,17 @@ use synod_protocol::command::{Operation, Outcome};
 use synod_protocol::message::{Consistency, KeyRange, LeaseInfo, RangeQuery};
 use synod_protocol::{Cluster, LearnerId};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::backpressure::WriteCredit;
-use crate::clock::FOREVER;
+use crate::clock::{FOREVER, timeout_at};
 use crate::outcome::{At, CallError, CallResult, Failure, Response};
 use crate::session::QueryRequest;
 
 /// The deadline of a call unless the user sets another, and of the client's background calls.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(5);
+/// A driver that takes longer than this for a diagnosis runs in a blocked runtime.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Where the driver sends the result of a call.
 pub(super) type ReplySender = oneshot::Sender<CallResult>;
@@ -40,6 +43,8 @@ pub(super) enum Request {
     /// Find the revision after which a watch of these keys starts, before any later write.
     StartWatch(ReplySender, KeyRange),
     Settle(ReplySender, Duration),
+    /// Reply with the failure of a call that nobody has taken.
+    Diagnose(ReplySender),
     /// Cancel the watches whose receivers were dropped.
     CancelDroppedWatches,
     /// Make the watches of these keys return soon, even if nothing has changed.
@@ -149,6 +154,16 @@ impl DriverHandle {
     pub(crate) async fn settle(&self) -> Result<(), CallError> {
         let receiver = self.submit(|reply_to| Request::Settle(reply_to, self.deadline))?;
         receiver.await.unwrap_or(Err(Failure::Closed.into())).map(drop)
+    }
+
+    /// The error of a call that has reached its deadline outside the session, without any effect.
+    pub(crate) async fn diagnose(&self) -> CallError {
+        let Ok(reply) = self.submit(Request::Diagnose) else { return Failure::Closed.into() };
+        match timeout_at(Instant::now() + DIAGNOSIS_TIMEOUT, reply).await {
+            Some(Ok(Err(error))) => error,
+            Some(Ok(Ok(_)) | Err(_)) => Failure::Closed.into(),
+            None => Failure::OUT_OF_TIME.into(),
+        }
     }
 
     /// Makes a write that isn't a transaction, and waits for its outcome.

@@ -6,6 +6,8 @@ use synod_protocol::message::Consistency;
 
 use crate::background::parse_count;
 use crate::client::Client;
+use crate::codec::Codec;
+use crate::namespace::Namespace;
 use crate::recipe_error::RecipeError;
 
 /// An atomic counter in one key, created by [`Client::counter`].
@@ -16,7 +18,8 @@ pub struct Counter {
 }
 
 impl Client {
-    /// Returns the counter in this key. A key that doesn't exist counts as 0.
+    /// Returns the counter in this key. A key that doesn't exist counts as 0. For a borrowed key,
+    /// such as a `&str` that isn't a literal, use [`Namespace::counter`].
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {
@@ -30,6 +33,22 @@ impl Client {
     }
 }
 
+impl<C: Codec> Namespace<C> {
+    /// Returns the [counter](Client::counter) in this key. Its value is a decimal number, whatever
+    /// the codec is.
+    ///
+    /// ```no_run
+    /// use synod_client::{Client, Error};
+    ///
+    /// async fn count_a_visit(client: &Client, page: &str) -> Result<i64, Error> {
+    ///     Ok(client.namespace("visits/").counter(page).add(1).await?)
+    /// }
+    /// ```
+    pub fn counter(&self, key: impl AsRef<[u8]>) -> Counter {
+        self.client().counter(self.key(key))
+    }
+}
+
 impl Counter {
     /// Reads the counter's value. This is cancel-safe.
     pub async fn get(&self) -> Result<i64, RecipeError> {
@@ -40,6 +59,9 @@ impl Counter {
     /// Adds `delta` atomically, and returns the sum. No concurrent addition is lost. The concurrent
     /// additions of a client and its clones share one write. If other clients keep changing the key
     /// until the deadline, the call fails with [`Failure::Busy`](crate::Failure::Busy).
+    ///
+    /// The key keeps its lease, so a user needs the right to write all keys of that lease. Once the
+    /// lease has ended, the next addition creates the key anew, without a lease.
     ///
     /// If the call ends as [`Unknown`](crate::CallError::Unknown) or its future is dropped, the
     /// addition may have happened, or may still happen, so a retry may count twice. Where that

@@ -32,6 +32,7 @@ pub struct Leader {
 /// believe for a moment that it still leads. So it should send its fencing token with all its
 /// requests.
 #[derive(Debug)]
+#[must_use = "dropping a leadership resigns it: bind it, as in `let _leadership = ..`"]
 pub struct Leadership {
     holder: Holder,
 }
@@ -145,6 +146,7 @@ impl From<KeyValue> for Leader {
 
 /// A stream of the leaders of an election, created by [`Client::observe`].
 #[derive(Debug)]
+#[must_use = "an observer does nothing until `next` is called"]
 pub struct Observer {
     queue: WaitQueue,
     /// The hashes of the last leader and of its whole record, so that an observer keeps no value.

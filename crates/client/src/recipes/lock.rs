@@ -21,7 +21,18 @@ use crate::recipe_error::RecipeError;
 /// lock. So send the fencing [`token`](Lock::token) with each request to the protected resource,
 /// and make that resource refuse a token below the highest that it has seen. For keys in the
 /// cluster itself, use [`Transaction::fence`](crate::Transaction::fence).
+///
+/// The compiler warns of a lock that is dropped at once, but not after `let _ =`:
+///
+/// ```compile_fail
+/// #![deny(unused_must_use)]
+/// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {
+/// client.lock("reports", std::time::Duration::from_secs(10)).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
+#[must_use = "dropping a lock releases it: bind it, as in `let _lock = ..`"]
 pub struct Lock {
     holder: Holder,
 }
@@ -47,7 +58,7 @@ impl Client {
 
     /// Takes the lock of this name if nobody holds it or waits for it, and returns `None`
     /// otherwise. The deadline applies to each of its few calls. If the future is dropped, nothing
-    /// is held.
+    /// is held. Bind the lock: after `.is_some()` it is released already, without a warning.
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {

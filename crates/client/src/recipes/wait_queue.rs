@@ -183,18 +183,21 @@ impl WaitQueue {
         ttl: Duration,
         then: impl FnOnce(Ticket) -> F,
     ) -> Result<(T, Lease), RecipeError> {
-        // An unknown write holds nothing here: its lease is revoked, or has no keys and expires.
-        let certain = |error| match error {
-            CallError::Unknown => Failure::NoQuorum { trouble: None }.into(),
-            error @ CallError::Failed(_) => error,
-        };
-        let lease = self.client.renewed_lease(ttl, LossPolicy::GiveUp).await.map_err(certain)?;
+        let lease = self.certain(self.client.renewed_lease(ttl, LossPolicy::GiveUp).await).await?;
         let output = tokio::select! {
             biased;
             () = lease.lost() => Err(RecipeError::Lost),
-            output = async { then(self.enter(lease.id(), value).await.map_err(certain)?).await } => output,
+            output = async { then(self.certain(self.enter(lease.id(), value).await).await?).await } => output,
         };
         Ok((output.map_err(|error| self.closed_or(error))?, lease))
+    }
+
+    /// An unknown write with a new lease holds nothing: it is revoked, or has no keys and expires.
+    async fn certain<T>(&self, written: Result<T, CallError>) -> Result<T, CallError> {
+        match written {
+            Err(CallError::Unknown) => Err(self.client.driver().diagnose().await),
+            certain => certain,
+        }
     }
 
     /// Replaces the error if the client is closing. Closing removes the client's tickets, which its

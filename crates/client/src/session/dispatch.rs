@@ -72,6 +72,11 @@ impl<T> Session<T> {
         self.router.is_rival(node)
     }
 
+    /// Reports whether none of the peers that have answered knows its cluster.
+    pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
+        self.router.set_cluster_unknown(is_unknown);
+    }
+
     /// Reports that a node refuses this client because their cluster files differ.
     /// [`Session::on_link_down`] must follow.
     pub fn on_mismatch(&mut self, node: NodeId, why: String) {

@@ -10,6 +10,7 @@
 //! peers, it returns a [`Failover`] that says what must be sent again.
 
 mod attached_learner;
+mod diagnosis;
 mod latency_probe;
 mod leader;
 mod links;
@@ -223,11 +224,17 @@ impl Router {
         self.links.clear_mismatches();
     }
 
+    pub(super) fn set_cluster_unknown(&mut self, is_unknown: bool) {
+        self.links.set_cluster_unknown(is_unknown);
+    }
+
     /// The failure of a call that no node has taken.
     pub(super) fn failure(&self) -> Failure {
         match self.links.mismatch(self.learner.all()) {
             Some(why) => Failure::Mismatch { why: why.clone() },
-            None => Failure::NoQuorum { trouble: self.links.last_error().cloned() },
+            None => {
+                Failure::NoQuorum { trouble: diagnosis::diagnose(&self.links, &self.leader, &self.learner) }
+            }
         }
     }
 }

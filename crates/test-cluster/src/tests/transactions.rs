@@ -55,6 +55,20 @@ async fn a_transaction_conflicts_with_exactly_the_changes_of_what_it_has_read() 
     assert_eq!(runs(keys, first, delete("b")).await, 2, "a deleted first key");
     assert_eq!(runs(keys, first, put("c")).await, 1, "a later key");
     assert_eq!(runs(keys, second, put("c")).await, 2, "a new key behind an own delete");
+    let range = |limit| async move |tx: &Transaction| tx.range(keys, "b".."f", limit).await.map(drop);
+    let around_a_hole = async |tx: &Transaction| {
+        tx.delete_range(keys, "b".."d")?;
+        tx.list(keys).await.map(drop)
+    };
+    assert_eq!(runs(keys, range(2), put("a")).await, 1, "a key before a range");
+    assert_eq!(runs(keys, range(2), put("c")).await, 2, "a key within a limit");
+    assert_eq!(runs(keys, range(2), put("e")).await, 1, "a key beyond a limit");
+    assert_eq!(runs(keys, range(3), put("e")).await, 2, "a limit that isn't reached");
+    assert_eq!(runs(keys, range(3), put("f")).await, 1, "the end of a range");
+    assert_eq!(runs(keys, around_a_hole, put("a")).await, 2, "a key before a deleted range");
+    assert_eq!(runs(keys, around_a_hole, put("e")).await, 2, "a key after a deleted range");
+    assert_eq!(runs(keys, around_a_hole, put("c")).await, 1, "a key in a deleted range");
+    assert_eq!(keys.get("c").await.unwrap(), None);
 }
 
 #[tokio::test]

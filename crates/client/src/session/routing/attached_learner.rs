@@ -77,6 +77,11 @@ impl AttachedLearner {
         &self.learners
     }
 
+    /// When a learner has last timed out, unless one has replied since.
+    pub(super) fn timed_out_at(&self) -> Option<Duration> {
+        (self.timeouts > 0).then_some(self.abandoned_at)
+    }
+
     pub(super) fn current(&self) -> Option<LearnerId> {
         self.learners.get(self.index).copied()
     }

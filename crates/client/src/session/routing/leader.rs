@@ -81,6 +81,15 @@ impl LeaderTracker {
         self.proposers.get(self.index).copied()
     }
 
+    pub(super) fn all(&self) -> &[ProposerId] {
+        &self.proposers
+    }
+
+    /// Whether more proposals were refused in a row than it takes to find a leader.
+    pub(super) fn have_all_refused(&self) -> bool {
+        self.refusals as usize > self.proposers.len()
+    }
+
     pub(super) fn is_target(&self, node: NodeId) -> bool {
         self.target().map(NodeId::from) == Some(node)
     }

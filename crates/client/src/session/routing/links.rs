@@ -67,8 +67,10 @@ pub(super) struct Links {
     links: Vec<Link>,
     /// The delay before a peer is dialed again.
     backoff: Backoff,
-    /// Why a connection failed last, for error messages.
-    last_error: Option<String>,
+    /// Why each peer's connection has failed, unless one was made since. For error messages.
+    errors: BTreeMap<NodeId, String>,
+    /// Whether peers have answered, and none of them knows its cluster. For error messages.
+    is_cluster_unknown: bool,
     /// The nodes that refuse this client because the cluster files differ, with their reasons.
     mismatches: BTreeMap<NodeId, String>,
 }
@@ -81,7 +83,8 @@ impl Links {
                 Duration::from_millis(tuning.reconnect_min_ms),
                 Duration::from_millis(tuning.reconnect_max_ms),
             ),
-            last_error: None,
+            errors: BTreeMap::new(),
+            is_cluster_unknown: false,
             mismatches: BTreeMap::new(),
         }
     }
@@ -163,6 +166,7 @@ impl Links {
 
     pub(super) fn on_up(&mut self, node: NodeId) {
         self.mismatches.remove(&node);
+        self.errors.remove(&node);
         let link = self.get_or_insert(node);
         link.state = State::Up;
         link.keepalive.on_connected();
@@ -176,7 +180,7 @@ impl Links {
     /// A dial or a connection has failed. After the first failure the peer may be dialed soon,
     /// since its process may have restarted. Each further failure doubles the delay.
     pub(super) fn on_down(&mut self, node: NodeId, why: String, now: Duration, random: &mut Random) {
-        self.last_error = Some(format!("{node}: {why}"));
+        self.errors.insert(node, why);
         let backoff = self.backoff;
         let link = self.get_or_insert(node);
         link.state = State::Backoff { until: now + backoff.jittered(link.failures, random) };
@@ -190,8 +194,21 @@ impl Links {
         }
     }
 
-    pub(super) fn last_error(&self) -> Option<&String> {
-        self.last_error.as_ref()
+    pub(super) fn error(&self, node: NodeId) -> Option<&str> {
+        self.errors.get(&node).map(String::as_str)
+    }
+
+    /// Whether a dial to `node` is under way that began before `time`.
+    pub(super) fn was_dialing_before(&self, node: NodeId, time: Duration) -> bool {
+        matches!(self.state(node), State::Dialing { since } if since < time)
+    }
+
+    pub(super) fn set_cluster_unknown(&mut self, is_unknown: bool) {
+        self.is_cluster_unknown = is_unknown;
+    }
+
+    pub(super) fn is_cluster_unknown(&self) -> bool {
+        self.is_cluster_unknown
     }
 
     /// Returns the connected peers that must get a keepalive, or whose keepalive has timed out.
