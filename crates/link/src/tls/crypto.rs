@@ -17,6 +17,7 @@ const CIPHER_SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
 /// The providers that the features enable.
+#[allow(deprecated, reason = "rustls discourages `ring`, which only a program that asks for it gets")]
 const BUILT_IN: &[fn() -> CryptoProvider] = &[
     #[cfg(feature = "aws-lc-rs")]
     rustls::crypto::aws_lc_rs::default_provider,
