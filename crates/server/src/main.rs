@@ -85,6 +85,15 @@ fn main() -> ExitCode {
     log::detach();
     run_program(PROGRAM, async {
         synod_daemon::begin_server(&flags.log, flags.log_format)?;
+        if let Some(member) =
+            flags.data_dir.as_ref().map(|directory| directory.join("member")).filter(|it| it.exists())
+        {
+            let text = format!(
+                "{} belongs to a member with etcd's flags; nothing was started: make --like-etcd the first argument",
+                member.display()
+            );
+            return Err(Failure::configuration(text).into());
+        }
         let _claim = if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster()?) } else { None };
         composition::serve(flags.plan()?, stop_request(flags.lifeline)?).await
     })

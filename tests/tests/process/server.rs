@@ -108,6 +108,12 @@ fn a_server_without_a_file_serves_and_outlives_a_damaged_learner() {
     assert!(manager.recv(&mut message).is_err(), "it reports once that it is ready");
 
     let data = folder.join("synod/server");
+    let mut mistaken = Process::like_etcd(
+        &folder.join("synod"),
+        "server",
+        "--listen-client-urls http://127.0.0.1:0 --listen-peer-urls http://127.0.0.1:0",
+    );
+    assert!(mistaken.exit_code() == Some(1) && mistaken.log().contains("without etcd's flags"));
     std::fs::write(data.join("l1/declared-wrong"), "").unwrap();
     let mut server = start(&mut with_home("synod-server"));
     server.ready();

@@ -12,12 +12,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use synod_console::local_cluster;
 use synod_operator::membership::parse_node;
+use synod_protocol::Cluster;
 use tracing::info;
 
 use super::certificates::{CLIENT_TLS_DIR, PEER_TLS_DIR};
 use super::config::MemberConfig;
 use super::files::{make_directory, rename};
-use super::home::{CLUSTER_FILE, GUARD_FILE, Home, RECORD_FILE, Record, keep_etcd_out};
+use super::home::{CLUSTER_FILE, CLUSTER_NAME, GUARD_FILE, Home, RECORD_FILE, Record, keep_etcd_out};
 use super::legacy::{self, FORMING_FILE};
 
 /// What a home has beside its roles' directories. The cluster file comes last, as it marks a home
@@ -45,6 +46,17 @@ impl DataDirectory {
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
         let _lock =
             lock.with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+        let file = Cluster::read(path.join(CLUSTER_FILE));
+        let is_foreign = match file {
+            Ok(cluster) => cluster.name != CLUSTER_NAME,
+            Err(_) => !roles_in(&path).is_empty() && !path.join(CLUSTER_FILE).exists(),
+        };
+        ensure!(
+            !is_foreign,
+            "{} has the data of a server that runs from a cluster file; nothing was changed: start it without etcd's flags, or \
+             choose another --data-dir",
+            path.display()
+        );
         Ok(DataDirectory { path, _lock })
     }
 

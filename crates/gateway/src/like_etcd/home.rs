@@ -19,6 +19,8 @@ use crate::member_list::{Entry, Known, MemberList};
 
 pub(super) const RECORD_FILE: &str = "member.json";
 pub(super) const CLUSTER_FILE: &str = "cluster.toml";
+/// The name of every such cluster. Its id tells it from others.
+pub(super) const CLUSTER_NAME: &str = "like-etcd";
 /// The version of the record's format.
 const FORMAT: u32 = 1;
 /// The file in `member` at which etcd refuses to start, since it needs a directory of this name.
@@ -171,7 +173,7 @@ impl Home {
 
     fn cluster_text(&self, security: &PeerSecurity) -> Result<String> {
         let Record { known, value_bytes, .. } = &self.record;
-        let mut text = format!("name = \"like-etcd\"\nmembers = {}\n", known.roster.max(1));
+        let mut text = format!("name = {CLUSTER_NAME:?}\nmembers = {}\n", known.roster.max(1));
         if let Protection::Tls(_) = security.protection(&self.path) {
             writeln!(text, "tls = {PEER_TLS_DIR:?}")?;
         }
