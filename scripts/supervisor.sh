@@ -20,6 +20,7 @@ torture) profile=dev ;;
 # A cluster that stays lets etcd's clients in.
 up | chaos) programs+=(synod-gateway) ;;
 esac
+[[ " $*" != *" --servers"* ]] || programs+=(synod-server)
 bin=$("$root/scripts/build.sh" "$profile" "${programs[@]}")
 [[ $profile != quick ]] || echo "these programs aren't optimized, and several times slower than a release; scripts/bench.sh measures speed" >&2
 

@@ -20,6 +20,7 @@ mod preflight;
 mod process;
 mod program;
 mod role;
+mod servers;
 mod user_cluster;
 
 pub use cluster_file::EXAMPLE;
@@ -31,4 +32,5 @@ pub use process::{Exit, OwnedProcess, WatchedProcess, spawn_watched};
 pub(crate) use program::GATEWAY_PROGRAM;
 pub use program::Program;
 pub use role::RoleKind;
+pub(crate) use servers::Servers;
 pub use user_cluster::UserCluster;

@@ -104,6 +104,10 @@ enum Command {
         /// Round in which `synod admin upgrade` runs [default: after three quarters of the time]
         #[arg(long, value_name = "ROUND", requires = "earlier_bin_dir")]
         upgrade_round: Option<u64>,
+        /// For each of these ids, such as 1,2,3, one synod-server runs the roles with that id. A
+        /// kill, pause or network fault of a role hits its whole server
+        #[arg(long, value_name = "IDS", value_delimiter = ',', conflicts_with = "earlier_bin_dir")]
+        servers: Vec<u16>,
     },
 }
 
@@ -282,12 +286,21 @@ async fn run(command: Command) -> Result<ExitCode> {
             demo::run(Demo { trial: trial.scenario("demo")?, seconds, clients, interval_ms }).await
         }
         Command::Soak(flags) => soak::run(flags.soak()?).await,
-        Command::Torture { trial, minutes, round, only, lying_disks, earlier_bin_dir, upgrade_round } => {
+        Command::Torture {
+            trial,
+            minutes,
+            round,
+            only,
+            lying_disks,
+            earlier_bin_dir,
+            upgrade_round,
+            servers,
+        } => {
             let trial = trial.scenario("torture")?;
             let torture = Torture { trial, lasts: minutes, round, only, lying_disks };
             match earlier_bin_dir {
                 Some(earlier) => torture::run_with_upgrade(torture, &earlier, upgrade_round).await,
-                None => torture::run(torture).await,
+                None => torture::run_with_servers(torture, &servers).await,
             }
         }
     }

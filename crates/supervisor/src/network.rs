@@ -116,7 +116,17 @@ impl Network {
     /// Rewrites the cluster file's `text` for `from`, so that it dials every other node through a
     /// proxy.
     pub fn cluster_file_for(&self, from: NodeId, cluster: &Cluster, text: &str) -> String {
-        let proxies = cluster.nodes().filter_map(|(to, address)| Some((address, self.address(from, to)?)));
+        self.redirect(from, cluster.nodes(), text)
+    }
+
+    /// Replaces the addresses of `nodes` in `text` with the proxies at which `from` dials them.
+    pub(crate) fn redirect<'a>(
+        &self,
+        from: NodeId,
+        nodes: impl Iterator<Item = (NodeId, &'a str)>,
+        text: &str,
+    ) -> String {
+        let proxies = nodes.filter_map(|(to, address)| Some((address, self.address(from, to)?)));
         proxies.fold(text.into(), |text, (address, proxy)| {
             text.replace(&format!("\"{address}\""), &format!("\"{proxy}\""))
         })

@@ -12,6 +12,7 @@
 //! from other learners.
 //!
 //! [`run_with_upgrade`] adds upgrades and downgrades of processes to the faults (`mixed_version`).
+//! [`run_with_servers`] runs some or all roles in servers.
 
 mod fault_catalog;
 mod fault_order;
@@ -35,7 +36,7 @@ use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::time::Instant;
 
 use crate::local_cluster::LocalCluster;
-use crate::local_cluster::Program;
+use crate::local_cluster::{Program, Servers};
 use crate::network::{ADMIN_HOST, Network};
 use crate::scenario::{RECOVERY_TIMEOUT, Scenario};
 use crate::supervision::Supervisor;
@@ -80,7 +81,16 @@ pub struct Torture {
 /// # Errors
 /// If the cluster can't be started or formed.
 pub async fn run(torture: Torture) -> Result<ExitCode> {
-    run_releases(torture, None, None).await
+    run_with_servers(torture, &[]).await
+}
+
+/// Like [`run`], but for each of `ids`, one `synod-server` runs the roles with that id. A kill, a
+/// pause or a network fault that is drawn for a role hits its whole server. Disks fail one by one.
+///
+/// # Errors
+/// As for [`run`], and if no role has one of the ids.
+pub async fn run_with_servers(torture: Torture, ids: &[u16]) -> Result<ExitCode> {
+    run_releases(torture, ids, None, None).await
 }
 
 /// Like [`run`], but the programs in `earlier_bin_dir` form the cluster, and processes go back and
@@ -99,11 +109,12 @@ pub async fn run_with_upgrade(
         "the upgrade would come before the first round; nothing was started; raise --upgrade-round, or lower --round"
     );
     let bin_dirs = BinDirs::check(earlier_bin_dir, &torture.trial.bin_dir)?;
-    run_releases(torture, Some(bin_dirs), upgrade_round).await
+    run_releases(torture, &[], Some(bin_dirs), upgrade_round).await
 }
 
 async fn run_releases(
     torture: Torture,
+    server_ids: &[u16],
     bin_dirs: Option<BinDirs>,
     upgrade_round: Option<u64>,
 ) -> Result<ExitCode> {
@@ -119,12 +130,13 @@ async fn run_releases(
     let listeners = local.cluster.nodes().map(|(node, address)| (node, address.to_string())).collect();
     let hosts: Vec<NodeId> = (1..=HOSTS).map(|host| ClientId(host).into()).collect();
     let network = Network::open(&listeners, &hosts, seed).context("no network; nothing was started")?;
-    let proxied = ProxiedConfig::new(&local, &network)?;
+    let servers = Servers::prepare(&local, server_ids).context("nothing was started")?;
+    let proxied = ProxiedConfig::new(&local, &network, &servers)?;
     let first_start = |program| match &bin_dirs {
         Some(bin_dirs) => proxied.program(bin_dirs.program(&program, Release::Earlier)),
         None => proxied.program(program),
     };
-    let programs = local.programs().into_iter().map(first_start).collect::<Result<_>>()?;
+    let programs = servers.programs(&local).into_iter().map(first_start).collect::<Result<_>>()?;
     let hosts = hosts.iter().map(|host| proxied.cluster(*host)).collect::<Result<Vec<_>>>()?;
     let admin_view = LocalCluster {
         cluster: proxied.cluster(ADMIN_HOST)?,
@@ -133,13 +145,17 @@ async fn run_releases(
     };
     let only = if torture.only.is_empty() { String::new() } else { format!(" --only {:?}", torture.only) };
     let earlier = bin_dirs.as_ref().map(BinDirs::flag).unwrap_or_default();
-    let replay = format!("scripts/supervisor.sh torture --seed {seed}{only}{earlier}");
+    let mut replay = format!("scripts/supervisor.sh torture --seed {seed}{only}{earlier}");
+    if !server_ids.is_empty() {
+        replay += &format!(" --servers {}", Vec::from_iter(server_ids.iter().map(u16::to_string)).join(","));
+    }
     println!("torture: {:.1} minutes; --seed {seed}", torture.lasts.as_secs_f64() / 60.0);
     let mut stop = Shutdown::listen()?;
-    let supervisor = Supervisor::start(&local, programs, Verbosity::Rounds).context("nothing was started")?;
+    let supervisor = Supervisor::start_servers(&local, programs, servers.clone(), Verbosity::Rounds)
+        .context("nothing was started")?;
     let releases =
         bin_dirs.map(|bin_dirs| Releases::new(bin_dirs, &supervisor, admin_view.cluster_file.clone()));
-    let targets = Targets { supervisor: supervisor.clone(), network, local, releases };
+    let targets = Targets { supervisor: supervisor.clone(), network, local, servers, releases };
     let serving = async {
         // A proxy accepts connections before its process does, so wait for the acceptors
         // themselves.
@@ -186,19 +202,25 @@ async fn run_releases(
 struct ProxiedConfig<'a> {
     local: &'a LocalCluster,
     network: &'a Network,
+    servers: &'a Servers,
     text: String,
 }
 
 impl ProxiedConfig<'_> {
-    fn new<'a>(local: &'a LocalCluster, network: &'a Network) -> Result<ProxiedConfig<'a>> {
+    fn new<'a>(
+        local: &'a LocalCluster,
+        network: &'a Network,
+        servers: &'a Servers,
+    ) -> Result<ProxiedConfig<'a>> {
         let text =
             std::fs::read_to_string(&local.cluster_file).context("cannot read the cluster file again")?;
-        Ok(ProxiedConfig { local, network, text })
+        Ok(ProxiedConfig { local, network, servers, text })
     }
 
-    /// The cluster file for `from`. Only its own address is real, because it listens there.
+    /// The cluster file for `from`. Only its own addresses are real, because it listens there.
     fn text(&self, from: NodeId) -> String {
-        self.network.cluster_file_for(from, &self.local.cluster, &self.text)
+        let others = self.local.cluster.nodes().filter(|(node, _)| self.servers.are_apart(from, *node));
+        self.network.redirect(from, others, &self.text)
     }
 
     fn cluster(&self, from: NodeId) -> Result<Cluster> {
@@ -218,8 +240,8 @@ impl ProxiedConfig<'_> {
         let mut arguments = program.arguments;
         arguments.extend(TUNING.iter().flat_map(|number| ["--set".into(), number.into()]));
         // One learner uses the disk engine, which must reach the same state as the others.
-        if self.local.cluster.learners.keys().next_back().is_some_and(|id| program.node == NodeId::from(*id))
-        {
+        let last = self.local.cluster.learners.keys().next_back();
+        if last.is_some_and(|id| program.node == self.servers.process_of((*id).into())) {
             arguments.extend(["--engine".into(), "disk".into()]);
         }
         Ok(Program { cluster_file, arguments, ..program })

@@ -35,3 +35,16 @@ async fn s2_a_torture_finds_what_disks_lose_that_lie_about_their_syncs() {
     assert_eq!(code, Some(1), "{printed}");
     assert!(report["failures"][0].as_str().unwrap().contains("answers are wrong"), "{report}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn i9_servers_and_daemons_in_one_cluster_answer_rightly_too() {
+    let arguments = ["--servers", "1,3,4", "--minutes", "0.05", "--only", "two faults"];
+    let (code, printed, report) = torture("torture-servers", &arguments).await;
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(report["rounds"].as_u64() > Some(0) && report["calls"]["ok"].as_u64() > Some(0), "{report}");
+    let pid = |node| {
+        let row = printed.lines().find_map(|line| line.trim_start().strip_prefix(node)).unwrap();
+        row.split_whitespace().next().unwrap().parse::<u32>().unwrap()
+    };
+    assert!(pid("a1") == pid("p1") && pid("a3") == pid("l3") && pid("a2") != pid("l2"), "{printed}");
+}

@@ -17,7 +17,15 @@ use synod_protocol::NodeId;
 pub(crate) const GATEWAY_PROGRAM: &str = "synod-gateway";
 /// Environment variables that configure one particular process, and so aren't inherited by daemons.
 /// Those for tuning and logging are.
-const PER_PROCESS_VARIABLES: [&str; 4] = ["SYNOD_CLUSTER", "SYNOD_ID", "SYNOD_LISTEN", "SYNOD_DATA_DIR"];
+const PER_PROCESS_VARIABLES: [&str; 7] = [
+    "SYNOD_CLUSTER",
+    "SYNOD_ID",
+    "SYNOD_LISTEN",
+    "SYNOD_DATA_DIR",
+    "SYNOD_ACCEPTOR_DIR",
+    "SYNOD_LEARNER_DIR",
+    "SYNOD_NEW_CLUSTER",
+];
 
 /// How a daemon is started.
 #[derive(Clone, Debug)]

@@ -3,6 +3,7 @@
 //!
 //! A process that died by itself is restarted after its [`Backoff`]. One that a fault has killed
 //! stays down until [`Fleet::restart`]. Only processes that were started here are signalled.
+//! Each role of a server stands for the whole process.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -16,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::restart_backoff::Backoff;
-use crate::local_cluster::{Exit, Program, WatchedProcess, spawn_watched};
+use crate::local_cluster::{Exit, Program, Servers, WatchedProcess, spawn_watched};
 use crate::timeline::{Event, Timeline};
 
 /// Last lines of a log that are shown when its process is in a crash loop.
@@ -64,6 +65,7 @@ enum State {
 #[derive(Debug)]
 pub struct Fleet {
     members: BTreeMap<NodeId, Member>,
+    servers: Servers,
     timeline: Timeline,
     exits: mpsc::UnboundedSender<Exit>,
     counts: ProcessCounts,
@@ -75,7 +77,14 @@ impl Fleet {
     /// Starts every program. One that can't be started is tried again, like a process that died.
     pub fn start(programs: Vec<Program>, timeline: Timeline, exits: mpsc::UnboundedSender<Exit>) -> Fleet {
         let counts = ProcessCounts::default();
-        let mut fleet = Fleet { members: BTreeMap::new(), timeline, exits, counts, is_stopping: false };
+        let mut fleet = Fleet {
+            members: BTreeMap::new(),
+            servers: Servers::default(),
+            timeline,
+            exits,
+            counts,
+            is_stopping: false,
+        };
         let now = Instant::now();
         for program in programs {
             let state = State::Down { back_at: now };
@@ -88,6 +97,16 @@ impl Fleet {
             fleet.start_one(node);
         }
         fleet
+    }
+
+    /// Declares which of the programs are servers.
+    pub(super) fn with_servers(self, servers: Servers) -> Fleet {
+        Fleet { servers, ..self }
+    }
+
+    /// Which nodes share a process.
+    pub(super) fn servers(&self) -> &Servers {
+        &self.servers
     }
 
     /// Records an event in the timeline.
@@ -108,18 +127,18 @@ impl Fleet {
     /// Whether a process runs and wasn't killed.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.members
-            .get(&node)
+            .get(&self.servers.process_of(node))
             .is_some_and(|member| !member.killed && matches!(member.state, State::Up { .. }))
     }
 
-    /// Every process.
+    /// The nodes of all processes.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.keys().copied()
+        self.members.keys().flat_map(|process| self.servers.roles_with(*process))
     }
 
     /// How a process is started next.
     pub(crate) fn program(&self, node: NodeId) -> Option<&Program> {
-        self.members.get(&node).map(|member| &member.program)
+        self.members.get(&self.servers.process_of(node)).map(|member| &member.program)
     }
 
     /// Sets the program of a process's next start. A running process isn't affected.
@@ -131,14 +150,14 @@ impl Fleet {
 
     /// The executable of a process that runs.
     pub(crate) fn running_binary(&self, node: NodeId) -> Option<&Path> {
-        match &self.members.get(&node)?.state {
+        match &self.members.get(&self.servers.process_of(node))?.state {
             State::Up { binary, .. } => Some(binary),
             State::Down { .. } => None,
         }
     }
 
     fn running(&self, node: NodeId) -> Option<&WatchedProcess> {
-        match &self.members.get(&node)?.state {
+        match &self.members.get(&self.servers.process_of(node))?.state {
             State::Up { running, .. } => Some(running),
             State::Down { .. } => None,
         }
@@ -160,7 +179,7 @@ impl Fleet {
     }
 
     fn start_one(&mut self, node: NodeId) -> Option<u32> {
-        let member = self.members.get_mut(&node)?;
+        let member = self.members.get_mut(&self.servers.process_of(node))?;
         match spawn_watched(&member.program, &self.exits) {
             Ok(running) => {
                 let pid = running.pid;
@@ -186,7 +205,7 @@ impl Fleet {
 
     /// Ends a process with `signal`, and keeps it down until [`Fleet::restart`].
     pub(crate) fn stop_with(&mut self, node: NodeId, signal: fn(&WatchedProcess)) {
-        let Some(member) = self.members.get_mut(&node) else { return };
+        let Some(member) = self.members.get_mut(&self.servers.process_of(node)) else { return };
         member.kept_down = true;
         if let (State::Up { running, .. }, false) = (&member.state, member.killed) {
             signal(running);
@@ -205,7 +224,7 @@ impl Fleet {
     /// Restarts a process that was kept down: at once, or as soon as its previous incarnation has
     /// exited.
     pub fn restart(&mut self, node: NodeId) {
-        if let Some(member) = self.members.get_mut(&node) {
+        if let Some(member) = self.members.get_mut(&self.servers.process_of(node)) {
             member.kept_down = false;
         }
         self.start_due(Instant::now());
@@ -249,7 +268,7 @@ impl Fleet {
     }
 
     fn each_running(&self, action: impl Fn(&WatchedProcess)) -> usize {
-        let running: Vec<_> = self.nodes().filter_map(|node| self.running(node)).collect();
+        let running: Vec<_> = self.members.keys().filter_map(|node| self.running(*node)).collect();
         running.iter().for_each(|running| action(running));
         running.len()
     }

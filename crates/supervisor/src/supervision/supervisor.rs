@@ -18,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::fleet::{Fleet, ProcessCounts};
 use super::status_poller::{self, LeaderTracker, Observation};
 use crate::local_cluster::LocalCluster;
-use crate::local_cluster::{Exit, Program, WatchedProcess};
+use crate::local_cluster::{Exit, Program, Servers, WatchedProcess};
 use crate::timeline::{Event, Timeline, Verbosity};
 
 /// A shorter time without a leader isn't reported: statuses are polled only every 100 ms, so a
@@ -84,7 +84,7 @@ impl ClusterState {
     }
 
     fn on_exit(&mut self, exit: &Exit) {
-        self.statuses.remove(&exit.node);
+        self.statuses.retain(|node, _| self.fleet.servers().are_apart(*node, exit.node));
         self.fleet.on_exit(exit);
     }
 
@@ -125,12 +125,22 @@ impl Supervisor {
         programs: Vec<Program>,
         verbosity: Verbosity,
     ) -> io::Result<Supervisor> {
+        Supervisor::start_servers(local, programs, Servers::default(), verbosity)
+    }
+
+    /// Like [`Supervisor::start`], where some of the programs may be servers.
+    pub(crate) fn start_servers(
+        local: &LocalCluster,
+        programs: Vec<Program>,
+        servers: Servers,
+        verbosity: Verbosity,
+    ) -> io::Result<Supervisor> {
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let (observations_tx, observations) = mpsc::unbounded_channel();
         let timeline = Timeline::begin(&local.timeline(), verbosity)?;
-        let mut fleet = Fleet::start(programs, timeline, exits_tx);
+        let mut fleet = Fleet::start(programs, timeline, exits_tx).with_servers(servers);
         println!("{}", local.table(|node| fleet.pid(node)));
-        let processes = fleet.nodes().filter(|node| fleet.pid(*node).is_some()).count();
+        let processes = BTreeSet::from_iter(fleet.nodes().filter_map(|node| fleet.pid(node))).len();
         fleet.record(&Event::Started { processes });
         let is_idle = watch::Sender::new(false);
         status_poller::start_polling_with_pauses(&local.cluster, &observations_tx, is_idle.subscribe());

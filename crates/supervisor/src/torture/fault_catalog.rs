@@ -115,8 +115,8 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
         targets.partition_one_way(format!("nobody hears {leader}"), |from, _| from == leader)
     }),
     ("the leader reaches no quorum", |targets, random| {
-        let (leader, unreachable) =
-            (targets.leader(), targets.sample(RoleKind::Acceptor, targets.survivable() + 1, random));
+        let leader = targets.leader();
+        let unreachable = targets.sample_remote(leader, RoleKind::Acceptor, targets.survivable() + 1, random);
         let description = format!("{leader} is cut off from {}", names(&unreachable));
         targets.partition(description, |one, other| one == leader && unreachable.contains(&other))
     }),
@@ -131,9 +131,10 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
         targets.partition(description, |one, other| one == learner && RoleKind::of(other).is_none())
     }),
     ("a silent link between leader and learner", |targets, random| {
-        let (leader, learner) = (targets.leader(), targets.sample(RoleKind::Learner, 1, random)[0]);
-        let description = format!("{leader} and {learner} are cut off from each other");
-        targets.partition(description, |one, other| one == leader && other == learner)
+        let leader = targets.leader();
+        let learner = targets.sample_remote(leader, RoleKind::Learner, 1, random);
+        let description = format!("{leader} and {} are cut off from each other", names(&learner));
+        targets.partition(description, |one, other| one == leader && learner.contains(&other))
     }),
     ("split the network", |targets, random| {
         let half = targets.random_half(random);
@@ -144,7 +145,8 @@ const DISK_AND_NETWORK_FAULTS: &[FaultKind] = &[
         let (half, bridge) = (targets.random_half(random), targets.sample(RoleKind::Acceptor, 1, random)[0]);
         let description = format!("but for {bridge}, {} are cut off from the others", names(&half));
         targets.partition(description, |one, other| {
-            half.contains(&one) && !half.contains(&other) && one != bridge && other != bridge
+            let avoids_bridge = [one, other].iter().all(|end| targets.servers.are_apart(*end, bridge));
+            half.contains(&one) && !half.contains(&other) && avoids_bridge
         })
     }),
     ("a chain: each reaches its neighbours", |targets, _| {

@@ -40,6 +40,9 @@ fn current_leaks(targets: &Targets) -> Vec<String> {
     let mut leaks = Vec::new();
     for (node, pid) in daemons.into_iter().filter_map(|node| Some((node, state.fleet.pid(node)?))) {
         let usage = ResourceUsage::of(pid, &targets.local.data_dir.join(node.to_string()));
+        // Each role of a server has its own connections and directory. They share the other limits.
+        let roles = targets.servers.roles_with(node).len() as u64;
+        let limits = ResourceUsage { sockets: roles * sockets, ..limits };
         leaks.extend(usage.excess_over(&limits).map(|excess| format!("{node} has {excess}")));
     }
     for (id, status) in state.learners() {

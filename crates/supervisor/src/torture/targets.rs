@@ -12,7 +12,7 @@ use crate::fault::links::Links;
 use crate::fault::pause::Pause;
 use crate::fault::wipe::{TransferVictim, WipeLearner};
 use crate::local_cluster::LocalCluster;
-use crate::local_cluster::RoleKind;
+use crate::local_cluster::{RoleKind, Servers};
 use crate::network::{Conditions, Direction, Network, between};
 use crate::supervision::Supervisor;
 
@@ -22,6 +22,7 @@ pub(super) struct Targets {
     pub(super) supervisor: Supervisor,
     pub(super) network: Network,
     pub(super) local: LocalCluster,
+    pub(super) servers: Servers,
     /// Set in a torture across two releases.
     pub(super) releases: Option<Releases>,
 }
@@ -47,9 +48,20 @@ impl Targets {
 
     /// `count` random nodes of a role, or all if there are fewer.
     pub(super) fn sample(&self, kind: RoleKind, count: usize, random: &mut StdRng) -> Vec<NodeId> {
-        let mut sample: Vec<_> = self.all(kind).sample(random, count).copied().collect();
-        sample.sort();
-        sample
+        sorted_sample(&self.all(kind), count, random)
+    }
+
+    /// A sample of the nodes that `from` reaches over the network.
+    pub(super) fn sample_remote(
+        &self,
+        from: NodeId,
+        kind: RoleKind,
+        count: usize,
+        random: &mut StdRng,
+    ) -> Vec<NodeId> {
+        let mut remote = self.all(kind);
+        remote.retain(|node| self.servers.are_apart(from, *node));
+        sorted_sample(&remote, count, random)
     }
 
     /// How many acceptors may fail.
@@ -75,13 +87,20 @@ impl Targets {
         Box::new(WipeLearner::new(learner, victim, &self.supervisor, &self.local))
     }
 
+    /// The roles of a server share its proxies, so what affects one of them affects all.
     pub(super) fn links(
         &self,
         description: String,
         conditions: Conditions,
         is_affected: impl Fn(NodeId, NodeId) -> bool,
     ) -> Box<dyn Fault> {
-        let directions = between(self.network.parties()).filter(|(from, to)| is_affected(*from, *to));
+        let directions = between(self.network.parties()).filter(|(from, to)| {
+            let receivers = self.servers.roles_with(*to);
+            self.servers
+                .roles_with(*from)
+                .iter()
+                .any(|from| receivers.iter().any(|to| is_affected(*from, *to)))
+        });
         let directions: Vec<(Direction, Conditions)> =
             directions.map(|direction| (direction, conditions)).collect();
         Box::new(Links::new(&self.network, description, directions))
@@ -105,19 +124,26 @@ impl Targets {
         self.partition_one_way(description, |from, to| is_affected(from, to) || is_affected(to, from))
     }
 
-    /// A random half of all nodes, among which the clients' hosts count too.
+    /// The nodes of a random half of all processes, among which the clients' hosts count too.
     pub(super) fn random_half(&self, random: &mut StdRng) -> Vec<NodeId> {
-        let parties = self.network.parties();
-        let mut half: Vec<_> = parties.sample(random, parties.len() / 2).copied().collect();
-        half.sort();
-        half
+        let mut processes = self.network.parties().to_vec();
+        processes.retain(|node| self.servers.process_of(*node) == *node);
+        let half = sorted_sample(&processes, processes.len() / 2, random);
+        half.into_iter().flat_map(|process| self.servers.roles_with(process)).collect()
     }
 
-    /// The position of a node among those of its role, from 0 to 100.
+    /// The position of a node among those of its role, from 0 to 100. A server has one position.
     pub(super) fn position_percent(&self, node: NodeId) -> usize {
+        let node = self.servers.process_of(node);
         let alike = |other: &&NodeId| RoleKind::of(**other) == RoleKind::of(node);
         let kind: Vec<_> = self.network.parties().iter().filter(alike).collect();
         let position_percent = kind.iter().position(|other| **other == node).unwrap_or(0);
         100 * position_percent / (kind.len() - 1).max(1)
     }
+}
+
+fn sorted_sample(nodes: &[NodeId], count: usize, random: &mut StdRng) -> Vec<NodeId> {
+    let mut sample: Vec<_> = nodes.sample(random, count).copied().collect();
+    sample.sort();
+    sample
 }

@@ -1,0 +1,75 @@
+//! Which nodes of a local cluster share a process. A server runs the roles that have one id, and its
+//! process goes by the name of the first of them. Every other node is a process of its own.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
+
+use anyhow::{Context, Result, ensure};
+use synod_protocol::NodeId;
+
+use super::layout::{LocalCluster, runs_here};
+use super::program::Program;
+
+/// The name of the server's executable.
+const SERVER_PROGRAM: &str = "synod-server";
+
+/// The roles of each server. The default is a cluster of daemons.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Servers(Vec<Vec<NodeId>>);
+
+impl Servers {
+    /// Plans a server for each of `ids`, and makes its log that of each of its roles.
+    pub(crate) fn prepare(local: &LocalCluster, ids: &[u16]) -> Result<Servers> {
+        ensure!(
+            ids.is_empty() || local.bin_dir.join(SERVER_PROGRAM).is_file(),
+            "{SERVER_PROGRAM} is not in {}; build it, or name its directory with --bin-dir",
+            local.bin_dir.display()
+        );
+        let mut servers = Vec::new();
+        for id in BTreeSet::from_iter(ids) {
+            let nodes = local.cluster.nodes().map(|(node, _)| node);
+            let roles = Vec::from_iter(nodes.filter(|node| runs_here(*node, Some(*id))));
+            let (first, others) = roles
+                .split_first()
+                .with_context(|| format!("the cluster file has no role with the id {id}"))?;
+            for role in others {
+                symlink(local.log_of(*first), local.log_of(*role)).context("cannot link a server's log")?;
+            }
+            servers.push(roles);
+        }
+        Ok(Servers(servers))
+    }
+
+    fn server_of(&self, node: NodeId) -> Option<&Vec<NodeId>> {
+        self.0.iter().find(|roles| roles.contains(&node))
+    }
+
+    /// The name of the process that runs `node`.
+    pub(crate) fn process_of(&self, node: NodeId) -> NodeId {
+        self.server_of(node).map_or(node, |roles| roles[0])
+    }
+
+    /// All nodes of the process that runs `node`.
+    pub(crate) fn roles_with(&self, node: NodeId) -> Vec<NodeId> {
+        self.server_of(node).cloned().unwrap_or_else(|| vec![node])
+    }
+
+    /// Whether two nodes run in different processes.
+    pub(crate) fn are_apart(&self, one: NodeId, other: NodeId) -> bool {
+        self.process_of(one) != self.process_of(other)
+    }
+
+    /// The program of each process. A server uses the directories that its roles' daemons would.
+    pub(crate) fn programs(&self, local: &LocalCluster) -> Vec<Program> {
+        let mut programs = local.programs();
+        programs.retain(|program| self.process_of(program.node) == program.node);
+        for program in &mut programs {
+            let Some(roles) = self.server_of(program.node) else { continue };
+            let roles = Vec::from_iter(roles.iter().map(NodeId::to_string)).join(",");
+            program.binary = local.bin_dir.join(SERVER_PROGRAM);
+            program.arguments = ["--roles", &roles, "--gateway", "none", "--lifeline"].map(Into::into).into();
+            program.arguments.extend(["--data-dir".into(), local.data_dir.clone().into()]);
+        }
+        programs
+    }
+}
