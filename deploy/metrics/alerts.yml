@@ -1,4 +1,5 @@
 # When somebody must look at a cluster. Each job of Prometheus is one cluster. `severity: page` means now, even at night.
+# In a server, each role's series have the label `node`. A daemon has it only in synod_info.
 groups:
   - name: synod
     rules:
@@ -11,8 +12,9 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Nobody can write: {{ $labels.job }} has no leader. `synod status` says why"
+      # An acceptor counts once, even if its server is scraped at several ports.
       - alert: SynodNoMoreFailures
-        expr: sum by (job) (synod_acceptor_open) <= max by (job) (synod_quorum)
+        expr: sum by (job) (synod_acceptor_open{node=""} or max by (job, node) (synod_acceptor_open{node!=""})) <= max by (job) (synod_quorum)
         for: 2m
         labels: { severity: page }
         annotations:
@@ -23,40 +25,48 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} doesn't answer"
+      - alert: SynodRoleDown
+        expr: synod_role_up == 0
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.node }} has stopped or hangs, while its server {{ $labels.instance }} runs: /readyz there says why"
       - alert: SynodDiskFull
         expr: synod_acceptor_disk_full == 1 or synod_learner_disk_full == 1
         labels: { severity: page }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full: free some space, and it goes on by itself"
+          summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} is full: free some space, and it goes on by itself"
       - alert: SynodDiskAlmostFull
         expr: synod_disk_free_bytes < synod_data_bytes
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "The disk of {{ $labels.instance }} has less room left than its data takes"
+          summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} has less room left than its data takes"
       - alert: SynodSlowDisk
         expr: histogram_quantile(0.99, rate(synod_sync_seconds_bucket[5m])) > 0.1
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes more than 0.1 s for one sync in a hundred: writes wait for it"
+          summary: "The disk of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} takes more than 0.1 s for one sync in a hundred: writes wait for it"
       # The processes judge by their last few seconds, so these two need no `for`.
       - alert: SynodSlow
         expr: synod_slow == 1
         labels: { severity: ticket }
         annotations:
-          summary: "The {{ $labels.part }} of {{ $labels.instance }} is slow: `synod status` says how slow"
+          summary: "The {{ $labels.part }} of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} is slow: `synod status` says how slow"
       - alert: SynodSlowLink
-        expr: synod_peer_slow == 1 unless on (job, peer) label_replace(synod_info and on (job, instance) synod_slow == 1, "peer", "$1", "node", "(.+)")
+        expr: >-
+          synod_peer_slow == 1 unless on (job, peer) label_replace(
+          synod_slow{node!=""} == 1 or (synod_info and on (job, instance) synod_slow{node=""} == 1), "peer", "$1", "node", "(.+)")
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.peer }} answers {{ $labels.instance }} late or not at all: their link is slow, or {{ $labels.peer }} hangs"
+          summary: "{{ $labels.peer }} answers {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} late or not at all: their link is slow, or {{ $labels.peer }} hangs"
       - alert: SynodLinkDown
         expr: synod_peer_up == 0 and on (job, peer) label_replace(synod_info, "peer", "$1", "node", "(.+)")
         for: 5s
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} doesn't reach {{ $labels.peer }}, although both run"
+          summary: "{{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} doesn't reach {{ $labels.peer }}, although both run"
       - alert: SynodSiteNeeded
         expr: synod_site_may_be_lost == 0 and on (job, site) max by (job, site) (max_over_time(synod_site_may_be_lost[1d])) == 1
         for: 2m
@@ -73,17 +83,17 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} doesn't catch up"
+          summary: "{{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} doesn't catch up"
       - alert: SynodLearnerInDoubt
         expr: synod_learner_in_doubt == 1
         labels: { severity: page }
         annotations:
-          summary: "The state of {{ $labels.instance }} differs from others': it answers nobody. `synod status` says what to do"
+          summary: "The state of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} differs from others': it answers nobody. `synod status` says what to do"
       - alert: SynodCertificateEnds
         expr: synod_certificate_end_seconds - time() < 30 * 24 * 3600
         labels: { severity: ticket }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within 30 days: `synod admin certificates` makes new ones"
+          summary: "The certificate of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }} ends within 30 days: `synod admin certificates` makes new ones"
       - alert: SynodRestarts
         expr: changes(process_start_time_seconds[15m]) > 3 and on (job) job:synod:known
         labels: { severity: ticket }
@@ -93,4 +103,4 @@ groups:
         expr: increase(synod_namesakes_total[10m]) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "Another process runs with the id of {{ $labels.instance }}: `synod status` names its address"
+          summary: "Another process runs with the id of {{ with $labels.node }}{{ . }} at {{ end }}{{ $labels.instance }}: `synod status` names its address"

@@ -125,3 +125,37 @@ tests:
           - exp_labels: { severity: ticket, job: synod, instance: p1, site: east }
             exp_annotations:
               summary: "synod would no longer survive the loss of the site east: `synod status` says why"
+
+  - name: a role of a server stops, another is slow, and one server is scraped at two ports
+    interval: 15s
+    input_series:
+      - { series: 'synod_role_up{job="synod", instance="s1", node="a1"}', values: "1x20" }
+      - { series: 'synod_role_up{job="synod", instance="s3", node="a3"}', values: "1x4 0x16" }
+      - { series: 'synod_acceptor_open{job="synod", instance="s1", node="a1"}', values: "1x20" }
+      - { series: 'synod_acceptor_open{job="synod", instance="s1:7201", node="a1"}', values: "1x20" }
+      - { series: 'synod_acceptor_open{job="synod", instance="daemon"}', values: "1x20" }
+      - { series: 'synod_acceptor_open{job="synod", instance="s3", node="a3"}', values: "1x4 stale" }
+      - { series: 'synod_quorum{job="synod", instance="s1", node="a1"}', values: "2x20" }
+      - { series: 'synod_info{job="synod", instance="s1", node="a1"}', values: "1x20" }
+      - { series: 'synod_info{job="synod", instance="s1", node="l1"}', values: "1x20" }
+      - { series: 'synod_slow{job="synod", instance="s1", node="l1", part="disk"}', values: "1x20" }
+      - { series: 'synod_peer_slow{job="synod", instance="s3", node="p3", peer="a1"}', values: "1x20" }
+      - { series: 'synod_peer_slow{job="synod", instance="s3", node="p3", peer="l1"}', values: "1x20" }
+    alert_rule_test:
+      - { eval_time: 3m, alertname: SynodRoleDown, exp_alerts: [] }
+      - { eval_time: 3m, alertname: SynodNoMoreFailures, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: SynodRoleDown
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: s3, node: a3 }
+            exp_annotations: { summary: "a3 has stopped or hangs, while its server s3 runs: /readyz there says why" }
+      - eval_time: 4m
+        alertname: SynodNoMoreFailures
+        exp_alerts:
+          - exp_labels: { severity: page, job: synod }
+            exp_annotations: { summary: "One more failure stops synod: start the acceptors that are down" }
+      - eval_time: 15s
+        alertname: SynodSlowLink
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: synod, instance: s3, node: p3, peer: a1 }
+            exp_annotations: { summary: "a1 answers p3 at s3 late or not at all: their link is slow, or a1 hangs" }

@@ -1,5 +1,5 @@
 # For Prometheus, with the cluster of deploy/local.toml: prometheus --config.file deploy/metrics/prometheus.yml
-# Every process tells its numbers at its own port, under /metrics.
+# Every process tells its numbers at its own port, under /metrics. List a synod-server once, at the port of one of its roles.
 global:
   scrape_interval: 3s
   evaluation_interval: 2s

@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 
 use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
-use synod_tests::{DEADLINE, Daemons, compile, new_folder};
+use synod_supervisor::local_cluster::OwnedProcess;
+use synod_tests::{DEADLINE, Daemons, command, compile, new_folder};
 
 /// No key and no value may appear in a metric.
 const SECRET: &str = "hidden-from-everybody";
@@ -56,6 +57,17 @@ fn queries() -> Vec<String> {
         target["expr"].as_str().unwrap().replace("$job", "synod").replace("$__rate_interval", "1m")
     };
     targets.map(filled).collect()
+}
+
+/// The metrics that alerts and dashboard ask for in vain. Only processes with certificates report
+/// their expiry.
+fn missing_from(reported: &BTreeSet<String>) -> Vec<String> {
+    let asked = queries().join("\n") + &std::fs::read_to_string(deploy("alerts.yml")).unwrap();
+    names(&asked)
+        .difference(reported)
+        .filter(|name| *name != "synod_certificate_end_seconds")
+        .cloned()
+        .collect()
 }
 
 /// Runs promtool. False if it isn't installed.
@@ -109,12 +121,7 @@ async fn processes_report_their_metrics_and_readiness() {
     for _ in 0..5 {
         assert_eq!(start(&page), start(&get(&daemons, l1, "/metrics").await.1));
     }
-    // What alerts and dashboard ask for exists. Only processes with certificates report their
-    // expiry.
-    let asked = queries().join("\n") + &std::fs::read_to_string(deploy("alerts.yml")).unwrap();
-    reported.insert("synod_certificate_end_seconds".into());
-    let missing: Vec<_> = names(&asked).difference(&reported).cloned().collect();
-    assert!(missing.is_empty(), "no process exports {missing:?}");
+    assert_eq!(missing_from(&reported), ["synod_role_up"], "only a server has that");
     daemons.kill(AcceptorId(1));
     daemons.kill(AcceptorId(2));
     for node in [p1, l1] {
@@ -122,6 +129,36 @@ async fn processes_report_their_metrics_and_readiness() {
         daemons.wait_for("it to miss its quorum", lonely).await;
     }
     assert_eq!(get(&daemons, p1, "/keys").await.0, 404);
+}
+
+#[tokio::test]
+async fn one_page_of_a_server_has_all_that_alerts_and_dashboard_ask_for() {
+    let daemons = Daemons::prepare("server-metrics", (1, 1, 1), "");
+    let mut server = command("synod-server");
+    server.args([
+        "--cluster",
+        "cluster.toml",
+        "--data-dir",
+        ".",
+        "--new-cluster",
+        "--lifeline",
+        "--log",
+        "error",
+    ]);
+    let _server = OwnedProcess::spawn(server.current_dir(&daemons.folder).stdin(Stdio::piped())).unwrap();
+    let client = Client::connect(daemons.cluster.clone(), Options::default());
+    daemons.wait_for("a put", async |_| client.put(SECRET, SECRET).await.ok()).await;
+    let all_are_up = async |daemons: &Daemons| {
+        let (_, page) = get(daemons, AcceptorId(1).into(), "/metrics").await;
+        let is_up = |node| page.contains(&format!("\nsynod_role_up{{node=\"{node}\"}} 1\n"));
+        ["a1", "p1", "l1"].into_iter().all(is_up).then_some(page)
+    };
+    let page = daemons.wait_for("all roles to be up", all_are_up).await;
+    assert_eq!(missing_from(&names(&page)), [""; 0]);
+    assert!(page.lines().all(|line| line.starts_with("synod_") == line.contains("node=\"")), "{page}");
+    let file = daemons.folder.join("metrics");
+    std::fs::write(&file, &page).unwrap();
+    promtool(&["check", "metrics"], None, std::fs::File::open(&file).unwrap().into());
 }
 
 #[tokio::test]
