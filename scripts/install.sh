@@ -16,7 +16,7 @@ if ! mkdir -p "$to" || [ ! -w "$to" ]; then
     exit 1
 fi
 
-programs=(synod synod-{acceptor,proposer,learner,gateway,supervisor,view})
+programs=(synod synod-{acceptor,proposer,learner,gateway,server,supervisor,view})
 bin=$("$root/scripts/build.sh" release "${programs[@]}")
 install -m 755 -t "$to" "${programs[@]/#/"$bin"/}"
 echo "installed in $to: ${programs[*]}"

@@ -9,7 +9,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 host=$(rustc -vV | sed -n 's/^host: //p')
-programs=(synod synod-acceptor synod-gateway synod-learner synod-proposer synod-supervisor synod-view)
+programs=(synod synod-acceptor synod-gateway synod-learner synod-proposer synod-server synod-supervisor synod-view)
 bin=${1:-}
 if [ -n "$bin" ] && [ ! -x "$bin/synod" ]; then
     echo "release.sh: no programs in $bin; without an argument they are built" >&2
@@ -51,9 +51,11 @@ pack -C "$out/tables" -czf "$out/$name-debug.tar.gz" "$name"
 for role in acceptor proposer learner; do
     cat deploy/systemd/{role@.service,hardened.conf} >"$tree/lib/systemd/system/synod-$role@.service"
 done
-cat deploy/systemd/{gateway.service,hardened.conf} >"$tree/lib/systemd/system/synod-gateway.service"
+for unit in gateway server; do
+    cat deploy/systemd/{$unit.service,hardened.conf} >"$tree/lib/systemd/system/synod-$unit.service"
+done
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
-cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes} "$tree/share/synod"
+cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose} "$tree/share/synod"
 wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
 if [ -f "$wasm" ]; then
     install -m 644 "$wasm" "$tree/share/synod"
@@ -82,15 +84,17 @@ blob() {
 digest_of() { sed 's/.*sha256:\([0-9a-f]*\).*/\1/' <<<"$1"; }
 architecture=${host%%-*}
 architecture=${architecture/x86_64/amd64} architecture=${architecture/aarch64/arm64}
+# Only the image has this name, which on a host would hide a real etcd. It is a hard link, so `docker cp` copies the program.
+ln "$tree/bin/synod-server" "$tree/bin/etcd"
 pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin
-# The home and working directory, in which `synod-supervisor up` and `synod-gateway --like-etcd` keep their clusters.
+# The home and working directory, in which `synod-server`, `etcd` and `synod-supervisor up` keep their clusters.
 mkdir -p "$tree/home/synod"
 pack -C "$tree" --owner=65532 --group=65532 -rf "$image/new" home/synod
 layer=$(blob layer.v1.tar "$image/new")
 cat >"$image/new" <<END
 {"architecture": "$architecture", "os": "linux",
  "config": {"User": "65532:65532", "Env": ["PATH=/usr/local/bin", "HOME=/home/synod"], "WorkingDir": "/home/synod",
-            "Cmd": ["synod", "--help"]},
+            "Cmd": ["synod-server"]},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(digest_of "$layer")"]}}
 END
 config=$(blob config.v1+json "$image/new")

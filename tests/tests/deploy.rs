@@ -75,9 +75,15 @@ fn the_manual_explains_every_setting_with_its_default() {
 #[test]
 fn the_examples_take_etcds_values() {
     assert_eq!(Limits::default().value_bytes, 1 << 20, "clusters were formed from files without limits");
-    for file in
-        ["local.toml", "three-hosts.toml", "two-sites.toml", "five-servers.toml", "kubernetes/cluster.toml"]
-    {
+    for file in [
+        "local.toml",
+        "three-hosts.toml",
+        "three-servers.toml",
+        "compose/cluster.toml",
+        "two-sites.toml",
+        "five-servers.toml",
+        "kubernetes/cluster.toml",
+    ] {
         let limits = Limits { value_bytes: 3 << 19, ..Limits::default() };
         assert_eq!(Cluster::parse(&text(file), &[]).unwrap().limits, limits, "{file}");
     }

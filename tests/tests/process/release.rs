@@ -88,7 +88,15 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     let image: Value =
         serde_json::from_str(&succeeds(Command::new("bash").args(["-c", config]).current_dir(root))).unwrap();
     assert_eq!(image["config"]["WorkingDir"], "/home/synod", "only there may its user write");
-    let daemons = Daemons::prepare("services", (3, 1, 1), "");
+    assert_eq!(image["config"]["Cmd"], serde_json::json!(["synod-server"]));
+    assert!(image["config"]["Entrypoint"].is_null(), "a container's command names its program");
+    let layer = image["rootfs"]["diff_ids"][0].as_str().unwrap().replace(':', "/");
+    let etcd = format!(
+        "tar xOf synod-*-image.tar ./blobs/{layer} | tar xf - usr/local/bin/{{etcd,synod-server}} && usr/local/bin/etcd --version"
+    );
+    assert!(succeeds(Command::new("bash").args(["-c", &etcd]).current_dir(root)).starts_with("etcd Version"));
+    assert!(!root.join("bin/etcd").exists(), "the archive hides no real etcd");
+    let daemons = Daemons::prepare("services", (3, 2, 2), "");
     std::fs::create_dir_all(root.join("etc/synod")).unwrap();
     std::fs::copy(&daemons.file, root.join("etc/synod/cluster.toml")).unwrap();
     // An abstract socket. The test of a process that still loads has one with a path.
@@ -98,7 +106,7 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     let mut running = Running(Vec::new());
     let units = [
         ("synod-acceptor@.service", "1"),
-        ("synod-acceptor@.service", "2"),
+        ("synod-server.service", ""),
         ("synod-acceptor@.service", "3"),
         ("synod-proposer@.service", "1"),
         ("synod-learner@.service", "1"),
@@ -108,6 +116,8 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
         let mut service = service(root, unit, instance);
         if unit == "synod-gateway.service" {
             service.args(["--listen", "127.0.0.1:0"]);
+        } else if unit == "synod-server.service" {
+            service.env("SYNOD_ID", "2");
         }
         let log = File::create(root.join(format!("{unit}{instance}.log"))).unwrap();
         service

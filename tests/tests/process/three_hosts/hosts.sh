@@ -13,7 +13,7 @@ ip link add switch type bridge
 ip address add 10.77.0.254/24 dev switch
 ip link set switch up
 ip link set lo up
-printf '127.0.0.1 localhost\n10.77.0.1 s1.example\n10.77.0.2 s2.example\n10.77.0.3 s3.example\n' >../names
+printf '127.0.0.1 localhost\n10.77.0.1 s1.example s1\n10.77.0.2 s2.example s2\n10.77.0.3 s3.example s3\n' >../names
 mount --bind ../names /etc/hosts
 for n in 1 2 3; do
     host=s$n.example
