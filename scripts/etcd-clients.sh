@@ -321,7 +321,7 @@ run() {
     etcd3) python etcd3 tests "79 of 82" PYTHONPATH=etcd3 PYTHON_ETCD_HTTP_URL=http://localhost:2379 ;;
     clientv3) go_suite clientv3 . go.etcd.io/etcd/tests/integration/clientv3{,/lease,/experimental/recipes} ;;
     integration) go_suite integration '^Test(V3|Election|STM|KV|Health|Watch|.*InTXN)' go.etcd.io/etcd/tests/integration ;;
-    e2e) go_suite e2e '^Test(CtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role|Compact|Endpoint|MakeMirror)|V3Curl[A-Z]|DeleteEvent|StartWatcher)' \
+    e2e) go_suite e2e '^Test(CtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role|Compact|Endpoint|MakeMirror|Member|Promoting)|MemberReplace|V3Curl[A-Z]|DeleteEvent|StartWatcher)' \
         go.etcd.io/etcd/tests/e2e ;;
     storage) go_suite storage . k8s.io/apiserver/pkg/storage/etcd3 ;;
     *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, moving, patroni and kubernetes" ;;

@@ -5,7 +5,7 @@
 #   scripts/etcd-deployments.sh debian                the same, with host names and without TLS, which needs SYNOD_INSECURE
 #   scripts/etcd-deployments.sh replace               a real etcd with keys, leases, users and TLS: snapshot, restore, start
 #   scripts/etcd-deployments.sh phases                the real kubeadm's init, two joins and a reset, under an API server
-#   SERVER=target/debug/synod-server scripts/etcd-deployments.sh     with a program that is built already, or with etcd itself
+#   SERVER=target/debug/synod-server scripts/etcd-deployments.sh     with a program that is built already
 # Needs Linux, no root, and in PATH: ip, openssl, jq, curl, and etcd, etcdctl and etcdutl 3.5. `phases` needs kubeadm, kubectl and
 # kube-apiserver 1.34, which conda-forge has as `kubernetes`. Data and logs are in target/etcd-deployments until the next start.
 set -euo pipefail

@@ -1,5 +1,5 @@
 // Replaces the cluster of etcd's own integration tests. The program that OUTSIDE names is started once for each cluster,
-// and each member is a door to it.
+// and each member is a door to it. Tests of the member list get a server behind each door.
 package integration
 
 import (
@@ -10,6 +10,7 @@ import (
 	"os"
 	"outside"
 	"slices"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/testutil"
@@ -28,10 +29,17 @@ func (c *cluster) Launch(t testutil.TB) {
 		scheme = "https"
 		flags = append(flags, "--cert-file="+tls.CertFile, "--key-file="+tls.KeyFile, "--trusted-ca-file="+tls.TrustedCAFile)
 	}
-	server := outside.Start(os.Getenv("OUTSIDE"), 1, scheme, flags...)
+	servers := 1
+	if strings.HasPrefix(t.Name(), "TestMember") {
+		servers = len(c.Members)
+	}
+	server := outside.Start(os.Getenv("OUTSIDE"), servers, scheme, flags...)
 	t.Cleanup(server.Stop)
-	for _, m := range c.Members {
-		m.ClientURLs[0] = url.URL{Scheme: scheme, Host: server.Addresses[0]}
+	for number, m := range c.Members {
+		m.ClientURLs[0] = url.URL{Scheme: scheme, Host: server.Addresses[number%servers]}
+		if servers > 1 {
+			m.PeerURLs[0] = url.URL{Scheme: "http", Host: server.Peers[number]}
+		}
 		m.Launch()
 	}
 }

@@ -15,6 +15,7 @@ import (
 // Cluster is some members on this host.
 type Cluster struct {
 	Addresses []string // where clients connect
+	Peers     []string // where members connect
 	Processes []*os.Process
 	folder    string
 }
@@ -40,9 +41,9 @@ func free(count int) (addresses []string) {
 // Start returns once all members are ready. They end with this process, however that ends.
 func Start(program string, members int, scheme string, flags ...string) *Cluster {
 	addresses := free(2 * members)
-	cluster := &Cluster{Addresses: addresses[:members], folder: Must(os.MkdirTemp("", "outside"))}
+	cluster := &Cluster{Addresses: addresses[:members], Peers: addresses[members:], folder: Must(os.MkdirTemp("", "outside"))}
 	var all []string
-	for number, peer := range addresses[members:] {
+	for number, peer := range cluster.Peers {
 		all = append(all, fmt.Sprintf("m%d=http://%s", number, peer))
 	}
 	said := make(chan string)
