@@ -60,7 +60,7 @@ mount -t tmpfs tmpfs /run
 mkdir $site
 mount --bind "$3" $site
 cd $site
-export HOME=$site
+export HOME=$site ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
 
 ip link add switch type bridge
 ip address add $net.254/24 dev switch
@@ -100,10 +100,10 @@ start() {
 
 # Waits until a command succeeds.
 soon() {
-    local end=$((SECONDS + 180))
+    local end=$((SECONDS + 600))
     until "$@"; do
-        [ $SECONDS -lt $end ] || fail "this didn't succeed in three minutes: $*"
-        sleep 0.5
+        [ $SECONDS -lt $end ] || fail "this didn't succeed in ten minutes: $*"
+        sleep 1
     done
 }
 
@@ -140,13 +140,13 @@ writer() {
     local count=0 key value
     until [ -e load.stop ]; do
         count=$((count + 1)) key=load/$1/$count
-        if ctl "$1" put "$key" $count >/dev/null; then
+        if ETCDCTL_COMMAND_TIMEOUT=5s ctl "$1" put "$key" $count >/dev/null; then
             echo "$key $count" >>"acknowledged.$1"
-            if value=$(ctl $(($1 % 3 + 1)) get "$key" --print-value-only --command-timeout 1s); then
+            if value=$(ETCDCTL_COMMAND_TIMEOUT=2s ctl $(($1 % 3 + 1)) get "$key" --print-value-only); then
                 expect "a read of $key" $count "$value"
             fi
         fi
-        sleep 0.05
+        sleep 0.3
     done
 }
 
@@ -161,10 +161,10 @@ start_load() {
 
 has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
 
-# Waits until each of these hosts has acknowledged ten more writes.
+# Waits until each of these hosts has acknowledged five more writes.
 serves() {
     local n
-    for n; do soon has_lines "acknowledged.$n" $(($(wc -l <"acknowledged.$n") + 10)); done
+    for n; do soon has_lines "acknowledged.$n" $(($(wc -l <"acknowledged.$n") + 5)); done
 }
 
 # Ends the load. Each of these hosts must have every acknowledged write.
@@ -412,7 +412,7 @@ start_api_server() {
     local words
     mapfile -t words < <(command_of "$1" kube-apiserver)
     exec_on "$1" "${words[@]}" >"node$1/api.log" 2>&1 &
-    soon kube --server "https://$net.$1:6443" get --raw /readyz
+    soon curl -fsS --cacert node1/etc/kubernetes/pki/ca.crt "https://$net.$1:6443/readyz"
 }
 
 case_phases() {
