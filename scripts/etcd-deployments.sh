@@ -439,6 +439,7 @@ END
     start_api_server 1
     register 1
     init upload-config all
+    init bootstrap-token --skip-token-print
     start_load
     serves 1
 

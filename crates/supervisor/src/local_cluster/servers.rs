@@ -1,5 +1,5 @@
-//! Which nodes of a local cluster share a process. A server runs the roles that have one id, and its
-//! process goes by the name of the first of them. Every other node is a process of its own.
+//! Which nodes of a local cluster share a process. A server runs the roles that have one id, and
+//! its process goes by the name of the first of them. Every other node is a process of its own.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
