@@ -391,7 +391,7 @@ case_replace() {
 
 kube() { kubectl --kubeconfig node1/etc/kubernetes/super-admin.conf "$@"; }
 
-# No kubelet runs, so the next three functions do its work. Each takes a host and the name of a static pod.
+# No kubelet runs, so the next functions do its work. They take a host, and the name of a static pod.
 manifest() { kube patch --local -f "node$1/etc/kubernetes/manifests/$2.yaml" --type merge -p '{}' -o json; }
 
 command_of() { manifest "$@" | jq -r '.spec.containers[0].command[]'; }
@@ -403,6 +403,7 @@ mirror() {
 }
 
 register() {
+    install -D /dev/stdin "node$1/var/lib/kubelet/instance-config.yaml" <<<'containerRuntimeEndpoint: unix:///run/none.sock'
     kube create -f - <<<"{\"apiVersion\": \"v1\", \"kind\": \"Node\", \"metadata\": {\"name\": \"node$1\"}}"
     mirror "$1" etcd
     mirror "$1" kube-apiserver
@@ -416,7 +417,7 @@ start_api_server() {
 }
 
 case_phases() {
-    local join=(kubeadm join phase) joining
+    local need_a_kubelet=preflight,kubelet-start,kubelet-wait-bootstrap,control-plane-join,wait-control-plane joining
     cat >init.yaml <<END
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
@@ -451,9 +452,7 @@ kind: JoinConfiguration
 discovery: {file: {kubeConfigPath: /etc/kubernetes/admin.conf}}
 controlPlane: {localAPIEndpoint: {advertiseAddress: $net.$n}}
 END
-        on $n "${join[@]}" control-plane-prepare all --config join.yaml
-        on $n "${join[@]}" check-etcd --config join.yaml
-        on $n "${join[@]}" etcd-join --config join.yaml -v 2 &
+        on $n kubeadm join --config join.yaml --skip-phases $need_a_kubelet -v 2 &
         joining=$!
         soon test -s node$n/etc/kubernetes/manifests/etcd.yaml
         command_of $n etcd >node$n/command
