@@ -91,7 +91,7 @@ impl fmt::Debug for Error {
             Error::Codec { .. } => write!(f, "Codec {{ .. }}: {self}"),
             Error::Fenced => write!(f, "Fenced: {self}"),
             Error::Recipe(error) => write!(f, "Recipe({error:?})"),
-            Error::Aborted(reason) => write!(f, "Aborted({reason:?})"),
+            Error::Aborted(reason) => write!(f, "Aborted({reason:?}): {self}"),
             Error::Connect(error) => write!(f, "Connect({error:?})"),
             Error::TransactionEnded => write!(f, "TransactionEnded: {self}"),
         }
@@ -149,27 +149,42 @@ impl From<ReadError> for Error {
     }
 }
 
-/// A boxed error of this crate keeps its kind, so an unknown outcome stays unknown.
+/// Whether this error, or one of its sources, is an unknown outcome.
+fn wraps_unknown(error: &(dyn std::error::Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
+    error.downcast_ref().is_some_and(Error::is_unknown)
+        || matches!(error.downcast_ref(), Some(CallError::Unknown))
+        || matches!(error.downcast_ref(), Some(RecipeError::Call(CallError::Unknown)))
+        || wrapped.map(|wrapped| wrapped as _).or(error.source()).is_some_and(wraps_unknown)
+}
+
+/// A boxed error of this crate keeps its kind. An unknown outcome stays unknown also as the
+/// `source` of another error; one that hides it, as a boxed `anyhow::Error` may, is `Aborted`.
 impl From<BoxError> for Error {
     fn from(error: BoxError) -> Error {
         fn unbox<E: std::error::Error + Into<Error> + 'static>(error: BoxError) -> Result<Error, BoxError> {
             error.downcast::<E>().map(|error| (*error).into())
+        }
+        if wraps_unknown(&*error) {
+            return CallError::Unknown.into();
         }
         unbox::<Error>(error)
             .or_else(unbox::<CallError>)
             .or_else(unbox::<Failure>)
             .or_else(unbox::<RecipeError>)
             .or_else(unbox::<ConnectError>)
+            .or_else(unbox::<ReadError>)
             .unwrap_or_else(Error::Aborted)
     }
 }
 
-/// Lets `?` convert these types to [`Error::Aborted`].
+/// Lets `?` convert these types as it does a [`BoxError`].
 macro_rules! aborts {
     ($($reason:ty),+) => {$(
         impl From<$reason> for Error {
             fn from(reason: $reason) -> Error {
-                Error::abort(reason)
+                BoxError::from(reason).into()
             }
         }
     )+};
@@ -178,3 +193,40 @@ macro_rules! aborts {
 aborts!(&str, String, std::io::Error, serde_json::Error, std::array::TryFromSliceError);
 aborts!(std::num::ParseIntError, std::num::ParseFloatError, std::num::TryFromIntError);
 aborts!(std::str::ParseBoolError, std::str::Utf8Error, std::string::FromUtf8Error);
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use synod_protocol::Cluster;
+
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("the order isn't saved")]
+    struct Unsaved(#[source] Error);
+
+    #[test]
+    fn a_wrapped_unknown_outcome_stays_unknown() {
+        for cause in [CallError::Unknown, Failure::Busy.into()] {
+            let errors: [Error; 4] = [
+                io::Error::other(cause.clone()).into(),
+                io::Error::other(RecipeError::Call(cause.clone())).into(),
+                io::Error::other(Unsaved(cause.clone().into())).into(),
+                BoxError::from(Unsaved(cause.clone().into())).into(),
+            ];
+            assert_eq!(errors.map(|error| error.is_unknown()), [cause == CallError::Unknown; 4]);
+        }
+    }
+
+    #[test]
+    fn a_boxed_error_of_a_cluster_file_keeps_its_kind() {
+        let boxed = BoxError::from(Cluster::read("none.toml").unwrap_err());
+        assert!(matches!(boxed.into(), Error::Connect(_)));
+    }
+
+    #[test]
+    fn the_debug_form_of_an_abort_has_its_message() {
+        assert!(format!("{:?}", Error::abort(Unsaved(Error::Fenced))).contains("the order isn't saved"));
+    }
+}

@@ -1,14 +1,14 @@
 //! Reads the cluster file from disk and resolves its certificate directories. Also generates
 //! cluster files, for programs and tests that create a cluster.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use super::{Cluster, ClusterError, Protection};
 use crate::ids::{AcceptorId, LearnerId, NodeId, ProposerId};
 
 /// Why [`Cluster::read`] failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum ReadError {
     /// The file can't be read.
     #[error("cannot read the cluster file {}: {error}", path.display())]
@@ -26,6 +26,16 @@ pub enum ReadError {
         /// What is wrong.
         error: ClusterError,
     },
+}
+
+/// Shows the message, since `unwrap` and a `main` that returns the error print this form.
+impl fmt::Debug for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReadError::Unreadable { .. } => write!(f, "Unreadable({self})"),
+            ReadError::Wrong { .. } => write!(f, "Wrong({self})"),
+        }
+    }
 }
 
 impl Cluster {
@@ -128,5 +138,8 @@ mod tests {
         let error = |file| Cluster::read(file).unwrap_err().to_string();
         assert!(error("none.toml").starts_with("cannot read the cluster file none.toml"));
         assert!(error("Cargo.toml").starts_with("in cluster file Cargo.toml"));
+        for file in ["none.toml", "Cargo.toml"] {
+            assert!(format!("{:?}", Cluster::read(file)).contains(&error(file)), "`main` prints this form");
+        }
     }
 }
