@@ -83,6 +83,12 @@ struct Doubts {
     is_evident: bool,
     /// Whether an unmarked object has a value in base64, and `flags` that may have been a number.
     may_be_consuls: bool,
+    /// Whether an object is Consul's, and whether an unmarked one has a value that is evidently
+    /// base64. An export has both once a tool has left out the `flags` that are 0.
+    has_consuls: bool,
+    has_encoded_value: bool,
+    /// If values were decoded because of `flags` in quotes: whether any is evidently base64.
+    quoted_is_evident: Option<bool>,
 }
 
 impl Doubts {
@@ -91,17 +97,29 @@ impl Doubts {
         let is_text =
             |bytes: Vec<u8>| str::from_utf8(&bytes).is_ok_and(|key| !key.contains(char::is_control));
         self.unmarked += 1;
-        self.may_be_consuls |=
-            object.get("flags").is_some_and(|flags| !flags.is_array() && !flags.is_object())
-                && BASE64_STANDARD.decode(value).is_ok_and(|value| !value.is_empty());
+        if BASE64_STANDARD.decode(value).is_ok_and(|value| !value.is_empty()) {
+            let is_encoded = value.ends_with('=') || is_readable(value);
+            self.has_encoded_value |= is_encoded;
+            self.may_be_consuls |= match object.get("flags").or(object.get("Flags")) {
+                None | Some(Value::Array(_) | Value::Object(_)) => false,
+                // These may be a user's own flags, and plain values such as `true` are base64 too.
+                Some(Value::Bool(_)) => is_encoded,
+                Some(Value::String(word)) if word.starts_with(char::is_alphabetic) => is_encoded,
+                Some(_) => true,
+            };
+        }
         if BASE64_STANDARD.decode(key).is_ok_and(is_text) && BASE64_STANDARD.decode(value).is_ok() {
             self.encoded += 1;
-            let is_readable = |coded: &&str| {
-                let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
-                !coded.is_empty() && BASE64_STANDARD.decode(coded).is_ok_and(|it| it.iter().all(is_printable))
-            };
             self.is_evident |=
-                key.ends_with('=') || value.ends_with('=') || [key, value].iter().all(is_readable);
+                key.ends_with('=') || value.ends_with('=') || [key, value].into_iter().all(is_readable);
+        }
+    }
+
+    fn note_consuls(&mut self, object: &Value) {
+        self.has_consuls = true;
+        let value = object["value"].as_str().unwrap_or_default();
+        if object["flags"].is_string() && !value.is_empty() {
+            *self.quoted_is_evident.get_or_insert(false) |= value.ends_with('=') || is_readable(value);
         }
     }
 
@@ -116,8 +134,10 @@ impl Doubts {
              --from synod to store them as they are"
         );
         ensure!(
-            !self.may_be_consuls,
-            "an object has `flags` and a value that looks like base64, as in Consul's exports: add --from consul to \
+            !(self.may_be_consuls
+                || (self.has_consuls && self.has_encoded_value)
+                || self.quoted_is_evident == Some(false)),
+            "the input has `flags` and a value that looks like base64, as in Consul's exports: add --from consul to \
              decode the values, or --from synod to store them as they are"
         );
         Ok(())
@@ -182,6 +202,9 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
             _ => bail!("{} needs a `value` in quotes", name(&key)),
         };
         let is_set = |field: &Value| !(field.is_null() || *field == 0 || *field == "0");
+        if source == Source::Consul {
+            self.doubts.note_consuls(object);
+        }
         if source == Source::Consul && is_set(field("flags", "Flags")) {
             self.notes.insert("some keys have Consul's flags, which aren't copied");
         }
@@ -194,6 +217,12 @@ impl<F: FnMut(Entry) -> anyhow::Result<()>> Reader<F> {
         }
         (self.take)(Entry { key, value })
     }
+}
+
+/// Whether this is the base64 of printable text.
+fn is_readable(coded: &str) -> bool {
+    let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
+    !coded.is_empty() && BASE64_STANDARD.decode(coded).is_ok_and(|it| it.iter().all(is_printable))
 }
 
 fn has_any(object: &Value, fields: &[&str]) -> bool {
@@ -271,6 +300,9 @@ mod tests {
             (r#"{"key":"a","value":"abcd","created":1,"flags":0,"mod_revision":2}"#, "a=abcd"),
             (r#"{"key":"a","value":"abcd","flags":["x"],"mod_revision":"new"}"#, "a=abcd"),
             (r#"{"key":"user","value":"root"}"#, "user=root"),
+            (r#"{"key":"a","flags":"beta","value":"true"}"#, "a=true"),
+            (r#"{"key":"a","flags":false,"value":"8080"}"#, "a=8080"),
+            (r#"{"key":"a","flags":0,"value":"ODA="} {"key":"b","value":"8080"}"#, "a=80 b=8080"),
         ] {
             assert_eq!(outcome(input, None), expected);
         }
@@ -289,6 +321,10 @@ mod tests {
             (r#"[{"key":"a","flags":0,"value":"x y"}]"#, "object 1: a is read as Consul's"),
             (r#"{"key":"a","flags":null,"value":"ODA="}"#, "--from consul"),
             (r#"{"key":"a","flags":"0x2a","value":"ODA="}"#, "--from consul"),
+            (r#"{"key":"a","flags":"1","value":"8080"}"#, "--from synod"),
+            (r#"{"key":"a","Flags":null,"value":"ODA="}"#, "--from consul"),
+            (r#"{"key":"a","flags":"none","value":"YmFy"}"#, "--from consul"),
+            (r#"[{"key":"a","value":"ODA="},{"key":"b","flags":7,"value":"ODA="}]"#, "--from consul"),
             (r#"{"key":"a","flags":0}"#, "needs a `value`"),
             (r#"{"key":"a","value":1}"#, "needs a `value`"),
             (r#"{"key":"a","flags":7,"value":""}"#, "flags, which aren't copied"),
