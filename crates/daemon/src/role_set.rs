@@ -5,7 +5,9 @@
 //! stops alone. Any other failure is the whole server's, which upholds S3.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io, thread};
 
@@ -28,6 +30,9 @@ use crate::transport::connection::AbortOnDrop;
 use crate::transport::listener::{Listener, MAX_HANDSHAKES, fit_connections_to_fd_limit, listen};
 use crate::transport::reception::Reception;
 
+/// The file that says why its cluster has stopped an acceptor (S12). A daemon stays down then, but
+/// a server goes on, and its next start may come while no peer that knows the reason is up.
+const VERDICT_FILE: &str = "stopped-for-good";
 /// The stack of a role's thread: that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
 /// Time between two notifications of the service manager, while roles load.
@@ -111,17 +116,35 @@ impl RoleSet {
         self.reception.set_cluster(cluster);
     }
 
-    /// Starts `node`, which must be one of the ports' roles. `open` loads it, on its own thread.
-    pub fn start(&self, node: NodeId, open: impl FnOnce(Setup) -> Result<Service, Failure> + Send + 'static) {
+    /// Starts `node`, which must be one of the ports' roles. `open` loads it from `directory`, on
+    /// its own thread.
+    pub fn start(
+        &self,
+        node: NodeId,
+        directory: PathBuf,
+        open: impl FnOnce(Setup, &Path) -> Result<Service, Failure> + Send + 'static,
+    ) {
         let Slot { inbox, address, stop } = &self.slots[&node];
         inbox.set_route(Route::Loading);
         let setup = Setup::embedded(node, self.cluster.clone(), self.settings.clone(), address.to_string());
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
         let run = async move {
-            let service = open(setup)?;
+            let verdict = directory.join(VERDICT_FILE);
+            let is_acceptor = matches!(node, NodeId::Acceptor(_));
+            if is_acceptor && let Ok(why) = fs::read_to_string(&verdict) {
+                return Err(Failure::data(format!("{} says: {why}", verdict.display())));
+            }
+            let service = open(setup, &directory)?;
             info!(address = %listener.address(), "runs");
-            service.serve_on(listener, stop.notified()).await
+            let result = service.serve_on(listener, stop.notified()).await;
+            if is_acceptor && let Err(Failure::Data(why)) = &result {
+                let sync = |path| File::open(path)?.sync_all();
+                // The directory of a removed one may be gone already.
+                let _best_effort =
+                    fs::write(&verdict, why).and_then(|()| sync(&verdict)).and_then(|()| sync(&directory));
+            }
+            result
         };
         let inbox = inbox.clone();
         let report_failure = self.report_failure.clone();

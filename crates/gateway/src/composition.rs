@@ -156,9 +156,9 @@ impl Composition {
     /// Starts a role with its data in `directory`.
     pub(crate) fn start(&self, node: NodeId, directory: PathBuf) {
         let engine = self.engine;
-        self.roles.start(node, move |setup| match node {
-            NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory),
-            NodeId::Learner(_) => synod_learner::daemon::open(setup, &directory, engine),
+        self.roles.start(node, directory, move |setup, directory| match node {
+            NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, directory),
+            NodeId::Learner(_) => synod_learner::daemon::open(setup, directory, engine),
             NodeId::Proposer(id) => {
                 // S5: a new random incarnation for each start, so that no ballot is used twice.
                 let proposer = Proposer::new(Config::new(id, synod_daemon::random_u64(), &setup.cluster));

@@ -75,9 +75,16 @@ impl DataDirectory {
     /// The member's home, if it has one. `member` must not be etcd's.
     pub(super) fn home(&self, config: &MemberConfig) -> Result<Option<Home>> {
         let member = self.member();
-        if let Some(record) = Record::read(&member)? {
-            keep_etcd_out(&member)?;
-            return Ok(Some(Home::new(member, record)));
+        match Record::read(&member)? {
+            // The cluster file of release 0.1.1 was put back after a start without it.
+            Some(record) if record.known.cluster.is_none() && self.is_legacy() => {
+                self.set_aside(&member, "unformed")?
+            }
+            Some(record) => {
+                keep_etcd_out(&member)?;
+                return Ok(Some(Home::new(member, record)));
+            }
+            None => {}
         }
         ensure!(
             roles_in(&member).is_empty(),

@@ -128,6 +128,31 @@ fn a_role_stops_alone_and_the_server_ends_with_the_last() {
 }
 
 #[test]
+fn s12_an_acceptor_that_was_rolled_back_stays_stopped_without_its_witnesses() {
+    for_seeds(async || {
+        let hosts = Hosts::new();
+        let mut servers = [1, 2, 3].map(|id| hosts.start(id));
+        let client = hosts.client();
+        client.put("a", "1").await.unwrap();
+        servers[1].terminate().await;
+        let [own, copy] = ["a3", "copy"].map(|name| folder().join(name));
+        assert!(std::process::Command::new("cp").arg("-a").args([&own, &copy]).status().unwrap().success());
+        for _ in 0..10 {
+            client.put("a", "2").await.unwrap();
+        }
+        sleep(TIMEOUT / 4).await;
+        servers[2].terminate().await;
+        std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(copy, own)).unwrap();
+        let is_stopped = async || page(hosts.address(3), "/readyz").await.1.contains("S12");
+        servers[2] = hosts.start(3);
+        until("the verdict", is_stopped).await;
+        hosts.hosts.iter().for_each(Host::crash);
+        servers[2] = hosts.start(3);
+        until("the same verdict", is_stopped).await;
+    });
+}
+
+#[test]
 fn a_server_that_stops_hands_the_lead_over() {
     for_seeds(async || {
         let hosts = Hosts::new();
