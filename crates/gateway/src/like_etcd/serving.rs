@@ -200,6 +200,8 @@ impl Member<'_> {
             if own.is_admitted && !std::mem::replace(&mut has_proposer, true) {
                 self.roles.start_role(ProposerId);
             }
+            // An announced member may be promoted at any moment.
+            let pause = if own.is_admitted { POLL_INTERVAL } else { POLL_INTERVAL / 4 };
             let is_new = std::mem::replace(&mut roster, known.roster) != known.roster;
             if is_new || installed.1.elapsed() > CERT_RENEW_AGE {
                 let everybody = with_announced(cluster, &known.list);
@@ -213,7 +215,7 @@ impl Member<'_> {
                 }
                 saved => is_saved = saved.is_ok(),
             }
-            if timeout(POLL_INTERVAL, changes.changed()).await.is_err() {
+            if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
                 server.gateway().inspect(|gateway| self.registry.learn_from(gateway.membership().running()));
             }

@@ -168,12 +168,14 @@ impl Registry {
         self.adopt(&reported).then_some(reported.rosters)
     }
 
-    /// Learns what this member's acceptor knows, or asks the others if that doesn't vote.
+    /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own
+    /// roles come first, since all others that it knows may have left.
     pub(crate) async fn refresh(&self) {
-        let own = AcceptorId(self.number).into();
-        let address = self.file.address(own).or(self.file.address(LearnerId(self.number).into()));
-        let votes = self.own().is_some_and(|own| own.is_admitted);
-        if !votes || self.ask(own, address.unwrap_or_default()).await.is_none() {
+        let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
+        let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
+        let is_open = self.ask(acceptor, address(acceptor)).await.is_some();
+        if !is_open || self.own().is_none_or(|own| !own.is_admitted) {
+            self.ask(learner, address(learner)).await;
             let _or_timed_out = timeout(REPLY_TIMEOUT, self.settled()).await;
         }
     }
