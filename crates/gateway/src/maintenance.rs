@@ -61,7 +61,6 @@ impl CallContext {
             raft_index: slot,
             raft_applied_index: slot,
             raft_term: poller.term(),
-            ..StatusResponse::default()
         })
     }
 
