@@ -16,6 +16,7 @@ use crate::client::Client;
 use crate::codec::{Codec, Encode, Json, Raw};
 use crate::error::Error;
 use crate::key_bounds::KeyBounds;
+use crate::recipes::Counter;
 
 /// The keys under one prefix, created by [`Client::namespace`]. Cloning is cheap.
 ///
@@ -102,6 +103,20 @@ impl<C: Codec> Namespace<C> {
         let key = self.key(key);
         let value = self.client.get(key.clone()).await?.value;
         value.map(|value| self.decode(&key, value)).transpose()
+    }
+
+    /// Returns the [counter](Client::counter) in this key. Its value is a decimal number, whatever
+    /// the codec is.
+    ///
+    /// ```no_run
+    /// use synod_client::{Client, Error};
+    ///
+    /// async fn count_a_visit(client: &Client, page: &str) -> Result<i64, Error> {
+    ///     Ok(client.namespace("visits/").counter(page).add(1).await?)
+    /// }
+    /// ```
+    pub fn counter(&self, key: impl AsRef<[u8]>) -> Counter {
+        self.client().counter(self.key(key))
     }
 
     /// Sets a key, and returns the revision of this put. The key leaves its lease.

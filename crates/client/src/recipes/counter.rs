@@ -6,8 +6,6 @@ use synod_protocol::message::Consistency;
 
 use crate::background::parse_count;
 use crate::client::Client;
-use crate::codec::Codec;
-use crate::namespace::Namespace;
 use crate::recipe_error::RecipeError;
 
 /// An atomic counter in one key, created by [`Client::counter`].
@@ -19,7 +17,8 @@ pub struct Counter {
 
 impl Client {
     /// Returns the counter in this key. A key that doesn't exist counts as 0. For a borrowed key,
-    /// such as a `&str` that isn't a literal, use [`Namespace::counter`].
+    /// such as a `&str` that isn't a literal, use
+    /// [`Namespace::counter`](crate::Namespace::counter).
     ///
     /// ```no_run
     /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::RecipeError> {
@@ -30,22 +29,6 @@ impl Client {
     /// ```
     pub fn counter(&self, key: impl Into<Bytes>) -> Counter {
         Counter { client: self.clone(), key: key.into() }
-    }
-}
-
-impl<C: Codec> Namespace<C> {
-    /// Returns the [counter](Client::counter) in this key. Its value is a decimal number, whatever
-    /// the codec is.
-    ///
-    /// ```no_run
-    /// use synod_client::{Client, Error};
-    ///
-    /// async fn count_a_visit(client: &Client, page: &str) -> Result<i64, Error> {
-    ///     Ok(client.namespace("visits/").counter(page).add(1).await?)
-    /// }
-    /// ```
-    pub fn counter(&self, key: impl AsRef<[u8]>) -> Counter {
-        self.client().counter(self.key(key))
     }
 }
 
