@@ -86,7 +86,7 @@ async fn d24_renewals_have_neither_the_runtime_nor_the_deadline_of_the_first_cal
     let first = clients[0].clone();
     in_own_runtime(async move || drop(first.lease(TTL).await.unwrap())).await;
     let hasty = clients[1].with_deadline(4 * AGAIN);
-    let _lease = until("a lease", async || hasty.lease(TTL).await.ok()).await;
+    drop(until("a lease", async || hasty.lease(TTL).await.ok()).await);
     site.hears(HOSTS[0], Conditions { delay_ms: 250, ..Conditions::default() });
     join_all(clients.iter().map(async |client| {
         let lock = client.lock(format!("{client:p}"), Duration::from_secs(4)).await.unwrap();
