@@ -6,13 +6,14 @@
 //! directory take the old one's place. Up to there nothing else is changed, and a restart resumes.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use synod_client::{Client, Options};
 use synod_daemon::Failure;
+use synod_journal::directory::LOCK;
 use synod_link::host;
 use synod_operator::backup::Reader;
 use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
@@ -121,12 +122,26 @@ pub(super) async fn load_if_asked(
         let ended = roles.server.run(load(&roles, &source), stop).await;
         let MemberRoles { server, mut home, .. } = roles;
         let Some(cluster) = server.finish(ended).await? else { return Ok(None) };
+        for (node, _) in home.record.own().roles() {
+            wait_until_unlocked(&home.directory_of(node)).await;
+        }
         home.record.known.cluster = cluster;
         home.record.is_loaded = true;
         home.save_record()?;
     }
     let _only_of_a_recovery = fs::remove_file(path.join(RESCUE_FILE));
     directory.install_loaded().map(Some)
+}
+
+/// A role's background threads hold its directory for a moment after it has stopped.
+async fn wait_until_unlocked(directory: &Path) {
+    let is_locked =
+        |path: &Path| File::open(path).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)));
+    let mut waiting = Waiting::begin();
+    while is_locked(directory) || is_locked(&directory.join(LOCK)) {
+        synod_console::still_starting();
+        waiting.pause(format!("{} is still being written", directory.display())).await;
+    }
 }
 
 /// As in etcd, the restore has said who the members are. Only if it has named none do the flags.
