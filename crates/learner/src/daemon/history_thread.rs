@@ -53,12 +53,15 @@ impl HistoryThread {
             return Ok(HistoryThread(files));
         }
         let files = Arc::new(files.pausing_with(std::thread::sleep));
-        let written = Arc::clone(&files);
+        // In a server, the process may outlive this learner.
+        let written = Arc::downgrade(&files);
         std::thread::Builder::new().name(HISTORY_DIR.into()).spawn(move || {
-            while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected) {
+            while wakeups.recv_timeout(EXPIRY_INTERVAL) != Err(RecvTimeoutError::Disconnected)
+                && let Some(written) = written.upgrade()
+            {
                 if let Err(error) = written.write(now_s()) {
                     warn!(%error, "can't write its history: keeps the latest changes in memory, and tries again");
-                    while written.write(now_s()).is_err() {
+                    while Arc::strong_count(&written) > 1 && written.write(now_s()).is_err() {
                         std::thread::sleep(RETRY_PAUSE);
                     }
                     info!("writes its history again");
