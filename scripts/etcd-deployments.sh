@@ -100,9 +100,9 @@ start() {
 
 # Waits until a command succeeds.
 soon() {
-    local end=$((SECONDS + 600))
+    local end=$((SECONDS + 120))
     until "$@"; do
-        [ $SECONDS -lt $end ] || fail "this didn't succeed in ten minutes: $*"
+        [ $SECONDS -lt $end ] || fail "this didn't succeed in two minutes: $*"
         sleep 1
     done
 }
