@@ -325,10 +325,15 @@ fn until<T: Tracer>(
 }
 
 fn link<T: Tracer>(world: &World<T>, one: NodeId, other: NodeId) -> Link {
+    // An acceptor's replies to the leader are short, so a choke holds up no write on their way.
+    let are_replies_short =
+        || matches!(other, NodeId::Acceptor(_)) && leader(world).map(NodeId::from) == Some(one);
     let (one, other) = (world.index_of(one), world.index_of(other));
     if world.network.is_cut(one, other) || world.network.is_cut(other, one) {
         Link::Cut
-    } else if world.choked.contains_key(&(one, other)) || world.choked.contains_key(&(other, one)) {
+    } else if world.choked.contains_key(&(one, other))
+        || (world.choked.contains_key(&(other, one)) && !are_replies_short())
+    {
         Link::Choked
     } else {
         Link::Open

@@ -8,7 +8,8 @@ use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Slot};
 
 use super::Ledger;
 
-/// What two processes have between them, by the worse direction.
+/// What two processes have between them, by the worse direction. A choke counts only where
+/// values may have to pass it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Link {
     Cut,
