@@ -2,9 +2,9 @@
 //!
 //! | the directory has | the member |
 //! |---|---|
-//! | nothing | forms a cluster with those of `--initial-cluster`, or [joins](join) a running one |
-//! | a state of Synod's | goes on with it; with `--force-new-cluster`, [alone](load) |
-//! | what `etcdutl snapshot restore` has made | [loads](load) it into a new cluster |
+//! | nothing | forms a cluster with those of `--initial-cluster`, or joins a running one |
+//! | a state of Synod's | goes on with it; with `--force-new-cluster`, alone |
+//! | what `etcdutl snapshot restore` has made | loads it into a new cluster |
 //! | what etcd has served from | refuses to start |
 
 mod certificates;

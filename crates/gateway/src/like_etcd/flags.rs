@@ -58,10 +58,10 @@ impl Flags {
             Flags(variables.filter_map(|(name, value)| Some((flag_name(&name)?, value))).collect());
         let mut unused = Vec::new();
         flags.0.retain(|name, value| {
-            let is_flag =
-                is_supported(name) || MEMBERSHIP.iter().chain(&RETIRED_SECURITY).any(|it| it == name);
-            unused.extend((!is_flag && !value.is_empty()).then(|| name.clone()));
-            is_flag
+            let is_flag = is_supported(name) || RETIRED_SECURITY.contains(&name.as_str());
+            let is_foreign = !is_flag && !value.is_empty() && is_security_flag(name, value);
+            unused.extend(is_foreign.then(|| name.clone()));
+            !is_foreign
         });
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {

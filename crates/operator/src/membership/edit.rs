@@ -267,7 +267,7 @@ mod tests {
         let moved = |text| Edit { moved: Some(member(text)), ..Edit::default() };
         assert!(next(moved("p7@h:9")).contains("no member p7"));
         assert!(next(moved("a2@h:1")).contains("one address"));
-        assert!(next(moved("p1@h:1")).contains("p1 moves to h:1"));
+        assert!(next_roster(&current(), &moved("p1@h:1"), &BTreeMap::new()).is_ok(), "they share a server");
         assert!(
             next(Edit { remove: vec![ProposerId(1).into()], ..Edit::default() })
                 .contains("at least one proposer")
