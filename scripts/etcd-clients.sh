@@ -4,6 +4,7 @@
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
 #                                           storage moving patroni kubernetes)
 #   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists cases and flags
+#   scripts/etcd-clients.sh floor [FLAGS]   gets, pages and fan-out, also beside a server that gives canned answers
 #   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
@@ -127,8 +128,8 @@ go() {
     sed -i -E 's/^func (RunEtcd|\((c \*cluster|m \*member)\) (Launch|waitLeader|WaitOK))\(/func \1Inside(/' "$etcd/cluster.go" "$kube/test_server.go"
     # Debian switches off tests that its own builders can't run.
     sed -i '/t.Skip("Debian-disabled.*")$/d' $(find "${etcd%/*}" -name '*.go')
-    mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
-    cp "$ours/outside.go" "$sources/outside" && cp "$ours/speed.go" "$sources/outside/speed"
+    rm -rf "$sources/outside/speed" && mkdir -p "$sources/outside/speed" "$work/bin" "$work/tmp"
+    cp "$ours/outside.go" "$sources/outside" && cp "$ours"/speed/*.go "$sources/outside/speed"
     rm -rf "$sources/outside"/{bench,sites,moving} && cp -r "$ours"/{bench,sites,moving} "$sources/outside"
     mkdir "$sources/outside/sites/main" && mv "$sources/outside/sites/main.go" "$sources/outside/sites/main"
     cp "$ours/integration.go" "$etcd" && cp "$ours/storage.go" "$kube"
@@ -328,8 +329,13 @@ run() {
     esac
 }
 
+if [ "${1:-}" = floor ]; then
+    [ -n "${BIN:-}" ] || cargo build --release --manifest-path "$root/Cargo.toml" --workspace --example floor
+    [ -x "$bin/examples/floor" ] || fail "$bin/examples/floor not found; build the example floor, or run this without BIN"
+    set -- speed -floor "$bin/examples/floor" -cases gets,kube-lists,fan-out "${@:2}"
+fi
 if [ "${1:-}" = speed ]; then
-    go build -o "$work/speed" outside/speed
+    go build -tags etcd_client -o "$work/speed" outside/speed
     "$debian/usr/bin/etcd" --version | sed -n 1p
     TMPDIR=$work/tmp exec "$work/speed" "${@:2}" "Synod=$work/bin/etcd" "etcd=$debian/usr/bin/etcd"
 fi

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -39,12 +40,17 @@ func free(count int) (addresses []string) {
 }
 
 // Start returns once all members are ready. They end with this process, however that ends.
+// The scheme is that of the clients. Peers use TLS if the flags have --peer-client-cert-auth.
 func Start(program string, members int, scheme string, flags ...string) *Cluster {
 	addresses := free(2 * members)
 	cluster := &Cluster{Addresses: addresses[:members], Peers: addresses[members:], folder: Must(os.MkdirTemp("", "outside"))}
+	peerScheme := "http"
+	if slices.Contains(flags, "--peer-client-cert-auth") {
+		peerScheme = "https"
+	}
 	var all []string
 	for number, peer := range cluster.Peers {
-		all = append(all, fmt.Sprintf("m%d=http://%s", number, peer))
+		all = append(all, fmt.Sprintf("m%d=%s://%s", number, peerScheme, peer))
 	}
 	said := make(chan string)
 	for number, member := range all {
@@ -53,26 +59,44 @@ func Start(program string, members int, scheme string, flags ...string) *Cluster
 		server := exec.Command(program, append(flags, "--name", name, "--data-dir", cluster.folder+"/"+name,
 			"--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer,
 			"--initial-advertise-peer-urls", peer, "--initial-cluster", strings.Join(all, ","))...)
-		server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-		output := Must(server.StdoutPipe())
-		server.Stderr = server.Stdout
-		Must(0, server.Start())
-		cluster.Processes = append(cluster.Processes, server.Process)
-		go func() {
-			text := ""
-			for lines := bufio.NewScanner(output); !strings.Contains(text, ready) && lines.Scan(); {
-				text += lines.Text() + "\n"
-			}
-			said <- text
-			io.Copy(io.Discard, output)
-		}()
+		cluster.launch(server, said)
 	}
-	for range all {
+	cluster.awaitReady(said)
+	return cluster
+}
+
+// StartFloor starts one process that takes only addresses as arguments, and serves at all of them.
+func StartFloor(program string, addresses int) *Cluster {
+	cluster := &Cluster{Addresses: free(addresses)}
+	said := make(chan string)
+	cluster.launch(exec.Command(program, cluster.Addresses...), said)
+	cluster.awaitReady(said)
+	return cluster
+}
+
+// Starts a server, and sends what it has printed once it is ready or has ended.
+func (cluster *Cluster) launch(server *exec.Cmd, said chan<- string) {
+	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	output := Must(server.StdoutPipe())
+	server.Stderr = server.Stdout
+	Must(0, server.Start())
+	cluster.Processes = append(cluster.Processes, server.Process)
+	go func() {
+		text := ""
+		for lines := bufio.NewScanner(output); !strings.Contains(text, ready) && lines.Scan(); {
+			text += lines.Text() + "\n"
+		}
+		said <- text
+		io.Copy(io.Discard, output)
+	}()
+}
+
+func (cluster *Cluster) awaitReady(said <-chan string) {
+	for range cluster.Processes {
 		if text := <-said; !strings.Contains(text, ready) {
 			panic(text)
 		}
 	}
-	return cluster
 }
 
 const ready = "ready to serve client requests"

@@ -1,4 +1,4 @@
-// Package bench holds the parts of speed.go that need no client of etcd's: load generation, resource
+// Package bench holds the parts of ../speed that need no client of etcd's: load generation, resource
 // usage, reports, and the model of a Kubernetes cluster. It needs Linux.
 package bench
 

@@ -112,6 +112,7 @@ func Size(bytes float64) string {
 // Row is the results of one workload for a store, and for the baseline that it is compared with.
 type Row struct {
 	Workload        string
+	Group           string // each group has its own geometric means
 	Callers         int
 	Store, Baseline Result
 }
@@ -128,6 +129,14 @@ func (r Row) Ratios() string {
 // Table formats the rows, worst first, and their geometric means. The worst row has the lowest
 // ratio of rates or, if the rates were fixed, the highest ratio of p99.
 func Table(store, baseline string, rows []Row, isRateFixed bool) string {
+	var names []string
+	groups := map[string][]Row{}
+	for _, row := range rows {
+		if groups[row.Group] == nil {
+			names = append(names, row.Group)
+		}
+		groups[row.Group] = append(groups[row.Group], row)
+	}
 	sort.SliceStable(rows, func(i, j int) bool {
 		if isRateFixed {
 			return rows[i].p99Ratio() > rows[j].p99Ratio()
@@ -138,7 +147,6 @@ func Table(store, baseline string, rows []Row, isRateFixed bool) string {
 	text += tableHead("workload", "clients", "ops/s", "ratio", "servers' CPU, µs", "ratio", "p50, ms", "p99, ms",
 		"client's CPU, µs", "bytes to disk", "errors")
 	pair := func(ours, theirs float64) string { return figure(ours) + " / " + figure(theirs) }
-	ratio := func(value float64) string { return fmt.Sprintf("%.2f", value) }
 	for _, row := range rows {
 		a, b := row.Store, row.Baseline
 		text += tableLine(row.Workload, Commas(row.Callers), pair(a.Rate, b.Rate), ratio(row.rateRatio()),
@@ -146,6 +154,19 @@ func Table(store, baseline string, rows []Row, isRateFixed bool) string {
 			pair(a.ClientCPU, b.ClientCPU), pair(a.WrittenBytes, b.WrittenBytes),
 			Commas(a.Failures.Errors+a.Failures.Missed)+" / "+Commas(b.Failures.Errors+b.Failures.Missed))
 	}
+	for _, name := range names {
+		title := "geometric mean"
+		if len(names) > 1 {
+			title += fmt.Sprintf(" of the %d %s", len(groups[name]), name)
+		}
+		text += meansLine(title, groups[name])
+	}
+	return text
+}
+
+func ratio(value float64) string { return fmt.Sprintf("%.2f", value) }
+
+func meansLine(title string, rows []Row) string {
 	mean := func(of func(Row) float64) string {
 		sum := 0.0
 		for _, row := range rows {
@@ -153,7 +174,7 @@ func Table(store, baseline string, rows []Row, isRateFixed bool) string {
 		}
 		return ratio(math.Exp(sum / float64(len(rows))))
 	}
-	return text + tableLine("geometric mean", "", "", mean(Row.rateRatio), "", mean(Row.cpuRatio), "", "ratio "+mean(Row.p99Ratio), "", "", "")
+	return tableLine(title, "", "", mean(Row.rateRatio), "", mean(Row.cpuRatio), "", "ratio "+mean(Row.p99Ratio), "", "", "")
 }
 
 func tableLine(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }

@@ -1,0 +1,3 @@
+module outside/speed
+
+go 1.19
