@@ -129,10 +129,16 @@ async fn a_reset_truncates_the_stream_and_is_reported() {
 
 #[tokio::test]
 async fn a_connection_to_a_dead_process_is_closed() {
-    let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let network = Network::open(&BTreeMap::from([(a1(), gone)]), &[client(1)], 7).unwrap();
-    let mut stream = dial(&network, client(1)).await;
-    let read = timeout(DEADLINE, stream.read(&mut [0; 1])).await.unwrap();
+    // The port stays bound, so that no other test listens there.
+    let gone = tokio::net::TcpSocket::new_v4().unwrap();
+    gone.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addresses = BTreeMap::from([(a1(), gone.local_addr().unwrap().to_string())]);
+    let network = Network::open(&addresses, &[client(1)], 7).unwrap();
+    // The reset may arrive before `connect` has returned.
+    let read = match TcpStream::connect(network.address(client(1), a1()).unwrap()).await {
+        Err(reset) if reset.kind() == std::io::ErrorKind::ConnectionReset => Err(reset),
+        stream => timeout(DEADLINE, stream.unwrap().read(&mut [0; 1])).await.unwrap(),
+    };
     assert!(!matches!(read, Ok(1..)), "{read:?}");
     assert_eq!(network.address(a1(), client(1)), None);
 }
