@@ -189,6 +189,7 @@ where
 
     /// Runs until the process is asked to stop, or can't go on.
     pub(crate) async fn run(mut self, listener: Listener) -> Result<(), Failure> {
+        self.process.coalesce_timers(host::unix_time().saturating_sub(self.recorder.start().elapsed()));
         self.step(Some(Input::Event(HostEvent::Start.into())))?;
         listener.attach(self.transport.inputs().clone());
         let (mut timer, mut timer_at) = (std::pin::pin!(sleep_until(self.recorder.start())), Duration::MAX);

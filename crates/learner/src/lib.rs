@@ -296,7 +296,8 @@ impl<S: Storage> Learner<S> {
                 let is_linearizable = query.consistency != Consistency::Stale;
                 if is_linearizable && query.want == QueryKind::Steps {
                     self.tombstones.results().answer(client, &query, admission, state, effects);
-                } else if !(is_linearizable && self.watches.on_read_barrier(client, query.id, state, effects))
+                } else if !(is_linearizable
+                    && self.watches.on_read_barrier(client, query.id, history, admission, state, effects))
                 {
                     let context = QueryContext { admission, history, lease_expiry, state };
                     self.range_queries.answer(client, &query, context, effects);
@@ -695,6 +696,10 @@ impl<S: Storage> Role for Learner<S> {
 
     fn positions(&self) -> Option<&DiskPositions> {
         Some(self.quorum_reads.positions())
+    }
+
+    fn is_routine(&self, timer: Timer) -> bool {
+        matches!(timer, Timer::Subscribe | Timer::Compare)
     }
 
     fn gives_way(&self) -> bool {

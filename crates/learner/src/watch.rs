@@ -25,7 +25,7 @@ use synod_protocol::{ClientId, Revision};
 use synod_store::Storage;
 use synod_store::history::History;
 
-use crate::admission::{Admission, Request, may_serve};
+use crate::admission::{Admission, Rejection, Request, may_serve};
 use crate::history::{cursor_after, read_error_result};
 use crate::query::{busy, send_result, truncate_bounds};
 use crate::read::QuorumReads;
@@ -42,8 +42,8 @@ pub(crate) struct Watches {
     /// Watches that arrived in a row, and will be handled together. Empty between batches.
     arrived: Vec<(ClientId, WatchRequest)>,
     synced: SyncedWatches,
-    /// In a restored cluster: watches whose cursor is ahead of this learner, until a quorum read
-    /// has shown whether the learner only lags.
+    /// Watches whose cursor is ahead of this learner, and that would end as denied or as of another
+    /// history, until a quorum read has shown whether the learner only lags.
     ahead: BTreeSet<WatchId>,
 }
 
@@ -54,6 +54,10 @@ pub(crate) struct WatchContext<'a, S: Storage> {
     pub(crate) quorum_reads: &'a mut QuorumReads,
     pub(crate) demand: &'a mut Demand,
     pub(crate) state: &'a State<S>,
+}
+
+fn is_restored<S: Storage>(history: &History, state: &State<S>) -> bool {
+    state.machine.is_restored() || history.is_restored()
 }
 
 impl Watches {
@@ -107,11 +111,14 @@ impl Watches {
         let newest = state.machine.revision();
         let upto = after.max(cursor_after(newest));
         let no_events = || at_once.then(|| QueryResult::Changes { events: Vec::new(), upto });
-        let result = if let Err(rejection) = admission.admit(from, Request::Watch(&keys), state) {
+        let admitted = admission.admit(from, Request::Watch(&keys), state);
+        // A learner that is behind the client may not know its rights yet.
+        let may_lag = after.revision > newest && matches!(admitted, Err(Rejection::Denied(_)));
+        let result = if !may_lag && let Err(rejection) = admitted {
             Some(rejection.into_result(state))
         } else if !self.synced.fits(reservation, state.config.tuning.held_bytes) {
             Some(QueryResult::Refused(Refusal::MEMORY_QUOTA_EXCEEDED))
-        } else if after.revision > newest && (state.machine.is_restored() || history.is_restored()) {
+        } else if may_lag || after.revision > newest && is_restored(history, state) {
             let is_queued =
                 context.quorum_reads.try_enqueue_query(from, RangeQuery::read_barrier(id), context.demand);
             self.ahead.extend(is_queued.then_some((from, id)));
@@ -137,12 +144,18 @@ impl Watches {
         &mut self,
         client: ClientId,
         id: u64,
+        history: &History,
+        admission: &mut Admission,
         state: &State<S>,
         effects: &mut Out,
     ) -> bool {
         let was_ahead = self.ahead.remove(&(client, id));
-        if was_ahead && let Some(cursor) = self.synced.remove((client, id)) {
-            let result = if cursor.revision > state.machine.revision() {
+        if was_ahead && let Some((keys, cursor)) = self.synced.remove((client, id)) {
+            let result = if let Err(Rejection::Denied(refusal)) =
+                admission.admit(client, Request::WatchEvents(&keys), state)
+            {
+                QueryResult::Refused(refusal)
+            } else if cursor.revision > state.machine.revision() && is_restored(history, state) {
                 QueryResult::OTHER_HISTORY
             } else {
                 QueryResult::RETRY_AT_ONCE

@@ -19,6 +19,7 @@
 //! files, threads or clocks. Points in time are durations on the host's clock, and randomness comes
 //! from a seed.
 
+mod coalescing;
 mod compat;
 mod error_counters;
 mod host;
@@ -29,10 +30,11 @@ mod timers;
 use std::time::Duration;
 
 use synod_protocol::random::Random;
-use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role};
+use synod_protocol::role::{ControlEffects, Delay, Effects, NamedTimer, Persist, Role, TimerCommand};
 use synod_protocol::{Cluster, Control, NodeId, Pace};
 use tracing::debug;
 
+use coalescing::Grid;
 pub use compat::*;
 pub use error_counters::{ErrorCounters, RateLimitedCounter};
 pub use host::{ConnectionId, HostCommand, HostEvent, StepOutput};
@@ -40,6 +42,9 @@ pub use maintenance::Maintenance;
 pub use network::Network;
 use network::Notification;
 pub use timers::Timers;
+
+/// How much coalescing may delay a ping.
+const MAX_PING_DELAY: Duration = Duration::from_millis(50);
 
 /// The effects of a role's current batch of events, before they are released.
 pub type Batch<R> = Effects<<R as Role>::Record, <R as Role>::Timer>;
@@ -56,6 +61,8 @@ pub struct Process<R: Role> {
     /// When the disk counts as idle, for [`Maintenance::on_idle`]. `Duration::MAX` while it has no
     /// such work left.
     idle_at: Duration,
+    /// When routine timers fire, if the host coalesces them.
+    grid: Option<Grid>,
 }
 
 impl<R: Role> Process<R> {
@@ -67,7 +74,23 @@ impl<R: Role> Process<R> {
         if let Some(members) = role.remembered_members() {
             network.learn_members(now, members);
         }
-        Process { role, network, timers: Timers::default(), named_timers: Timers::default(), idle_at: now }
+        Process {
+            role,
+            network,
+            timers: Timers::default(),
+            named_timers: Timers::default(),
+            idle_at: now,
+            grid: None,
+        }
+    }
+
+    /// Coalesces routine timers and pings. `epoch` is the wall clock's time at the host's time
+    /// zero.
+    #[doc(hidden)]
+    pub fn coalesce_timers(&mut self, epoch: Duration) {
+        let interval = Duration::from_millis(self.network.cluster().tuning.times.probe_ms);
+        self.grid = Some(Grid::new(interval, epoch));
+        self.network.coalesce_pings(Grid::new(interval.min(MAX_PING_DELAY), epoch));
     }
 
     /// One event-loop step: handles all that has arrived until `now` as one batch. `clock` is read
@@ -231,7 +254,9 @@ impl<R: Role> Process<R> {
             halt = halt.or(network.on_rosters_changed(now, self.role.rosters(), self.role.others()));
         }
         for command in released.timers {
-            self.timers.apply(command, |delay| now + draw(delay, network.random()));
+            let is_routine = matches!(command, TimerCommand::Set(timer, _) if self.role.is_routine(timer));
+            let grid = if is_routine { self.grid } else { None };
+            self.timers.apply(command, |delay| deadline(now, delay, grid, network.random()));
         }
         if synced_from.is_some() {
             self.idle_at = now + network.idle_delay();
@@ -257,7 +282,9 @@ impl<R: Role> Process<R> {
             self.network.disconnect(now, peer, "closed here");
         }
         for command in control.timers {
-            self.named_timers.apply(command, |delay| now + draw(delay, self.network.random()));
+            let is_routine = matches!(command, TimerCommand::Set(timer, _) if timer.is_routine());
+            let grid = if is_routine { self.grid } else { None };
+            self.named_timers.apply(command, |delay| deadline(now, delay, grid, self.network.random()));
         }
     }
 
@@ -280,15 +307,14 @@ impl<R: Role> Process<R> {
     }
 }
 
-/// Draws the duration of a timer. An exact delay draws no random number.
+/// When a timer fires. An exact delay draws no random number, and only it is moved to the grid.
 #[inline]
-fn draw(delay: Delay, random: &mut Random) -> Duration {
+fn deadline(now: Duration, delay: Delay, grid: Option<Grid>, random: &mut Random) -> Duration {
     let min = Duration::from_millis(delay.least_ms);
     if delay.least_ms < delay.most_ms {
-        random.between(min, Duration::from_millis(delay.most_ms))
-    } else {
-        min
+        return now + random.between(min, Duration::from_millis(delay.most_ms));
     }
+    grid.map_or_else(|| now + min, |grid| grid.nearest(now, min))
 }
 
 fn ignore_closed(connection: ConnectionId) {

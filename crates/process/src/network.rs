@@ -38,6 +38,7 @@ use synod_protocol::{
 };
 use tracing::{debug, info, warn};
 
+use crate::coalescing::Grid;
 use crate::error_counters::ErrorCounters;
 use crate::host::{ConnectionId, HostCommand};
 use adoption::{Adoption, EARLY_SESSION, Verdict};
@@ -200,6 +201,10 @@ impl Network {
 
     pub(crate) fn discard_controls(&mut self) {
         self.controls.clear();
+    }
+
+    pub(crate) fn coalesce_pings(&mut self, grid: Grid) {
+        self.peers.coalesce_pings(grid);
     }
 
     #[inline]

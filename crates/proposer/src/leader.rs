@@ -433,6 +433,16 @@ impl Leader {
         ticks * tuning.times.heal_ms > tuning.times.election_timeout_ms
     }
 
+    /// Whether the ticks of healing and reconfiguration have nothing to do.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        let chosen = self.pipeline.chosen();
+        let is_healed = |(acceptor, held)| held >= chosen || !self.progress.is_active(acceptor);
+        self.healing.held_prefixes().all(is_healed)
+            && self.highest_floor() <= chosen.next()
+            && !self.is_reconfiguring()
+            && self.extra_roster().is_none()
+    }
+
     // Log truncation.
 
     /// The first slot that acceptors must keep.

@@ -778,11 +778,11 @@ impl Role for Proposer {
 
     #[inline]
     fn others(&self) -> Option<&Arc<Roster>> {
-        match &self.phase {
-            Phase::Leading(leader) => leader.extra_roster(),
-            // The connections to a next roster stay open, because promises will name it again.
-            Phase::PreVote(_) | Phase::Preparing(_) => self.rosters.heir.as_ref().map(|(_, next)| next),
-        }
+        self.phase.extra_roster(&self.rosters)
+    }
+
+    fn is_routine(&self, timer: Timer) -> bool {
+        self.phase.is_routine(timer)
     }
 
     fn spare_disks(&self) -> Option<SpareDisks> {

@@ -1,6 +1,8 @@
 //! The three phases of a proposer, and what depends on the phase alone.
 
-use synod_protocol::{Handicap, Rosters};
+use std::sync::Arc;
+
+use synod_protocol::{Handicap, Roster, Rosters};
 
 use crate::config::Config;
 use crate::election::Election;
@@ -9,6 +11,7 @@ use crate::election::pre_vote::PreVote;
 use crate::handover::{Backlog, Situation};
 use crate::leader::Leader;
 use crate::subscribers::Subscribers;
+use crate::timer::Timer;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
@@ -25,6 +28,26 @@ impl Phase {
             Phase::PreVote(_) => known,
             Phase::Preparing(phase1) => &phase1.rosters,
             Phase::Leading(leader) => leader.rosters(),
+        }
+    }
+
+    /// One more roster to whose members this phase needs connections.
+    #[inline]
+    pub(crate) fn extra_roster<'a>(&'a self, known: &'a Rosters) -> Option<&'a Arc<Roster>> {
+        match self {
+            Phase::Leading(leader) => leader.extra_roster(),
+            // The connections to a next roster stay open, because promises will name it again.
+            Phase::PreVote(_) | Phase::Preparing(_) => known.heir.as_ref().map(|(_, next)| next),
+        }
+    }
+
+    /// Whether a timer only repeats routine work in this phase.
+    #[inline]
+    pub(crate) fn is_routine(&self, timer: Timer) -> bool {
+        match (self, timer) {
+            (Phase::PreVote(_), Timer::Probe) | (Phase::Leading(_), Timer::Heartbeat) => true,
+            (Phase::Leading(leader), Timer::Heal) => leader.is_at_rest(),
+            _ => false,
         }
     }
 

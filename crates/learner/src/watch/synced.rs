@@ -67,15 +67,15 @@ impl SyncedWatches {
         self.watches.insert(id, (keys, cursor, reservation));
     }
 
-    /// Removes a watch. Returns its cursor.
-    pub(super) fn remove(&mut self, id: WatchId) -> Option<WatchCursor> {
+    /// Removes a watch. Returns its keys and its cursor.
+    pub(super) fn remove(&mut self, id: WatchId) -> Option<(KeyRange, WatchCursor)> {
         let (keys, cursor, Reservation { owner, bytes }) = self.watches.remove(&id)?;
         match self.reserved_bytes[&owner] - bytes {
             0 => self.reserved_bytes.remove(&owner),
             rest => self.reserved_bytes.insert(owner, rest),
         };
         self.by_prefix.remove(&(keys.common_prefix(), id));
-        Some(cursor)
+        Some((keys, cursor))
     }
 
     pub(super) fn remove_client(&mut self, client: ClientId) {

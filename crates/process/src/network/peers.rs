@@ -13,6 +13,7 @@ use synod_protocol::transport::keepalive::{Keepalive, KeepaliveAction};
 use synod_protocol::transport::timeouts::RoundTrips;
 use synod_protocol::{Cluster, NodeId, Roster};
 
+use crate::coalescing::Grid;
 use crate::host::ConnectionId;
 
 /// If a poll is later than this, this process itself was stalled.
@@ -43,10 +44,16 @@ pub(super) struct Peers {
     transfers: BTreeMap<NodeId, Duration>,
     /// When the next keepalive is due, or a transfer ends.
     poll_at: Duration,
+    /// When keepalives are polled, if the host coalesces them.
+    grid: Option<Grid>,
     /// The round trips that the role's timeouts were computed from.
     round_trips: RoundTrips,
     /// Whether members have changed or connected since the last pong.
     have_changed: bool,
+}
+
+fn next_poll(keepalive: &Keepalive, grid: Option<Grid>) -> Duration {
+    grid.map_or(keepalive.next_poll(), |grid| grid.next(keepalive.next_poll()))
 }
 
 impl Peers {
@@ -102,6 +109,10 @@ impl Peers {
         (self.poll_at, self.have_changed) = (self.poll_at.min(now), true);
     }
 
+    pub(super) fn coalesce_pings(&mut self, grid: Grid) {
+        self.grid = Some(grid);
+    }
+
     #[inline]
     pub(super) fn poll_at(&self) -> Duration {
         self.poll_at
@@ -134,7 +145,7 @@ impl Peers {
                 }
                 KeepaliveAction::Silent => silent.push(*node),
             }
-            self.poll_at = keepalive.next_poll().max(now).min(self.poll_at);
+            self.poll_at = next_poll(keepalive, self.grid).max(now).min(self.poll_at);
         }
         self.transfers.retain(|peer, ends_at| {
             if *ends_at <= now {
@@ -186,7 +197,7 @@ impl Peers {
         let whole_ms = |keepalive: &Keepalive| keepalive.round_trip_time().map(|time| time.as_millis());
         let before = whole_ms(keepalive);
         keepalive.on_pong(now);
-        self.poll_at = self.poll_at.min(keepalive.next_poll());
+        self.poll_at = self.poll_at.min(next_poll(keepalive, self.grid));
         std::mem::take(&mut self.have_changed) || whole_ms(keepalive) != before
     }
 
