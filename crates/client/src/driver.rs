@@ -103,7 +103,10 @@ impl Driver {
         // The session's own renewals take this deadline, and must have a chance.
         let renewal_deadline = deadline.clamp(IMPLICIT_CLOSE_DEADLINE, FOREVER);
         let is_gateway = actor.is_some();
-        let session = Session::new(&cluster, renewal_deadline, randomness).acting_for(actor);
+        let mut session = Session::new(&cluster, renewal_deadline, randomness).acting_for(actor);
+        if let Some(learner) = synod_link::local_learner(&cluster) {
+            session.attach_to(learner, Duration::ZERO);
+        }
         let (sender, requests) = mpsc::unbounded_channel();
         let write_credit = WriteCredit::new(session.write_credit());
         let shared = Arc::new(Shared { write_credit, cluster_generation: AtomicU64::new(0) });

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangeQuery};
 use synod_protocol::{LeaseId, Revision};
@@ -33,6 +34,8 @@ pub struct List {
     has_begun: bool,
     /// Whether the last page has arrived.
     is_complete: bool,
+    /// Whether keys and values may stay slices of the frame in which they arrived.
+    shares_frames: bool,
 }
 
 impl Client {
@@ -67,6 +70,7 @@ impl List {
             buffered: VecDeque::new(),
             has_begun: false,
             is_complete: false,
+            shares_frames: false,
         }
     }
 
@@ -227,6 +231,13 @@ impl List {
         Ok(())
     }
 
+    /// Saves a copy of each key and value. One that is kept then keeps its whole page in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_frames(self) -> List {
+        List { shares_frames: true, ..self }
+    }
+
     /// A second list that continues from the same key. It too outlasts a compaction.
     #[doc(hidden)]
     #[must_use]
@@ -288,11 +299,14 @@ impl List {
             Some(lease) => RangeQuery { want: QueryKind::Attached(lease), ..self.query.clone() },
         };
         // Once the list has begun, any learner that has its revision answers alike. A quorum read
-        // is then needed only to wait for a learner that lags.
+        // is then needed only to wait for a learner that lags, and lacks the revision or the
+        // rights.
         let driver = self.client.driver();
         let response = if self.has_begun {
             match driver.next_page(RangeQuery { consistency: Consistency::Stale, ..query.clone() }).await {
-                Err(CallError::Failed(Failure::Future)) if query.consistency != Consistency::Stale => {
+                Err(CallError::Failed(Failure::Future | Failure::Refused(_)))
+                    if query.consistency != Consistency::Stale =>
+                {
                     driver.next_page(query).await
                 }
                 response => response,
@@ -301,6 +315,12 @@ impl List {
             driver.query(query).await
         };
         let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
+        if !self.shares_frames && page.found.first().is_some_and(|first| !first.key.is_unique()) {
+            for KeyValue { key, record } in &mut page.found {
+                *key = Bytes::copy_from_slice(key);
+                record.value = Bytes::copy_from_slice(&record.value);
+            }
+        }
         // The keys of a lease are listed as they are, not at a revision.
         self.has_begun = self.lease.is_none() || self.has_revision;
         if filter.is_some() {

@@ -40,7 +40,7 @@ pub use handshake::{
 };
 pub use listener::Listener;
 #[doc(hidden)]
-pub use local::LocalPort;
+pub use local::{LocalPort, local_learner};
 #[doc(hidden)]
 pub use memory::MemorySocket;
 pub use outbox::Outbox;

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use synod_protocol::NodeId;
+use synod_protocol::{Cluster, LearnerId, NodeId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::host;
@@ -47,13 +47,21 @@ impl LocalPort {
     }
 }
 
-/// Connects to `node` at `address`, if that is in this process.
-pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<Socket>> {
+fn port_of(node: NodeId, address: &str) -> Option<UnboundedSender<UnixStream>> {
     let leads_there =
         |route: &&Route| route.node == node && route.address.as_ref().is_none_or(|it| it == address);
-    let Some(port) = routes().iter().rev().find(leads_there).map(|route| route.connections.clone()) else {
-        return Ok(None);
-    };
+    routes().iter().rev().find(leads_there).map(|route| route.connections.clone())
+}
+
+/// The learner of `cluster` that is in this process, if there is one.
+pub fn local_learner(cluster: &Cluster) -> Option<LearnerId> {
+    let mut learners = cluster.learners.iter().chain(&cluster.observers);
+    learners.find(|(id, address)| port_of((**id).into(), address).is_some()).map(|(id, _)| *id)
+}
+
+/// Connects to `node` at `address`, if that is in this process.
+pub(crate) fn connect(node: NodeId, address: &str) -> io::Result<Option<Socket>> {
+    let Some(port) = port_of(node, address) else { return Ok(None) };
     let (own, other) = UnixStream::pair()?;
     own.set_nonblocking(true)?;
     other.set_nonblocking(true)?;

@@ -6,6 +6,7 @@
 //! the memory of its frame, and is never encoded again. Trailing bytes are refused. The golden
 //! files in the tests pin the format.
 
+mod page;
 mod payload;
 mod release;
 
@@ -89,6 +90,13 @@ fn fill<P: Payload>(payload: &mut P, tail: &mut Bytes) -> bool {
 pub fn decode_frame<P: Payload>(mut body: Bytes) -> Result<P, WireError> {
     // The head is only borrowed: splitting it off would cost a reference count for each message.
     let (head, tail_start) = head_of(&body)?;
+    if let Some(decode) = P::DECODE_SHARED
+        && head.len() >= page::MIN_SHARED_BYTES
+        && tail_start == body.len()
+        && let Some(payload) = decode(&body.slice_ref(head))
+    {
+        return Ok(payload);
+    }
     let mut payload: P = decode_head(head)?;
     body.advance(tail_start);
     match (fill(&mut payload, &mut body), body.len()) {

@@ -12,6 +12,10 @@ use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, NodeId, Rev
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+/// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
+/// would let large replies pile up (I14).
+const TURN_BYTES: usize = 512 << 10;
+
 /// What the task of a connection reports to the driver.
 #[derive(Debug)]
 pub(super) enum Event {
@@ -104,9 +108,17 @@ async fn await_cluster_id(cluster: &Cluster, own_id: ClientId, node: NodeId, tim
 }
 
 async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events: &EventSender) -> String {
+    let mut received_bytes = 0;
     loop {
+        if received_bytes > TURN_BYTES {
+            received_bytes = 0;
+            tokio::task::yield_now().await;
+        }
         let event = match reader.receive().await {
-            Ok(Received::Frame(Frame::Message(message, _))) => Event::Message(message),
+            Ok(Received::Frame(Frame::Message(message, bytes))) => {
+                received_bytes += bytes;
+                Event::Message(message)
+            }
             Ok(Received::Frame(Frame::Answer)) => Event::KeepaliveReply,
             Ok(Received::Progress) => Event::Progress,
             Ok(Received::Control(control, _)) => match *control {

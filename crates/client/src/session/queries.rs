@@ -248,13 +248,6 @@ impl<T> Queries<T> {
         None
     }
 
-    /// The ids of the watches, and of the start queries.
-    fn watch_ids(&self) -> Vec<u64> {
-        let is_watch =
-            |(id, pending): &(&u64, &Pending<T>)| pending.is_watch() || self.starts.contains_key(id);
-        self.pending.iter().filter(is_watch).map(|(id, _)| *id).collect()
-    }
-
     /// Puts a request into the table and its indexes.
     fn insert(&mut self, id: u64, pending: Pending<T>) {
         if pending.is_watch() && pending.due == IMMEDIATELY {
@@ -545,8 +538,8 @@ impl<T> Queries<T> {
     /// Removes the watches whose results nobody waits for. Returns their ids, which the learner
     /// must cancel.
     pub(super) fn cancel_watches(&mut self, is_abandoned: impl Fn(&T) -> bool) -> Vec<u64> {
-        let mut cancelled = self.watch_ids();
-        cancelled.retain(|id| self.pending[id].reply_to.as_ref().is_some_and(&is_abandoned));
+        let mut cancelled = self.ids_where(|pending| pending.reply_to.as_ref().is_some_and(&is_abandoned));
+        cancelled.retain(|id| self.pending[id].is_watch() || self.starts.contains_key(id));
         cancelled.retain(|id| self.remove(*id).is_some_and(|pending| pending.is_watch()));
         cancelled
     }

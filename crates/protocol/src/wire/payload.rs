@@ -1,14 +1,19 @@
 //! What framing needs to know of a message: the values in it, and whether a user may send it.
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::page::decode_page;
 use crate::message::{ToAcceptor, ToClient, ToLearner, ToProposer};
 use crate::rights::Actor;
 use crate::value::Value;
 
 /// A message or a record with values in it.
 pub trait Payload: Serialize + DeserializeOwned {
+    /// Decodes some large heads into messages that share their memory.
+    #[doc(hidden)]
+    const DECODE_SHARED: Option<fn(&Bytes) -> Option<Self>> = None;
     /// Visits every value, in the order of serialisation.
     fn values<'a>(&'a self, visit: &mut dyn FnMut(&'a Value));
     /// Visits every value, in the order of serialisation.
@@ -30,8 +35,9 @@ pub trait Payload: Serialize + DeserializeOwned {
 
 /// Implements [`Payload`] for a message enum. Lists the variants with values, then those without.
 macro_rules! payload {
-    ($message:ident, carries { $($with:ident($bound:ident) => $($field:ident).+ $(, each $each:ident)?;)+ }, $without:pat $(, adds up: $parts:ident)? $(, users: $users:ident $(, introduced: $introduced:ident)?)?) => {
+    ($message:ident, carries { $($with:ident($bound:ident) => $($field:ident).+ $(, each $each:ident)?;)+ }, $without:pat $(, adds up: $parts:ident)? $(, shared: $shared:ident)? $(, users: $users:ident $(, introduced: $introduced:ident)?)?) => {
         impl Payload for $message {
+            $(const DECODE_SHARED: Option<fn(&Bytes) -> Option<Self>> = Some($shared);)?
             fn values<'a>(&'a self, visit: &mut dyn FnMut(&'a Value)) {
                 match self {
                     $($message::$with($bound) => payload!(@visit visit, (&$($field).+), $($each)?),)+
@@ -137,5 +143,6 @@ payload!(
         | ToClient::Seen(_)
         | ToClient::Done { .. }
         | ToClient::Status { .. },
-    adds up: ReadReplies
+    adds up: ReadReplies,
+    shared: decode_page
 );

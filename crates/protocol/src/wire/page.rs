@@ -1,0 +1,85 @@
+//! Decodes a large page of a range without copying it.
+//!
+//! Its keys and values lie in the frame's head, where released peers expect them. So the head is
+//! read into borrowed types with the same encoding, and they become slices of the frame.
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::codec;
+use crate::command::{KeyMetadata, Record};
+use crate::message::{KeyValue, QueryReply, QueryResult, RangePage, ToClient};
+use crate::{LeaseId, Revision, Slot};
+
+/// A smaller frame would keep a read buffer alive that is many times its size.
+pub(super) const MIN_SHARED_BYTES: usize = 32 << 10;
+/// The indexes of the variants [`ToClient::Seen`] and [`QueryResult::Part`].
+const SEEN: u32 = 10;
+const PART: u32 = 0;
+
+#[derive(Deserialize)]
+struct Envelope {
+    message: u32,
+    id: u64,
+    slot: Slot,
+    result: u32,
+}
+
+#[derive(Deserialize)]
+struct Page<'a> {
+    revision: Revision,
+    count: u64,
+    #[serde(borrow)]
+    found: Vec<Entry<'a>>,
+    next: Option<&'a [u8]>,
+}
+
+#[derive(Deserialize)]
+struct Entry<'a> {
+    key: &'a [u8],
+    stamp: KeyMetadata,
+    value: &'a [u8],
+    lease: Option<LeaseId>,
+}
+
+/// The message with this head, if it is a well-formed page.
+pub(super) fn decode_page(head: &Bytes) -> Option<ToClient> {
+    let (Envelope { message: SEEN, id, slot, result: PART }, read) =
+        codec::decode_borrowed_prefix(head).ok()?
+    else {
+        return None;
+    };
+    let Page { revision, count, found, next } = codec::decode_borrowed(&head[read..])?;
+    let found = found.into_iter().map(|Entry { key, stamp, value, lease }| KeyValue {
+        key: head.slice_ref(key),
+        record: Record { stamp, value: head.slice_ref(value), lease },
+    });
+    let page = RangePage { revision, count, found: found.collect(), next: next.map(Bytes::copy_from_slice) };
+    Some(ToClient::Seen(QueryReply { id, slot, sight: QueryResult::Part(page) }))
+}
+
+#[test]
+fn a_large_page_is_decoded_alike_and_shares_its_frame() {
+    let entry = |number: u64| KeyValue {
+        key: vec![1; number as usize].into(),
+        record: Record {
+            stamp: KeyMetadata { created: Revision(2), modified: Revision(3), version: 4 },
+            value: vec![5; number as usize * MIN_SHARED_BYTES].into(),
+            lease: std::num::NonZeroU64::new(number).map(LeaseId),
+        },
+    };
+    let page = RangePage {
+        revision: Revision(6),
+        count: 2,
+        found: vec![entry(0), entry(1)],
+        next: Some("z".into()),
+    };
+    let sent = ToClient::Seen(QueryReply { id: 7, slot: Slot(8), sight: QueryResult::Part(page) });
+    let mut body = Vec::new();
+    super::encode_body(&sent, &mut body, &mut |_| {});
+    let body = Bytes::from(body);
+    let received: ToClient = super::decode_frame(body.clone()).unwrap();
+    assert_eq!(received, sent);
+    assert!(!body.is_unique(), "the page is a copy");
+    assert!(super::decode_frame::<ToClient>([&body[..], &[0]].concat().into()).is_err());
+}
