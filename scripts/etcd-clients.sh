@@ -330,9 +330,9 @@ run() {
 }
 
 if [ "${1:-}" = floor ]; then
-    [ -n "${BIN:-}" ] || cargo build --release --manifest-path "$root/Cargo.toml" --workspace --example floor
-    [ -x "$bin/examples/floor" ] || fail "$bin/examples/floor not found; build the example floor, or run this without BIN"
-    set -- speed -floor "$bin/examples/floor" -cases gets,kube-lists,fan-out "${@:2}"
+    [ -n "${BIN:-}" ] || "$root/scripts/build.sh" release synod-floor >/dev/null
+    [ -x "$bin/synod-floor" ] || fail "$bin/synod-floor not found; build it, or run this without BIN"
+    set -- speed -floor "$bin/synod-floor" -cases gets,kube-lists,fan-out "${@:2}"
 fi
 if [ "${1:-}" = speed ]; then
     go build -tags etcd_client -o "$work/speed" outside/speed

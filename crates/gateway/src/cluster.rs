@@ -31,9 +31,9 @@ impl CallContext {
         let revision = if request.linearizable { self.current_revision().await? } else { known };
         if let Some(registry) = self.membership.registry() {
             if request.linearizable {
-                timeout(REQUEST_TIMEOUT, registry.settled()).await.map_err(|_| EtcdError::TimedOut)?;
+                timeout(REQUEST_TIMEOUT, registry.catch_up()).await.map_err(|_| EtcdError::TimedOut)?;
             } else if self.membership.poller().has_leader() {
-                let _or_as_known = timeout(REFRESH_TIMEOUT, registry.settled()).await;
+                let _or_as_known = timeout(REFRESH_TIMEOUT, registry.catch_up()).await;
             }
         }
         Ok(MemberListResponse { header: self.header(revision), members: self.membership.all() })

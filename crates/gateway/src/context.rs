@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::try_join;
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use synod_client::rights::{Actor, ROOT, Rights};
@@ -123,12 +125,17 @@ impl CallContext {
     /// The current revision, or if no quorum answers soon, that of a serializable read. Also
     /// returns whether it is the current one.
     pub(crate) async fn newest_revision(&self) -> Result<(Revision, bool), CallError> {
-        let short_client = self.client.with_deadline(QUORUM_TIMEOUT);
-        let current = async { Ok(current_revision(&short_client, Consistency::Linearizable).await?) };
-        match self.membership.poller().while_has_leader(current).await {
+        match self.current_revision_soon(KeyRange::none()).await {
             Ok(current) => Ok((current, true)),
             Err(_) => Ok((self.revision(Consistency::Stale).await?, false)),
         }
+    }
+
+    /// The current revision, if a quorum answers soon, and the caller may read `keys`.
+    pub(crate) async fn current_revision_soon(&self, keys: KeyRange) -> Result<Revision, EtcdError> {
+        let mut list = self.client.with_deadline(QUORUM_TIMEOUT).list(keys).limit(0);
+        self.membership.poller().while_has_leader(async { Ok(list.next().await?) }).await?;
+        Ok(list.revision().unwrap_or_default())
     }
 
     /// Whether the client has asked to fail rather than wait for a leader. Fails if it has, and
@@ -181,21 +188,20 @@ impl CallContext {
     /// quorum that of some learner.
     pub(crate) async fn refresh_status(&self) -> Result<At<Revision>, EtcdError> {
         let mark = self.membership.poller().high_water().get();
-        let (mut consistency, short_client) =
-            (Consistency::Linearizable, self.admin_client.with_deadline(QUORUM_TIMEOUT));
-        let newest = self
-            .membership
-            .poller()
-            .while_has_leader(async { Ok(short_client.record("", Consistency::Linearizable).await?) });
-        let known = match newest.await {
-            Ok(newest) => newest,
+        let short_client = self.admin_client.with_deadline(QUORUM_TIMEOUT);
+        let newest = self.membership.poller().while_has_leader(async {
+            let login = self.check_login(Consistency::Linearizable).map(Ok);
+            Ok(try_join(short_client.record("", Consistency::Linearizable), login).await?)
+        });
+        let (known, consistency) = match newest.await {
+            Ok((newest, login)) => login.map(|()| (newest, Consistency::Linearizable))?,
             Err(_) => {
-                consistency = Consistency::Stale;
-                self.admin_client.record("", consistency).await?
+                let known = self.admin_client.record("", Consistency::Stale).await?;
+                self.check_login(Consistency::Stale).await?;
+                (known, Consistency::Stale)
             }
         };
-        self.check_login(consistency).await?;
-        self.membership.poller().refresh().await;
+        self.membership.poller().refresh_unless_busy().await;
         let floor = if consistency == Consistency::Stale { mark } else { Revision::ZERO };
         Ok(At { value: known.value.revision.max(floor), slot: known.slot })
     }

@@ -95,7 +95,7 @@ async fn count_at(
     consistency: Consistency,
 ) -> Result<u64, CallError> {
     match client.list(keys.clone()).at(revision).with(Consistency::Stale).count().await {
-        Err(CallError::Failed(Failure::Future)) => {
+        Err(CallError::Failed(Failure::Future | Failure::Refused(_))) => {
             client.list(keys).at(revision).with(consistency).count().await
         }
         result => result,

@@ -208,6 +208,32 @@ fn append_frame(message: &impl Message, trailing_bytes: usize, bytes: &mut Vec<u
     Ok(())
 }
 
+/// A message of a stream, perhaps with last fields that are encoded already.
+pub(crate) trait Framed: Send + 'static {
+    /// Appends the message with its prefix.
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), Status>;
+}
+
+impl<M: Message + 'static> Framed for M {
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), Status> {
+        append_frame(self, 0, bytes)
+    }
+}
+
+/// A message whose last fields were encoded once for many messages.
+pub(crate) struct WithTail<M> {
+    pub(crate) head: M,
+    pub(crate) tail: Bytes,
+}
+
+impl<M: Message + 'static> Framed for WithTail<M> {
+    fn append_to(&self, bytes: &mut Vec<u8>) -> Result<(), Status> {
+        append_frame(&self.head, self.tail.len(), bytes)?;
+        bytes.extend_from_slice(&self.tail);
+        Ok(())
+    }
+}
+
 /// Responds with one message.
 pub(crate) fn unary(message: &impl Message) -> Result<Response<Body>, Status> {
     Ok(respond(stream::iter([Frame::data(encode_frame(message, 0)?), ok_trailers()])))
@@ -229,21 +255,21 @@ pub(crate) fn unary_charged(
 
 /// Responds with a stream of messages, up to the first error. They come in batches, and the next
 /// batch is asked for only when the last one is written.
-pub(crate) fn streaming<A: Message + 'static>(
+pub(crate) fn streaming<A: Framed>(
     batches: impl Stream<Item = Result<Vec<A>, Status>> + Send + 'static,
 ) -> Response<Body> {
     streaming_frames(batches.map_ok(|batch| stream::iter(join_frames(batch))).try_flatten().boxed())
 }
 
 /// Encodes messages with their prefixes, a few in each buffer.
-fn join_frames<A: Message>(messages: Vec<A>) -> impl Iterator<Item = Result<Bytes, Status>> {
+fn join_frames<A: Framed>(messages: Vec<A>) -> impl Iterator<Item = Result<Bytes, Status>> {
     let mut messages = messages.into_iter();
     std::iter::from_fn(move || {
         let mut joined = Vec::new();
         while joined.len() < JOINED_BYTES
             && let Some(message) = messages.next()
         {
-            if let Err(status) = append_frame(&message, 0, &mut joined) {
+            if let Err(status) = message.append_to(&mut joined) {
                 return Some(Err(status));
             }
         }

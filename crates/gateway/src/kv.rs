@@ -10,6 +10,7 @@ mod range;
 mod range_options;
 mod sorted_range;
 mod txn;
+mod txn_gets;
 mod txn_plan;
 mod txn_replay;
 mod txn_validation;

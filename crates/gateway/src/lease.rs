@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::{OptionFuture, join4};
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use synod_client::{Consistency, KeyRange, LeaseId, LeaseInfo};
 use synod_link::host;
@@ -61,28 +62,34 @@ impl CallContext {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-        self.check_login(Consistency::Linearizable).await?;
-        let found = match parse_lease_id(request.id) {
-            Some(id) => self.client.granted(id).await?,
-            None => None,
-        };
-        let header = self.header(self.current_revision().await?);
+        let id = parse_lease_id(request.id);
+        let found = OptionFuture::from(id.map(|id| self.client.granted(id)));
+        let keys = OptionFuture::from(id.filter(|_| request.keys).map(|id| self.keys_of_lease(id)));
+        // Together they share a quorum read.
+        let revision = self.revision(Consistency::Linearizable);
+        let (login, found, keys, revision) =
+            join4(self.check_login(Consistency::Linearizable), found, keys, revision).await;
+        login?;
+        let header = self.header(revision?);
         let response =
             LeaseTimeToLiveResponse { header, id: request.id, ..LeaseTimeToLiveResponse::default() };
-        let Some(LeaseInfo { lease, ttl_ms, idle_ms, .. }) = found else {
+        let Some(LeaseInfo { ttl_ms, idle_ms, .. }) = found.transpose()?.flatten() else {
             return Ok(LeaseTimeToLiveResponse { ttl: -1, ..response });
         };
-        let mut keys = Vec::new();
-        if request.keys {
-            let mut reservation = self.limiter.txn_reservation();
-            let mut attached = self.client.list(KeyRange::all()).attached_to(lease);
-            while let Some(found) = attached.next().await? {
-                reservation.grow(size_of::<Bytes>() + found.key.len()).await?;
-                keys.push(found.key);
-            }
-        }
+        let keys = keys.transpose()?.unwrap_or_default();
         let (ttl, granted_ttl) = (seconds(ttl_ms.saturating_sub(idle_ms)), seconds(ttl_ms));
         Ok(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..response })
+    }
+
+    async fn keys_of_lease(&self, lease: LeaseId) -> Result<Vec<Bytes>, EtcdError> {
+        let mut keys = Vec::new();
+        let mut reservation = self.limiter.txn_reservation();
+        let mut attached = self.client.list(KeyRange::all()).attached_to(lease);
+        while let Some(found) = attached.next().await? {
+            reservation.grow(size_of::<Bytes>() + found.key.len()).await?;
+            keys.push(found.key);
+        }
+        Ok(keys)
     }
 
     pub(crate) async fn lease_leases(

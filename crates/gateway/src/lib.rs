@@ -51,5 +51,7 @@ mod version;
 mod watch;
 
 pub use compat::*;
+#[doc(hidden)]
+pub use server::bare::serve_bare;
 pub use server::{ListenConfig, Server, ready_message};
 pub use version::VERSION;

@@ -5,6 +5,7 @@
 //! through [`connection`], perhaps [`http2`], [`origin`], perhaps [`json`], and the [`router`].
 
 mod authority;
+pub(crate) mod bare;
 mod client_pool;
 mod connection;
 mod health;
@@ -15,6 +16,7 @@ mod json;
 mod origin;
 mod port;
 mod router;
+mod write_buffer;
 
 use std::convert::Infallible;
 use std::io;

@@ -8,9 +8,10 @@
 //!
 //! Only the watches of one client of the cluster share polls, since those have the same rights.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use bytes::Bytes;
 use synod_client::{CallError, Client, Failure, KeyRange, Revision, WatchEvent};
 use synod_link::host;
 use synod_protocol::message::WatchCursor;
@@ -20,10 +21,21 @@ use tokio::task::AbortHandle;
 use crate::util::lock;
 
 /// The changes of one reply.
-pub(crate) type Events = Arc<[WatchEvent]>;
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) events: Vec<WatchEvent>,
+    /// What the first watcher has encoded for all: without and with previous records.
+    pub(crate) encoded: [OnceLock<Option<Bytes>>; 2],
+}
+
+pub(crate) type Events = Arc<Changes>;
+
+fn shared(events: Vec<WatchEvent>) -> Events {
+    Arc::new(Changes { events, ..Changes::default() })
+}
 
 /// Where a watch continues.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     keys: KeyRange,
     /// Identifies the cluster whose revisions `cursor` counts.
@@ -33,7 +45,7 @@ struct Position {
 
 /// The polls in flight of one client of the cluster.
 #[derive(Debug, Default)]
-pub(crate) struct PollRegistry(Mutex<HashMap<Position, Weak<Poll>>>);
+pub(crate) struct PollRegistry(Mutex<BTreeMap<Position, Weak<Poll>>>);
 
 /// A poll in flight. It is cancelled when the last watch leaves it.
 #[derive(Debug)]
@@ -112,7 +124,7 @@ async fn await_changes(
         };
         let cursor = changes.cursor().unwrap_or_default();
         if !events.is_empty() {
-            return Ok((events.into(), cursor));
+            return Ok((shared(events), cursor));
         }
         progress.send_replace(cursor);
     }
@@ -183,7 +195,7 @@ impl SharedWatch {
             let mut changes = self.position.watch(&self.client)?;
             let events = changes.next_batch(true).await?;
             self.position.cursor = changes.cursor().unwrap_or_default();
-            return Ok(events.into());
+            return Ok(shared(events));
         };
         let mut progress = poll.progress.clone();
         if *progress.borrow_and_update() <= self.position.cursor {

@@ -38,7 +38,7 @@ use watcher::{Watcher, WatcherCommand, cancel_reason};
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_range};
 use crate::error::EtcdError;
-use crate::grpc::Requests;
+use crate::grpc::{Requests, WithTail};
 use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 use crate::origin::Origin;
 use crate::settings::RETRY_PAUSE;
@@ -80,7 +80,7 @@ pub(crate) fn watch(
     ctx: Arc<CallContext>,
     origin: Origin,
     requests: Requests<WatchRequest>,
-) -> impl Stream<Item = Result<Vec<WatchResponse>, Status>> {
+) -> impl Stream<Item = Result<Vec<WithTail<WatchResponse>>, Status>> {
     let (sender, responses) = response_queue(&ctx.limiter);
     let mut session = WatchSession {
         ended_reservation: ctx.limiter.empty_reservation(),
@@ -111,6 +111,24 @@ pub(crate) fn watch(
     responses
 }
 
+fn watched_keys(create: &WatchCreateRequest) -> KeyRange {
+    let first = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
+    key_range(&first, &create.range_end)
+}
+
+/// The smallest range with the keys of all new watches. One query checks the right to all of them.
+fn hull_of_new_watches(requests: &[RequestUnion]) -> KeyRange {
+    let ranges = requests.iter().filter_map(|request| match request {
+        RequestUnion::CreateRequest(create) => Some(watched_keys(create)),
+        RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => None,
+    });
+    let hull = ranges.reduce(|one, other| KeyRange {
+        first: one.first.min(other.first),
+        end: one.end.zip(other.end).map(|(one, other)| one.max(other)),
+    });
+    hull.unwrap_or_else(KeyRange::none)
+}
+
 impl WatchSession {
     async fn serve(&mut self, requests: Requests<WatchRequest>) -> Result<(), Status> {
         let mut requests = requests.ready_chunks(REQUEST_BATCH.get());
@@ -128,12 +146,13 @@ impl WatchSession {
         let mut refreshed = None;
         let starts_now =
             requests.iter().any(|it| matches!(it, RequestUnion::CreateRequest(it) if it.start_revision == 0));
+        let hull = hull_of_new_watches(&requests);
         let mut cancelled = Vec::new();
         for request in requests {
             if !matches!(request, RequestUnion::CancelRequest(_)) {
                 self.cancel_watches(std::mem::take(&mut cancelled)).await;
                 if refreshed.is_none() {
-                    refreshed = Some(self.refresh_revision(starts_now).await?);
+                    refreshed = Some(self.refresh_revision(&hull, starts_now).await?);
                 }
             }
             match request {
@@ -180,12 +199,22 @@ impl WatchSession {
     }
 
     /// Reads the newest revision, however long no learner answers. Returns whether permissions may
-    /// hide some keys from this client.
-    async fn refresh_revision(&mut self, starts_now: bool) -> Result<bool, EtcdError> {
+    /// hide some of `keys` from this client.
+    async fn refresh_revision(&mut self, keys: &KeyRange, starts_now: bool) -> Result<bool, EtcdError> {
         // This uses the watches' own connection, so that the reply also shows that they have missed
         // nothing, and that their learner knows the caller's rights.
         self.revision = loop {
-            match self.ctx.newest_revision().await {
+            let newest = match self.ctx.current_revision_soon(keys.clone()).await {
+                Ok(current) => {
+                    self.revision = current;
+                    return Ok(false);
+                }
+                Err(error) if error.is_outage() => {
+                    self.ctx.revision(Consistency::Stale).await.map(|local| (local, false))
+                }
+                Err(_) => self.ctx.newest_revision().await,
+            };
+            match newest {
                 // While the cluster goes on, a lagging learner doesn't decide when "now" is (S10).
                 Ok((_, false)) if starts_now && !self.ctx.membership.poller().is_leaderless() => {}
                 Ok((newest, _)) => break newest,
@@ -204,8 +233,7 @@ impl WatchSession {
             .filters
             .retain(|filter| !std::mem::replace(&mut seen[filter.cast_unsigned().min(2) as usize], true));
         create.filters.shrink_to_fit();
-        let first = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
-        let keys = key_range(&first, &create.range_end);
+        let keys = watched_keys(&create);
         while create.watch_id == 0 && self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
         }

@@ -18,6 +18,7 @@
 //! user's certificate must not gain. So such a caller acts as an [`Actor::User`], and its token is
 //! checked against a fresh view of that one user each time.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ use crate::util::lock;
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 /// How long the check of a formerly valid token waits for a quorum before it uses the cached view.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of tokens that a view remembers as verified.
+const MAX_VERIFIED: usize = 1_024;
 
 /// The state that tokens are checked against.
 struct AuthView {
@@ -52,6 +55,8 @@ struct AuthView {
     epoch: u64,
     /// When the read began.
     read_at: Instant,
+    /// The actor and time of issue of tokens that have a valid signature in this view.
+    verified: Mutex<HashMap<Box<str>, (Actor, u64)>>,
 }
 
 /// Identifies the callers of one thread.
@@ -132,7 +137,10 @@ impl Authenticator {
         let Some(header) = token_header(headers) else { return Ok((without_token(identity)?, None)) };
         let text = token(header);
         let is_certified = matches!(identity, ClientIdentity::User(_) | ClientIdentity::Foreign);
-        let (view, valid) = Box::pin(self.verify(text, is_certified)).await?;
+        let (view, valid) = match self.verified(text) {
+            Some((view, valid)) if !is_certified => (view, Some(valid)),
+            Some(_) | None => Box::pin(self.verify(text, is_certified)).await?,
+        };
         let ttl_s = self.membership.settings().auth_token_ttl;
         match valid {
             Some((actor, issued)) if self.logins.is_fresh(text, issued, ttl_s) => {
@@ -148,6 +156,13 @@ impl Authenticator {
         }
     }
 
+    /// What the cached view has found for this token before, if that view still counts.
+    fn verified(&self, text: &str) -> Option<(Arc<AuthView>, (Actor, u64))> {
+        let view = lock(&self.view).clone().filter(|view| view.epoch == self.membership.poller().epoch())?;
+        let valid = lock(&view.verified).get(text).cloned()?;
+        Some((view, valid))
+    }
+
     /// A token's actor and time of issue, if it is valid. Only a fresh view finds a token invalid.
     async fn verify(
         &self,
@@ -159,11 +174,18 @@ impl Authenticator {
             let token = Token::parse(text, &view.rights).filter(|_| view.rights.login || !is_certified)?;
             // A running gateway without signing keys accepts unsigned tokens anyway, and its
             // clients may call any gateway.
-            let is_valid =
-                token.is_signed(view.cluster, keys).unwrap_or_else(|| poller.accepts_unsigned(token.issued));
+            let is_signed = token.is_signed(view.cluster, keys);
+            let is_valid = is_signed.unwrap_or_else(|| poller.accepts_unsigned(token.issued));
             let Token { user, since, issued, .. } = token;
             let actor =
                 if is_certified { Actor::User(user) } else { Actor::Login { user, since: Some(since) } };
+            if is_signed == Some(true) {
+                let mut verified = lock(&view.verified);
+                if verified.len() == MAX_VERIFIED {
+                    verified.clear();
+                }
+                verified.insert(text.into(), (actor.clone(), issued));
+            }
             is_valid.then_some((actor, issued))
         };
         let cached = lock(&self.view).clone().filter(|_| !is_certified);
@@ -207,7 +229,14 @@ impl Authenticator {
         let poller = self.membership.poller();
         let (read_at, epoch) = (Instant::now(), poller.epoch());
         let (rights, cluster) = (rights.await?, poller.cluster().await?);
-        Ok(AuthView { rights, cluster, keys: poller.key_ring().keys(), epoch, read_at })
+        Ok(AuthView {
+            rights,
+            cluster,
+            keys: poller.key_ring().keys(),
+            epoch,
+            read_at,
+            verified: Mutex::default(),
+        })
     }
 
     /// A view with every change that was acknowledged before this call.

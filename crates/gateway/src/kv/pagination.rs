@@ -17,7 +17,9 @@ use crate::context::{CallContext, local_revision};
 use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64};
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
-use crate::kv::range_options::{is_filtered, limits_before_sorting, matches_filters, read_consistency};
+use crate::kv::range_options::{
+    is_filtered, is_key_order, limits_before_sorting, matches_filters, read_consistency,
+};
 use crate::list_keeper::ListKeeper;
 use crate::membership::Membership;
 
@@ -155,6 +157,8 @@ impl RangeCursor {
         } else {
             u64::MAX
         });
+        // Filters and sorting keep only a part of each page.
+        let list = if is_limited && is_key_order(&self.request) { list.sharing_frames() } else { list };
         KeyOrderPager {
             list: if self.request.keys_only { list.keys_only() } else { list },
             cursor: self,

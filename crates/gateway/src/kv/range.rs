@@ -1,6 +1,8 @@
 //! Range and RangeStream: reads of one key or of many. They are linearizable unless the request
 //! says `serializable` (S10).
 
+use bytes::Bytes;
+use futures::future::join;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use hyper::Response;
 use prost::Message;
@@ -9,12 +11,12 @@ use synod_protocol::metamorphic::Cap;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader};
 use crate::context::CallContext;
 use crate::convert::{key_range, key_value, parse_revision};
 use crate::error::EtcdError;
 use crate::grpc;
-use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, RangeCursor};
+use crate::kv::pagination::{KEY_OVERHEAD_BYTES, KeyOrderPager, PAGE_BYTES, RangeCursor, memory_bytes};
 use crate::kv::range_options::{
     build_range_response, is_filtered, is_key_order, read_consistency, validate_range,
 };
@@ -25,6 +27,10 @@ use crate::limits::memory_quota::{Reservation, SMALL_MESSAGE_BYTES};
 const MAX_BYTES: usize = 512 << 20;
 /// Pages that are buffered before a response counts as long.
 const BUFFERED_PAGES: Cap<usize> = Cap::size(8, 1..=2);
+/// Further pages that a unary response buffers while its caller's quota has space.
+const OPTIONAL_PAGES: Cap<usize> = Cap::size(24, 0..=2);
+/// The size of the parts in which a long response is encoded. They stay in the CPU's cache.
+const PART_BYTES: Cap<usize> = Cap::size(256 << 10, 100..=220);
 /// How often a read of the current revision begins again because of compactions.
 const MAX_RESTARTS: usize = 32;
 /// A sorted read with at most this limit starts without an overdraft.
@@ -103,9 +109,18 @@ impl CallContext {
         Box::pin(self.collect_range(&request)).await
     }
 
-    /// Collects all pages, as a transaction needs them.
+    /// Reads a range and its header together, so that they share a quorum read.
     async fn collect_range(&self, request: &RangeRequest) -> Result<RangeResponse, EtcdError> {
-        let (mut pager, mut kvs, mut bytes) = (self.pager(request.clone()).await?, Vec::new(), 0);
+        let pager = RangePager::new(RangeCursor::new(self, request.clone(), ResponseHeader::default()));
+        let (header, response) = join(self.range_header(request), Self::collect_pages(pager)).await;
+        let (mut header, response) = (header?, response?);
+        header.revision = header.revision.max(response.header.unwrap_or_default().revision);
+        Ok(RangeResponse { header: Some(header), ..response })
+    }
+
+    /// Collects all pages, as a transaction needs them.
+    async fn collect_pages(mut pager: RangePager) -> Result<RangeResponse, EtcdError> {
+        let (mut kvs, mut bytes) = (Vec::new(), 0);
         loop {
             let page = pager.next().await?;
             bytes += page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
@@ -127,16 +142,23 @@ impl CallContext {
 
     async fn cursor(&self, request: RangeRequest) -> Result<RangeCursor, EtcdError> {
         validate_range(&request)?;
+        let header = self.range_header(&request).await?;
+        Ok(RangeCursor::new(self, request, header))
+    }
+
+    /// The header of a range, as far as its pages don't tell it.
+    async fn range_header(&self, request: &RangeRequest) -> Result<ResponseHeader, EtcdError> {
         if key_range(&request.key, &request.range_end).is_empty() {
             // The cluster checks no rights for an empty range.
-            self.check_login(read_consistency(&request)).await?;
+            self.check_login(read_consistency(request)).await?;
         }
         // The header of a historical read has the current revision.
-        let revision = match request.revision > 0 {
-            true => self.revision(read_consistency(&request)).await?,
-            false => Default::default(),
+        let revision = if request.revision > 0 {
+            self.revision(read_consistency(request)).await?
+        } else {
+            Default::default()
         };
-        Ok(RangeCursor::new(self, request, self.header(revision).unwrap_or_default()))
+        Ok(self.header(revision).unwrap_or_default())
     }
 
     /// Returns a short response whole, or the start of a long one and a pager for its rest. The
@@ -194,8 +216,7 @@ impl CallContext {
         Ok(Some((RangeResponse { kvs, ..RangeResponse::default() }, Some(pager))))
     }
 
-    /// Serves Range, whose response is one message. The message's length precedes it, so the rest
-    /// of a long range is read twice: once to measure it, and once to send it.
+    /// Serves Range, whose response is one message.
     pub(crate) async fn range_unary(&self, request: RangeRequest) -> Result<Response<Body>, Status> {
         if request.range_end.is_empty() {
             let response = self.range(request.clone()).await?;
@@ -208,19 +229,45 @@ impl CallContext {
         Box::pin(async {
             let (first, rest, reservation) = self.begin_range(request).await?;
             let Some(rest) = rest else { return Ok(reservation.attach_to_response(grpc::unary(&first)?)) };
-            let second_pass = rest.second_pass().stream();
-            let trailing_bytes = rest.stream().try_fold(0, |sum, page| async move {
+            self.long_response(first, rest, reservation).await
+        })
+        .await
+    }
+
+    /// The response to a long range. The message's length precedes it, so whatever can't be
+    /// buffered is read twice: once to measure it, and once to send it.
+    async fn long_response(
+        &self,
+        mut buffered: RangeResponse,
+        mut rest: RangePager,
+        mut reservation: Reservation,
+    ) -> Result<Response<Body>, Status> {
+        for _ in 0..OPTIONAL_PAGES.get() {
+            self.limiter.take_turn(PAGE_BYTES.get()).await;
+            let mut page = rest.next().await?;
+            // The first pages were charged twice, which covers the one that doesn't fit.
+            let fits = reservation.grow_refetchable(page.kvs.iter().map(memory_bytes).sum());
+            buffered.kvs.append(&mut page.kvs);
+            buffered = RangeResponse { kvs: buffered.kvs, ..page };
+            if !fits || buffered.header.is_some() {
+                break;
+            }
+        }
+        let mut length = buffered.encoded_len();
+        let mut second_pass = stream::empty().boxed();
+        if buffered.header.is_none() {
+            second_pass = rest.second_pass().stream().boxed();
+            let measured = rest.stream().try_fold(0, |sum, page| async move {
                 self.limiter.take_turn(PAGE_BYTES.get()).await;
                 Ok(sum + page.encoded_len())
             });
-            let first = grpc::encode_frame(&first, trailing_bytes.await?)?;
-            Ok(reservation.attach_to_response(grpc::streaming_frames(
-                stream::iter([Ok(first)])
-                    .chain(second_pass.map_ok(|page| page.encode_to_vec().into()))
-                    .boxed(),
-            )))
-        })
-        .await
+            length += measured.await?;
+        }
+        let prefix = grpc::encode_frame(&(), length)?;
+        let pages = stream::iter([Ok(buffered)]).chain(second_pass);
+        let parts = pages.map_ok(|page| stream::iter(encode_in_parts(page).map(Ok))).try_flatten();
+        let frames = stream::iter([Ok(prefix)]).chain(parts).boxed();
+        Ok(reservation.attach_to_response(grpc::streaming_frames(frames)))
     }
 
     /// Serves RangeStream, with one message per page. The reservation covers its buffers.
@@ -248,4 +295,23 @@ impl CallContext {
         let pages = RangePager::new(cursor).stream();
         Ok((pages.map_ok(|page| RangeStreamResponse { range_response: Some(page) }), reservation))
     }
+}
+
+/// Encodes a page in parts that concatenate to it, each when it is asked for.
+fn encode_in_parts(mut page: RangeResponse) -> impl Iterator<Item = Bytes> {
+    let mut kvs = std::mem::take(&mut page.kvs).into_iter();
+    std::iter::from_fn(move || {
+        let mut part = RangeResponse::default();
+        let mut bytes = 0;
+        while bytes < PART_BYTES.get()
+            && let Some(kv) = kvs.next()
+        {
+            bytes += memory_bytes(&kv);
+            part.kvs.push(kv);
+        }
+        if kvs.len() == 0 {
+            part = RangeResponse { kvs: part.kvs, ..std::mem::take(&mut page) };
+        }
+        Some(Bytes::from(part.encode_to_vec())).filter(|part| !part.is_empty())
+    })
 }

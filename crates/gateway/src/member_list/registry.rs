@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -53,12 +55,17 @@ pub(crate) struct Registry {
     known: watch::Sender<Known>,
     /// Where the members may be. One that has been moved runs at its former address for a while.
     addresses: Mutex<BTreeSet<(NodeId, String)>>,
+    /// Counts the calls of [`Registry::catch_up`].
+    requests: AtomicU64,
+    /// How many of them the last read has served. It is locked during a read.
+    served: tokio::sync::Mutex<u64>,
 }
 
 impl Registry {
     pub(crate) fn new(file: Cluster, number: u16, known: Known, max_learners: usize) -> Registry {
         let addresses = Mutex::new(file.nodes().map(|(node, address)| (node, address.into())).collect());
-        Registry { file, number, max_learners, known: watch::Sender::new(known), addresses }
+        let (requests, served) = Default::default();
+        Registry { file, number, max_learners, known: watch::Sender::new(known), addresses, requests, served }
     }
 
     pub(super) fn max_learners(&self) -> usize {
@@ -190,6 +197,18 @@ impl Registry {
         proposers.retain(|(node, _)| matches!(node, NodeId::Proposer(_)));
         let replies: FuturesUnordered<_> = proposers.into_iter().map(leads).collect();
         replies.any(std::future::ready).await
+    }
+
+    /// Learns every change that was confirmed before this call. Calls that wait share the next
+    /// read.
+    pub(crate) async fn catch_up(&self) {
+        let request = self.requests.fetch_add(1, SeqCst);
+        let mut served = self.served.lock().await;
+        if *served <= request {
+            let requests = self.requests.load(SeqCst);
+            self.settled().await;
+            *served = requests;
+        }
     }
 
     /// Waits until a quorum of the newest roster's acceptors reports it.

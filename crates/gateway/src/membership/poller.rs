@@ -46,6 +46,8 @@ const FAILURE_THRESHOLD: u32 = 2;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a gateway counts as serving after its heartbeat last changed.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many polls the calls for a status may cause between two probes.
+const MAX_EXTRA_POLLS: u64 = 32;
 /// The term of a gateway that has heard of no leader yet.
 const NO_TERM: u64 = 1;
 /// The size of a store is a whole number of etcd's pages, and never 0: etcdctl divides by it.
@@ -131,6 +133,8 @@ pub(crate) struct ClusterPoller {
     reports: watch::Sender<LearnerReports>,
     /// Changes when a call wants the learners to be polled at once.
     poll_requested: watch::Sender<()>,
+    /// How often a call for a status has wanted that since the last probe.
+    extra_polls: AtomicU64,
     /// Wakes the discovery of the roster.
     roster_changed: Notify,
     /// When a proposer last reported that it leads.
@@ -162,6 +166,7 @@ impl ClusterPoller {
         ClusterPoller {
             reports,
             poll_requested,
+            extra_polls: AtomicU64::new(0),
             roster_changed: Notify::new(),
             leader_seen_at,
             has_leader,
@@ -334,6 +339,13 @@ impl ClusterPoller {
         let _or_timed_out = timeout(POLL_INTERVAL, reports.changed()).await;
     }
 
+    /// Like [`ClusterPoller::refresh`], at a limited rate: each poll wakes every process (A8).
+    pub(crate) async fn refresh_unless_busy(&self) {
+        if self.extra_polls.fetch_add(1, Ordering::Relaxed) < MAX_EXTRA_POLLS {
+            self.refresh().await;
+        }
+    }
+
     /// Polls until the future is dropped. `member` is this gateway's card, without the heartbeat
     /// and the keys.
     pub(crate) async fn run(&self, file: &Cluster, member: &[u8]) {
@@ -375,6 +387,7 @@ impl ClusterPoller {
         let client = Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT });
         let (mut rounds, mut failures) = (self.round.subscribe(), 0);
         loop {
+            self.extra_polls.store(0, Ordering::Relaxed);
             let (round, mark) = (*rounds.borrow_and_update(), self.high_water.get());
             // A read needs a quorum, but no leader. If no proposer reports that it leads, perhaps
             // only learners can reach the leader: an empty transaction finds out.

@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +16,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use synod_link::{ClientIdentity, with_timeout};
-use synod_protocol::metamorphic::Cap;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::io::AsyncRead;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tonic::Status;
@@ -40,6 +38,7 @@ use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router;
+use crate::server::write_buffer::{WriteBuffer, write_batched};
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,8 +49,6 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 /// Maximum number of an HTTP/1 request's headers.
 const HTTP1_MAX_HEADERS: usize = 100;
-/// Maximum bytes of responses in one write.
-const WRITE_BATCH_BYTES: Cap<usize> = Cap::size(64 << 10, 100..=2_000);
 
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
@@ -111,11 +108,9 @@ pub(crate) async fn serve(
         only_health: port.only_health,
         is_active: Arc::default(),
     });
-    let (pipe, responses) = tokio::io::duplex(WRITE_BATCH_BYTES.get());
     let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
-    // Pending responses are written after an error too: they may explain it. A stopping worker
-    // waits for them as long as `stopping` lives.
-    let served = async { io::Result::Ok(connection.serve_http(reader, pipe, stopping.clone()).await) };
+    // A stopping worker waits for pending responses as long as `stopping` lives.
+    let served = write_batched(writer, |buffer| connection.serve_http(reader, buffer, stopping.clone()));
     let silence = async {
         tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
         if connection.is_active.load(Ordering::Relaxed) {
@@ -124,31 +119,17 @@ pub(crate) async fn serve(
     };
     tokio::select! {
         biased;
-        ended = futures::future::try_join(served, write_batched(responses, writer)) => ended?.0,
+        ended = served => ended?,
         () = silence => Err("the client sent no request".into()),
         () = connection.peer.evicted() => Err("the client doesn't read".into()),
     }
-}
-
-/// Writes all responses that are ready in one system call. On its own, h2 makes a system call
-/// for each response of more than 256 bytes.
-async fn write_batched(mut responses: DuplexStream, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(1 << 10);
-    while responses.read_buf(&mut bytes).await? > 0 {
-        socket.write_all(&bytes).await?;
-        socket.flush().await?;
-        let capacity = WRITE_BATCH_BYTES.get().min(2 * bytes.len());
-        bytes.clear();
-        bytes.reserve(capacity);
-    }
-    socket.shutdown().await
 }
 
 impl Connection {
     async fn serve_http(
         self: &Arc<Self>,
         mut reader: AuthorityFilter<impl AsyncRead + Unpin + Send + 'static>,
-        writer: DuplexStream,
+        writer: WriteBuffer,
         mut stopping: watch::Receiver<()>,
     ) -> Result<(), ConnectionError> {
         let is_http2 = tokio::select! {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use hyper::{Request, Response, Uri};
-use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -13,7 +12,7 @@ use crate::authentication::identity::Login;
 use crate::context::CallContext;
 use crate::election;
 use crate::error::EtcdError;
-use crate::grpc::{self, RequestReader};
+use crate::grpc::{self, Framed, RequestReader};
 use crate::lease;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::maintenance::snapshot;
@@ -91,7 +90,7 @@ struct Guards {
 }
 
 /// Responds with a stream of batches of messages.
-fn streaming_response<A: Message + 'static>(
+fn streaming_response<A: Framed>(
     ctx: Arc<CallContext>,
     origin: Origin,
     guards: Guards,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{Stream, stream};
 use prost::Message;
 use synod_protocol::metamorphic::Cap;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::api::etcdserverpb::WatchResponse;
-use crate::grpc::JOINED_BYTES;
+use crate::grpc::{JOINED_BYTES, WithTail};
 use crate::limits::CallerLimiter;
 use crate::limits::memory_quota::Reservation;
 use crate::read_progress::ReadProgress;
@@ -25,12 +26,12 @@ use crate::util::lock;
 /// The capacity of a queue. A larger response is queued alone.
 const QUEUE_BYTES: Cap<usize> = Cap::size(256 << 10, 1..=2_000);
 /// Memory that a response takes beside its encoded fields.
-const RESPONSE_OVERHEAD_BYTES: usize = 512;
+pub(super) const RESPONSE_OVERHEAD_BYTES: usize = 512;
 /// How long a client may read nothing while its caller has no memory left for events.
 const MAX_STALL: Duration = Duration::from_secs(10);
 
 /// Responses that must not be interleaved with others, or the stream's error.
-type Fragments = Result<Vec<WatchResponse>, Status>;
+type Fragments = Result<Vec<WithTail<WatchResponse>>, Status>;
 
 /// The watch or its stream has ended.
 pub(super) struct Closed;
@@ -112,8 +113,23 @@ pub(super) fn response_queue(
 
 impl ResponseSender {
     /// Waits until the response fits, and queues it. A dropped stream frees all its bytes.
-    pub(super) async fn send(&self, fragments: Fragments, mut charge: Charge) -> Result<(), Closed> {
-        let encoded_bytes: usize = fragments.iter().flatten().map(Message::encoded_len).sum();
+    pub(super) async fn send(
+        &self,
+        fragments: Result<Vec<WatchResponse>, Status>,
+        charge: Charge,
+    ) -> Result<(), Closed> {
+        let whole = |head| WithTail { head, tail: Bytes::new() };
+        self.send_with_tails(fragments.map(|all| all.into_iter().map(whole).collect()), charge).await
+    }
+
+    /// The same for responses whose events may be encoded already.
+    pub(super) async fn send_with_tails(
+        &self,
+        fragments: Fragments,
+        mut charge: Charge,
+    ) -> Result<(), Closed> {
+        let encoded_bytes: usize =
+            fragments.iter().flatten().map(|it| it.head.encoded_len() + it.tail.len()).sum();
         let mut bytes = RESPONSE_OVERHEAD_BYTES + encoded_bytes;
         if let Charge::None = charge {
             let mut reservation = self.limiter.empty_reservation();

@@ -1,5 +1,6 @@
 //! Turns a watch's events into responses, and cuts them where etcd does.
 
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message::encoded_len;
 use synod_client::{KeyValue as StoredKeyValue, WatchEvent};
@@ -9,6 +10,7 @@ use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::{self as api, KeyValue, WatchCreateRequest, WatchResponse};
 use crate::convert::{etcd_revision, key_value};
+use crate::shared_watch::Changes;
 
 /// Maximum number of revisions in one response, as for etcd's unsynced watchers.
 const MAX_REVISIONS: usize = 1_000;
@@ -17,6 +19,8 @@ const MAX_REVISIONS: usize = 1_000;
 const FRAGMENT_BYTES: Cap<usize> = Cap::size(2 << 20, 1..=200);
 /// The same for all other clients, which accept 4 MiB.
 const RESPONSE_BYTES: Cap<usize> = Cap::size(4 << 20, 1..=400);
+/// Maximum memory of events that are encoded once for all watchers. They need no cut.
+const MAX_SHARED_BYTES: usize = 32 << 10;
 /// The number of the field `events`.
 const EVENTS_FIELD: u32 = 11;
 
@@ -43,6 +47,24 @@ pub(super) fn cut_responses(
     }
     push_fragments(wanted, request.fragment, empty, &mut responses);
     responses
+}
+
+/// The memory of these events.
+pub(super) fn memory_bytes(events: &[WatchEvent]) -> usize {
+    let values =
+        |event: &WatchEvent| event.before.iter().chain(&event.after).map(|it| it.value.len()).sum::<usize>();
+    events.iter().map(|event| size_of::<WatchEvent>() + event.key.len() + values(event)).sum()
+}
+
+/// The field `events` of a response with all these changes, unless they are many.
+pub(super) fn encoded_events(Changes { events, encoded }: &Changes, with_previous: bool) -> Option<Bytes> {
+    let encode = || {
+        let events = events.iter().map(|event| etcd_event(event.clone(), with_previous)).collect();
+        WatchResponse { events, ..WatchResponse::default() }.encode_to_vec().into()
+    };
+    encoded[usize::from(with_previous)]
+        .get_or_init(|| (memory_bytes(events) <= MAX_SHARED_BYTES).then(encode))
+        .clone()
 }
 
 /// Appends the fragments of one response. Clients that know fragments reassemble them, even if they
@@ -98,7 +120,7 @@ mod tests {
     /// The number of events in each response to deletes at these revisions, and whether more
     /// follow.
     fn cut(revisions: impl IntoIterator<Item = u64>, key_bytes: usize, fragment: bool) -> Vec<(usize, bool)> {
-        let key = bytes::Bytes::from(vec![0; key_bytes]);
+        let key = Bytes::from(vec![0; key_bytes]);
         let event = |revision| WatchEvent {
             revision: Revision(revision),
             key: key.clone(),

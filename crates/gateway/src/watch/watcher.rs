@@ -4,22 +4,24 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision, WatchEvent};
 use synod_protocol::metamorphic::Cap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::response_queue::{Charge, Closed, ResponseSender};
-use super::responses::cut_responses;
+use super::response_queue::{Charge, Closed, RESPONSE_OVERHEAD_BYTES, ResponseSender};
+use super::responses::{cut_responses, encoded_events, memory_bytes};
 use crate::api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_revision};
 use crate::error::EtcdError;
+use crate::grpc::WithTail;
 use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::metrics::OPEN_WATCHES;
 use crate::origin::Origin;
-use crate::shared_watch::{Events, SharedWatch};
+use crate::shared_watch::{Changes, Events, SharedWatch};
 
 /// Maximum number of batches of history, about 1 MiB each, in a watch's first response.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
@@ -129,7 +131,7 @@ impl Watcher {
                     None => return,
                 },
                 changes = self.changes.next_batch(), if !is_paused => self.buffer_and_send(changes).await,
-                () = sleep_until(self.notify_at), if !is_paused && self.request.progress_notify => {
+                () = async { sleep_until(self.notify_at).await }, if !is_paused && self.request.progress_notify => {
                     self.notify_progress().await
                 }
             };
@@ -153,7 +155,7 @@ impl Watcher {
             self.request.prev_kv && self.after < now && self.compaction_of(self.after).await.is_some();
         for _ in 0..CATCH_UP_BATCHES.get() {
             let mut reservation = self.ctx.limiter.empty_reservation();
-            if self.fetched < now && reservation.grow_refetchable(self.buffered_bytes()) {
+            if self.fetched < now && reservation.grow_refetchable(memory_bytes(&self.events)) {
                 self.fetch_batch().await?;
             }
         }
@@ -172,14 +174,37 @@ impl Watcher {
 
     /// Sends newly fetched events.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
-        self.buffer(changes).await?;
-        self.send_all().await
+        let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.as_shared(changes)) else {
+            self.buffer(changes).await?;
+            return self.send_all().await;
+        };
+        drop(changes);
+        self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;
+        self.fetched = self.changes.revision();
+        self.sent = self.sent.max(self.fetched);
+        self.responses += 1;
+        self.postpone_progress();
+        self.sender.send_with_tails(Ok(vec![WithTail { head: self.empty_response(), tail }]), charge).await
+    }
+
+    /// The encoding that the watchers of one poll share, if it is this one's whole next response,
+    /// and fits the quota.
+    fn as_shared(&self, changes: &Changes) -> Option<(Bytes, Charge)> {
+        let has_whole_revisions =
+            self.events.is_empty() && changes.events.last()?.revision <= self.changes.revision();
+        if !has_whole_revisions || !self.request.filters.is_empty() {
+            return None;
+        }
+        let tail = encoded_events(changes, self.request.prev_kv)?;
+        let mut reservation = self.ctx.limiter.empty_reservation();
+        let fits = reservation.grow_for_response(RESPONSE_OVERHEAD_BYTES + tail.len());
+        fits.then_some((tail, Charge::Reservation { _held: reservation }))
     }
 
     /// Buffers fetched events. After an error, it reports the error and ends the watch.
     async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         match changes {
-            Ok(events) => self.events.extend_from_slice(&events),
+            Ok(changes) => self.events.extend_from_slice(&changes.events),
             Err(CallError::Failed(failure @ Failure::Compacted { oldest })) => {
                 // Another history is reported as a compaction, after which etcd's clients read
                 // everything again.
@@ -265,21 +290,13 @@ impl Watcher {
         Ok(())
     }
 
-    /// The memory of the unsent events.
-    fn buffered_bytes(&self) -> usize {
-        let values = |event: &WatchEvent| {
-            event.before.iter().chain(&event.after).map(|it| it.value.len()).sum::<usize>()
-        };
-        self.events.iter().map(|event| size_of::<WatchEvent>() + event.key.len() + values(event)).sum()
-    }
-
     /// Reserves memory for the buffered events until they are written. Beyond the quota, a watcher
     /// without an overdraft drops its events, waits for one, and fetches them again.
     async fn reserve_events(&mut self, up_to: Revision) -> Result<Charge, Closed> {
         let Some(first) = self.events.first().filter(|first| first.revision <= up_to) else {
             return Ok(Charge::None);
         };
-        let (mut reservation, bytes) = (self.ctx.limiter.empty_reservation(), self.buffered_bytes());
+        let (mut reservation, bytes) = (self.ctx.limiter.empty_reservation(), memory_bytes(&self.events));
         let charge = if bytes <= SMALL_MESSAGE_BYTES {
             Charge::None
         } else if reservation.grow_for_response(bytes) {

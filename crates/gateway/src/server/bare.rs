@@ -1,0 +1,30 @@
+//! The gateway's HTTP/2 server with nothing behind it, for the floor of the benchmark.
+
+use std::error::Error;
+
+use hyper::{Request, Response};
+use synod_protocol::tuning::Tuning;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tonic::body::Body;
+
+use crate::limits::{Caller, Limiters};
+use crate::server::http2;
+use crate::server::write_buffer::write_batched;
+
+/// Serves one connection, and passes each call straight to `handle`.
+pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
+    socket: TcpStream,
+    handle: impl Fn(Box<Request<Body>>) -> F,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    socket.set_nodelay(true)?;
+    let tuning = Tuning::default();
+    let limiter = Limiters::new(&tuning).of(Caller::Address(socket.peer_addr()?.ip()));
+    let (_never_stops, stopping) = watch::channel(());
+    let (reader, writer) = socket.into_split();
+    let served = write_batched(writer, |buffer| {
+        let stream = tokio::io::join(reader, buffer);
+        http2::serve(stream, &limiter, tuning.held_bytes, stopping, move |request, _| handle(request))
+    });
+    Ok(served.await??)
+}
