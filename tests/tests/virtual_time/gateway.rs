@@ -12,5 +12,6 @@ mod outages;
 mod packed;
 mod receipts;
 pub(crate) mod server;
+mod shortcuts;
 mod streams;
 mod together;

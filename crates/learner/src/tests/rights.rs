@@ -182,3 +182,22 @@ fn a7_replies_of_a_session_go_only_to_whom_it_was_opened_for() {
         QueryResult::Refused(Refusal::Denied)
     );
 }
+
+#[test]
+fn a7_a_learner_that_lags_judges_a_watch_only_after_a_quorum_read() {
+    for (granted, expected) in
+        [("c", QueryResult::RETRY_AT_ONCE), ("d", QueryResult::Refused(Refusal::Denied))]
+    {
+        let mut fixture = Fixture::new();
+        let after = WatchCursor { revision: synod_protocol::Revision(9), more: 0 };
+        let watch = WatchRequest { id: 1, keys: KeyRange::one("c"), after, at_once: true };
+        assert_eq!(result(&fixture.driver.receive(C7, ToLearner::Watch(watch))), None);
+        fixture.change(&RightsChange::Grant {
+            role: "r".into(),
+            keys: KeyRange::one(granted),
+            access: Access::Read,
+        });
+        let answer = |acceptor| quorum_reads::answer(&mut fixture.driver, acceptor, INCARNATION + 1, 0);
+        assert_eq!(result(&(1..=3).flat_map(answer).collect()), Some(expected));
+    }
+}

@@ -127,6 +127,27 @@ async fn i14_watches_that_catch_up_at_once_stay_within_a_small_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn i14_a_large_write_that_many_different_watches_see_stays_within_a_small_quota() {
+    let daemons = cluster("gateway-large-event", 8 << 20).await;
+    let watches = async |gateway: &Gateway| {
+        let mut stream =
+            Connection::open(gateway.address()).await.call("/etcdserverpb.Watch/Watch", &[]).await;
+        for number in 0..150 {
+            let create = WatchCreateRequest {
+                key: "k".into(),
+                range_end: format!("l{number}").into(),
+                ..Default::default()
+            };
+            stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+            assert!(stream.next::<WatchResponse>().await.unwrap().unwrap().created);
+        }
+        client(&daemons).put("k", vec![b'v'; 1_000_000]).await.unwrap();
+        stream
+    };
+    stays_small(&daemons, "events", watches).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
     let daemons = cluster("gateway-small-unread", 32 << 20).await;
     let streams =
