@@ -122,7 +122,7 @@ impl Import {
         };
         if existing > 0 && !resumes {
             bail!(
-                "Synod has {existing} such keys already: nothing was copied; delete them first, or copy others; --resume continues an earlier import"
+                "Synod has {existing} such keys already: nothing was copied; --resume continues an earlier import; otherwise import into a new cluster, or delete these keys first, after which etcd's revisions can't be kept"
             );
         }
         let phase = match obstacle {

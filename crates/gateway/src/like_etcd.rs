@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
-use synod_console::{log, println};
+use synod_console::{eprintln, log, println};
 
 use crate::composition::{Stop, run_program, stop_request};
 use crate::version::VERSION;
@@ -64,7 +64,14 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
         let config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
         config.begin_logging(&variables)?;
-        run(config, stop_request(false)?).await
+        match run(config, stop_request(false)?).await {
+            // As with etcd, that is no failure, so its units don't restart the member.
+            Err(error) if error.is::<serving::Removed>() => {
+                eprintln!("{name}: {error}");
+                Ok(())
+            }
+            ended => ended,
+        }
     })
 }
 

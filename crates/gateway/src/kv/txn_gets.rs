@@ -35,9 +35,31 @@ pub(crate) fn has_only_gets(TxnRequest { compare, success, failure }: &TxnReques
         && compare.iter().all(|compare| compare.range_end.is_empty())
 }
 
+/// The request of a transaction that only reads one key at an older revision, as etcd's STM does.
+pub(crate) fn sole_old_get(TxnRequest { compare, success, failure }: &TxnRequest) -> Option<&RangeRequest> {
+    let [RequestOp { request: Some(Request::RequestRange(get)) }] = &success[..] else { return None };
+    (compare.is_empty() && failure.is_empty() && get.range_end.is_empty() && get.revision > 0).then_some(get)
+}
+
+/// A range as a part of a transaction's response, whose header has only the revision.
+fn nested(range: RangeResponse, revision: i64) -> ResponseOp {
+    let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+    ResponseOp { response: Some(Response::ResponseRange(RangeResponse { header, ..range })) }
+}
+
 impl CallContext {
-    /// The response to such a transaction. `None` if it must run as any other: its replies differ
-    /// in their revisions, or lag, or don't fit the quota, or one is a refusal.
+    pub(crate) async fn txn_by_old_get(&self, get: &RangeRequest) -> Result<TxnResponse, EtcdError> {
+        let range = self.range(get.clone()).await?;
+        let header = range.header;
+        Ok(TxnResponse {
+            header,
+            succeeded: true,
+            responses: vec![nested(range, header.unwrap_or_default().revision)],
+        })
+    }
+
+    /// The response to a transaction with only gets. `None` if it must run as any other: its
+    /// replies differ in their revisions, or lag, or don't fit the quota, or one is a refusal.
     pub(crate) async fn txn_by_gets(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, EtcdError> {
         let gets = Vec::from_iter(request.success.iter().chain(&request.failure).filter_map(as_get));
         let is_serializable = gets.iter().all(|get| get.serializable);
@@ -68,11 +90,9 @@ impl CallContext {
             let current = record.as_ref().map(|record| (record.stamp, &record.value[..]));
             condition(compare).test.holds(current, || record.as_ref()?.lease)
         });
-        let header = Some(ResponseHeader { revision: etcd_revision(revision), ..ResponseHeader::default() });
         let response = |(get, found): (&RangeRequest, ReadResult)| {
             let kv = found.record.map(|record| key_value(KeyValue { key: get.key.clone(), record }));
-            let range = RangeResponse { header, ..build_range_response(get, kv.into_iter().collect()) };
-            ResponseOp { response: Some(Response::ResponseRange(range)) }
+            nested(build_range_response(get, kv.into_iter().collect()), etcd_revision(revision))
         };
         let branch = if succeeded { 0..request.success.len() } else { request.success.len()..gets.len() };
         let results = gets.into_iter().zip(found.into_iter().skip(request.compare.len()));

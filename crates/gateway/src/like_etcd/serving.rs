@@ -2,6 +2,7 @@
 //! it is stopped or removed.
 
 use std::convert::Infallible;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,11 +36,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which generated certificates are renewed.
 const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// It begins with etcd's words, for which scripts wait.
-fn removed() -> anyhow::Error {
-    let text = "the member has been permanently removed from the cluster; its data directory isn't needed any more. To bring \
-                this host back, run `etcdctl member add`, and start it with an empty one";
-    Failure::data(text).into()
+/// The end of a member that was removed while it ran.
+#[derive(Debug)]
+pub(super) struct Removed;
+
+impl fmt::Display for Removed {
+    /// It begins with etcd's words, for which scripts wait.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(
+            "the member has been permanently removed from the cluster; its data directory isn't needed any more. To bring \
+             this host back, run `etcdctl member add`, and start it with an empty one",
+        )
+    }
 }
 
 /// Serves from `home` until `stop` completes.
@@ -49,7 +57,7 @@ pub(super) async fn serve(
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     if home.record.is_removed {
-        return Err(removed());
+        return Err(Failure::data(Removed).into());
     }
     if config.forces_new_cluster() && home.record.known.list.members.len() > 1 {
         warn!(
@@ -179,7 +187,7 @@ impl Member<'_> {
         if self.roles.home.path.exists() {
             let _or_found_out_again = self.update(|record| record.is_removed = true).await;
         }
-        Err(removed())
+        bail!(Removed)
     }
 
     /// Acts on each change of the list.
