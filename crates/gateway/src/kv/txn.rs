@@ -23,7 +23,7 @@ use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::EtcdError;
 use crate::kv::compare::condition;
-use crate::kv::txn_gets::{has_only_gets, sole_old_get};
+use crate::kv::txn_gets::only_gets;
 use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
 use crate::kv::txn_validation::validate_txn;
@@ -45,11 +45,8 @@ enum Prefetched {
 impl CallContext {
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
-        if let Some(get) = sole_old_get(&request) {
-            return Box::pin(self.txn_by_old_get(get)).await;
-        }
-        if has_only_gets(&request)
-            && let Some(response) = Box::pin(self.txn_by_gets(&request)).await?
+        if let Some(gets) = only_gets(&request)
+            && let Some(response) = Box::pin(self.txn_by_gets(gets)).await?
         {
             return Ok(response);
         }

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use synod_client::txn::{Action, Txn};
+use synod_gateway::api::etcdserverpb::request_op::Request;
+use synod_gateway::api::etcdserverpb::response_op::Response;
+use synod_gateway::api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use tokio::time::sleep;
 
 use super::server::Gateway;
+use crate::frames::Connection;
 use crate::{Daemons, for_seeds};
 
 #[test]
@@ -17,25 +21,27 @@ fn a_transaction_of_gets_needs_no_slot_and_answers_as_the_log_does() {
         gateway.ask("lease/grant", json!({"ID": 7, "TTL": 600})).await;
         gateway.ask("kv/put", json!({"key": "a", "value": "1", "lease": 7})).await;
         gateway.ask("kv/put", json!({"key": "b", "value": "2"})).await;
-        let get = |range: Value| json!({"request_range": range});
-        let success = [json!({"key": "a"}), json!({"key": "none"}), json!({"key": "b", "count_only": true})];
-        let failure = [json!({"key": "b", "keys_only": true}), json!({"key": "a", "min_mod_revision": 3})];
-        let (success, failure) = (success.map(get), failure.map(get));
-        // It always holds, and its range takes the transaction through the log.
-        let of_range = json!({"key": "x", "range_end": "y", "target": "VERSION", "version": 0});
-        for compare in [
-            json!({"key": "a", "target": "LEASE", "lease": 7}),
-            json!({"key": "b", "target": "VALUE", "value": "1"}),
-            json!({"key": "none", "target": "VALUE", "result": "NOT_EQUAL", "value": "1"}),
-            json!({"key": "none", "target": "CREATE", "create_revision": 0}),
+        gateway.ask("kv/put", json!({"key": "b", "value": "3"})).await;
+        // It always holds, and takes the transaction through the log.
+        let compare = json!({"key": "x", "target": "VERSION", "version": 0});
+        for (second, slots) in [
+            (json!({"key": "none"}), 0),
+            (json!({"key": "b", "serializable": true}), 0),
+            (json!({"key": "b", "revision": 3}), 0),
+            // Gets would fetch values that these responses lack.
+            (json!({"key": "b", "keys_only": true}), 1),
+            (json!({"key": "b", "count_only": true}), 1),
+            (json!({"key": "b", "min_mod_revision": 9}), 1),
         ] {
-            let txn =
-                |compare: &[&Value]| json!({"compare": compare, "success": success, "failure": failure});
-            let logged = gateway.ask("kv/txn", txn(&[&compare, &of_range])).await;
+            let success = json!([{"request_range": {"key": "a"}}, {"request_range": second}]);
+            let logged = json!({"compare": [compare], "success": success});
+            // Each of the gateway's threads has its session.
+            gateway.ask("kv/txn", logged.clone()).await;
+            let logged = gateway.ask("kv/txn", logged).await;
             assert!(logged["responses"].is_array(), "{logged}");
-            let slot = client.get("a").await.unwrap().slot;
-            assert_eq!(gateway.ask("kv/txn", txn(&[&compare])).await, logged, "{compare}");
-            assert_eq!(client.get("a").await.unwrap().slot, slot);
+            let before = client.get("a").await.unwrap().slot;
+            assert_eq!(gateway.ask("kv/txn", json!({"success": success})).await, logged, "{second}");
+            assert_eq!(client.get("a").await.unwrap().slot.0 - before.0, slots, "{second}");
         }
     });
 }
@@ -44,14 +50,20 @@ fn a_transaction_of_gets_needs_no_slot_and_answers_as_the_log_does() {
 #[test]
 fn d14_a_transaction_of_gets_shows_one_revision_though_it_is_answered_in_parts() {
     for_seeds(async || {
-        let daemons = Daemons::formed("txn-in-parts", (1, 1, 1)).await;
+        let mut daemons =
+            Daemons::prepare("txn-in-parts", (1, 1, 1), "[tuning]\npeer_queue_bytes = 16777216\n");
+        daemons.start_all();
+        daemons.form().await;
         let (gateway, client) = (Gateway::start(&daemons).await, daemons.client());
         client.put("large", vec![0; 1 << 20]).await.unwrap();
         let change = || client.txn(Txn::new().then(Action::put("first", "")).then(Action::put("last", "")));
         change().await.unwrap();
-        let keys = [&["first"][..], &["large"; 20], &["last"]].concat();
-        let gets =
-            Vec::from_iter(keys.iter().map(|key| json!({"request_range": {"key": key, "keys_only": true}})));
+        let keys = [&["first"][..], &["large"; 14], &["last"]].concat();
+        let get = |key: &'static str| RequestOp {
+            request: Some(Request::RequestRange(RangeRequest { key: key.into(), ..Default::default() })),
+        };
+        let txn = TxnRequest { success: keys.iter().copied().map(get).collect(), ..Default::default() };
+        let mut call = Connection::open(gateway.address()).await.unary("/etcdserverpb.KV/Txn", &txn).await;
         let writes = async {
             while change().await.is_ok() {
                 sleep(Duration::from_millis(3)).await;
@@ -59,11 +71,13 @@ fn d14_a_transaction_of_gets_shows_one_revision_though_it_is_answered_in_parts()
         };
         let answer = tokio::select! {
             biased;
-            answer = gateway.ask("kv/txn", json!({"success": gets})) => answer,
+            answer = call.next::<TxnResponse>() => answer.unwrap().unwrap(),
             () = writes => panic!("a write has failed"),
         };
-        let version =
-            |at: usize| answer["responses"][at]["response_range"]["kvs"][0]["version"].as_str().unwrap();
+        let version = |at: usize| match &answer.responses[at].response {
+            Some(Response::ResponseRange(range)) => range.kvs[0].version,
+            other => panic!("{other:?}"),
+        };
         assert_eq!(version(0), version(keys.len() - 1), "D14");
     });
 }
