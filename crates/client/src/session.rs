@@ -198,6 +198,10 @@ impl<T> Session<T> {
         self.queries.set_delete_count_grace(longer);
     }
 
+    pub(crate) fn leave_idle_sessions(&mut self) {
+        self.lifecycle.leave_idle_sessions();
+    }
+
     /// Refuses new calls, waits for the calls in flight, and then ends the session in the cluster.
     pub fn close(&mut self, reply_to: T, deadline: Duration) {
         if self.lifecycle.accepts_calls() {
@@ -233,7 +237,13 @@ impl<T> Session<T> {
         self.check_keepalives(now);
         self.close_if_drained(now);
         if let Some(deadline) = self.lifecycle.take_due_renewal(now) {
-            self.writes.begin(Operation::KeepAlive, None, deadline);
+            let is_idle =
+                self.writes.is_empty() && !self.writes.has_fences() && !self.queries.awaits_learner();
+            if is_idle && self.lifecycle.may_leave() {
+                self.on_session_ended(now);
+            } else {
+                self.writes.begin(Operation::KeepAlive, None, deadline);
+            }
         }
         self.retry_timed_out(now);
         if self.lifecycle.is_absent() && self.writes.has_ready() {

@@ -50,6 +50,7 @@ pub(super) enum Request {
     /// Make the watches of these keys return soon, even if nothing has changed.
     WatchProgress(KeyRange),
     WaitForCounts(Duration),
+    LeaveIdleSessions,
     AttachTo(Box<Cluster>, LearnerId),
     Close(ReplySender, Duration),
 }
@@ -233,6 +234,10 @@ impl DriverHandle {
     /// See [`Client::wait_for_counts`](crate::Client::wait_for_counts).
     pub(crate) fn wait_for_counts(&self, longer: Duration) {
         let _closed = self.requests.send(Request::WaitForCounts(longer.min(FOREVER)));
+    }
+
+    pub(crate) fn leave_idle_sessions(&self) {
+        let _closed = self.requests.send(Request::LeaveIdleSessions);
     }
 
     /// See [`Client::attach_to`](crate::Client::attach_to).

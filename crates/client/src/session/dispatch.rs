@@ -177,7 +177,7 @@ impl<T> Session<T> {
 
     /// The session has ended in the cluster. Writes that may have taken effect in it end as
     /// unknown, and the others move to a new session.
-    fn on_session_ended(&mut self, now: Duration) {
+    pub(super) fn on_session_ended(&mut self, now: Duration) {
         let Some(session) = self.lifecycle.end() else { return };
         debug!(%session, "session has ended");
         self.router.invalidate_attachment();

@@ -72,6 +72,10 @@ pub(super) struct Lifecycle<T> {
     renew_timeout: Duration,
     /// Whether the cluster refused the latest opening because it is at its session limit.
     is_at_session_limit: bool,
+    /// Whether a session without writes is left to expire, and not renewed.
+    leaves_idle_sessions: bool,
+    /// The latest session in which a write has ended as unknown. Only that session can fence it.
+    fencing: Option<SessionId>,
 }
 
 impl<T> Lifecycle<T> {
@@ -87,6 +91,8 @@ impl<T> Lifecycle<T> {
             renew_interval: ttl / 3,
             renew_timeout,
             is_at_session_limit: false,
+            leaves_idle_sessions: false,
+            fencing: None,
         }
     }
 
@@ -233,6 +239,16 @@ impl<T> Lifecycle<T> {
     /// new low-water mark, and once that is applied the write can't take effect any more.
     pub(super) fn fence_unknown_writes(&mut self, now: Duration) {
         self.renew_at = self.renew_at.min(now);
+        self.fencing = self.session();
+    }
+
+    pub(super) fn leave_idle_sessions(&mut self) {
+        self.leaves_idle_sessions = true;
+    }
+
+    /// Whether the session may be left in place of a renewal, once no call needs it.
+    pub(super) fn may_leave(&self) -> bool {
+        self.leaves_idle_sessions && self.fencing != self.session()
     }
 
     /// If a renewal is due, schedules the next one and returns the deadline of this one.

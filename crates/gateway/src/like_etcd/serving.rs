@@ -262,7 +262,8 @@ impl Member<'_> {
         let mut seeds = Cluster { members: 0, ..cluster.clone() };
         seeds.learners.append(&mut seeds.observers);
         let cluster = if cluster.observers.is_empty() { cluster } else { &seeds };
-        let client = Client::connect(cluster.clone(), Options { deadline: REQUEST_TIMEOUT });
+        let client =
+            Client::connect(cluster.clone(), Options { deadline: REQUEST_TIMEOUT }).leaving_idle_sessions();
         let mut served = Box::pin(self.wait_until_served(&client));
         let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
         let ports = plan::ports(&self.config.flags, cluster, &home.path.join(CLIENT_TLS_DIR))?;

@@ -384,7 +384,8 @@ impl ClusterPoller {
 
     /// Keeps `has_leader`, the term and the high-water mark up to date.
     async fn probe(&self, cluster: &Cluster) {
-        let client = Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT });
+        let client =
+            Client::connect(cluster.clone(), Options { deadline: POLL_TIMEOUT }).leaving_idle_sessions();
         let (mut rounds, mut failures) = (self.round.subscribe(), 0);
         loop {
             self.extra_polls.store(0, Ordering::Relaxed);

@@ -46,8 +46,9 @@ impl ClientPool {
         membership: Arc<Membership>,
         logins: Arc<Logins>,
     ) -> ClientPool {
-        let admin_client = Client::connect(cluster.clone(), options);
-        let client = Client::acting_for(Some(Actor::Nobody), cluster.clone(), options);
+        let admin_client = Client::connect(cluster.clone(), options).leaving_idle_sessions();
+        let client =
+            Client::acting_for(Some(Actor::Nobody), cluster.clone(), options).leaving_idle_sessions();
         client.wait_for_counts(DELETE_COUNT_TIMEOUT);
         let limiter = membership.limiters().of(Caller::Address(Ipv4Addr::UNSPECIFIED.into()));
         let authenticator =
@@ -109,7 +110,8 @@ impl ClientPool {
             users.retain(|_, ctx| Arc::strong_count(ctx) > 1);
         }
         let ctx = users.entry(actor).or_insert_with_key(|actor| {
-            let client = Client::acting_for(Some(actor.clone()), self.cluster.clone(), self.options);
+            let client = Client::acting_for(Some(actor.clone()), self.cluster.clone(), self.options)
+                .leaving_idle_sessions();
             client.wait_for_counts(DELETE_COUNT_TIMEOUT);
             let limiter =
                 self.base_context.membership.limiters().of(Caller::User(actor.borrowed().name().into()));

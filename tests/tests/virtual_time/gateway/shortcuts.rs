@@ -109,3 +109,22 @@ fn watchers_that_share_an_event_get_it_with_their_own_options() {
         }
     });
 }
+
+#[test]
+fn a_gateway_at_rest_writes_nothing_and_resumes_at_any_moment() {
+    for_seeds(async || {
+        let mut daemons = Daemons::prepare("at-rest", (1, 1, 1), "[tuning]\nsession_ttl_ms = 1500\n");
+        daemons.start_all();
+        daemons.form().await;
+        let (gateway, client) = (Gateway::start(&daemons).await, daemons.client());
+        for number in 1..=12 {
+            let put = gateway.ask("kv/put", json!({"key": "k"})).await;
+            assert_eq!(put["header"]["revision"], (number + 1).to_string(), "{put}");
+            sleep(Duration::from_millis(100 * number)).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        let slot = client.get("k").await.unwrap().slot;
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(client.get("k").await.unwrap().slot, slot, "slots at rest");
+    });
+}
