@@ -237,13 +237,7 @@ impl<T> Session<T> {
         self.check_keepalives(now);
         self.close_if_drained(now);
         if let Some(deadline) = self.lifecycle.take_due_renewal(now) {
-            let is_idle =
-                self.writes.is_empty() && !self.writes.has_fences() && !self.queries.awaits_learner();
-            if is_idle && self.lifecycle.may_leave() {
-                self.on_session_ended(now);
-            } else {
-                self.writes.begin(Operation::KeepAlive, None, deadline);
-            }
+            self.renew(deadline, now);
         }
         self.retry_timed_out(now);
         if self.lifecycle.is_absent() && self.writes.has_ready() {
@@ -257,6 +251,20 @@ impl<T> Session<T> {
         self.send_to_learner(now);
         let awaits_learner = self.awaits_learner(now);
         self.router.set_awaiting_reply(awaits_learner, now);
+    }
+
+    /// Renews the session, or leaves it. After that, a read takes the place of each renewal: a
+    /// client that asks nothing would miss reconfigurations until all members that it knows are
+    /// gone.
+    #[cold]
+    fn renew(&mut self, deadline: Duration, now: Duration) {
+        let is_idle = self.writes.is_empty() && !self.writes.has_fences() && !self.queries.awaits_learner();
+        if self.lifecycle.session().is_none() || is_idle && self.lifecycle.leave() {
+            self.on_session_ended(now);
+            self.queries.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), deadline);
+        } else {
+            self.writes.begin(Operation::KeepAlive, None, deadline);
+        }
     }
 
     /// When [`Session::step`] must run next if no event comes first.

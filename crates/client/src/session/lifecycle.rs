@@ -74,6 +74,8 @@ pub(super) struct Lifecycle<T> {
     is_at_session_limit: bool,
     /// Whether a session without writes is left to expire, and not renewed.
     leaves_idle_sessions: bool,
+    /// Whether one was left. From then on, renewals are due without a session too.
+    has_left: bool,
     /// The latest session in which a write has ended as unknown. Only that session can fence it.
     fencing: Option<SessionId>,
 }
@@ -92,6 +94,7 @@ impl<T> Lifecycle<T> {
             renew_timeout,
             is_at_session_limit: false,
             leaves_idle_sessions: false,
+            has_left: false,
             fencing: None,
         }
     }
@@ -246,14 +249,16 @@ impl<T> Lifecycle<T> {
         self.leaves_idle_sessions = true;
     }
 
-    /// Whether the session may be left in place of a renewal, once no call needs it.
-    pub(super) fn may_leave(&self) -> bool {
-        self.leaves_idle_sessions && self.fencing != self.session()
+    /// Decides whether a session that no call needs is left, and not renewed.
+    pub(super) fn leave(&mut self) -> bool {
+        let leaves = self.leaves_idle_sessions && self.fencing != self.session();
+        self.has_left |= leaves;
+        leaves
     }
 
     /// If a renewal is due, schedules the next one and returns the deadline of this one.
     pub(super) fn take_due_renewal(&mut self, now: Duration) -> Option<Duration> {
-        if self.session().is_none() || !self.accepts_calls() || now < self.renew_at {
+        if (self.session().is_none() && !self.has_left) || !self.accepts_calls() || now < self.renew_at {
             return None;
         }
         self.postpone_renewal(now);
@@ -264,6 +269,7 @@ impl<T> Lifecycle<T> {
     /// waits for it, which is when the client `needs_leader`.
     pub(super) fn next_send(&self, needs_leader: bool) -> Option<Duration> {
         match &self.state {
+            State::Absent if self.has_left => Some(self.renew_at),
             State::Absent => None,
             State::Opening(opening) => needs_leader.then_some(opening.due),
             State::Open(_) => Some(self.renew_at),
