@@ -296,6 +296,14 @@ impl Acceptor {
     }
 
     fn on_form(&mut self, from: ClientId, request: u64, step: FormStep, effects: &mut Out) {
+        // While it has waited to be admitted, all members that it knows may have left.
+        if let FormStep::Join { cluster, rosters, .. } = &step
+            && self.standing().cluster == Some(*cluster)
+            && rosters.now.announces(self.config.id)
+            && rosters.now.validation_error().is_none()
+        {
+            self.on_rosters(rosters, effects);
+        }
         let refused = match formation::step(self.durable.head(), &self.config, step) {
             Ok(record) => {
                 record.into_iter().for_each(|record| self.record(record, effects));

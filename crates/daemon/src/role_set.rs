@@ -126,7 +126,14 @@ impl RoleSet {
     ) {
         let Slot { inbox, address, stop } = &self.slots[&node];
         inbox.set_route(Route::Loading);
-        let setup = Setup::embedded(node, self.cluster.clone(), self.settings.clone(), address.to_string());
+        let mut cluster = self.cluster.clone();
+        if let NodeId::Proposer(_) = node {
+            // It may start long after its server, when all members of that time have left.
+            for (id, address) in &self.reception.cluster().acceptors {
+                cluster.acceptors.entry(*id).or_insert_with(|| address.clone());
+            }
+        }
+        let setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
         let run = async move {

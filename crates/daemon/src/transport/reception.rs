@@ -62,7 +62,7 @@ impl Reception {
         }
     }
 
-    fn cluster(&self) -> Arc<Cluster> {
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

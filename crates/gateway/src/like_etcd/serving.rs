@@ -205,9 +205,6 @@ impl Member<'_> {
                 self.check_removal().await?;
                 continue;
             };
-            if own.is_admitted && !std::mem::replace(&mut has_proposer, true) {
-                self.roles.start_role(ProposerId);
-            }
             // An announced member may be promoted at any moment.
             let pause = if own.is_admitted { POLL_INTERVAL } else { POLL_INTERVAL / 4 };
             let is_new = std::mem::replace(&mut roster, known.roster) != known.roster;
@@ -216,6 +213,9 @@ impl Member<'_> {
                 self.renew_certificates(&mut installed, &everybody, &known.list);
                 server.roles().admit_hosts_of(everybody);
                 server.gateway().inspect(|gateway| gateway.membership().poller().on_roster_changed());
+            }
+            if own.is_admitted && !std::mem::replace(&mut has_proposer, true) {
+                self.roles.start_role(ProposerId);
             }
             match self.update(|record| record.known = known).await {
                 Err(error) if std::mem::take(&mut is_saved) => {

@@ -90,6 +90,31 @@ fn a_learner_serves_without_a_vote_until_it_is_promoted() {
 }
 
 #[test]
+fn a_learner_comes_to_lead_after_all_voters_of_its_start_have_left() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let [first, learner, third] = &all;
+        found(&all[..1], "").await;
+        assert_eq!(first.change("add", entry(learner, true)).await, "");
+        learner.join([first]);
+        until("its name", async || first.members().await[&learner.peer_url()]["name"] == "m2").await;
+        assert_eq!(first.change("add", entry(third, false)).await, "");
+        third.join([first, learner]);
+        third.ready().await;
+        learner.put("a", "kept").await;
+        assert_eq!(third.change("remove", third.id_of(first).await).await, "");
+        first.wipe();
+        let id = third.id_of(learner).await;
+        until("the promotion", async || third.change("promote", id.clone()).await.is_empty()).await;
+        learner.ready().await;
+        assert_eq!(learner.change("remove", learner.id_of(third).await).await, "");
+        third.wipe();
+        learner.put("b", "alone").await;
+        assert_eq!(learner.get("a").await, "kept");
+    });
+}
+
+#[test]
 fn a_dead_member_stays_listed_until_it_is_replaced() {
     for_seeds(async || {
         let all = hosts::<3>();

@@ -149,6 +149,21 @@ fn m10_an_announced_acceptor_waits_through_any_rosters() {
 }
 
 #[test]
+fn a_repeated_join_tells_an_announced_acceptor_the_members() {
+    let mut joins = World::empty();
+    let ours = first().cluster(5, &Limits::default());
+    let other = synod_protocol::ClusterId(9);
+    for (cluster, number, announced, expected) in
+        [(ours, 3, 1, 3), (ours, 6, 1, 6), (ours, 9, 2, 6), (other, 9, 1, 6)]
+    {
+        let mut members = roster(number, &[(3, 33)]);
+        members.annotate(String::new(), [AcceptorId(announced)]);
+        joins.form(FormStep::Join { disk: DISK, cluster, rosters: Rosters::formed(members).into() });
+        assert_eq!(known(&joins).0, expected, "the known roster");
+    }
+}
+
+#[test]
 fn m2_only_its_own_leader_asks_for_a_vote() {
     let mut world = World::open();
     for from in [P2, L1, ADMIN] {
