@@ -10,7 +10,8 @@ use crate::network::tests::{A1, OPEN, P1, file, formed};
 #[test]
 fn delays_are_drawn_between_their_bounds() {
     let random = &mut Random::new(1);
-    let drawn_us: Vec<_> = (0..200).map(|_| draw(Delay::between(5, 8), random).as_micros()).collect();
+    let drawn_us: Vec<_> =
+        (0..200).map(|_| deadline(Duration::ZERO, Delay::between(5, 8), None, random).as_micros()).collect();
     assert!(drawn_us.iter().all(|us| (5_000..=8_000).contains(us)));
     assert!((5..=8).all(|ms| drawn_us.iter().any(|us| (us + 500) / 1_000 == ms)), "{drawn_us:?}");
 }

@@ -136,7 +136,7 @@ async fn a_connection_to_a_dead_process_is_closed() {
     let network = Network::open(&addresses, &[client(1)], 7).unwrap();
     // The reset may arrive before `connect` has returned.
     let read = match TcpStream::connect(network.address(client(1), a1()).unwrap()).await {
-        Err(reset) if reset.kind() == std::io::ErrorKind::ConnectionReset => Err(reset),
+        Err(reset) if reset.kind() == io::ErrorKind::ConnectionReset => Err(reset),
         stream => timeout(DEADLINE, stream.unwrap().read(&mut [0; 1])).await.unwrap(),
     };
     assert!(!matches!(read, Ok(1..)), "{read:?}");
