@@ -12,12 +12,12 @@ use std::time::Duration;
 pub(crate) struct Grid {
     interval_us: u64,
     /// The wall clock's time at the process's time zero.
-    epoch_us: u64,
+    origin_us: u64,
 }
 
 impl Grid {
-    pub(crate) fn new(interval: Duration, epoch: Duration) -> Grid {
-        Grid { interval_us: (interval.as_micros() as u64).max(1), epoch_us: epoch.as_micros() as u64 }
+    pub(crate) fn new(interval: Duration, origin: Duration) -> Grid {
+        Grid { interval_us: (interval.as_micros() as u64).max(1), origin_us: origin.as_micros() as u64 }
     }
 
     /// The moment that is nearest to `now + delay`, after at least half of the delay. A timer that
@@ -29,19 +29,19 @@ impl Grid {
 
     /// The first moment after `time`.
     pub(crate) fn next(self, time: Duration) -> Duration {
-        let wall_us = time.as_micros() as u64 + self.epoch_us;
-        Duration::from_micros((wall_us + 1).next_multiple_of(self.interval_us) - self.epoch_us)
+        let wall_us = time.as_micros() as u64 + self.origin_us;
+        Duration::from_micros((wall_us + 1).next_multiple_of(self.interval_us) - self.origin_us)
     }
 }
 
 #[test]
 fn late_timers_of_different_processes_meet_and_keep_their_rate() {
     let ms = Duration::from_millis;
-    for epoch in [1_000, 1_013, 1_049] {
-        let grid = Grid::new(ms(50), ms(epoch));
+    for origin in [1_000, 1_013, 1_049] {
+        let grid = Grid::new(ms(50), ms(origin));
         let first = grid.nearest(ms(7), ms(100));
         let later = (0..20).fold(first, |due, late| grid.nearest(due + ms(late), ms(100)));
-        assert_eq!(((ms(epoch) + first).as_millis() % 50, later - first), (0, ms(2_000)));
+        assert_eq!(((ms(origin) + first).as_millis() % 50, later - first), (0, ms(2_000)));
         assert_eq!(grid.nearest(first, ms(20)), first + ms(50), "a short timer doesn't fire at once");
     }
 }

@@ -84,13 +84,13 @@ impl<R: Role> Process<R> {
         }
     }
 
-    /// Coalesces routine timers and pings. `epoch` is the wall clock's time at the host's time
+    /// Coalesces routine timers and pings. `origin` is the wall clock's time at the host's time
     /// zero.
     #[doc(hidden)]
-    pub fn coalesce_timers(&mut self, epoch: Duration) {
+    pub fn coalesce_timers(&mut self, origin: Duration) {
         let interval = Duration::from_millis(self.network.cluster().tuning.times.probe_ms);
-        self.grid = Some(Grid::new(interval, epoch));
-        self.network.coalesce_pings(Grid::new(interval.min(MAX_PING_DELAY), epoch));
+        self.grid = Some(Grid::new(interval, origin));
+        self.network.coalesce_pings(Grid::new(interval.min(MAX_PING_DELAY), origin));
     }
 
     /// One event-loop step: handles all that has arrived until `now` as one batch. `clock` is read
