@@ -127,8 +127,9 @@ impl RoleSet {
         let Slot { inbox, address, stop } = &self.slots[&node];
         inbox.set_route(Route::Loading);
         let mut cluster = self.cluster.clone();
-        if let NodeId::Proposer(_) = node {
-            // It may start long after its server, when all members of that time have left.
+        // A proposer may start long after its server, and a learner after a long stop. If all known
+        // members have left by then, an announced acceptor can name the new ones.
+        if matches!(node, NodeId::Proposer(_)) || matches!(node, NodeId::Learner(_)) && directory.exists() {
             for (id, address) in &self.reception.cluster().acceptors {
                 cluster.acceptors.entry(*id).or_insert_with(|| address.clone());
             }

@@ -136,7 +136,7 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
     let Ok(Status::Learner(status)) = status else { return Err(not_in_sync()) };
     let is_behind = status.known.0 > status.applied.0 + MAX_LAG_SLOTS
         || status.applied == Slot::ZERO && status.known > Slot::ZERO;
-    if member.name.is_empty() || status.leader.is_none() || is_behind || status.transfer.is_some() {
+    if member.name.is_empty() || is_behind || status.transfer.is_some() {
         return Err(not_in_sync());
     }
     let cluster =
@@ -145,7 +145,8 @@ async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<
     match rpc::form(&registry.with_node(acceptor, &address), AcceptorId(member.number), step, REPLY_TIMEOUT)
         .await
     {
-        Ok((Formation::Open { disk, .. }, None)) => Ok(disk),
+        // A learner that hears no leader may have missed the roster that its acceptor has just got.
+        Ok((Formation::Open { disk, .. }, None)) if !status.leader.is_none() => Ok(disk),
         Ok(_) | Err(_) => Err(not_in_sync()),
     }
 }

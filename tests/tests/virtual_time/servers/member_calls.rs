@@ -91,27 +91,40 @@ fn a_learner_serves_without_a_vote_until_it_is_promoted() {
 
 #[test]
 fn a_learner_comes_to_lead_after_all_voters_of_its_start_have_left() {
-    for_seeds(async || {
-        let all = hosts::<3>();
-        let [first, learner, third] = &all;
-        found(&all[..1], "").await;
-        assert_eq!(first.change("add", entry(learner, true)).await, "");
-        learner.join([first]);
-        until("its name", async || first.members().await[&learner.peer_url()]["name"] == "m2").await;
-        assert_eq!(first.change("add", entry(third, false)).await, "");
-        third.join([first, learner]);
-        third.ready().await;
-        learner.put("a", "kept").await;
-        assert_eq!(third.change("remove", third.id_of(first).await).await, "");
-        first.wipe();
-        let id = third.id_of(learner).await;
-        until("the promotion", async || third.change("promote", id.clone()).await.is_empty()).await;
-        learner.ready().await;
-        assert_eq!(learner.change("remove", learner.id_of(third).await).await, "");
-        third.wipe();
-        learner.put("b", "alone").await;
-        assert_eq!(learner.get("a").await, "kept");
-    });
+    for_seeds(async || outlive_the_voters(false).await);
+}
+
+#[test]
+fn a_learner_is_promoted_that_was_down_while_all_voters_were_replaced() {
+    for_seeds(async || outlive_the_voters(true).await);
+}
+
+async fn outlive_the_voters(is_down: bool) {
+    let all = hosts::<3>();
+    let [first, learner, third] = &all;
+    found(&all[..1], "").await;
+    assert_eq!(first.change("add", entry(learner, true)).await, "");
+    learner.join([first]);
+    until("its name", async || first.members().await[&learner.peer_url()]["name"] == "m2").await;
+    if is_down {
+        learner.kill();
+    }
+    assert_eq!(first.change("add", entry(third, false)).await, "");
+    third.join([first, learner]);
+    third.ready().await;
+    third.put("a", "kept").await;
+    assert_eq!(third.change("remove", third.id_of(first).await).await, "");
+    first.wipe();
+    if is_down {
+        learner.restart("");
+    }
+    let id = third.id_of(learner).await;
+    until("the promotion", async || third.change("promote", id.clone()).await.is_empty()).await;
+    learner.ready().await;
+    assert_eq!(learner.change("remove", learner.id_of(third).await).await, "");
+    third.wipe();
+    learner.put("b", "alone").await;
+    assert_eq!(learner.get("a").await, "kept");
 }
 
 #[test]
