@@ -702,6 +702,10 @@ impl<S: Storage> Role for Learner<S> {
         matches!(timer, Timer::Subscribe | Timer::Compare)
     }
 
+    fn is_named_routine(&self, timer: NamedTimer) -> bool {
+        timer == RELAY_TIMER
+    }
+
     fn gives_way(&self) -> bool {
         self.demand.stream_mode() == StreamMode::Late
     }

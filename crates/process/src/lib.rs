@@ -282,7 +282,8 @@ impl<R: Role> Process<R> {
             self.network.disconnect(now, peer, "closed here");
         }
         for command in control.timers {
-            let is_routine = matches!(command, TimerCommand::Set(timer, _) if timer.is_routine());
+            let is_routine =
+                matches!(command, TimerCommand::Set(timer, _) if self.role.is_named_routine(timer));
             let grid = if is_routine { self.grid } else { None };
             self.named_timers.apply(command, |delay| deadline(now, delay, grid, self.network.random()));
         }

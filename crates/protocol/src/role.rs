@@ -186,6 +186,12 @@ pub trait Role {
     fn is_routine(&self, _timer: Self::Timer) -> bool {
         false
     }
+
+    /// The same for a named timer.
+    #[doc(hidden)]
+    fn is_named_routine(&self, _timer: NamedTimer) -> bool {
+        false
+    }
 }
 
 /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release. For
@@ -292,26 +298,12 @@ pub enum TimerCommand<T> {
 /// A timer in addition to those of [`Role::Timer`], whose released enums are frozen. A role
 /// declares one as a constant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NamedTimer {
-    name: &'static str,
-    is_routine: bool,
-}
+pub struct NamedTimer(&'static str);
 
 impl NamedTimer {
     /// The timer with this name, which no other timer of the role may have.
     pub const fn new(name: &'static str) -> NamedTimer {
-        NamedTimer { name, is_routine: false }
-    }
-
-    /// The same for a timer that [is routine](Role::is_routine).
-    #[doc(hidden)]
-    pub const fn routine(name: &'static str) -> NamedTimer {
-        NamedTimer { name, is_routine: true }
-    }
-
-    #[doc(hidden)]
-    pub fn is_routine(self) -> bool {
-        self.is_routine
+        NamedTimer(name)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::state::State;
 use crate::timer::Out;
 
 /// Checks that the leader is heard, and polls if it isn't.
-pub(crate) const RELAY_TIMER: NamedTimer = NamedTimer::routine("relay");
+pub(crate) const RELAY_TIMER: NamedTimer = NamedTimer::new("relay");
 /// Ticks in a row without the leader after which a learner is cut off. Each spans two heartbeats.
 const SILENT_TICKS: u8 = 2;
 /// Ticks after which a relay or a follower is forgotten, unless it is heard again.
