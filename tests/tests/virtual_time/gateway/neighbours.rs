@@ -158,7 +158,10 @@ fn d14_a_stream_with_a_limit_outlasts_a_compaction_while_its_client_pauses() {
 #[test]
 fn d14_a_long_sorted_range_outlasts_a_compaction_while_its_client_pauses() {
     for_seeds(async || {
-        let daemons = Daemons::formed("paused-sort", (1, 1, 1)).await;
+        // The quota is too small to buffer the responses.
+        let mut daemons = Daemons::prepare("paused-sort", (1, 1, 1), "[tuning]\nheld_bytes = 16777216\n");
+        daemons.start_all();
+        daemons.form().await;
         let (gateway, client) = (Gateway::start(&daemons).await, daemons.client());
         for key in 10..32 {
             client.put(format!("k{key}"), vec![key; 900_000]).await.unwrap();

@@ -1,5 +1,7 @@
 //! Several watches in one stream, and answers that are too long for one piece.
 
+use std::time::Duration;
+
 use futures::stream;
 use prost::Message;
 use serde_json::json;
@@ -161,8 +163,19 @@ fn d18_progress_names_the_last_change_that_was_delivered_while_others_write() {
         let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
         ask(RequestUnion::CreateRequest(create));
         let mut reported = hear().await.header.unwrap().revision;
-        let writing = tokio::spawn(async move { while writer.put("k", "").await.is_ok() {} });
-        while reported < 60 {
+        // A quiet watch must ask its learner for its progress, which takes a moment.
+        ask(RequestUnion::CreateRequest(WatchCreateRequest { key: "quiet".into(), ..Default::default() }));
+        assert!(hear().await.created);
+        let write = move |pause_ms| {
+            let writer = writer.clone();
+            async move {
+                while writer.put("k", "").await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                }
+            }
+        };
+        let writing = tokio::spawn(futures::future::join_all([0, 1, 3].map(write)));
+        while reported < 120 {
             // They share one query for the newest revision, which the watch passes meanwhile.
             (0..30).for_each(|_| ask(RequestUnion::ProgressRequest(Default::default())));
             for _ in 0..30 {
