@@ -231,7 +231,7 @@ impl List {
         Ok(())
     }
 
-    /// Saves a copy of each key and value. One that is kept then keeps its whole page in memory.
+    /// Avoids copying keys and values. One that is kept then keeps its whole page in memory.
     #[doc(hidden)]
     #[must_use]
     pub fn sharing_frames(self) -> List {

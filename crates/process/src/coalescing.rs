@@ -3,7 +3,7 @@
 //! At rest, nearly all CPU time goes into waking threads. On the grid, one wake-up serves a
 //! process's heartbeat, probes, subscriptions and pings, and most of its peers' too. The grid
 //! follows the wall clock, so hosts need no messages to agree on it. If their clocks differ, only
-//! that saving is lost. Timeouts, backoffs and the clocks of leases are never moved.
+//! that saving is lost. Election timeouts, backoffs and the clocks of leases are never moved.
 
 use std::time::Duration;
 
