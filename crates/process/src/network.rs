@@ -44,7 +44,7 @@ use crate::host::{ConnectionId, HostCommand};
 use adoption::{Adoption, EARLY_SESSION, Verdict};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
-use dialer::Dial;
+use dialer::{Dial, HEAD_START};
 use handshakes::{Handshake, Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
 use peers::Peers;
@@ -550,15 +550,19 @@ impl Network {
     }
 
     /// Asks every known address for its roster, if this process may have missed a reconfiguration.
+    /// Otherwise asks only the nodes whose hello is overdue: a reply cuts that short.
     fn discover_members(&mut self, now: Duration) {
         let round = self.membership.start_discovery_round(now);
         self.wake_by(self.membership.discovery_due_at());
-        if round.is_some_and(|is_suspected_stale| is_suspected_stale || self.is_isolated()) {
-            let others = self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node);
-            for node in others.collect::<Vec<_>>() {
-                for address in self.membership.addresses(&self.file, node) {
-                    self.fetch_members(now, node, address);
-                }
+        let Some(is_suspected_stale) = round else { return };
+        let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
+            self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()
+        } else {
+            self.handshakes.hellos_before(now.saturating_sub(HEAD_START)).collect()
+        };
+        for node in asked {
+            for address in self.membership.addresses(&self.file, node) {
+                self.fetch_members(now, node, address);
             }
         }
     }
@@ -631,7 +635,7 @@ impl Network {
         if !self.version.raise(version) {
             return;
         }
-        info!(%version, "cluster version");
+        info!(%version, "the cluster version is at least this");
         self.notifications.push_back(Notification::ClusterVersion(version));
         let peers: Vec<NodeId> = self.peers.nodes().collect();
         peers.into_iter().for_each(|peer| self.send_cluster_version(peer));

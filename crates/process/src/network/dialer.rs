@@ -7,7 +7,8 @@
 //! to one process, and its second connection would replace the first.
 //!
 //! A reply from the hello's own address cuts it short too. A host that loses power forgets the
-//! hellos that it has received, and nothing tells their senders.
+//! hellos that it has received, and nothing tells their senders. So while a hello waits, each round
+//! of member discovery asks all addresses of its node, whatever other links seem to be up.
 //!
 //! A peer's state is logged when it changes, not at each attempt. Upholds S12: no link is opened
 //! before the cluster is adopted, and none to an acceptor that isn't formed, belongs to another
@@ -28,7 +29,7 @@ use super::{Network, Notification};
 use crate::host::ConnectionId;
 
 /// Minimum time for a hello, if the node answers another request.
-const HEAD_START: Duration = Duration::from_millis(250);
+pub(super) const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The state of the outbound connection to one node.
 #[derive(Debug, Default)]
@@ -232,7 +233,8 @@ impl Network {
                 format!("{to}'s disk was restored from before its cluster was formed: it isn't used")
             }
             (Verdict::NotFormed, _) | (_, None) => format!(
-                "{to} is not formed: it doesn't vote; run `synod admin form` once every acceptor runs; if the cluster was \
+                "{to} is not formed: it doesn't vote; a server with --new-cluster or etcd's flags gets there by itself; \
+                 otherwise run `synod admin form` once every acceptor runs; if the cluster was \
                  formed already: is the disk mounted? If it lost its disk: run `synod admin change --replace {to}`"
             ),
             (Verdict::Member | Verdict::Waiting, _) if self.is_replaced_acceptor(to, &address, identity) => {

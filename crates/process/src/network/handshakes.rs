@@ -94,6 +94,12 @@ impl Handshakes {
         })
     }
 
+    /// The nodes that haven't answered a hello which began before this moment.
+    pub(super) fn hellos_before(&self, moment: Duration) -> impl Iterator<Item = NodeId> {
+        let earlier = self.pending.values().filter(move |pending| pending.started_at < moment);
+        earlier.filter(|it| matches!(it.handshake.purpose, Purpose::Link(_))).map(|it| it.handshake.to)
+    }
+
     pub(super) fn is_fetching_members(&self, to: NodeId, address: &str) -> bool {
         self.pending.values().any(|Pending { handshake, .. }| {
             handshake.to == to && handshake.purpose == Purpose::Members && handshake.address == address

@@ -35,8 +35,13 @@ struct Driver {
 impl Driver {
     /// A process whose cluster file names the host "file", and whose roster names `host`.
     fn new(node: NodeId, host: &str) -> Driver {
-        let (now, rosters) = (Duration::ZERO, formed(&file(1, host)));
-        let mut network = Network::new(node, file(1, "file"), OPEN, 1, now);
+        Driver::of_size(1, node, host)
+    }
+
+    /// The same with `count` processes of each role.
+    fn of_size(count: u16, node: NodeId, host: &str) -> Driver {
+        let (now, rosters) = (Duration::ZERO, formed(&file(count, host)));
+        let mut network = Network::new(node, file(count, "file"), OPEN, 1, now);
         network.learn_members(now, &Members { cluster: OPEN.cluster, rosters: rosters.clone() });
         network.on_rosters_changed(now, &rosters, None);
         Driver { network, now }
@@ -179,6 +184,31 @@ fn i15_a_hello_that_a_power_cut_has_swallowed_is_repeated_once_its_acceptor_answ
     assert!(repeated != swallowed && driver.now - back_at < Duration::from_millis(100), "{:?}", driver.now);
     driver.hello_of_a1(repeated, 1);
     assert!(driver.network.is_connected(A1));
+}
+
+#[test]
+fn i15_a_silent_hello_is_cut_short_although_a_quorum_seems_connected() {
+    for answering in ["file:13", "roster:13"] {
+        let mut driver = Driver::of_size(3, P1, "roster");
+        driver.wake(Duration::ZERO);
+        for command in std::mem::take(&mut driver.network.commands) {
+            let HostCommand::Call { connection, to, greeting, .. } = command else { continue };
+            let NodeId::Acceptor(AcceptorId(id)) = to else { panic!("it dials {to}") };
+            if !hello(&greeting) {
+                driver.network.on_ended(driver.now, connection, "nobody listens yet".into());
+            } else if id < 3 {
+                let standing = NodeIdentity { disk: Some(DiskId(id.into())), ..OPEN };
+                let reply = Hello { standing, ..Hello::new(to, P1, &driver.network.file) };
+                driver.reply(connection, Greeting::Hello(reply));
+            }
+        }
+        assert!(!driver.network.is_isolated());
+        let asked = [(); 2].map(|()| driver.next_greeting(|it| matches!(it, Greeting::AskRosters { .. })));
+        let request = asked.iter().find(|(_, address, _)| address == answering).unwrap().0;
+        driver.reply(request, Greeting::Rosters(driver.network.members()));
+        assert_eq!(driver.next_greeting(hello).1, answering);
+        assert!(driver.now < driver.network.hello_timeout(), "{:?}", driver.now);
+    }
 }
 
 #[test]
