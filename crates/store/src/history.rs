@@ -30,7 +30,7 @@ use synod_protocol::{Revision, Slot};
 use crate::storage::RecordRef;
 pub use entry::{Change, HistoryEntry};
 use holes::{Holes, KeySpan, overlaps};
-use page::{Entries, OpenPage};
+use page::{Entries, IndexedPage, OpenPage};
 pub use page::{EntryOffset, HistoryPosition, Page, PageHeader, ResumeState};
 pub use replay::{RecoveryTarget, Replay, ReplayError};
 pub use undo::{UndoRecords, UndoScans};
@@ -124,7 +124,7 @@ pub trait HistoryStore: Debug + Send + Sync {
 pub struct History {
     open: OpenPage,
     /// The newest closed pages, and their bytes.
-    pages: VecDeque<Page>,
+    pages: VecDeque<IndexedPage>,
     bytes: u64,
     max_bytes: u64,
     page_bytes: usize,
@@ -195,9 +195,9 @@ impl History {
         self.store.iter().for_each(|store| store.put(page.clone()));
         self.poll_store(0);
         self.bytes += page.head.bytes;
-        self.pages.push_back(page);
+        self.pages.push_back(IndexedPage::new(page));
         while self.bytes > self.max_bytes && self.pages.len() > MIN_PAGES {
-            let (oldest, current) = (self.pages[0].head, self.end_position());
+            let (oldest, current) = (self.pages[0].page.head, self.end_position());
             let is_under_way = (oldest.to.spot.0, oldest.to.revision) == (current.spot.0, current.revision);
             if is_under_way && self.bytes <= REVISION_BYTES.get() {
                 break;
@@ -281,7 +281,7 @@ impl History {
     }
 
     fn first_in_memory(&self) -> HistoryPosition {
-        self.pages.front().map_or(self.open.from, |page| page.head.from)
+        self.pages.front().map_or(self.open.from, |first| first.page.head.from)
     }
 
     /// The entries in memory, if every change after `revision` is among them.
@@ -290,7 +290,7 @@ impl History {
         revision: Revision,
     ) -> Option<impl Iterator<Item = HistoryEntry<'_>>> {
         let is_whole = self.first_in_memory().revision <= revision && !self.holes.are_open();
-        let closed = self.pages.iter().flat_map(Page::entries);
+        let closed = self.pages.iter().flat_map(|it| it.page.entries());
         let entries = closed.chain(Entries::new(self.open.from, &self.open.body));
         is_whole.then(|| entries.map(|(_, entry)| entry))
     }
@@ -324,15 +324,20 @@ impl History {
                 start = SeekTarget::At(span.to);
                 continue;
             }
+            let mut mark = None;
             let page = if let Some(deferred) = self.holes.deferred_page(start) {
                 let Some(page) = deferred else { break };
                 page.clone()
             } else if start.is_at_or_after(self.first_in_memory()) {
-                self.pages[self.pages.partition_point(|page| start.is_at_or_after(page.head.to))].clone()
+                let found =
+                    &self.pages[self.pages.partition_point(|it| start.is_at_or_after(it.page.head.to))];
+                mark = found.last_mark(|position| start.is_at_or_after(position));
+                found.page.clone()
             } else {
                 self.store.as_ref().ok_or(HistoryReadError::Forgotten)?.find(start)?
             };
-            if page.entries().try_for_each(&mut visit).is_break() {
+            let (from, offset) = mark.unwrap_or((page.head.from, 0));
+            if Entries::new(from, &page.body[offset..]).try_for_each(&mut visit).is_break() {
                 return Ok(());
             }
             start = SeekTarget::At(page.head.to.spot);

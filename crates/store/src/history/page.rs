@@ -14,6 +14,7 @@
 //! decoded on its own. Learners cut pages at different positions, but all have the same entries.
 
 use std::num::NonZeroU64;
+use std::sync::OnceLock;
 
 use bytes::{BufMut, Bytes};
 use synod_protocol::command::KeyMetadata;
@@ -25,6 +26,9 @@ use crate::storage::RecordRef;
 
 /// Its last letter is the version of this format.
 const MAGIC: u64 = u64::from_le_bytes(*b"SYNODPG1");
+
+/// The index of a page has fewer marks than this. They take 2 % of a full page.
+const MARKS_PER_PAGE: usize = 32;
 
 /// Kinds of entries. Those below `SLOT` are changes, with a bit for each property.
 mod kind {
@@ -151,6 +155,43 @@ impl Page {
     /// The page's entries, each with the position before it.
     pub fn entries(&self) -> impl Iterator<Item = (HistoryPosition, HistoryEntry<'_>)> {
         Entries::new(self.head.from, &self.body)
+    }
+}
+
+/// A page in memory with a sparse index, like the restart points in LevelDB's blocks. The first read
+/// builds it, so writes don't pay for it.
+#[derive(Clone, Debug)]
+pub(super) struct IndexedPage {
+    pub(super) page: Page,
+    /// Some positions between entries, each with its offset in the body.
+    marks: OnceLock<Vec<(HistoryPosition, usize)>>,
+}
+
+impl IndexedPage {
+    pub(super) fn new(page: Page) -> IndexedPage {
+        IndexedPage { page, marks: OnceLock::new() }
+    }
+
+    /// The last mark up to which a read may skip the entries.
+    pub(super) fn last_mark(
+        &self,
+        may_skip: impl Fn(HistoryPosition) -> bool,
+    ) -> Option<(HistoryPosition, usize)> {
+        let marks = self.marks.get_or_init(|| self.find_marks());
+        marks[..marks.partition_point(|(position, _)| may_skip(*position))].last().copied()
+    }
+
+    fn find_marks(&self) -> Vec<(HistoryPosition, usize)> {
+        let Page { head, body } = &self.page;
+        let mut entries = Entries::new(head.from, body);
+        let mut marks = Vec::new();
+        while entries.next().is_some() {
+            let offset = body.len() - entries.rest.0.len();
+            if offset * MARKS_PER_PAGE > (marks.len() + 1) * body.len() {
+                marks.push((entries.at, offset));
+            }
+        }
+        marks
     }
 }
 

@@ -130,6 +130,11 @@ impl<'a> PackedRecord<'a> {
         }
         sum ^ near.last().unwrap_or(&0)
     }
+
+    /// The same without the value, which a scan may not want.
+    fn touch_key(self) -> u8 {
+        PackedRecord { rest: self.key(), ..self }.touch()
+    }
 }
 
 /// Visits records until the visitor breaks. Touches several at once, so that their cache misses
@@ -140,7 +145,7 @@ pub(super) fn visit_records<'a>(
 ) {
     loop {
         let batch: [Option<PackedRecord<'a>>; BATCH] = std::array::from_fn(|_| records.next());
-        black_box(batch.iter().flatten().fold(0, |sum, packed| sum ^ packed.touch()));
+        black_box(batch.iter().flatten().fold(0, |sum, packed| sum ^ packed.touch_key()));
         for packed in batch {
             if packed.is_none_or(|packed| visit(packed.key(), packed.record()).is_break()) {
                 return;
