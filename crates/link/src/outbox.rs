@@ -8,11 +8,10 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use synod_protocol::Control;
-use synod_protocol::message::Message;
+use synod_protocol::message::{Message, QueryReply, QueryResult, RangePage, ToClient};
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::Greeting;
-use synod_protocol::wire;
+use synod_protocol::{Control, Slot, wire};
 use tokio::task::AbortHandle;
 
 use crate::stream::Outgoing;
@@ -73,6 +72,11 @@ impl Outbox {
 
     /// Adds a message. The next flush writes it.
     pub fn push(&mut self, message: &Message) {
+        if let Message::Client(ToClient::Seen(QueryReply { id, slot, sight: QueryResult::Part(page) })) =
+            message
+        {
+            return self.push_page(*id, *slot, page);
+        }
         let start = self.heads.len();
         wire::encode_frame(message, &mut self.heads, &mut |value| {
             if !value.is_empty() {
@@ -84,6 +88,18 @@ impl Outbox {
             self.queued_bytes += value.len();
             self.segments.push_back(Segment::Value(value));
         }
+    }
+
+    /// Adds a page of a range, whose values lie within its head.
+    #[inline(never)]
+    fn push_page(&mut self, id: u64, slot: Slot, page: &RangePage) {
+        let mut start = self.heads.len();
+        for (end, value) in wire::encode_page(id, slot, page, &mut self.heads) {
+            self.queued_bytes += end - start + value.len();
+            self.segments.extend([Segment::Heads { start, end }, Segment::Value(value.clone())]);
+            start = end;
+        }
+        self.queue_heads(start);
     }
 
     /// Adds a greeting.
@@ -269,8 +285,9 @@ impl Outbox {
 mod tests {
     use super::*;
     use crate::stream;
-    use synod_protocol::Value;
-    use synod_protocol::message::{Propose, ToProposer};
+    use synod_protocol::command::{KeyMetadata, Record};
+    use synod_protocol::message::{KeyValue, Propose, ToProposer};
+    use synod_protocol::{LeaseId, Revision, Value};
     use tokio::net::{TcpListener, TcpStream};
 
     /// A peer that reads a little at a time, and never everything, still gets every message whole
@@ -307,6 +324,36 @@ mod tests {
         }
         assert_eq!(outbox.queued_bytes(), 7);
         assert_eq!(received, expected[..expected.len() - 7]);
+    }
+
+    #[tokio::test]
+    async fn pages_have_their_released_bytes_and_large_values_are_not_copied() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut outbox = Outbox::new(stream::plain(crate::Socket::Tcp(stream)).1);
+        let entry = |length: &usize| KeyValue {
+            key: vec![1; length % 7].into(),
+            record: Record {
+                stamp: KeyMetadata { created: Revision(2), modified: Revision(3), version: 4 },
+                value: vec![*length as u8; *length].into(),
+                lease: std::num::NonZeroU64::new(*length as u64 % 3).map(LeaseId),
+            },
+        };
+        let mut expected = Vec::new();
+        for lengths in [&[][..], &[5], &[90_000], &[0, 1_023, 1_024, 70_001, 9], &[2_000; 1_000]] {
+            let found = lengths.iter().map(entry).collect();
+            let next = (lengths.len() > 1).then(|| "z".into());
+            let sight = QueryResult::Part(RangePage { revision: Revision(6), count: 9, found, next });
+            let message = Message::Client(ToClient::Seen(QueryReply { id: 7, slot: Slot(8), sight }));
+            wire::encode_frame(&message, &mut expected, &mut |_| {});
+            outbox.push(&message);
+        }
+        assert_eq!(outbox.queued_bytes(), expected.len());
+        assert!(outbox.heads.len() < 70_000, "{} bytes are copied", outbox.heads.len());
+        tokio::spawn(async move { outbox.drain().await });
+        let mut received = Vec::new();
+        tokio::io::copy(&mut listener.accept().await.unwrap().0, &mut received).await.unwrap();
+        assert!(received == expected);
     }
 
     #[tokio::test]

@@ -82,6 +82,7 @@ pub enum Command<'a> {
         #[serde(borrow)]
         actor: Actor<&'a str>,
         /// The command, as [`crate::wire`] writes it.
+        #[serde(serialize_with = "operation::as_bytes")]
         command: &'a [u8],
     },
 }

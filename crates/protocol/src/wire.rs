@@ -26,6 +26,8 @@ use crate::message::Message;
 use crate::trace::events::TraceMessage;
 use crate::transport::handshake::Greeting;
 use crate::value::Value;
+#[doc(hidden)]
+pub use page::encode_page;
 pub use payload::Payload;
 pub use release::{
     Release, SUPPORTED_VERSIONS, Versions, as_next_release, decode_message, protocol_of_greeting,

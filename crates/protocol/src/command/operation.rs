@@ -139,7 +139,7 @@ pub fn decode_lease_ids(bytes: &[u8]) -> impl Iterator<Item = LeaseId> {
 const TXN_OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// Serialises all bytes at once. Serde would write the same bytes one by one.
-fn as_bytes<B: AsRef<[u8]>, S: Serializer>(bytes: &B, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn as_bytes<B: AsRef<[u8]>, S: Serializer>(bytes: &B, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes.as_ref())
 }
 

@@ -1,7 +1,8 @@
-//! Decodes a large page of a range without copying it.
+//! Encodes and decodes a large page of a range without copying it.
 //!
 //! Its keys and values lie in the frame's head, where released peers expect them. So the head is
-//! read into borrowed types with the same encoding, and they become slices of the frame.
+//! read into borrowed types with the same encoding, and they become slices of the frame. The
+//! sender leaves gaps in the head, and fills them with the values in its vectored write.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -13,6 +14,8 @@ use crate::{LeaseId, Revision, Slot};
 
 /// A smaller frame would keep a read buffer alive that is many times its size.
 pub(super) const MIN_SHARED_BYTES: usize = 32 << 10;
+/// A smaller value is copied more quickly than the kernel takes one more slice.
+const MIN_GAP_BYTES: usize = 1 << 10;
 /// The indexes of the variants [`ToClient::Seen`] and [`QueryResult::Part`].
 const SEEN: u32 = 10;
 const PART: u32 = 0;
@@ -40,6 +43,36 @@ struct Entry<'a> {
     stamp: KeyMetadata,
     value: &'a [u8],
     lease: Option<LeaseId>,
+}
+
+/// Like [`encode_frame`](super::encode_frame), for the reply to query `id` with this page. Leaves
+/// its large values out, and returns each with the offset in `out` at which it belongs.
+#[doc(hidden)]
+pub fn encode_page<'a>(
+    id: u64,
+    slot: Slot,
+    page: &'a RangePage,
+    out: &mut Vec<u8>,
+) -> Vec<(usize, &'a Bytes)> {
+    let RangePage { revision, count, found, next } = page;
+    let start = out.len();
+    out.extend_from_slice(&[0; 8]);
+    codec::encode(&(SEEN, id, slot, PART, revision, count, found.len() as u64), out);
+    let mut gaps = Vec::new();
+    for KeyValue { key, record: Record { stamp, value, lease } } in found {
+        codec::encode(&(key, stamp, value.len() as u64), out);
+        if value.len() < MIN_GAP_BYTES {
+            out.extend_from_slice(value);
+        } else {
+            gaps.push((out.len(), value));
+        }
+        codec::encode(lease, out);
+    }
+    codec::encode(next, out);
+    let length = out.len() - start - 4 + gaps.iter().map(|(_, value)| value.len()).sum::<usize>();
+    let length = u32::try_from(length).expect("chunk limits keep frames far under 4 GiB");
+    out[start..start + 8].copy_from_slice([length, length - 4].map(u32::to_le_bytes).as_flattened());
+    gaps
 }
 
 /// The message with this head, if it is a well-formed page.
