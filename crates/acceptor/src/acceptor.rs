@@ -411,7 +411,8 @@ impl Role for Acceptor {
             let id = self.config.id;
             warn!(
                 formation = ?self.durable.head().formation,
-                "its disk isn't part of any cluster, so it doesn't vote: form a new cluster with `synod admin form`; if the \
+                "its disk isn't part of any cluster, so it doesn't vote; a server with --new-cluster or etcd's flags \
+                 gets there by itself; otherwise form a new cluster with `synod admin form`; if the \
                  cluster is formed already: is the disk mounted? If the old one is lost, let this disk in with `synod admin change --replace {id}`, or --add"
             );
         }

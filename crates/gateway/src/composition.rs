@@ -25,7 +25,7 @@ use synod_protocol::{Cluster, NodeId};
 use tracing::info;
 
 use crate::member_list::Registry;
-use crate::server::{ListenConfig, Server, bind_tcp, ready_message};
+use crate::server::{ListenConfig, Server, bind_tcp};
 pub(crate) use formation::{Waiting, form_new_cluster};
 pub use program::{Stop, is_own_address, run_program, stop_request};
 
@@ -118,7 +118,7 @@ pub(crate) async fn open_port(
 pub(crate) fn announce(gateway: Option<&Server>) {
     info!(version = %env!("CARGO_PKG_VERSION"), "{READY}");
     if !host::is_virtual() {
-        gateway.inspect(|gateway| log::announce(ready_message(&gateway.addresses)));
+        gateway.inspect(|gateway| log::announce(gateway.invitation()));
         synod_console::ready();
     }
 }

@@ -11,7 +11,7 @@ use synod_gateway::composition::{is_own_address, run_program};
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
 use synod_gateway::import::{Import, compare};
 use synod_gateway::settings::Settings;
-use synod_gateway::{ListenConfig, Server, like_etcd, ready_message};
+use synod_gateway::{ListenConfig, Server, like_etcd};
 use synod_link::check_gateway_credentials;
 use synod_operator::restore::FirstCopy;
 use synod_protocol::ClusterVersion;
@@ -136,7 +136,7 @@ async fn run(flags: Flags) -> Result<()> {
         Server::bind_with(&cluster, vec![ListenConfig::new(&cluster, &listen)], flags.settings).await;
     let server =
         server.with_context(|| format!("cannot listen at {listen}: choose another address with --listen"))?;
-    log::announce(ready_message(std::slice::from_ref(&server.address)));
+    log::announce(server.invitation());
     synod_console::ready();
     stop.run_until_requested(server.serve()).await;
     server.close();

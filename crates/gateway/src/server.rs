@@ -95,6 +95,8 @@ pub struct Server {
     pub address: String,
     /// The addresses of all ports for clients.
     pub addresses: Vec<String>,
+    /// Whether one of those has TLS.
+    has_tls: bool,
     listeners: Mutex<Vec<(Port, Arc<ListenConfig>)>>,
     membership: Arc<Membership>,
     poller: JoinSet<()>,
@@ -154,10 +156,12 @@ impl Server {
         let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership), probes));
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.only_health);
+        let has_tls = open.clone().any(|(_, port)| scheme(&port.cluster) == "https");
         let addresses = open.map(|(listener, port)| announced(listener, port)).collect();
         let mut server = Server {
             address,
             addresses,
+            has_tls,
             listeners: Mutex::new(listeners),
             membership: Arc::clone(&membership),
             poller,
@@ -171,6 +175,14 @@ impl Server {
         }
         server.poller.spawn(host::inherit(async move { membership.run_poller().await }));
         Ok(server)
+    }
+
+    /// Its [`ready_message`], with what etcdctl needs besides if a port has TLS.
+    #[doc(hidden)]
+    pub fn invitation(&self) -> String {
+        let hint =
+            if self.has_tls { "   # for TLS, add --cacert, and a client's --cert and --key" } else { "" };
+        ready_message(&self.addresses) + hint
     }
 
     fn spawn_worker(

@@ -87,7 +87,7 @@ impl Display for Summary<'_> {
         }
         for (days, owner) in ending {
             let when = days.map_or("have expired".into(), |days| format!("end in {days} days"));
-            let advice = "renew them with `synod admin certificates`, and copy them";
+            let advice = "renew them with `synod admin certificates`, or with whatever else issued them, and copy them";
             writeln!(f, "warning    these certificates {when}: {}; {advice}", owner.join(", "))?;
         }
         let fullest = all().filter_map(|(id, health)| Some((health.free_bytes?, id))).min();

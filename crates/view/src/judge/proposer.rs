@@ -17,7 +17,8 @@ const HALF: &str = " Half is safe in one phase if the other phase has a majority
 
 /// Ends the reason if a crash has lost only numbers that were in no accept request.
 const SAVED_LATE: &str = " You had sent no accept request with that number. To use it again is safe if you \
-    always save a number before its first accept request. But in this exercise, save it before its prepare request.";
+    always save a number before its first accept request. If you don't, one number can get two values. In this \
+    exercise, save it before its prepare request.";
 
 #[derive(Default)]
 pub(super) struct Proposer {
