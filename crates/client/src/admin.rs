@@ -1,9 +1,10 @@
-//! Administrative writes that concern the whole cluster: its version, and its storage quota.
+//! Administrative calls that concern the whole cluster: its version, roster and storage quota.
 
 use synod_protocol::command::{AdminCommand, Operation};
+use synod_protocol::message::RangeQuery;
 
 use crate::client::Client;
-use crate::outcome::{At, CallError};
+use crate::outcome::{At, CallError, Failure, Response};
 
 impl Client {
     /// Runs an administrative command. If the cluster version is below the command's, it fails with
@@ -35,6 +36,22 @@ impl Client {
     pub async fn administer_for_number(&self, command: &AdminCommand) -> Result<At<u64>, CallError> {
         let At { value, slot } = self.driver().write(command.operation()).await?;
         Ok(At { value: value.as_number().unwrap_or(0), slot })
+    }
+
+    /// The number of the roster in force, from a quorum read. It needs cluster version 4.
+    ///
+    /// ```no_run
+    /// # async fn example(client: synod_client::Client) -> Result<(), synod_client::CallError> {
+    /// let has_changed = client.roster_number().await? > 1;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(hidden)]
+    pub async fn roster_number(&self) -> Result<u64, CallError> {
+        match self.driver().query(RangeQuery::roster_number(0)).await? {
+            Response::Part(page) => Ok(page.count),
+            _ => Err(Failure::Closed.into()),
+        }
     }
 
     /// Sets the storage quota: the limit on the bytes of all keys and values together, or 0 for

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join3;
 use synod_link::host;
 use tokio::time::timeout;
 
@@ -27,9 +28,18 @@ impl CallContext {
         &self,
         request: MemberListRequest,
     ) -> Result<MemberListResponse, EtcdError> {
-        let known = self.refresh_status().await?.value;
-        let revision = if request.linearizable { self.current_revision().await? } else { known };
-        if let Some(registry) = self.membership.registry() {
+        let registry = self.membership.registry();
+        let current =
+            async { if request.linearizable { self.current_revision().await.map(Some) } else { Ok(None) } };
+        let is_current = async {
+            let Some(registry) = registry else { return Ok(false) };
+            let client = self.admin_client.with_deadline(REFRESH_TIMEOUT);
+            Ok(self.membership.poller().has_leader() && registry.is_current(&client).await)
+        };
+        // These share one quorum read.
+        let (known, current, is_current) = try_join3(self.refresh_status(), current, is_current).await?;
+        let revision = current.unwrap_or(known.value);
+        if !is_current && let Some(registry) = registry {
             if request.linearizable {
                 timeout(REQUEST_TIMEOUT, registry.catch_up()).await.map_err(|_| EtcdError::TimedOut)?;
             } else if self.membership.poller().has_leader() {

@@ -7,6 +7,8 @@ mod bbolt;
 mod move_leader;
 pub(crate) mod snapshot;
 
+use futures::FutureExt;
+use futures::future::try_join;
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -38,13 +40,17 @@ impl CallContext {
     }
 
     pub(crate) async fn status(&self, StatusRequest {}: StatusRequest) -> Result<StatusResponse, EtcdError> {
-        let (At { value: revision, slot: Slot(slot) }, poller) =
-            (self.refresh_status().await?, self.membership.poller());
+        // The empty key is the only one that a loading cluster answers.
+        let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
+        let (At { value: revision, slot: Slot(slot) }, other_key) =
+            try_join(self.refresh_status(), other_key).await?;
+        let poller = self.membership.poller();
         let (size, has_leader) = (to_i64(poller.bytes()), poller.has_leader());
         let mut errors = Vec::from_iter((!has_leader).then(|| EtcdError::NoLeader.message()));
-        // The empty key is the only one that a loading cluster answers.
-        if let Err(CallError::Failed(Failure::Refused(refusal @ Refusal::Restoring))) =
-            self.admin_client.record("\0", Consistency::Stale).await
+        // That read may have come before the end of the load, which the quorum read has awaited.
+        if other_key.is_err()
+            && let Err(CallError::Failed(Failure::Refused(refusal @ Refusal::Restoring))) =
+                self.admin_client.record("\0", Consistency::Stale).await
         {
             errors.push(refusal.to_string());
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
+use synod_client::Client;
 use synod_link::host;
 use synod_operator::rpc;
 use synod_protocol::message::{PhaseName, Status};
@@ -59,13 +60,24 @@ pub(crate) struct Registry {
     requests: AtomicU64,
     /// How many of them the last read has served. It is locked during a read.
     served: tokio::sync::Mutex<u64>,
+    /// The number of the newest roster that was found settled.
+    settled: AtomicU64,
 }
 
 impl Registry {
     pub(crate) fn new(file: Cluster, number: u16, known: Known, max_learners: usize) -> Registry {
         let addresses = Mutex::new(file.nodes().map(|(node, address)| (node, address.into())).collect());
-        let (requests, served) = Default::default();
-        Registry { file, number, max_learners, known: watch::Sender::new(known), addresses, requests, served }
+        let (requests, served, settled) = Default::default();
+        Registry {
+            file,
+            number,
+            max_learners,
+            known: watch::Sender::new(known),
+            addresses,
+            requests,
+            served,
+            settled,
+        }
     }
 
     pub(super) fn max_learners(&self) -> usize {
@@ -199,6 +211,14 @@ impl Registry {
         replies.any(std::future::ready).await
     }
 
+    /// Whether a quorum read finds no change that was confirmed, and that this member lacks. That
+    /// spares [`Registry::catch_up`] with its new connections.
+    pub(crate) async fn is_current(&self, client: &Client) -> bool {
+        let is_replicated = self.known.borrow().is_replicated;
+        let is_settled = |number: u64| number.max(self.known.borrow().roster) == self.settled.load(SeqCst);
+        is_replicated && client.roster_number().await.is_ok_and(is_settled)
+    }
+
     /// Learns every change that was confirmed before this call. Calls that wait share the next
     /// read.
     pub(crate) async fn catch_up(&self) {
@@ -235,6 +255,7 @@ impl Registry {
                 recorded.insert(place.0, number);
                 let is_newest = number >= self.known.borrow().roster;
                 if is_newest && is_quorum(&rosters.now, |acceptor| recorded.get(&acceptor) == Some(&number)) {
+                    self.settled.fetch_max(number, SeqCst);
                     return rosters;
                 }
             }

@@ -118,6 +118,15 @@ impl<S: Storage> RangeQueries<S> {
             QueryKind::Rights => {
                 QueryResult::Rights(admission.visible_rights(client, query.keys.single(), state).into())
             }
+            QueryKind::Gateways if *query == RangeQuery::roster_number(query.id) => {
+                let count = state.rosters.now.number;
+                QueryResult::Part(RangePage {
+                    revision: Revision::ZERO,
+                    count,
+                    found: Vec::new(),
+                    next: None,
+                })
+            }
             QueryKind::Gateways => QueryResult::Part(self.gateways.register(client, &query.keys.first)),
             // The results of a range delete are served only to a linearizable query.
             QueryKind::Steps => QueryResult::Elsewhere { oldest: state.machine.revision() },

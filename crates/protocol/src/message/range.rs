@@ -109,6 +109,13 @@ impl RangeQuery {
         RangeQuery { keys: KeyRange { first: card, end: None }, ..query }
     }
 
+    /// Asks for the number of the roster in force, which comes as the count of a [`RangePage`]. The
+    /// quorum read finds every roster that a quorum has recorded (M8). It needs cluster version 4.
+    #[doc(hidden)]
+    pub fn roster_number(id: u64) -> RangeQuery {
+        RangeQuery { id, ..RangeQuery::without_keys(QueryKind::Gateways, Consistency::Linearizable) }
+    }
+
     /// Asks for the step results of the client's own large range delete at `revision`. The reply is
     /// [`ToClient::Done`](super::ToClient::Done), or Busy while the keys are being counted.
     pub fn txn_results(revision: Option<Revision>) -> RangeQuery {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::etcds::{CALL_TIMEOUT, Etcd, error_of, found, hosts};
+use super::etcds::{CALL_TIMEOUT, Etcd, by_url, error_of, found, hosts};
 use super::{page, until};
 use crate::for_seeds;
 use crate::json::HASHED;
@@ -50,6 +50,28 @@ fn a_cluster_grows_to_five_and_shrinks_to_its_last_member() {
         assert_eq!([last.get("first").await, last.get("m3").await], ["kept"; 2]);
         let refused = last.change("remove", last.id_of(last).await).await;
         assert_eq!(refused, "9 re-configuration failed due to not enough started members");
+    });
+}
+
+#[test]
+fn every_member_lists_a_change_as_soon_as_one_has_confirmed_it() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        let [members @ .., newcomer] = &all;
+        found(members, "").await;
+        for round in 0..6 {
+            let changer = &members[round % 3];
+            let is_added = round % 2 == 0;
+            if is_added {
+                assert_eq!(changer.change("add", entry(newcomer, true)).await, "");
+            } else {
+                assert_eq!(changer.change("remove", changer.id_of(newcomer).await).await, "");
+            }
+            for member in members {
+                let listed = member.call("cluster/member/list", json!({"linearizable": round < 3})).await;
+                assert_eq!(by_url(&listed).len(), 3 + usize::from(is_added), "an old list: {listed}");
+            }
+        }
     });
 }
 
