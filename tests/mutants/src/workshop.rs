@@ -22,11 +22,11 @@ pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
 ///
 /// Tests within our libraries take a minute to optimize and a second to run: they aren't optimized.
 /// Full optimization of the simulator takes a minute more, and saves 40 % of each seed's time. That
-/// pays only here, where thousands of seeds run.
+/// pays only here, where thousands of seeds run. The same goes for the model and its long proofs.
 const WRAPPER: &str = r#"#!/usr/bin/env bash
 case " $* " in
-*" --crate-name synod_simulator "*) set -- "${@/#opt-level=1/opt-level=3}" ;;
-*" synod_checker "* | *" synod_model "*) ;;
+*" synod_simulator "* | *" synod_model "*) set -- "${@/#opt-level=1/opt-level=3}" ;;
+*" synod_checker "*) ;;
 *"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
 esac
 exec "$@" --cap-lints=allow

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use synod_link::host::{self, Host};
 use synod_protocol::metamorphic::{SmallCaps, SmallCapsGuard};
 
@@ -61,6 +62,14 @@ pub(crate) fn for_seeds(test: impl AsyncFn() + Sync) {
 
 /// Runs a test with `usual` seeds, unless the environment asks for others.
 pub(crate) fn for_several_seeds(usual: u64, test: impl AsyncFn() + Sync) {
+    run_seeds(usual, &|| Box::pin(test()));
+}
+
+/// Makes a test's future. It hides the type, or threads, runtime and logger would be compiled anew
+/// for each test.
+type Test<'a, T> = dyn Fn() -> LocalBoxFuture<'a, T> + Sync + 'a;
+
+fn run_seeds(usual: u64, test: &Test<'_, ()>) {
     let read = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().expect(name));
     let usual = usual * read("SYNOD_VIRTUAL_TIMES").unwrap_or(1);
     let count = read(COUNT).unwrap_or(if read(FIRST).is_some() { 1 } else { usual });
@@ -72,7 +81,7 @@ pub(crate) fn for_several_seeds(usual: u64, test: impl AsyncFn() + Sync) {
             && number < count
         {
             let seed = first.wrapping_add(number);
-            if let Err(why) = try_seed(&name, seed, &test) {
+            if let Err(why) = try_seed(&name, seed, test) {
                 failed.lock().unwrap().insert(seed, why);
             }
         }
@@ -91,11 +100,7 @@ pub(crate) fn test_name() -> String {
 }
 
 /// One run. An error is the text of its panic.
-pub(crate) fn try_seed<T: Send>(
-    name: &str,
-    seed: u64,
-    test: &(impl AsyncFn() -> T + Sync),
-) -> Result<T, String> {
+pub(crate) fn try_seed<T: Send>(name: &str, seed: u64, test: &Test<'_, T>) -> Result<T, String> {
     static LOGGER: Once = Once::new();
     LOGGER.call_once(|| {
         tracing_subscriber::fmt().with_ansi(false).without_time().with_writer(|| Logger).init()
@@ -106,7 +111,7 @@ pub(crate) fn try_seed<T: Send>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(async {
             host::virtualize(seed);
-            let output = tokio::time::timeout(MAX_TIME, Box::pin(test())).await.expect("the test hangs");
+            let output = tokio::time::timeout(MAX_TIME, test()).await.expect("the test hangs");
             assert!(!Host::current().has_panicked(), "a task of a client has panicked");
             output
         })

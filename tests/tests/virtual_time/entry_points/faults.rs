@@ -48,10 +48,11 @@ fn i9_d18_a7_library_and_gateway_show_one_history_whatever_fails() {
 
 #[test]
 fn a_seed_repeats_to_the_last_packet() {
-    let [first, again] = [2, 2].map(|seed| try_seed(&test_name(), seed, &run).unwrap());
+    let [first, again] = [2, 2].map(|seed| try_seed(&test_name(), seed, &|| Box::pin(run())).unwrap());
     assert_eq!(first, again, "something depends on more than the seed: see crates/link/src/host.rs");
     let quiet = async || Daemons::formed("quiet", (1, 1, 1)).await.hosts.traffic_digest();
-    assert_ne!(try_seed(&test_name(), 1, &quiet), try_seed(&test_name(), 3, &quiet), "seeds differ");
+    let [one, other] = [1, 3].map(|seed| try_seed(&test_name(), seed, &|| Box::pin(quiet())).unwrap());
+    assert_ne!(one, other, "seeds differ");
 }
 
 /// Returns a digest of all traffic. Odd seeds have TLS and users.
