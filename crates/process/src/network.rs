@@ -44,7 +44,7 @@ use crate::host::{ConnectionId, HostCommand};
 use adoption::{Adoption, EARLY_SESSION, Verdict};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
-use dialer::{Dial, HEAD_START};
+use dialer::{Dial, HEAD_START, HELLO_ROUND_TRIPS};
 use handshakes::{Handshake, Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
 use peers::Peers;
@@ -558,7 +558,9 @@ impl Network {
         let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
             self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()
         } else {
-            self.handshakes.hellos_before(now.saturating_sub(HEAD_START)).collect()
+            let usual =
+                HEAD_START + HELLO_ROUND_TRIPS * Duration::from_millis(self.round_trips().farthest_ms);
+            self.handshakes.hellos_before(now.saturating_sub(usual)).collect()
         };
         for node in asked {
             for address in self.membership.addresses(&self.file, node) {

@@ -30,6 +30,8 @@ use crate::host::ConnectionId;
 
 /// Minimum time for a hello, if the node answers another request.
 pub(super) const HEAD_START: Duration = Duration::from_millis(250);
+/// A hello and its callback each take one round trip to connect, and one for the greeting.
+pub(super) const HELLO_ROUND_TRIPS: u32 = 4;
 
 /// The state of the outbound connection to one node.
 #[derive(Debug, Default)]

@@ -158,8 +158,8 @@ impl Page {
     }
 }
 
-/// A page in memory with a sparse index, like the restart points in LevelDB's blocks. The first read
-/// builds it, so writes don't pay for it.
+/// A page in memory with a sparse index, like the restart points in LevelDB's blocks. The first
+/// read builds it, so writes don't pay for it.
 #[derive(Clone, Debug)]
 pub(super) struct IndexedPage {
     pub(super) page: Page,
