@@ -236,7 +236,10 @@ async fn no_caller_is_served_without_the_certificate_of_its_name() {
     let error = synod_link::dial(&plain, &Hello::new(client, A1, &plain), DEADLINE).await.unwrap_err();
     println!("a plain caller is told: {error}");
     steady.finish_well().await;
-    daemons.kill(AcceptorId(1));
+    // A daemon that dials a1 again would take the place of this caller.
+    for node in daemons.nodes() {
+        daemons.kill(node);
+    }
     let _other = tokio::net::TcpListener::bind(cluster.address(A1).unwrap()).await.unwrap();
     let accepts = async {
         let (stream, _) = _other.accept().await.unwrap();

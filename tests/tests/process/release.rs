@@ -40,7 +40,8 @@ pub(crate) fn unpacked() -> &'static Path {
 fn make_release() -> PathBuf {
     let folder = new_folder("release");
     let mut pack = Command::new(project("scripts/release.sh"));
-    succeeds(pack.arg(bin_dir()).env("CARGO_TARGET_DIR", &folder));
+    // Unoptimized programs are large, so they are compressed quickly.
+    succeeds(pack.arg(bin_dir()).env("GZIP", "-1").env("CARGO_TARGET_DIR", &folder));
     let unpack = "sha256sum --quiet -c SHA256SUMS && tar xzf synod-*-linux.tar.gz --strip-components 1";
     let folder = folder.join("release-files");
     succeeds(Command::new("bash").args(["-c", unpack]).current_dir(&folder));
