@@ -263,6 +263,9 @@ impl<T> Session<T> {
             self.on_session_ended(now);
             self.queries.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), deadline);
         } else {
+            if self.writes.is_empty() {
+                self.lifecycle.on_lone_renewal(self.writes.next_id());
+            }
             self.writes.begin(Operation::KeepAlive, None, deadline);
         }
     }

@@ -232,7 +232,7 @@ impl<T> Session<T> {
                 continue;
             };
             if !std::mem::replace(&mut has_progress, true) {
-                self.lifecycle.confirm_open(now);
+                self.lifecycle.on_reply(id, &reply.outcome, now);
                 self.router.on_write_reply(from, now);
             }
             match self.writes.on_reply(id, reply, now, &mut self.effects) {

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use synod_protocol::NodeId;
-use synod_protocol::command::{Opened, SessionId};
+use synod_protocol::command::{Opened, Outcome, SessionId};
 
 use crate::outcome::Failure;
 
@@ -76,8 +76,10 @@ pub(super) struct Lifecycle<T> {
     leaves_idle_sessions: bool,
     /// Whether one was left. From then on, renewals are due without a session too.
     has_left: bool,
-    /// The latest session in which a write has ended as unknown. Only that session can fence it.
+    /// The session in which a write has ended as unknown, until it has fenced that. No other can.
     fencing: Option<SessionId>,
+    /// The id of a renewal whose low-water mark is above every such write.
+    fence: Option<u64>,
 }
 
 impl<T> Lifecycle<T> {
@@ -96,6 +98,7 @@ impl<T> Lifecycle<T> {
             leaves_idle_sessions: false,
             has_left: false,
             fencing: None,
+            fence: None,
         }
     }
 
@@ -243,6 +246,20 @@ impl<T> Lifecycle<T> {
     pub(super) fn fence_unknown_writes(&mut self, now: Duration) {
         self.renew_at = self.renew_at.min(now);
         self.fencing = self.session();
+        self.fence = None;
+    }
+
+    /// The renewal with this id begins after all other writes have ended.
+    pub(super) fn on_lone_renewal(&mut self, id: u64) {
+        self.fence = Some(id);
+    }
+
+    /// The write with this id has got its reply.
+    pub(super) fn on_reply(&mut self, id: u64, outcome: &Outcome, now: Duration) {
+        self.confirm_open(now);
+        if self.fence == Some(id) && matches!(outcome, Outcome::Renewed) {
+            self.fencing = None;
+        }
     }
 
     pub(super) fn leave_idle_sessions(&mut self) {

@@ -76,6 +76,22 @@ fn every_member_lists_a_change_as_soon_as_one_has_confirmed_it() {
 }
 
 #[test]
+fn a_member_that_is_cut_off_answers_what_needs_no_quorum_before_etcdctl_gives_up() {
+    for_seeds(async || {
+        let all = hosts::<5>();
+        found(&all, "").await;
+        all[0].put("a", "kept").await;
+        all[1..].iter().for_each(|other| other.host.isolate());
+        let stale_get = ("kv/range", json!({"key": "a", "serializable": true}));
+        let calls = [("maintenance/status", json!({})), ("cluster/member/list", json!({})), stale_get];
+        for (call, ask) in calls.iter().cycle().take(12) {
+            let answer = all[0].call_within(Duration::from_secs(4), "", call, ask.clone()).await;
+            assert!(answer["header"].is_object(), "no answer to {call}: {answer}");
+        }
+    });
+}
+
+#[test]
 fn a_learner_serves_without_a_vote_until_it_is_promoted() {
     for_seeds(async || {
         let all = hosts::<3>();

@@ -17,6 +17,8 @@ use super::links::{Availability, Links};
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The limit of that doubling.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
+/// What a dial takes between continents, with TLS.
+const LONGEST_DIAL: Duration = Duration::from_millis(1_500);
 /// A learner may answer some requests and starve others. It is trusted once it has served for this
 /// long, which is more than it takes to notice that.
 const PROBATION: Duration = Duration::from_secs(6);
@@ -180,13 +182,12 @@ impl AttachedLearner {
     ///
     /// Learners whose dials have hung all the while that it was connected are abandoned too. They
     /// may be cut off, and waiting for them would keep the client from those that were only silent
-    /// during an election.
+    /// during an election, or that still serve stale reads. Without any connection, dials get more
+    /// time.
     pub(super) fn abandon(&mut self, links: &Links, now: Duration) -> Option<LearnerId> {
         let previous = self.current();
-        if previous.is_some_and(|previous| links.is_up(previous)) {
-            let hanging = self.learners.iter().filter(|it| links.has_dialed_for(**it, MIN_TIMEOUT, now));
-            self.abandoned.extend(hanging);
-        }
+        let patience = if previous.is_some_and(|it| links.is_up(it)) { MIN_TIMEOUT } else { LONGEST_DIAL };
+        self.abandoned.extend(self.learners.iter().filter(|it| links.has_dialed_for(**it, patience, now)));
         self.abandoned.extend(previous);
         self.abandoned_at = now;
         self.timeouts += 1;

@@ -91,6 +91,22 @@ fn a_call_that_was_sent_and_not_answered_is_unknown_and_fenced_at_once() {
 }
 
 #[test]
+fn s9_an_idle_session_is_left_only_once_its_unknown_write_is_fenced() {
+    for is_fenced in [false, true] {
+        let mut harness = Harness::open();
+        harness.session.leave_idle_sessions();
+        harness.put(1, "a");
+        harness.advance(ms(5_001));
+        assert_eq!(harness.ended(), vec![(1, Err(CallError::Unknown))]);
+        if is_fenced {
+            harness.reply(3, Outcome::Renewed);
+        }
+        harness.advance(ms(cluster().tuning.session_ttl_ms / 2));
+        assert_eq!(harness.session.lifecycle.session().is_none(), is_fenced);
+    }
+}
+
+#[test]
 fn one_refusal_of_two_copies_leaves_a_call_unknown() {
     let mut harness = Harness::open();
     harness.put(1, "a");
