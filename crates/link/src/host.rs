@@ -36,6 +36,7 @@ const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
 /// What the virtual hosts of a runtime share.
 struct World {
+    runtime: tokio::runtime::Id,
     start: Instant,
     random: StdRng,
     hosts: u32,
@@ -55,7 +56,7 @@ fn with_world<T>(work: impl FnOnce(&mut World) -> T) -> Option<T> {
 /// Makes the current runtime virtual until it ends, unless it is already.
 ///
 /// # Panics
-/// Outside a current-thread runtime.
+/// Outside a current-thread runtime, and while another runtime of this thread is virtual.
 pub fn virtualize(seed: u64) {
     struct EndsWorld;
     impl Drop for EndsWorld {
@@ -63,7 +64,9 @@ pub fn virtualize(seed: u64) {
             let _world = WORLD.try_with(RefCell::take);
         }
     }
-    if is_virtual() {
+    let runtime = Handle::current().id();
+    if let Some(known) = with_world(|world| world.runtime) {
+        assert!(known == runtime, "a thread has one virtual runtime at a time: drop the earlier one first");
         return;
     }
     let is_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
@@ -71,12 +74,24 @@ pub fn virtualize(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let network = Network::new(random.random());
     let current = Host { address: FIRST_ADDRESS.into(), network: network.clone(), tasks: Arc::default() };
-    WORLD.set(Some(World { start: Instant::now(), random, hosts: 1, isolated: BTreeMap::new(), current }));
+    WORLD.set(Some(World {
+        runtime,
+        start: Instant::now(),
+        random,
+        hosts: 1,
+        isolated: BTreeMap::new(),
+        current,
+    }));
     let ends_world = EndsWorld;
     tokio::spawn(async move {
         let _ends_world = ends_world;
         network.run().await;
     });
+}
+
+/// Makes all later chance in this virtual runtime depend on `salt` too.
+pub fn salt_chance(salt: u64) {
+    with_world(|world| world.random = StdRng::seed_from_u64(world.random.random::<u64>() ^ salt));
 }
 
 /// Whether this thread runs virtual hosts.

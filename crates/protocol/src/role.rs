@@ -197,7 +197,6 @@ pub trait Role {
 /// One event-loop step of a bare role: `handle_events`, the end of the batch, and the release. For
 /// hosts that deliver messages and fire timers by hand: the lessons and tests. `synod-process` adds
 /// connections and a clock.
-#[doc(hidden)]
 pub fn step_all<R: Role, P: Persist<R::Record>>(
     role: &mut R,
     disk: &mut P,

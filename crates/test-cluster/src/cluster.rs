@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use synod_client::{BlockingClient, Client, Options};
 use synod_console::file_limit;
+use synod_daemon::host;
 use synod_operator::bootstrap;
 use synod_protocol::cluster::tables;
 use synod_protocol::{Cluster, NodeId};
@@ -45,6 +46,11 @@ impl TestCluster {
 
     /// Starts a cluster whose file has these further tables.
     pub(crate) fn with_settings(members: (u16, u16, u16), settings: &str) -> TestCluster {
+        if is_clock_paused() {
+            eprintln!(
+                "WARNING: tokio's clock is paused, so calls to a TestCluster time out: use a VirtualCluster"
+            );
+        }
         file_limit::raise_limit();
         let mut ports = BTreeMap::new();
         let members = tables(members, |node| {
@@ -87,6 +93,7 @@ impl TestCluster {
 
     /// A new client with the default deadline. Call this within a tokio runtime.
     pub fn client(&self) -> Client {
+        assert!(!host::is_virtual(), "no real port is reached beside a VirtualCluster: use another test");
         Client::connect(self.cluster.clone(), Options::default())
     }
 
@@ -133,6 +140,13 @@ impl TestCluster {
         };
         member.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether the caller's runtime has a clock that stands still.
+pub(crate) fn is_clock_paused() -> bool {
+    let before = tokio::time::Instant::now();
+    std::thread::sleep(Duration::from_micros(10));
+    before.elapsed().is_zero()
 }
 
 impl Default for TestCluster {

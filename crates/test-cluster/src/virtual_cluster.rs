@@ -4,7 +4,9 @@ mod link;
 mod machine;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -48,8 +50,9 @@ impl Builder {
     }
 
     /// Sets the seed of all that Synod and the network leave to chance. The clusters of one test
-    /// share a network, and the seed of the first: give each seed a runtime of its own. Keys of
-    /// [TLS](Builder::tls) are random all the same, so its packets vary by a few bytes.
+    /// share a network, and the seed of the first: give each seed a runtime of its own, one after
+    /// the other. Keys of [TLS](Builder::tls) are random all the same, so its packets vary by a few
+    /// bytes.
     pub fn seed(self, seed: u64) -> Builder {
         Builder { seed, ..self }
     }
@@ -60,7 +63,8 @@ impl Builder {
     }
 
     /// Gives each member a real data directory below this one, with a daemon's journal, checkpoints
-    /// and history. The directories stay when the cluster is dropped.
+    /// and history. The directories stay when the cluster is dropped, and the next cluster goes on
+    /// from them. So a run repeats only from the same files.
     pub fn directory(self, directory: impl Into<PathBuf>) -> Builder {
         Builder { directory: Some(directory.into()), ..self }
     }
@@ -92,6 +96,11 @@ impl Builder {
             "the disk engine needs a directory"
         );
         host::virtualize(self.seed);
+        // With the same chance, new clients would pass for those of an earlier run, and their
+        // writes for retries.
+        if let Some(earlier @ 1..) = self.directory.as_deref().map(count_start) {
+            host::salt_chance(earlier);
+        }
         let mut machines = BTreeMap::from([(OWN_HOST, Machine::new(Host::current(), None))]);
         let members = tables(self.members, |node| {
             let mut machine =
@@ -108,8 +117,23 @@ impl Builder {
             certificates::make(&cluster, &keys, SystemTime::now()).unwrap_or_else(|error| panic!("{error}"));
             cluster.protection = Protection::Tls(keys);
         }
-        VirtualCluster { cluster, settings, directory: self.directory, machines: Mutex::new(machines) }
+        VirtualCluster {
+            cluster,
+            settings,
+            directory: self.directory,
+            machines: Mutex::new(machines),
+            isolates_own_host: AtomicBool::new(false),
+        }
     }
+}
+
+/// Records that a cluster uses this directory. Returns how many have done so before.
+fn count_start(directory: &Path) -> u64 {
+    let file = directory.join("starts");
+    let earlier = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(0_u64);
+    let written = fs::create_dir_all(directory).and_then(|()| fs::write(&file, (earlier + 1).to_string()));
+    written.unwrap_or_else(|error| panic!("{} can't be written: {error}", file.display()));
+    earlier
 }
 
 /// A cluster in virtual time, for a test with `#[tokio::test(start_paused = true)]`. Dropping it
@@ -128,6 +152,8 @@ pub struct VirtualCluster {
     settings: Settings,
     directory: Option<PathBuf>,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
+    /// Whether it has isolated the test's own host, which it shares with other clusters.
+    isolates_own_host: AtomicBool,
 }
 
 impl VirtualCluster {
@@ -245,6 +271,10 @@ impl VirtualCluster {
     /// Starts a member, unless it runs already. It catches up in the background.
     pub fn start(&self, member: impl Into<NodeId>) {
         let node = member.into();
+        assert!(
+            !matches!(node, NodeId::Client(_)),
+            "{node} needs no start: call client_on or spawn_on again"
+        );
         self.with(node, |machine| {
             if !machine.is_running() {
                 machine.start(Setup::embedded(
@@ -280,7 +310,7 @@ impl VirtualCluster {
 
     /// Whether a member was started, and has neither crashed nor ended.
     pub fn is_running(&self, member: impl Into<NodeId>) -> bool {
-        self.with(member.into(), |machine| machine.is_running())
+        self.machines().get(&member.into()).is_some_and(Machine::is_running)
     }
 
     /// Waits until a member has ended by itself. Returns its daemon's exit code, and its error.
@@ -288,11 +318,12 @@ impl VirtualCluster {
         let node = member.into();
         let run = self.with(node, |machine| machine.run.clone());
         let run = run.unwrap_or_else(|| panic!("{node} wasn't started, or was crashed"));
+        let is_current = |machine: &mut Machine| machine.run.as_ref().is_some_and(|it| Arc::ptr_eq(it, &run));
         loop {
             match run.result.get() {
                 Some(Ok(())) => return (0, String::new()),
                 Some(Err(failure)) => return (failure.exit_code(), failure.to_string()),
-                None if Arc::strong_count(&run) == 1 => panic!("{node} was crashed before it ended"),
+                None if !self.with(node, is_current) => panic!("{node} was crashed before it ended"),
                 None => sleep(POLL_INTERVAL).await,
             }
         }
@@ -305,7 +336,7 @@ impl VirtualCluster {
         self.with(node, |machine| {
             machine.votes = None;
             if let Some(directory) = machine.directory.as_ref().filter(|directory| directory.exists()) {
-                std::fs::remove_dir_all(directory).expect("a member's directory can be removed");
+                fs::remove_dir_all(directory).expect("a member's directory can be removed");
             }
         });
     }
@@ -317,22 +348,29 @@ impl VirtualCluster {
 
     /// Lets a paused host go on.
     pub fn resume(&self, host: impl Into<NodeId>) {
-        self.host(host.into()).set_paused(false);
+        self.host(self.known(host)).set_paused(false);
     }
 
     /// The way from one host to another, to cut, delay or narrow it.
     pub fn link(&self, from: impl Into<NodeId>, to: impl Into<NodeId>) -> Link {
-        Link::new(self.host(from.into()), self.host(to.into()))
+        Link::new(self.host(self.known(from)), self.host(self.known(to)))
     }
 
     /// Cuts a host off from all others, both ways, also from those that are named later.
     pub fn isolate(&self, host: impl Into<NodeId>) {
-        self.host(self.known(host)).isolate();
+        let node = self.known(host);
+        self.isolates_own_host.fetch_or(node == OWN_HOST, Relaxed);
+        self.host(node).isolate();
     }
 
     /// Mends every link of this cluster's hosts.
     pub fn heal(&self) {
-        self.machines().values().for_each(|machine| machine.host.mend_routes());
+        for (node, machine) in self.machines().iter() {
+            // The other links of the test's own host are another cluster's.
+            if *node != OWN_HOST || self.isolates_own_host.swap(false, Relaxed) {
+                machine.host.mend_routes();
+            }
+        }
     }
 
     /// A hash of the time and size of every packet so far. It shows whether two runs were alike.
@@ -365,6 +403,10 @@ impl VirtualCluster {
 
 impl Drop for VirtualCluster {
     fn drop(&mut self) {
+        self.resume(OWN_HOST);
+        if self.isolates_own_host.load(Relaxed) {
+            self.host(OWN_HOST).mend_routes();
+        }
         let machines = std::mem::take(&mut *self.machines());
         machines.iter().filter(|(node, _)| **node != OWN_HOST).for_each(|(_, machine)| machine.host.crash());
         let panicked = machines.iter().find(|(_, machine)| machine.host.has_panicked());

@@ -17,6 +17,7 @@ const TIMERS: [NamedTimer; 3] = [
 /// What a role has released, without the kinds that this file names.
 pub(crate) fn leave_out<T>((released, control): (Released<T>, Option<Box<ControlEffects>>)) -> Released<T> {
     let Some(control) = control else { return released };
+    // A hang-up is left out: it loses messages, as any world may.
     for (to, message) in &control.messages {
         match message {
             // `ProposerCell` makes up the notes of a handover at any time, whatever was sent.

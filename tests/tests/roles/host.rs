@@ -12,7 +12,8 @@ pub(crate) fn step_with_controls<R: Role>(
     event: impl FnOnce(&mut R, &mut Effects<R::Record, R::Timer>),
 ) -> (Released<R::Timer>, Vec<(NodeId, Control)>) {
     let Ok((released, control)) = role::step_all(role, disk, event);
-    // Named timers are left out: no test is about a handover, a relay or a timed checkpoint.
+    // Named timers and hang-ups are left out: no test is about a handover, a relay, a timed
+    // checkpoint or a narrow link.
     (released, control.map(|control| control.messages).unwrap_or_default())
 }
 

@@ -204,6 +204,7 @@ fn i15_a_silent_hello_is_cut_short_although_a_quorum_seems_connected() {
         }
         assert!(!driver.network.is_isolated());
         let asked = [(); 2].map(|()| driver.next_greeting(|it| matches!(it, Greeting::AskRosters { .. })));
+        assert!(driver.now < driver.network.hello_timeout(), "I15: it asks only at {:?}", driver.now);
         let request = asked.iter().find(|(_, address, _)| address == answering).unwrap().0;
         driver.reply(request, Greeting::Rosters(driver.network.members()));
         assert_eq!(driver.next_greeting(hello).1, answering);

@@ -122,3 +122,57 @@ async fn an_isolated_member_is_cut_off_from_later_hosts_too_and_a_locks_tasks_ar
 async fn a_fault_of_an_unknown_member_is_refused() {
     VirtualCluster::builder().build().stop(AcceptorId(7));
 }
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "the cluster has no l7")]
+async fn a_link_to_an_unknown_member_is_refused() {
+    let cluster = VirtualCluster::builder().build();
+    assert!(!cluster.is_running(LearnerId(7)));
+    cluster.link(APP, LearnerId(7)).cut();
+}
+
+fn paused_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
+}
+
+#[test]
+fn no_write_passes_for_a_retry_of_an_earlier_run_in_the_same_directory() {
+    let program = std::env::current_exe().unwrap();
+    let directory = program.with_file_name(format!("virtual-reruns-{}", std::process::id()));
+    for run in 1..=4 {
+        paused_runtime().block_on(async {
+            let builder = VirtualCluster::builder().settings("[tuning]\nsegment_bytes = 262144");
+            let cluster = builder.directory(&directory).start().await;
+            let client = cluster.client();
+            assert_eq!(client.put("key", "value").await.unwrap().value.0, run);
+        });
+    }
+    std::fs::remove_dir_all(directory).unwrap();
+}
+
+#[test]
+#[should_panic(expected = "drop the earlier one first")]
+fn a_second_virtual_runtime_on_a_thread_is_refused() {
+    for runtime in &[paused_runtime(), paused_runtime()] {
+        runtime.block_on(async { drop(VirtualCluster::builder().build()) });
+    }
+}
+
+#[test]
+fn a_cluster_on_real_ports_notices_a_paused_clock() {
+    assert!(paused_runtime().block_on(async { crate::cluster::is_clock_paused() }));
+    assert!(!crate::cluster::is_clock_paused());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_neither_mends_anothers_faults_nor_leaves_its_own_behind() {
+    let small = VirtualCluster::builder().members(1, 1, 1);
+    let (one, other) = (small.clone().start().await, small.clone().start().await);
+    other.link(ClientId(0), LearnerId(1)).cut();
+    one.heal();
+    other.client().get("key").await.unwrap_err();
+    one.isolate(ClientId(0));
+    one.pause(ClientId(0));
+    drop(one);
+    small.start().await.client().get("key").await.unwrap();
+}
