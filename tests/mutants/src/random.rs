@@ -21,7 +21,8 @@ use crate::trial::{self, Program};
 use crate::workshop::{Built, Workshop};
 
 /// Tests that aren't tried: they take minutes, or compile programs.
-const LEFT_OUT: &str = "anything_fails::,page::,io_errors::,full_disk::,soak,release::,released::";
+const LEFT_OUT: &str =
+    "anything_fails::,page::,io_errors::,full_disk::,soak,release::,released::,still_loads";
 /// How long a test may take without a mistake.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -130,10 +131,15 @@ fn build(
     drawn: &mut Vec<Drawn>,
 ) -> Result<Vec<Program>> {
     let package = |name: &String| format!("--package=synod-{name}").replace("synod-synod", "synod");
+    let mut packages = Vec::from_iter(flags.crates.iter().map(package));
+    if flags.crates.iter().any(|name| name == "client") {
+        // It has the tests of the client's calls.
+        packages.push("--package=synod-test-cluster".into());
+    }
     drawn.retain(|one| results.earlier(&format!("{} compiles", one.number)) != Some(false));
     loop {
         let switches: Vec<_> = drawn.iter().map(|one| one.mistake.switch(one.number, &one.path)).collect();
-        match workshop.build(&switches, &Vec::from_iter(flags.crates.iter().map(package)))? {
+        match workshop.build(&switches, &packages)? {
             Built::Programs(programs) => return Ok(programs),
             Built::Errors(names, errors) => {
                 ensure!(!names.is_empty(), "the code doesn't compile, and no mistake explains it:\n{errors}");

@@ -173,6 +173,22 @@ async fn s12_below_cluster_version_3_votes_are_certain_only_if_something_links_t
 }
 
 #[tokio::test]
+async fn s12_the_opening_of_a_session_links_votes_with_the_state_only_at_its_own_slot() {
+    let opening_in_slot_2 = |nonce| {
+        let mut log = log_at(BatchVersion::V2, 1, &[("a", 10), ("b", 20), ("c", 30)]);
+        let mut batch = BatchBuilder::default();
+        batch.push(&Command::Open { nonce });
+        let header = BatchHeader { time_us: 20_000_000, rules: BatchVersion::V2 };
+        log.0[1] = header.prepend_to(&[batch.finish().0], &mut Default::default());
+        log
+    };
+    let scene =
+        |nonce| Scene::new().learner(&opening_in_slot_2(2), 2).quorum(&opening_in_slot_2(nonce), 2, 3);
+    scene(2).says(&["everything up to revision 2 "]).await;
+    scene(1).says(&["everything up to revision 1 ", "nothing shows that"]).await;
+}
+
+#[tokio::test]
 async fn a_state_that_can_not_be_loaded_stops_a_recovery_if_it_is_newer_than_the_result() {
     let own = log(&PUTS);
     let scene = Scene::new().learner(&own, 3).learner(&own, 1);

@@ -49,6 +49,13 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     };
     let keys = |index: usize| clients[index].ask("kv/range", json!({"key": "a"}))["kvs"].take();
 
+    // Only its value differs from the late snapshot.
+    let etcd = real_etcd();
+    until("etcd", || etcdctl("put a first").0);
+    assert!(etcdctl("put a forked").0 && etcdctl("snapshot save forked.db").0);
+    drop(etcd);
+    fs::remove_dir_all(folder.join("m0")).unwrap();
+
     let etcd = real_etcd();
     until("etcd", || etcdctl("put a first").0);
     assert!(etcdctl("snapshot save early.db").0);
@@ -61,11 +68,12 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     assert!(refused.log().contains("etcd has served from it"), "{}", refused.log());
 
     restore(0, "late.db", "m0");
-    restore(1, "early.db", "m1");
     let database = fs::read(folder.join("m0/member/snap/db")).unwrap();
-    let members = [0, 1].map(start);
-    until("a refusal", || members.iter().any(|member| member.log().contains("the same snapshot")));
-    drop(members);
+    for other in ["early.db", "forked.db"] {
+        restore(1, other, "m1");
+        let members = [0, 1].map(start);
+        until("a refusal", || members.iter().any(|member| member.log().contains("the same snapshot")));
+    }
     restore(1, "late.db", "m1");
     let members = [0, 1].map(start);
     members.iter().for_each(Process::ready);

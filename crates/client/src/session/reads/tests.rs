@@ -94,3 +94,21 @@ fn a_failover_resends_each_read_once_and_in_order() {
     assert_eq!(sent(&mut reads, MS, &mut random), [1, 2, 4, 5, 6]);
     assert_eq!(sent(&mut reads, MS, &mut random), [0; 0]);
 }
+
+#[test]
+fn i26_reads_starve_only_if_no_linearizable_one_is_served_between_their_retries() {
+    for served in [Consistency::Linearizable, Consistency::Stale] {
+        let mut random = Random::new(1);
+        let mut reads = Reads::new();
+        reads.begin(1, Bytes::new(), Consistency::Linearizable, MS * 60_000);
+        reads.begin(2, Bytes::new(), served, MS * 60_000);
+        let id = sent(&mut reads, Duration::ZERO, &mut random)[1];
+        let now = MS * 1_000;
+        assert!(!reads.resend_timed_out(now));
+        sent(&mut reads, now, &mut random);
+        let as_of = AsOf { slot: Default::default(), revision: Default::default() };
+        let reply = ReadReply { id, as_of, outcome: ReadOutcome::Value(None) };
+        assert!(reads.on_reply(LearnerId(1).into(), reply, now, &mut random, &mut Effects::new()));
+        assert_eq!(reads.resend_timed_out(30 * now), served == Consistency::Stale, "I26");
+    }
+}
