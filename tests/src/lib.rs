@@ -105,7 +105,7 @@ impl Daemons {
     }
 
     /// The cluster as the public fields describe it at this moment: tests may replace them.
-    fn local(&self) -> LocalCluster {
+    pub fn local(&self) -> LocalCluster {
         LocalCluster {
             cluster: self.cluster.clone(),
             cluster_file: self.file.clone(),
@@ -132,9 +132,13 @@ impl Daemons {
     pub fn add_observer(&mut self, id: u16) {
         let address = self.ports.claim_address().unwrap();
         let text = std::fs::read_to_string(&self.file).unwrap();
-        let text = format!("{text}\n[[observers]]\nid = {id}\naddress = \"{address}\"\n");
-        std::fs::write(&self.file, &text).unwrap();
-        self.cluster = Cluster::parse(&text, &[]).unwrap();
+        self.rewrite(&format!("{text}\n[[observers]]\nid = {id}\naddress = \"{address}\"\n"));
+    }
+
+    /// Replaces the cluster file.
+    pub fn rewrite(&mut self, text: &str) {
+        std::fs::write(&self.file, text).unwrap();
+        self.cluster = Cluster::parse(text, &[]).unwrap();
     }
 
     /// Where `node` listens from its next start on: at an address that nobody else has.

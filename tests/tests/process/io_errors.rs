@@ -8,7 +8,8 @@
 
 mod cell;
 mod reporting;
-pub(crate) mod site;
+pub(crate) mod switch;
+mod units;
 
 use std::sync::Mutex;
 

@@ -3,7 +3,7 @@
 use synod_protocol::ProposerId;
 use synod_tests::{Daemons, command};
 
-use super::metrics::get;
+use super::http::get;
 
 /// Waits until `status` and the leader's metrics report these numbers.
 async fn may_lose(daemons: &Daemons, acceptors: usize, learners: usize, words: &str) {

@@ -32,6 +32,7 @@ mod disk_engine;
 mod earlier;
 mod encrypted;
 mod entry_points;
+mod etcd;
 mod examples;
 mod explain;
 #[path = "../shared/frames.rs"]
@@ -40,11 +41,15 @@ mod full_disk;
 mod gateway;
 mod help_examples;
 mod history;
+#[path = "../shared/http.rs"]
+mod http;
 mod identity;
 mod impostors;
 mod io_errors;
 #[path = "../shared/json.rs"]
 mod json;
+#[path = "../shared/json_client.rs"]
+mod json_client;
 mod learners;
 mod leases;
 mod locks;

@@ -12,19 +12,10 @@ use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_supervisor::local_cluster::OwnedProcess;
 use synod_tests::{DEADLINE, Daemons, command, compile, new_folder};
 
+use crate::http::get;
+
 /// No key and no value may appear in a metric.
 const SECRET: &str = "hidden-from-everybody";
-
-/// Asks a process over HTTP. Returns the code and the text.
-pub(crate) async fn get(daemons: &Daemons, node: NodeId, path: &str) -> (u16, String) {
-    let address = format!("http://{}{path}", daemons.cluster.address(node).unwrap());
-    let ask = move || {
-        let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-        let mut answer = agent.get(&address).call().unwrap();
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
-    };
-    tokio::task::spawn_blocking(ask).await.unwrap()
-}
 
 /// The whole response to a request for the metrics that has this `Host`.
 fn metrics_for_host(daemons: &Daemons, node: NodeId, host: &str) -> String {

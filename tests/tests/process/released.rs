@@ -16,7 +16,7 @@ use synod_protocol::{Cluster, LearnerId};
 use synod_tests::{Block, Daemons, compile, new_folder};
 
 use crate::command::synod;
-use crate::gateway::servers::{Gateway, Server};
+use crate::gateway::program::Gateway;
 
 const LIST: &[&str] = &["list", "--output", "json"];
 
@@ -168,8 +168,8 @@ async fn archives_of_earlier_releases_are_restored_to_their_end_and_to_a_revisio
     assert!(archives > 0);
 }
 
-#[test]
-fn directories_of_like_etcd_of_earlier_releases_keep_their_keys() {
+#[tokio::test]
+async fn directories_of_like_etcd_of_earlier_releases_keep_their_keys() {
     let archives = releases().into_iter().map(|release| release.join("like-etcd.tar.xz"));
     let archives: Vec<_> = archives.filter(|archive| archive.exists()).collect();
     assert!(!archives.is_empty());
@@ -182,9 +182,9 @@ fn directories_of_like_etcd_of_earlier_releases_keep_their_keys() {
         let data = data.to_str().unwrap();
         let flags = ["--data-dir", data, "--listen-client-urls", &urls[0], "--listen-peer-urls", &urls[1]];
         let member = Gateway::like_etcd(&flags);
-        assert_eq!(member.ask("kv/range", json!({"key": "a"}))["kvs"][0]["value"], "kept");
-        member.ask("kv/put", json!({"key": "after", "value": "it"}));
-        assert_eq!(member.ask("kv/range", json!({"key": "after"}))["kvs"][0]["value"], "it");
+        assert_eq!(member.ask("kv/range", json!({"key": "a"})).await["kvs"][0]["value"], "kept");
+        member.ask("kv/put", json!({"key": "after", "value": "it"})).await;
+        assert_eq!(member.ask("kv/range", json!({"key": "after"})).await["kvs"][0]["value"], "it");
         drop(member);
         // Its processes may still be writing there as they end.
         let _removed = std::fs::remove_dir_all(folder);

@@ -9,7 +9,7 @@ use synod_protocol::cluster::Settings;
 use synod_protocol::{Cluster, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, command};
 
-use crate::gateway::servers::Gateway;
+use crate::gateway::program::Gateway;
 
 const EXAMPLE: &str = include_str!("../../../deploy/two-sites.toml");
 
@@ -99,7 +99,7 @@ async fn s8_either_site_or_the_witness_may_be_cut_off_or_destroyed() {
     assert_ne!(wait_for_leader_among(&daemons, &[1, 2]).await, leader);
     write_and_read_all(&client, &mut keys, "the east is back".into()).await;
     let has_metric = async |daemons: &Daemons| {
-        let (_, page) = crate::metrics::get(daemons, daemons.leader().await?.0.into(), "/metrics").await;
+        let (_, page) = crate::http::get(daemons, daemons.leader().await?.0.into(), "/metrics").await;
         page.contains("synod_site_may_be_lost{site=\"east\"} 1").then_some(())
     };
     daemons.wait_for("the leader's metric", has_metric).await;
@@ -133,7 +133,7 @@ async fn the_lead_moves_on_request_and_no_call_fails_and_edits_outlast_a_restart
     // etcd's MoveLeader moves the lead, and all gateways then name its target.
     let gateways = [(); 2].map(|()| Gateway::start(&daemons.file));
     let call = |gateway: &Gateway, path: &str, body: String| {
-        let url = format!("http://{}/v3/maintenance/{path}", gateway.address);
+        let url = format!("http://{}/v3/maintenance/{path}", gateway.address());
         let reply =
             std::process::Command::new("curl").args(["-s", "--noproxy", "*", "-d", &body, &url]).output();
         serde_json::from_slice::<serde_json::Value>(&reply.unwrap().stdout).unwrap()

@@ -29,3 +29,4 @@ mod waiting;
 mod wiring;
 
 use interface::{AGAIN, End, EntryPoint, Heard, Hold, LINES, Line, in_time, text, times, until};
+pub(crate) use site::Site;

@@ -29,9 +29,12 @@ mod frames;
 mod gateway;
 mod generations;
 mod healing;
+#[path = "../shared/http.rs"]
 mod http;
 #[path = "../shared/json.rs"]
 mod json;
+#[path = "../shared/json_client.rs"]
+mod json_client;
 #[path = "../shared/learners.rs"]
 mod learners;
 mod leases;

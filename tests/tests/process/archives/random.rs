@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use super::{archiver, files, replace};
 use crate::backups::{client, ended};
 use crate::history::{all, now_us, overwrite};
-use crate::io_errors::site::Switch;
+use crate::io_errors::switch::Switch;
 
 /// All keys at each revision.
 type History = BTreeMap<Revision, Vec<KeyValue>>;

@@ -18,7 +18,7 @@ use synod_tests::{DEADLINE, Daemons};
 use super::calls::{Call, span};
 use super::site::{HOSTS, Host, Site};
 use super::until;
-use crate::gateway::servers::Server;
+use crate::json_client::JsonClient;
 
 /// What is asked, and its answer as text; nothing if there is none.
 type Read<'a> = (String, Box<dyn Fn() -> LocalBoxFuture<'a, Option<String>> + 'a>);
@@ -38,7 +38,7 @@ async fn change_all(site: &Site, round: u64) {
     operator.change_rights(RightsChange::AddUser { user: name, password: None }).await.unwrap();
 }
 
-fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
+fn reads<'a>(host: &'a Host, json: &'a JsonClient) -> Vec<Read<'a>> {
     let (mut reads, Host { library, command, gateway }) = (Vec::<Read>::new(), host);
     macro_rules! read {
         ($what:expr, $answer:expr) => {
@@ -112,9 +112,7 @@ fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
         ("maintenance/hashkv", "{}"),
     ] {
         read!(format!("{call} {ask}"), {
-            let address = address.to_string();
-            let first = tokio::task::spawn_blocking(move || address.open(call, ask.parse().unwrap()).next());
-            first.await.unwrap().filter(|reply: &Value| {
+            Some(json.open(call, ask.parse().unwrap()).await.next().await).filter(|reply: &Value| {
                 reply["error"].is_null() && reply["result"]["canceled"] != json!(true)
             })?
         });
@@ -126,8 +124,9 @@ fn reads<'a>(host: &'a Host, address: &'a str) -> Vec<Read<'a>> {
 async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
     let site = Site::open(Daemons::prepare("lagging", (1, 1, 2), "")).await;
     site.wiring.network.set([(LearnerId(1).into(), HOSTS[1])], Conditions::SILENT);
-    let (host, address) = (site.host(1, DEADLINE).await, site.address(1));
-    let reads = reads(&host, &address);
+    let host = site.host(1, DEADLINE).await;
+    let json = JsonClient::new(site.address(1));
+    let reads = reads(&host, &json);
     let read_all = || join_all(reads.iter().map(|(what, read)| until(what, async || read().await)));
     change_all(&site, 1).await;
     let old = read_all().await;
@@ -138,9 +137,8 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
         // A read that asks no quorum has as much time as these take, on any machine.
         for _ in 0..3 {
             assert_eq!(host.command.prints("get k --stale").await.unwrap(), "1", "l2 doesn't lag");
-            let (address, ask) =
-                (address.clone(), json!({"key": "k", "range_end": "l", "serializable": true}));
-            let reply = tokio::task::spawn_blocking(move || address.ask("kv/range", ask)).await.unwrap();
+            let reply =
+                json.ask("kv/range", json!({"key": "k", "range_end": "l", "serializable": true})).await;
             assert_eq!(reply["count"], "2", "{reply}");
         }
         // These reach both learners: one may report what is acknowledged, and the other be copied.
@@ -163,11 +161,10 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
 #[tokio::test]
 async fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
     let mut site = Site::open(Daemons::prepare("high-water", (1, 1, 2), "")).await;
-    let (l1, l2, address) = (LearnerId(1), LearnerId(2), site.address(1));
+    let (l1, l2) = (LearnerId(1), LearnerId(2));
+    let json = JsonClient::new(site.address(1));
     let ask = async |call: &'static str, ask: Value| {
-        let address = address.clone();
-        let answer = tokio::task::spawn_blocking(move || address.ask(call, ask)).await.unwrap();
-        Some(answer).filter(|answer| answer["code"] != 14)
+        Some(json.ask(call, ask).await).filter(|answer| answer["code"] != 14)
     };
     let put = async || until("a put", async || ask("kv/put", json!({"key": "k"})).await).await;
     put().await;

@@ -15,7 +15,8 @@ use super::command::Running;
 use super::gateway::{grant, renewals};
 use super::waiting::{SHORT_TTL_S, outlast};
 use super::{EntryPoint, in_time, until};
-use crate::gateway::servers::{self, Gateway, Server};
+use crate::etcd::Etcd;
+use crate::gateway::program::Gateway;
 
 /// Leases end and are granted anew at one server, and are renewed in one stream at another.
 async fn renew_while_leases_end([one, other]: [&str; 2], seed: u64) {
@@ -45,8 +46,12 @@ async fn d24_a_stream_of_renewals_reports_each_lease_as_it_is_now_like_etcds() {
     let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("renewals", (1, 1, 1)).await;
     let gateways = [(); 2].map(|()| Gateway::start(&daemons.file));
-    in_time("gateways", renew_while_leases_end(gateways.each_ref().map(Server::address), daemons.seed)).await;
-    if let Some(etcd) = servers::Etcd::start("renewals-etcd") {
+    in_time(
+        "gateways",
+        renew_while_leases_end(gateways.each_ref().map(|gateway| gateway.address()), daemons.seed),
+    )
+    .await;
+    if let Some(etcd) = Etcd::start("renewals-etcd") {
         in_time("etcd", renew_while_leases_end([etcd.address(); 2], daemons.seed)).await;
     }
 }

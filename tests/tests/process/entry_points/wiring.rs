@@ -14,7 +14,7 @@ use super::calls::{USERS, add_users};
 use super::command::Synod;
 use super::site::{HOSTS, Site};
 use super::{EntryPoint, in_time};
-pub(super) use crate::gateway::servers::Gateway;
+pub(super) use crate::gateway::program::Gateway;
 
 pub(super) struct Wiring {
     pub(super) network: Network,

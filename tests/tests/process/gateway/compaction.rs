@@ -5,7 +5,7 @@ use synod_client::{KeyRange, Revision};
 use synod_protocol::LearnerId;
 use synod_tests::Daemons;
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
 use crate::backups::client;
 use crate::command::synod;
 
@@ -28,8 +28,8 @@ async fn shown(daemons: &Daemons, gateway: &Gateway) -> Vec<String> {
     shown.push(format!("{:?}", client.watch(KeyRange::all()).after(Revision(2)).next_batch(true).await));
     shown.push(format!("{:?}", client.list(KeyRange::all()).at(Revision(2)).next().await));
     let watch = json!({"create_request": {"key": "k2", "start_revision": 4, "prev_kv": true}});
-    shown.push(gateway.open("watch", watch).nth(1).unwrap().to_string());
-    shown.push(gateway.ask("kv/range", json!({"key": "k1", "revision": 3})).to_string());
+    shown.push(gateway.first(2, "watch", watch).await[1].to_string());
+    shown.push(gateway.ask("kv/range", json!({"key": "k1", "revision": 3})).await.to_string());
     shown
 }
 
@@ -38,11 +38,11 @@ async fn d9_nothing_shows_a_compacted_value_even_after_a_restart() {
     let mut daemons = Daemons::formed("compacted", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     for key in ["k1", "k2"] {
-        gateway.ask("kv/put", json!({"key": key, "value": SECRET}));
+        gateway.ask("kv/put", json!({"key": key, "value": SECRET})).await;
     }
     let steps =
         json!([{"request_put": {"key": "k1", "value": "new"}}, {"request_delete_range": {"key": "k2"}}]);
-    gateway.ask("kv/txn", json!({"success": steps}));
+    gateway.ask("kv/txn", json!({"success": steps})).await;
     let before = shown(&daemons, &gateway).await;
     assert!(before.iter().all(|text| text.contains(SECRET)), "{before:#?}");
     client(&daemons).compact(Revision(3)).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_transaction_over_large_values_fetches_few_and_never_hides_that_it_has
     let gateway = Gateway::start(&daemons.file);
     let newest =
         json!({"key": "k", "range_end": "l", "limit": 1, "sort_target": "MOD", "sort_order": "DESCEND"});
-    let answer = gateway.ask("kv/txn", json!({"success": [{"request_range": newest}]}));
+    let answer = gateway.ask("kv/txn", json!({"success": [{"request_range": newest}]})).await;
     let found = &answer["responses"][0]["response_range"];
     assert_eq!((&found["kvs"][0]["key"], &found["count"]), (&json!("k29"), &json!("20")));
     assert_eq!(found["kvs"][0]["value"].as_str().unwrap().len(), 1 << 20);
@@ -84,7 +84,7 @@ async fn a_transaction_over_large_values_fetches_few_and_never_hides_that_it_has
     // The delete pushes the revision before it out of the history, sooner or later.
     let count = json!({"request_range": {"key": "k", "range_end": "l", "count_only": true}});
     let delete = json!({"request_delete_range": {"key": "k", "range_end": "l"}});
-    let answer = gateway.ask("kv/txn", json!({"success": [count, delete]}));
+    let answer = gateway.ask("kv/txn", json!({"success": [count, delete]})).await;
     let is_counted = answer["responses"][0]["response_range"]["count"] == "20";
     assert!(is_counted || answer.to_string().contains("has taken effect"), "{answer}");
 }

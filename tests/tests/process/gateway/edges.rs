@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 use synod_tests::{Block, DEADLINE, Daemons, binary, command};
 
-use super::servers::Server;
+use crate::json_client::JsonClient;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_serves_with_a_stuck_log_and_more_callers_than_files() {
@@ -38,7 +38,7 @@ async fn a_gateway_serves_with_a_stuck_log_and_more_callers_than_files() {
     let callers = Vec::from_iter(std::iter::from_fn(served).take(files)).len();
     assert!((65..files).contains(&callers), "{callers} callers");
     daemons.wait_for("a free connection for another caller", async |_| served()).await;
-    assert_eq!(address.ask("kv/put", json!({"key": "a"}))["header"]["revision"], "2");
+    assert_eq!(JsonClient::new(&address).ask("kv/put", json!({"key": "a"})).await["header"]["revision"], "2");
     gateway.kill().unwrap();
     gateway.wait().unwrap();
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use synod_tests::Daemons;
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
 use super::users::operate;
 use crate::command::synod;
 
@@ -20,7 +20,7 @@ async fn a8_a_full_cluster_says_so_and_its_backup_has_the_limit() {
     operate(&daemons, &["put", "a", &value], "").await;
     has(operate(&daemons, &["admin", "limit", "--total-bytes", "1kB"], "").await, "of 1000 bytes");
     has(String::from_utf8_lossy(&synod(&daemons.file, &["put", "b", &value], b"").await.stderr), "is full");
-    has(gateway.ask("kv/put", json!({"key": "b", "value": value})), "database space exceeded");
+    has(gateway.ask("kv/put", json!({"key": "b", "value": value})).await, "database space exceeded");
     let backup = daemons.folder.join("backup");
     for arguments in [&["delete", "a"][..], &["put", "b", &value], &["backup", backup.to_str().unwrap()]] {
         operate(&daemons, arguments, "").await;

@@ -7,8 +7,10 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use synod_tests::Daemons;
 
-use super::servers::{Etcd, Gateway, Server};
+use super::program::Gateway;
+use crate::etcd::Etcd;
 use crate::json::HASHED;
+use crate::json_client::JsonClient;
 
 const CALLS: usize = 300;
 const PROTOS: &str = concat!(
@@ -99,13 +101,13 @@ impl Draw {
 
 /// A server, and root's token there.
 struct Side<'a> {
-    server: &'a dyn Server,
+    server: &'a JsonClient,
     token: String,
 }
 
 impl Side<'_> {
-    fn ask(&mut self, route: &str, ask: &Value) -> Value {
-        let mut answer = self.server.open_as(&self.token, route, ask.clone()).next().unwrap();
+    async fn ask(&mut self, route: &str, ask: &Value) -> Value {
+        let mut answer = self.server.open_as(&self.token, route, ask.clone()).await.next().await;
         if (route.starts_with("lock/") || route.starts_with("election/")) && !answer["code"].is_null() {
             // etcd gives every error of locks and elections the code UNKNOWN.
             answer["code"] = 2.into();
@@ -119,7 +121,7 @@ impl Side<'_> {
             self.token.clear();
         }
         if route == "auth/enable" {
-            let login = self.server.ask("auth/authenticate", json!({"name": "root", "password": "r"}));
+            let login = self.server.ask("auth/authenticate", json!({"name": "root", "password": "r"})).await;
             self.token = login["token"].as_str().unwrap().into();
         }
         if let Some(token) = answer.get_mut("token") {
@@ -143,7 +145,7 @@ impl Side<'_> {
             _ => None,
         };
         let Some(id) = chosen.map(Result::unwrap) else { return answer };
-        self.server.ask_as(&self.token, "lease/revoke", json!({"ID": id.to_string()}));
+        self.server.ask_as(&self.token, "lease/revoke", json!({"ID": id.to_string()})).await;
         let text = answer.to_string().replace(&format!("/{id:x}\""), "/ID\"");
         let id = format!("\"{id}\"");
         text.replace(&format!("\"ID\":{id}"), "\"ID\":0")
@@ -178,15 +180,14 @@ async fn every_field_of_auth_lease_lock_and_election_requests_is_answered_as_by_
     let Some(etcd) = Etcd::start("etcd-fields") else { return };
     let daemons = Daemons::formed("gateway-fields", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    let [mut theirs, mut ours] =
-        [&etcd as &dyn Server, &gateway].map(|server| Side { server, token: String::new() });
-    let mut both = |route: &str, ask: &Value| {
-        let (right, answer) = (theirs.ask(route, &for_etcd(route, ask)), ours.ask(route, ask));
+    let [mut theirs, mut ours] = [&*etcd, &*gateway].map(|server| Side { server, token: String::new() });
+    let mut both = async |route: &str, ask: &Value| {
+        let (right, answer) = (theirs.ask(route, &for_etcd(route, ask)).await, ours.ask(route, ask).await);
         assert_eq!(answer, right, "{route} {ask}");
         answer
     };
-    both("auth/user/add", &json!({"name": "root", "password": "r"}));
-    both("auth/user/grant", &json!({"user": "root", "role": "root"}));
+    both("auth/user/add", &json!({"name": "root", "password": "r"})).await;
+    both("auth/user/grant", &json!({"user": "root", "role": "root"})).await;
     let mut draw = Draw { random: StdRng::seed_from_u64(daemons.seed), leader: Value::Null };
     let mut without_password = Vec::new();
     for _ in 0..CALLS {
@@ -201,7 +202,7 @@ async fn every_field_of_auth_lease_lock_and_election_requests_is_answered_as_by_
         let queue = json!({"key": format!("{name}/"), "range_end": format!("{name}0")});
         match route {
             // These would wait for another lease's key, or for a leader.
-            "lock/lock" | "election/campaign" => _ = both("kv/deleterange", &queue),
+            "lock/lock" | "election/campaign" => _ = both("kv/deleterange", &queue).await,
             // etcd would make a key with a lease of its own.
             _ if lacks_lease && ask["leader"].is_object() && ask["leader"]["rev"].is_null() => continue,
             // etcd 3.4 crashes on this.
@@ -209,25 +210,25 @@ async fn every_field_of_auth_lease_lock_and_election_requests_is_answered_as_by_
             // etcd may list a range twice, if another one begins with the same key.
             "auth/role/grant" => {
                 let (role, Value::Object(mut range)) = (&ask["name"], ask["perm"].clone()) else { continue };
-                let grants = both("auth/role/get", &json!({"role": name}))["perm"].take();
+                let grants = both("auth/role/get", &json!({"role": name})).await["perm"].take();
                 let is_beside = |it: &Value| {
                     it["key"] == ask["perm"]["key"] && it["range_end"] != ask["perm"]["range_end"]
                 };
                 if grants.as_array().is_some_and(|grants| grants.iter().any(is_beside)) {
                     range.remove("permType");
                     range.insert("role".into(), role.clone());
-                    both("auth/role/revoke", &range.into());
+                    both("auth/role/revoke", &range.into()).await;
                 }
             }
-            "election/observe" if both("kv/range", &queue)["kvs"].is_null() => continue,
+            "election/observe" if both("kv/range", &queue).await["kvs"].is_null() => continue,
             // The manual lists how users without a password differ.
             "auth/authenticate" | "auth/user/changepw" if without_password.contains(&ask["name"]) => continue,
             _ => {}
         }
-        let answer = both(route, &ask);
+        let answer = both(route, &ask).await;
         match route {
             _ if !answer["code"].is_null() => {}
-            _ if lacks_lease => _ = both("kv/deleterange", &json!({"key": ask["leader"]["key"]})),
+            _ if lacks_lease => _ = both("kv/deleterange", &json!({"key": ask["leader"]["key"]})).await,
             "election/campaign" if !ask["lease"].is_null() => draw.leader = answer["leader"].clone(),
             "auth/user/add" if ask["options"]["no_password"] == true => {
                 without_password.push(ask["name"].clone())

@@ -16,7 +16,7 @@ use synod_gateway::api::v3lockpb::LockRequest;
 use synod_supervisor::resource_usage::ResourceUsage;
 use synod_tests::Daemons;
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
 use crate::backups::client;
 use crate::frames::{Call, Connection};
 
@@ -30,7 +30,7 @@ async fn cluster(name: &str, held_bytes: u64) -> Daemons {
 /// Runs `load` against a new gateway, and keeps what it returns while the memory is measured.
 async fn stays_small<T>(daemons: &Daemons, kind: &str, load: impl AsyncFnOnce(&Gateway) -> T) {
     let gateway = Gateway::start(&daemons.file);
-    gateway.ask("kv/range", json!({"key": "warm"}));
+    gateway.ask("kv/range", json!({"key": "warm"})).await;
     let resident = || ResourceUsage::of(gateway.process.id(), &daemons.folder).memory_bytes;
     let before = resident();
     let _unread = load(&gateway).await;
@@ -195,9 +195,9 @@ async fn i14_many_small_calls_of_each_kind_stay_within_the_quota() {
     })
     .await;
     stays_small(&daemons, "logins", async |gateway| {
-        super::random::log_in(gateway);
+        super::random::log_in(gateway).await;
         for name in 0..12 {
-            gateway.ask("auth/authenticate", json!({"name": name.to_string(), "password": "wrong"}));
+            gateway.ask("auth/authenticate", json!({"name": name.to_string(), "password": "wrong"})).await;
         }
     })
     .await;

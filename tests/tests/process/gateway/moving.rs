@@ -8,25 +8,27 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use synod_tests::{Block, Daemons, command, new_folder};
 
-use super::servers::{Etcd, Gateway, Server};
+use super::program::Gateway;
 use super::users::operate;
+use crate::etcd::Etcd;
+use crate::json_client::JsonClient;
 
 /// All keys, without the revision of the answer.
-fn all(server: &impl Server) -> Value {
-    let mut answer = server.ask("kv/range", json!({"key": "\0", "range_end": "\0"}));
+async fn all(server: &JsonClient) -> Value {
+    let mut answer = server.ask("kv/range", json!({"key": "\0", "range_end": "\0"})).await;
     assert!(answer["error"].is_null(), "{answer}");
     answer["kvs"].take()
 }
 
 /// Keys, values and leases.
-fn contents(server: &impl Server) -> Vec<Value> {
-    let all = all(server);
+async fn contents(server: &JsonClient) -> Vec<Value> {
+    let all = all(server).await;
     let kvs = all.as_array().into_iter().flatten();
     kvs.map(|kv| json!([kv["key"], kv["value"], kv["lease"]])).collect()
 }
 
-fn put(server: &impl Server, key: &str, value: &str, lease: u32) {
-    server.ask("kv/put", json!({"key": key, "value": value, "lease": lease}));
+async fn put(server: &JsonClient, key: &str, value: &str, lease: u32) {
+    server.ask("kv/put", json!({"key": key, "value": value, "lease": lease})).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,11 +36,12 @@ async fn an_import_copies_keys_and_leases_and_follows() {
     let Some(etcd) = Etcd::start("import-etcd") else { return };
     let daemons = Daemons::formed("import", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 60}));
-    etcd.ask("lease/grant", json!({"ID": 8, "TTL": 60}));
+    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 60})).await;
+    etcd.ask("lease/grant", json!({"ID": 8, "TTL": 60})).await;
     // More than are read at once.
-    (0..1_100)
-        .for_each(|number| put(&etcd, &format!("k{number}"), "old", if number % 9 == 0 { 7 } else { 0 }));
+    for number in 0..1_100 {
+        put(&etcd, &format!("k{number}"), "old", if number % 9 == 0 { 7 } else { 0 }).await;
+    }
     let import = command("synod-gateway")
         .args(["import", etcd.address(), "k", "--cluster"])
         .arg(&daemons.file)
@@ -47,18 +50,18 @@ async fn an_import_copies_keys_and_leases_and_follows() {
     let mut import = import.unwrap();
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
-    assert_eq!(contents(&gateway), contents(&etcd));
-    etcd.ask("lease/revoke", json!({"ID": 7}));
-    put(&etcd, "k1", "new", 8);
-    put(&etcd, "other", "not wanted", 0);
-    put(&etcd, "k", "last", 0);
+    assert_eq!(contents(&gateway).await, contents(&etcd).await);
+    etcd.ask("lease/revoke", json!({"ID": 7})).await;
+    put(&etcd, "k1", "new", 8).await;
+    put(&etcd, "other", "not wanted", 0).await;
+    put(&etcd, "k", "last", 0).await;
     daemons
         .wait_for("the last change", async |_| {
-            contents(&gateway).first().filter(|first| first[1] == "last").map(drop)
+            contents(&gateway).await.first().filter(|first| first[1] == "last").map(drop)
         })
         .await;
-    let wanted = contents(&etcd).into_iter().filter(|kv| kv[0] != "other");
-    assert_eq!(contents(&gateway), wanted.collect::<Vec<_>>());
+    let wanted = contents(&etcd).await.into_iter().filter(|kv| kv[0] != "other");
+    assert_eq!(contents(&gateway).await, wanted.collect::<Vec<_>>());
     kill_process(Pid::from_child(&import), Signal::INT).unwrap();
     assert!(import.wait().unwrap().success());
     // Once more would mix two copies.
@@ -84,18 +87,20 @@ async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_tw
         let output = compare.wait_with_output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
-    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 600}));
-    (0..9).for_each(|number| put(&etcd, &format!("k{}", number % 4), "old", 7));
+    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 600})).await;
+    for number in 0..9 {
+        put(&etcd, &format!("k{}", number % 4), "old", 7).await;
+    }
     let mut import = program("import");
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
-    etcd.ask("kv/deleterange", json!({"key": "k1", "range_end": "k3"}));
-    put(&etcd, "k3", "new", 0);
+    etcd.ask("kv/deleterange", json!({"key": "k1", "range_end": "k3"})).await;
+    put(&etcd, "k3", "new", 0).await;
     assert_eq!(compare(), (0, "same: 2 keys at revision 12, and 1 leases\n".into()));
     let gateway = Gateway::start(&daemons.file);
-    assert_eq!(all(&gateway), all(&etcd));
-    put(&gateway, "own", "", 0);
-    put(&etcd, "k3", "later", 0);
+    assert_eq!(all(&gateway).await, all(&etcd).await);
+    put(&gateway, "own", "", 0).await;
+    put(&etcd, "k3", "later", 0).await;
     assert!(lines.any(|line| line.contains("TWO STORES NOW")));
     let (code, printed) = compare();
     assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
@@ -110,14 +115,16 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
     let daemons = Daemons::formed("resume", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
     // What an earlier import has left.
-    ["changed", "gone", "same"].iter().for_each(|key| put(&gateway, key, "old", 0));
-    [("changed", "new"), ("new", "new"), ("same", "old")]
-        .iter()
-        .for_each(|(key, value)| put(&etcd, key, value, 0));
-    let wanted = contents(&etcd);
-    etcd.ask("auth/user/add", json!({"name": "root", "password": "p"}));
-    etcd.ask("auth/user/grant", json!({"user": "root", "role": "root"}));
-    etcd.ask("auth/enable", json!({}));
+    for key in ["changed", "gone", "same"] {
+        put(&gateway, key, "old", 0).await;
+    }
+    for (key, value) in [("changed", "new"), ("new", "new"), ("same", "old")] {
+        put(&etcd, key, value, 0).await;
+    }
+    let wanted = contents(&etcd).await;
+    etcd.ask("auth/user/add", json!({"name": "root", "password": "p"})).await;
+    etcd.ask("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    etcd.ask("auth/enable", json!({})).await;
     let keys = daemons.folder.join("keys");
     synod::certificates::make(&daemons.cluster, &keys, std::time::SystemTime::now()).unwrap();
     let [own, authority, client] =
@@ -144,7 +151,7 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");
-    assert_eq!((contents(&gateway), &all(&gateway)[2]["version"]), (wanted.clone(), &json!("1")));
+    assert_eq!((contents(&gateway).await, &all(&gateway).await[2]["version"]), (wanted.clone(), &json!("1")));
     // While it is away, etcd forgets its login, and a delete.
     kill_process(Pid::from_child(&import), Signal::STOP).unwrap();
     etcd.restart(&[]);
@@ -153,12 +160,12 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
     }
     kill_process(Pid::from_child(&import), Signal::CONT).unwrap();
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level again");
-    assert_eq!(contents(&gateway), wanted[1..]);
+    assert_eq!(contents(&gateway).await, wanted[1..]);
     assert!(import.wait().unwrap().success());
 }
 
-#[test]
-fn a_member_starts_from_etcds_file_on_any_port_and_keeps_its_keys() {
+#[tokio::test]
+async fn a_member_starts_from_etcds_file_on_any_port_and_keeps_its_keys() {
     let folder = new_folder("etcds-file");
     let (file, any) = (folder.join("etcd.yml"), "http://127.0.0.1:0");
     let data = folder.join("data");
@@ -168,22 +175,24 @@ fn a_member_starts_from_etcds_file_on_any_port_and_keeps_its_keys() {
     std::fs::write(&file, text).unwrap();
     for revision in ["2", "3"] {
         let member = Gateway::like_etcd(&["--config-file", file.to_str().unwrap()]);
-        let listed = &member.ask("cluster/member/list", json!({}))["members"][0];
+        let listed = &member.ask("cluster/member/list", json!({})).await["members"][0];
         assert_eq!(
             json!([listed["name"], listed["clientURLs"]]),
             json!(["m", [format!("http://{}", member.address())]])
         );
-        let puts = |count: u32| {
+        let puts = async |count: u32| {
             let puts =
                 Value::from_iter((0..count).map(|key| json!({"request_put": {"key": key.to_string()}})));
-            member.ask("kv/txn", json!({"success": puts}))
+            member.ask("kv/txn", json!({"success": puts})).await
         };
-        assert_eq!(puts(301)["code"], 3);
+        assert_eq!(puts(301).await["code"], 3);
         // So many are refused until a new leader has heard that all learners can do them.
         let began = std::time::Instant::now();
-        let done = std::iter::repeat_with(|| puts(300))
-            .find(|done| done["code"] != 3 || began.elapsed() > synod_tests::DEADLINE);
-        assert_eq!(done.unwrap()["header"]["revision"], revision);
+        let mut done = puts(300).await;
+        while done["code"] == 3 && began.elapsed() <= synod_tests::DEADLINE {
+            done = puts(300).await;
+        }
+        assert_eq!(done["header"]["revision"], revision);
     }
     let _removed = std::fs::remove_dir_all(folder);
 }
@@ -209,17 +218,17 @@ async fn a_snapshot_is_one_of_etcds_own() {
     let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("snapshot", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    gateway.ask("lease/grant", json!({"ID": 7, "TTL": 60}));
+    gateway.ask("lease/grant", json!({"ID": 7, "TTL": 60})).await;
     // Small and large values, many in one revision, and a deletion at the end.
     let puts = |range: std::ops::Range<u32>| -> Vec<Value> {
         range.map(|number| json!({"request_put": {"key": format!("k{number}"), "value": "v".repeat(number as usize)}})).collect()
     };
     for begin in [0, 100, 200] {
-        gateway.ask("kv/txn", json!({"success": puts(begin..begin + 100)}));
+        gateway.ask("kv/txn", json!({"success": puts(begin..begin + 100)})).await;
     }
-    put(&gateway, "long", &"long ".repeat(5_000), 7);
-    put(&gateway, "long", &"longer ".repeat(5_000), 7);
-    gateway.ask("kv/deleterange", json!({"key": "k7"}));
+    put(&gateway, "long", &"long ".repeat(5_000), 7).await;
+    put(&gateway, "long", &"longer ".repeat(5_000), 7).await;
+    gateway.ask("kv/deleterange", json!({"key": "k7"})).await;
     let folder = new_folder("snapshot-etcd");
     let file = folder.join("db");
     let is_done = |server: &str, line: &str| {
@@ -256,18 +265,18 @@ async fn a_snapshot_is_one_of_etcds_own() {
     ] {
         assert!(is_done(etcd.address(), allowed) && is_done(gateway.address(), allowed), "{allowed}");
     }
-    assert_eq!(all(&etcd), all(&gateway));
-    let revision = |server: &dyn Fn(&str, Value) -> Value| {
-        server("kv/range", json!({"key": "k1"}))["header"]["revision"].take()
+    assert_eq!(all(&etcd).await, all(&gateway).await);
+    let revision = async |server: &JsonClient| {
+        server.ask("kv/range", json!({"key": "k1"})).await["header"]["revision"].take()
     };
-    assert_eq!(revision(&|call, ask| etcd.ask(call, ask)), revision(&|call, ask| gateway.ask(call, ask)));
-    let lease = etcd.ask("lease/timetolive", json!({"ID": 7, "keys": true}));
+    assert_eq!(revision(&etcd).await, revision(&gateway).await);
+    let lease = etcd.ask("lease/timetolive", json!({"ID": 7, "keys": true})).await;
     assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!("60"), &json!(["long"])));
 
     // The way back, with changes that etcd itself has filed.
-    put(&etcd, "k1", "changed", 7);
-    etcd.ask("kv/deleterange", json!({"key": "k2", "range_end": "k3"}));
-    let kept = all(&etcd);
+    put(&etcd, "k1", "changed", 7).await;
+    etcd.ask("kv/deleterange", json!({"key": "k2", "range_end": "k3"})).await;
+    let kept = all(&etcd).await;
     assert!(is_done(etcd.address(), "auth enable"));
     let back = daemons.folder.join("back.db");
     etcdctl(
@@ -292,7 +301,7 @@ async fn a_snapshot_is_one_of_etcds_own() {
     for allowed in ["--user ann:a get k1", "--user root:r auth disable"] {
         assert!(is_done(moved.address(), allowed), "{allowed}");
     }
-    assert_eq!(all(&moved), kept);
+    assert_eq!(all(&moved).await, kept);
 }
 
 #[test]
@@ -352,8 +361,8 @@ fn clients_come_with_the_certificates_that_their_etcd_had() {
     assert!(!put(&["--cacert", &authority]).unwrap().status.success(), "it signs its certificate itself");
 }
 
-#[test]
-fn three_members_start_with_etcds_flags() {
+#[tokio::test]
+async fn three_members_start_with_etcds_flags() {
     let (ports, folder) = (Block::claim(), new_folder("like-etcd"));
     let urls: Vec<String> = ports.addresses().map(|address| format!("http://{address}")).collect();
     let all = format!("a={},b={},c={}", urls[0], urls[1], urls[2]);
@@ -372,13 +381,13 @@ fn three_members_start_with_etcds_flags() {
             .map(|(name, number)| scope.spawn(move || start(name, number)));
         starts.collect::<Vec<_>>().into_iter().map(|one| one.join().unwrap()).collect::<Vec<_>>()
     });
-    put(&members[0], "hello", "world", 0);
+    put(&members[0], "hello", "world", 0).await;
     let mut members = members.into_iter();
     // Its processes end with it, and two of three are a quorum.
     drop(members.next());
     let rest: Vec<_> = members.collect();
     for member in &rest {
-        assert_eq!(contents(member), [json!(["hello", "world", null])]);
+        assert_eq!(contents(member).await, [json!(["hello", "world", null])]);
     }
     drop(rest);
     // Processes that still end may write there; nobody is hurt if it stays.

@@ -13,7 +13,7 @@ use synod_protocol::{AcceptorId, LearnerId, ProposerId};
 use synod_tests::{DEADLINE, Daemons};
 use tokio::time::timeout;
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
 use crate::frames::Connection;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,8 +52,8 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     let health: HealthCheckResponse = etcd.unary("/grpc.health.v1.Health/Check", ()).await.unwrap();
     assert_eq!(health.status, 1);
     let create = json!({"create_request": {"key": "a"}});
-    let mut patient = gateway.open("watch", create.clone());
-    assert_eq!(patient.next().unwrap()["result"]["created"], true);
+    let mut patient = gateway.open("watch", create.clone()).await;
+    assert_eq!(patient.next().await["result"]["created"], true);
     let hasty = etcd.stream::<WatchRequest, WatchResponse>("/etcdserverpb.Watch/Watch", stream::pending());
     let mut hasty = hasty.await.unwrap();
     daemons.kill(ProposerId(1));
@@ -80,15 +80,18 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
         let line = metrics.lines().find(|line| line.starts_with(name)).unwrap();
         assert!(line.ends_with(count), "{line}");
     }
-    assert_eq!(gateway.ask("maintenance/status", json!({}))["errors"], json!(["etcdserver: no leader"]));
-    let mut new = gateway.open("watch", create);
-    assert_eq!(new.next().unwrap()["result"], json!({"header": {"revision": "1"}, "created": true}));
+    assert_eq!(
+        gateway.ask("maintenance/status", json!({})).await["errors"],
+        json!(["etcdserver: no leader"])
+    );
+    let mut new = gateway.open("watch", create).await;
+    assert_eq!(new.next().await["result"], json!({"header": {"revision": "1"}, "created": true}));
     // A resumed watch waits if its token can't be checked, and if there is no learner.
     let resume = json!({"create_request": {"key": "a", "start_revision": 1}});
-    let (address, same) = (gateway.address().to_string(), resume.clone());
-    let with_token = std::thread::spawn(move || address.open_as("unknown", "watch", same));
+    let (client, same) = (gateway.clone(), resume.clone());
+    let with_token = tokio::spawn(async move { client.open_as("unknown", "watch", same).await });
     daemons.kill(LearnerId(1));
-    let mut resumed = gateway.open("watch", resume);
+    let mut resumed = gateway.open("watch", resume).await;
     silent.set_read_timeout(Some(DEADLINE)).unwrap();
     assert_eq!(silent.read(&mut [0]).unwrap(), 0, "a connection that says nothing is closed");
 
@@ -96,11 +99,11 @@ async fn without_a_leader_clients_get_an_error_and_probes_are_answered() {
     daemons.wait_for("health", async |_| page("/health")).await;
     idle.set_nonblocking(true).unwrap();
     assert!(idle.read_to_end(&mut Vec::new()).is_err(), "a client that has made no call yet stays");
-    gateway.ask("kv/put", json!({"key": "a"}));
-    assert_eq!(resumed.next().unwrap()["result"]["created"], true);
-    let mut with_token = with_token.join().unwrap();
-    assert_eq!(with_token.next().unwrap()["result"]["created"], true);
+    gateway.ask("kv/put", json!({"key": "a"})).await;
+    assert_eq!(resumed.next().await["result"]["created"], true);
+    let mut with_token = with_token.await.unwrap();
+    assert_eq!(with_token.next().await["result"]["created"], true);
     for mut watch in [patient, new, resumed, with_token] {
-        assert_eq!(watch.next().unwrap()["result"]["events"][0]["kv"]["key"], "a");
+        assert_eq!(watch.next().await["result"]["events"][0]["kv"]["key"], "a");
     }
 }

@@ -5,11 +5,14 @@ mod watches;
 
 use std::time::{Duration, Instant};
 
+use futures::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 use synod_protocol::AcceptorId;
 use synod_tests::{DEADLINE, Daemons};
 
-use super::servers::{Etcd, Gateway, Server, Stream};
+use super::program::Gateway;
+use crate::etcd::Etcd;
+use crate::json_client::{JsonClient, Stream};
 use draw::Draw;
 use watches::{Heard, sweep};
 
@@ -21,7 +24,7 @@ const LAST: &str = "z";
 
 /// etcd and the gateway, each with the tokens of root, of a user with some rights, and of nobody.
 struct Pair {
-    servers: [(String, [String; 3]); 2],
+    servers: [(JsonClient, [String; 3]); 2],
     draw: Draw,
     /// The revision of the latest compaction.
     compacted: i64,
@@ -33,44 +36,42 @@ async fn random_calls_are_answered_as_by_etcd() {
     let Some(etcd) = Etcd::start("etcd-random") else { return };
     let mut daemons = Daemons::formed("gateway-random", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    let servers = [etcd.address(), gateway.address()].map(String::from);
     let mut pair = Pair {
-        servers: servers.map(|at| (at.clone(), log_in(&at))),
+        servers: [(etcd.clone(), log_in(&etcd).await), (gateway.clone(), log_in(&gateway).await)],
         draw: Draw::new(daemons.seed),
         compacted: 0,
     };
-    pair.compare_calls();
-    pair.compare_watches(true);
+    pair.compare_calls().await;
+    pair.compare_watches(true).await;
 
     // A second member that never starts costs etcd its quorum.
-    let added =
-        etcd.ask_as(&pair.servers[0].1[0], "cluster/member/add", json!({"peerURLs": [etcd.unused_url()]}));
+    let added = etcd
+        .ask_as(&pair.servers[0].1[0], "cluster/member/add", json!({"peerURLs": [etcd.unused_url()]}))
+        .await;
     assert!(added["members"].is_array(), "{added}");
     daemons.kill(AcceptorId(1));
-    std::thread::scope(|threads| {
-        for _ in 0..CALLS_WITHOUT_QUORUM {
-            let (call, ask) =
-                if pair.draw.one_in(4) { ("kv/txn", pair.draw.read_only_txn()) } else { pair.draw.call() };
-            let is_empty = |branch: &str| ask[branch].as_array().is_none_or(Vec::is_empty);
-            // The manual lists both as differences.
-            if call.starts_with("lease/") || (call == "kv/txn" && is_empty("success") && is_empty("failure"))
-            {
-                continue;
-            }
-            let (who, servers) = (pair.caller(call, &ask), pair.servers.clone());
-            threads.spawn(move || compare_without_quorum(&servers, who, call, &ask));
+    let mut calls = Vec::new();
+    for _ in 0..CALLS_WITHOUT_QUORUM {
+        let (call, ask) =
+            if pair.draw.one_in(4) { ("kv/txn", pair.draw.read_only_txn()) } else { pair.draw.call() };
+        let is_empty = |branch: &str| ask[branch].as_array().is_none_or(Vec::is_empty);
+        // The manual lists both as differences.
+        if call.starts_with("lease/") || (call == "kv/txn" && is_empty("success") && is_empty("failure")) {
+            continue;
         }
-        pair.compare_watches(false);
-    });
+        let (who, servers) = (pair.caller(call, &ask), pair.servers.clone());
+        calls.push(async move { compare_without_quorum(&servers, who, call, &ask).await });
+    }
+    tokio::join!(join_all(calls), pair.compare_watches(false));
 }
 
-fn compare_without_quorum(servers: &[(String, [String; 3]); 2], who: usize, call: &str, ask: &Value) {
-    let [right, answer] = std::thread::scope(|threads| {
-        let asked = servers
-            .each_ref()
-            .map(|(at, tokens)| threads.spawn(|| at.ask_as(&tokens[who], call, ask.clone())));
-        asked.map(|asked| asked.join().unwrap())
-    });
+async fn compare_without_quorum(
+    servers: &[(JsonClient, [String; 3]); 2],
+    who: usize,
+    call: &str,
+    ask: &Value,
+) {
+    let (right, answer) = ask_both(servers, who, call, ask).await;
     // UNAVAILABLE, or in etcd 3.4 also UNKNOWN. A gateway refuses a missing login only later.
     let is_unavailable = right["code"] == 14 || right["code"] == 2;
     if !(answer["code"] == 14 && (is_unavailable || (who == 2 && right["code"] == 3))) {
@@ -78,10 +79,20 @@ fn compare_without_quorum(servers: &[(String, [String; 3]); 2], who: usize, call
     }
 }
 
+/// The answers of etcd and of the gateway.
+async fn ask_both(
+    servers: &[(JsonClient, [String; 3]); 2],
+    who: usize,
+    call: &str,
+    ask: &Value,
+) -> (Value, Value) {
+    let [etcd, gateway] = servers.each_ref().map(|(at, tokens)| at.ask_as(&tokens[who], call, ask.clone()));
+    tokio::join!(etcd, gateway)
+}
+
 impl Pair {
-    fn ask(&mut self, who: usize, call: &str, ask: Value) {
-        let [right, answer] =
-            self.servers.each_ref().map(|(at, tokens)| at.ask_as(&tokens[who], call, ask.clone()));
+    async fn ask(&mut self, who: usize, call: &str, ask: Value) {
+        let (right, answer) = ask_both(&self.servers, who, call, &ask).await;
         assert_eq!(answer, right, "caller {who}: {call} {ask}");
         if let Some(revision) = answer["header"]["revision"].as_str() {
             self.draw.revision = revision.parse().unwrap();
@@ -99,59 +110,66 @@ impl Pair {
         }
     }
 
-    fn ask_random(&mut self, may_compact: bool) {
+    async fn ask_random(&mut self, may_compact: bool) {
         let (call, ask) = self.draw.call();
         if may_compact || call != "kv/compaction" {
             let who = self.caller(call, &ask);
-            self.ask(who, call, ask);
+            self.ask(who, call, ask).await;
         }
     }
 
     /// Compares calls, and a watch of all their changes.
-    fn compare_calls(&mut self) {
+    async fn compare_calls(&mut self) {
         let all =
             json!({"create_request": {"key": "\0", "range_end": "\0", "prev_kv": true, "fragment": true}});
-        let heard = self.servers.each_ref().map(|(at, tokens)| {
-            let mut stream = at.open_as(&tokens[0], "watch", all.clone());
-            assert_eq!(stream.next().unwrap()["result"]["created"], true);
-            std::thread::spawn(move || events(stream))
-        });
+        let mut heard = Vec::new();
+        for (at, tokens) in &self.servers {
+            let mut stream = at.open_as(&tokens[0], "watch", all.clone()).await;
+            assert_eq!(stream.next().await["result"]["created"], true);
+            heard.push(tokio::spawn(events(stream)));
+        }
         let expiry_at = self.draw.below(CALLS as u32) as usize;
         for number in 0..CALLS {
-            self.ask_random(true);
+            self.ask_random(true).await;
             if number == expiry_at {
                 let puts = [self.draw.key(), "e"].map(|key| json!({"request_put": {"key": key, "lease": 9}}));
-                self.servers
-                    .iter()
-                    .for_each(|(at, tokens)| let_expire(at, &tokens[0], &json!({"success": puts})));
+                for (at, tokens) in &self.servers {
+                    let_expire(at, &tokens[0], &json!({"success": puts})).await;
+                }
             }
         }
         for key in ["1", "2", "3"] {
             let value = "v".repeat(300_000 + self.draw.below(600_000) as usize);
-            self.ask(0, "kv/put", json!({"key": key, "value": value}));
+            self.ask(0, "kv/put", json!({"key": key, "value": value})).await;
         }
-        self.ask(0, "kv/deleterange", json!({"key": "1", "range_end": "4"}));
-        self.ask(0, "kv/put", json!({"key": LAST}));
-        self.ask(0, "kv/deleterange", json!({"key": LAST}));
+        self.ask(0, "kv/deleterange", json!({"key": "1", "range_end": "4"})).await;
+        self.ask(0, "kv/put", json!({"key": LAST})).await;
+        self.ask(0, "kv/deleterange", json!({"key": LAST})).await;
         // Both have delivered the same changes, though perhaps not cut into the same replies.
-        let [right, answer] = heard.map(|heard| heard.join().unwrap());
-        assert!(answer == right, "the watches of all keys differ");
+        let heard = try_join_all(heard).await.unwrap();
+        assert!(heard[0] == heard[1], "the watches of all keys differ");
     }
 
     /// Compares a stream of random watches. Without new writes, they get only history.
-    fn compare_watches(&mut self, with_writes: bool) {
+    async fn compare_watches(&mut self, with_writes: bool) {
         let requests = watches::requests(&mut self.draw, self.compacted);
-        let begun = self.servers.each_ref().map(|(at, tokens)| {
-            let mut stream = at.open_as(&tokens[0], "watch", requests.clone().into());
-            (Heard::replies(&mut stream), stream)
-        });
-        if with_writes {
-            (0..CALLS / 6).for_each(|_| self.ask_random(false));
-            sweep().for_each(|(call, ask)| self.ask(0, call, ask));
+        let mut begun = Vec::new();
+        for (at, tokens) in &self.servers {
+            let mut stream = at.open_as(&tokens[0], "watch", requests.clone().into()).await;
+            begun.push((Heard::replies(&mut stream).await, stream));
         }
-        let [right, answer] =
-            begun.map(|(heard, stream)| heard.finish(stream, &requests, self.draw.revision));
-        answer.assert_same(&right, &Value::from(requests).to_string());
+        if with_writes {
+            for _ in 0..CALLS / 6 {
+                self.ask_random(false).await;
+            }
+            for (call, ask) in sweep() {
+                self.ask(0, call, ask).await;
+            }
+        }
+        let heard =
+            begun.into_iter().map(|(heard, stream)| heard.finish(stream, &requests, self.draw.revision));
+        let heard = join_all(heard).await;
+        heard[1].assert_same(&heard[0], &Value::from(requests).to_string());
     }
 }
 
@@ -167,47 +185,49 @@ fn is_judged_alike(ask: &Value) -> bool {
 }
 
 /// Switches logins on. Returns the tokens of root, of a user, and of nobody.
-pub(super) fn log_in(server: &dyn Server) -> [String; 3] {
+pub(super) async fn log_in(server: &JsonClient) -> [String; 3] {
     for name in ["root", "user"] {
-        server.ask("auth/role/add", json!({"name": name}));
-        server.ask("auth/user/add", json!({"name": name, "password": "p"}));
-        server.ask("auth/user/grant", json!({"user": name, "role": name}));
+        server.ask("auth/role/add", json!({"name": name})).await;
+        server.ask("auth/user/add", json!({"name": name, "password": "p"})).await;
+        server.ask("auth/user/grant", json!({"user": name, "role": name})).await;
     }
     for (right, key, end) in [("READ", "a", "b"), ("READWRITE", "b", "d")] {
-        server.ask(
-            "auth/role/grant",
-            json!({"name": "user", "perm": {"permType": right, "key": key, "range_end": end}}),
-        );
+        server
+            .ask(
+                "auth/role/grant",
+                json!({"name": "user", "perm": {"permType": right, "key": key, "range_end": end}}),
+            )
+            .await;
     }
-    server.ask("auth/enable", json!({}));
-    let token = |name| {
-        server.ask("auth/authenticate", json!({"name": name, "password": "p"}))["token"]
+    server.ask("auth/enable", json!({})).await;
+    let token = async |name| {
+        server.ask("auth/authenticate", json!({"name": name, "password": "p"})).await["token"]
             .as_str()
             .unwrap()
             .into()
     };
-    [token("root"), token("user"), String::new()]
+    [token("root").await, token("user").await, String::new()]
 }
 
 /// Puts keys with the shortest lease, and waits for its end.
-fn let_expire(server: &dyn Server, token: &str, puts: &Value) {
+async fn let_expire(server: &JsonClient, token: &str, puts: &Value) {
     let began = Instant::now();
     let mut is_put = false;
-    while !is_put || !server.ask_as(token, "kv/range", json!({"key": "e"}))["kvs"].is_null() {
+    while !is_put || !server.ask_as(token, "kv/range", json!({"key": "e"})).await["kvs"].is_null() {
         if !is_put {
-            server.ask_as(token, "lease/grant", json!({"ID": 9, "TTL": 1}));
-            is_put = server.ask_as(token, "kv/txn", puts.clone())["succeeded"] == true;
+            server.ask_as(token, "lease/grant", json!({"ID": 9, "TTL": 1})).await;
+            is_put = server.ask_as(token, "kv/txn", puts.clone()).await["succeeded"] == true;
         }
         assert!(began.elapsed() < DEADLINE, "the lease doesn't end");
-        std::thread::sleep(Duration::from_millis(100));
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// The events of a watch, up to the first one of the last key.
-fn events(mut stream: Stream) -> Vec<Value> {
+async fn events(mut stream: Stream) -> Vec<Value> {
     let mut all: Vec<Value> = Vec::new();
     loop {
-        let answer = stream.next().expect("the stream goes on")["result"].take();
+        let answer = stream.next().await["result"].take();
         for event in answer["events"].as_array().unwrap_or_else(|| panic!("{answer}")) {
             all.push(event.clone());
             if event["kv"]["key"] == LAST {

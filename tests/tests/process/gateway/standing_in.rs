@@ -11,7 +11,8 @@ use serde_json::json;
 use synod_protocol::AcceptorId;
 use synod_tests::{DEADLINE, Daemons, new_folder};
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
+use crate::json_client::JsonClient;
 
 /// The metrics of etcd's dashboard and alerts that one put and one scrape make positive.
 const POSITIVE: &str = "etcd_disk_backend_commit_duration_seconds_bucket etcd_disk_wal_fsync_duration_seconds_bucket \
@@ -43,13 +44,13 @@ fn rises_above(gateway: &Gateway, name: &str, least: f64) -> f64 {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn etcds_metrics_follow_the_cluster_and_a_stopping_gateway_answers_its_calls() {
     let mut daemons = Daemons::formed("etcd-metrics", (3, 2, 1)).await;
     let (leader, _) = daemons.wait_for_leader().await;
     let [gateway, stopping] = [(); 2].map(|()| Gateway::start(&daemons.file));
     for gateway in [&gateway, &stopping] {
-        gateway.ask("kv/put", json!({"key": "a", "value": "1"}));
+        gateway.ask("kv/put", json!({"key": "a", "value": "1"})).await;
     }
     POSITIVE.split(' ').for_each(|name| _ = rises_above(&gateway, name, 0.0));
     let changes = rises_above(&gateway, "etcd_server_leader_changes_seen_total", 0.0);
@@ -62,18 +63,20 @@ async fn etcds_metrics_follow_the_cluster_and_a_stopping_gateway_answers_its_cal
     // Without a quorum a put waits for its deadline. `ask` panics if it gets no answer then.
     daemons.kill(AcceptorId(2));
     let puts = [&gateway, &stopping].map(|gateway| {
-        let address = gateway.address().to_string();
-        let put = std::thread::spawn(move || address.ask("kv/put", json!({"key": "a", "value": "2"})));
+        let client = JsonClient::clone(gateway);
+        let put = tokio::spawn(async move { client.ask("kv/put", json!({"key": "a", "value": "2"})).await });
         rises_above(gateway, "etcd_server_proposals_pending", 0.0);
         put
     });
     assert!(Command::new("kill").arg(stopping.process.id().to_string()).status().unwrap().success());
     rises_above(&gateway, "etcd_server_proposals_failed_total", 0.0);
-    puts.into_iter().for_each(|put| assert_eq!(put.join().unwrap()["code"], 14));
+    for put in puts {
+        assert_eq!(put.await.unwrap()["code"], 14);
+    }
 }
 
-#[test]
-fn addresses_mean_what_they_mean_to_etcd() {
+#[tokio::test]
+async fn addresses_mean_what_they_mean_to_etcd() {
     let folder = new_folder("like-etcd-addresses");
     // A socket's name is short, but the directory's may be long.
     let directory = std::fs::File::open(&folder).unwrap();
@@ -84,7 +87,7 @@ fn addresses_mean_what_they_mean_to_etcd() {
     let (data, urls) = (folder.join("data"), format!("http://127.0.0.1:0,unix://{socket},"));
     let flags = ["--data-dir", data.to_str().unwrap(), "--listen-client-urls", &urls];
     let member = Gateway::like_etcd(&[&flags[..], &["--listen-peer-urls", "unix://peer:0"]].concat());
-    member.ask("kv/put", json!({"key": "a", "value": "1"}));
+    member.ask("kv/put", json!({"key": "a", "value": "1"})).await;
     let page = get(UnixStream::connect(&socket).unwrap(), "/metrics");
     assert!(page.contains("etcd_debugging_mvcc_keys_total 1"), "{page}");
 }

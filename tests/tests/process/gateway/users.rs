@@ -9,7 +9,7 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 use synod_tests::Daemons;
 
-use super::servers::{Gateway, Server};
+use super::program::Gateway;
 use crate::command::synod;
 
 /// What no log, metric or page may show.
@@ -120,21 +120,22 @@ async fn a7_a_login_counts_at_every_gateway_and_shows_nowhere() {
         operate(&daemons, arguments, "open sesame\n").await;
     }
     let [one, other] = [Gateway::start(&daemons.file), Gateway::start(&daemons.file)];
-    let login = one.ask("auth/authenticate", json!({ "name": "app", "password": "open sesame" }));
+    let login = one.ask("auth/authenticate", json!({ "name": "app", "password": "open sesame" })).await;
     let token = login["token"].as_str().unwrap_or_else(|| panic!("{login}"));
     for gateway in [&one, &other] {
-        let get = |token: &str, key: &str| gateway.ask_as(token, "kv/range", json!({ "key": key }));
-        assert_eq!(get(token, "config/a")["count"], "1");
-        assert_eq!(get(token, "other")["code"], 7);
-        assert_ne!(get("", "config/a")["code"], Value::Null);
-        assert_eq!(get(&format!("Bearer {token}"), "config/a")["count"], "1");
+        let get =
+            async |token: &str, key: &str| gateway.ask_as(token, "kv/range", json!({ "key": key })).await;
+        assert_eq!(get(token, "config/a").await["count"], "1");
+        assert_eq!(get(token, "other").await["code"], 7);
+        assert_ne!(get("", "config/a").await["code"], Value::Null);
+        assert_eq!(get(&format!("Bearer {token}"), "config/a").await["count"], "1");
         for call in ["cluster/member/list", "maintenance/status"] {
-            assert_eq!(gateway.ask(call, json!({}))["code"], 3);
-            assert_eq!(gateway.ask_as(token, call, json!({}))["code"], Value::Null);
+            assert_eq!(gateway.ask(call, json!({})).await["code"], 3);
+            assert_eq!(gateway.ask_as(token, call, json!({})).await["code"], Value::Null);
         }
         let forged = token.replacen(&hex("app"), &hex("root"), 1);
         assert_ne!(forged, token);
-        assert_eq!(get(&forged, "other")["code"], 16, "somebody else's name with the same seal");
+        assert_eq!(get(&forged, "other").await["code"], 16, "somebody else's name with the same seal");
     }
     let logs: String = daemons.nodes().into_iter().map(|node| daemons.log(node)).collect();
     assert!(logs.contains("changed who may do what"), "{logs}");

@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::site::{GATEWAY, Site, Unit};
+use super::units::{GATEWAY, Unit, Units};
 use super::{How, Meanwhile, Victim, When};
 
 const LASTS: Duration = Duration::from_secs(10);
@@ -22,102 +22,103 @@ const FIRST_PUTS: usize = 12;
 
 /// Returns how long after the fault a put had succeeded, and how often the victim has ended.
 pub(super) fn run(victim: Victim, how: How, when: When, meanwhile: Meanwhile) -> (Duration, u32) {
-    let (mut site, mut load) = (Site::formed(victim, how), Load::default());
-    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "a put before the fault"));
+    let (mut units, mut load) = (Units::formed(victim, how), Load::default());
+    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut units, "a put before the fault"));
     if when != When::InService {
-        site.victim().kill();
+        units.victim().kill();
     }
-    let flood = begin(&mut site, how);
+    let flood = begin(&mut units, how);
     let (began, before, mut rounds) = (Instant::now(), load.acknowledged.len(), 0);
-    site.wait_for("the fault to strike, and to have its effect", |site| {
+    units.wait_for("the fault to strike, and to have its effect", |units| {
         if began.elapsed() >= rounds * PACE {
             rounds += 1;
-            load.step(site);
+            load.step(units);
             if rounds % 4 == 0 {
                 // A caller, for a process that would need no new connection.
-                drop(knock(site));
+                drop(knock(units));
                 if when == When::AtManyStarts {
-                    site.victim().kill();
+                    units.victim().kill();
                 }
             }
         }
         let has_effect = match meanwhile {
             Meanwhile::Serves => load.acknowledged.len() > before,
-            Meanwhile::Ends => site.victim().ends > 0,
+            Meanwhile::Ends => units.victim().ends > 0,
             Meanwhile::RunsOn | Meanwhile::Returns => true,
         };
-        began.elapsed() >= LASTS && has_effect && has_struck(site, how, &flood)
+        began.elapsed() >= LASTS && has_effect && has_struck(units, how, &flood)
     });
     drop(flood);
-    end(&mut site, how);
+    end(&mut units, how);
     let over = Instant::now();
-    load.succeed(&mut site, "a put after the fault");
-    let (took, ends) = (over.elapsed(), site.victim().ends);
+    load.succeed(&mut units, "a put after the fault");
+    let (took, ends) = (over.elapsed(), units.victim().ends);
     // The victim writes beyond its preallocated space, and its disk has everything too.
-    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut site, "more puts"));
-    site.units.iter_mut().for_each(Unit::kill);
-    load.succeed(&mut site, "a put after all were killed");
-    for (index, unit) in site.units.iter().enumerate() {
-        let may_end = index == site.victim && matches!(meanwhile, Meanwhile::Returns | Meanwhile::Ends);
+    (0..FIRST_PUTS).for_each(|_| load.succeed(&mut units, "more puts"));
+    units.all.iter_mut().for_each(Unit::kill);
+    load.succeed(&mut units, "a put after all were killed");
+    for (index, unit) in units.all.iter().enumerate() {
+        let may_end = index == units.victim && matches!(meanwhile, Meanwhile::Returns | Meanwhile::Ends);
         assert!(may_end || unit.ends == 0, "process {index} has ended");
     }
-    for entry in fs::read_dir(site.folder.join("l1")).unwrap() {
+    for entry in fs::read_dir(units.daemons.folder.join("l1")).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("unusable"), "a sound file was set aside: {name:?}");
     }
     (took, ends)
 }
 
-fn knock(site: &Site) -> Option<TcpStream> {
-    TcpStream::connect_timeout(&site.address(site.victim).parse().unwrap(), LASTS).ok()
+fn knock(units: &Units) -> Option<TcpStream> {
+    TcpStream::connect_timeout(&units.address(units.victim).parse().unwrap(), LASTS).ok()
 }
 
 /// Starts the fault. Returns the connections of a flood.
-fn begin(site: &mut Site, how: How) -> Vec<TcpStream> {
-    let data = site.data();
+fn begin(units: &mut Units, how: How) -> Vec<TcpStream> {
+    let data = units.data();
     match how {
-        How::Calls(..) | How::Unconfigured => site.switch.set(true),
+        How::Calls(..) | How::Unconfigured => units.switch.set(true),
         How::Away => {
             fs::create_dir(data.with_extension("away")).unwrap();
-            exchange(site);
+            exchange(units);
         }
         How::Unlocked => fs::remove_file(data.join("LOCK")).unwrap(),
-        How::Flood => return (0..110).map(|_| knock(site).unwrap()).collect(),
+        How::Flood => return (0..110).map(|_| knock(units).unwrap()).collect(),
         How::Moved => {
             symlink("127.0.0.2", data.with_extension("new")).unwrap();
             fs::rename(data.with_extension("new"), data.with_extension("test")).unwrap();
         }
-        How::Stopped => site.victim().signal(Signal::STOP),
+        How::Stopped => units.victim().signal(Signal::STOP),
     }
     Vec::new()
 }
 
-fn has_struck(site: &Site, how: How, flood: &[TcpStream]) -> bool {
+fn has_struck(units: &Units, how: How, flood: &[TcpStream]) -> bool {
     match how {
-        How::Calls(..) | How::Unconfigured => site.switch.has_struck(),
-        How::Away | How::Unlocked => site.data().join("LOCK").exists(),
+        How::Calls(..) | How::Unconfigured => units.switch.has_struck(),
+        How::Away | How::Unlocked => units.data().join("LOCK").exists(),
         How::Flood => flood.iter().any(|mut caller| {
             caller.set_nonblocking(true).unwrap();
             !caller.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
         }),
-        How::Moved => knock(site).is_some(),
+        How::Moved => knock(units).is_some(),
         // No process can escape that signal.
         How::Stopped => true,
     }
 }
 
-fn end(site: &mut Site, how: How) {
+fn end(units: &mut Units, how: How) {
     match how {
-        How::Calls(..) | How::Unconfigured => site.switch.set(false),
-        How::Away => exchange(site),
-        How::Stopped => site.victim().signal(Signal::CONT),
+        How::Calls(..) | How::Unconfigured => units.switch.set(false),
+        How::Away => exchange(units),
+        How::Stopped => units.victim().signal(Signal::CONT),
         How::Unlocked | How::Flood | How::Moved => {}
     }
 }
 
 /// Puts another directory at the victim's path in one step, as a mount does.
-fn exchange(site: &Site) {
-    renameat_with(CWD, site.data(), CWD, site.data().with_extension("away"), RenameFlags::EXCHANGE).unwrap();
+fn exchange(units: &Units) {
+    renameat_with(CWD, units.data(), CWD, units.data().with_extension("away"), RenameFlags::EXCHANGE)
+        .unwrap();
 }
 
 /// A client. In each round it puts a new key, and lists all. Keys are digits, read as base64.
@@ -145,11 +146,11 @@ impl Load {
     }
 
     /// Begins the next round, unless one is under way.
-    fn step(&mut self, site: &Site) {
+    fn step(&mut self, units: &Units) {
         self.check();
         if self.round.is_none() {
             self.rounds += 1;
-            let (address, key) = (site.address(GATEWAY), format!("{:08}", self.rounds));
+            let (address, key) = (units.address(GATEWAY), format!("{:08}", self.rounds));
             self.round = Some(std::thread::spawn(move || {
                 let put = call(&address, "put", json!({"key": key, "value": key.repeat(9)}));
                 (put.map(|_| key), call(&address, "range", json!({"key": "AA==", "range_end": "AA=="})))
@@ -158,12 +159,12 @@ impl Load {
     }
 
     /// Waits until a round that begins from here on has succeeded.
-    fn succeed(&mut self, site: &mut Site, what: &str) {
+    fn succeed(&mut self, units: &mut Units, what: &str) {
         let before = self.rounds;
-        site.wait_for(what, |site| {
+        units.wait_for(what, |units| {
             let has_succeeded = self.check() && self.rounds > before;
             if !has_succeeded {
-                self.step(site);
+                self.step(units);
             }
             has_succeeded
         });

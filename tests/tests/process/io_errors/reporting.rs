@@ -6,9 +6,10 @@ use rustix::io::Errno;
 use synod_protocol::{AcceptorId, LearnerId, NodeId};
 use synod_tests::{Daemons, command, connect};
 
-use super::site::{Switch, TUNING};
+use super::switch::Switch;
+use super::units::TUNING;
+use crate::http::get;
 use crate::learners::{put, wait_until_synced};
-use crate::metrics::get;
 
 const A1: NodeId = NodeId::Acceptor(AcceptorId(1));
 const L1: NodeId = NodeId::Learner(LearnerId(1));

@@ -9,7 +9,7 @@ use synod_client::{CallError, Consistency, Failure, Refusal};
 use synod_recovery::REVISION_BUMP;
 
 use super::*;
-use crate::gateway::servers::{Gateway, Server};
+use crate::gateway::program::Gateway;
 
 const LOADING: CallError = CallError::Failed(Failure::Refused(Refusal::Restoring));
 
@@ -53,7 +53,7 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         says(&synod(&daemons, "status", 0).await, &["2 keys so far", "`synod admin recover` again"]);
         says(&synod(&daemons, "backup half.backup", 1).await, &["isn't complete"]);
         says(&synod(&daemons, "admin limit", 0).await, &["of 30 bytes"]);
-        let status = Gateway::start(&daemons.file).ask("maintenance/status", json!({}));
+        let status = Gateway::start(&daemons.file).ask("maintenance/status", json!({})).await;
         assert_eq!(status["errors"], json!([Refusal::Restoring.to_string()]), "{status}");
 
         synod(&daemons, "admin limit --total-bytes off", 0).await;

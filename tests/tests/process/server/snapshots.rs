@@ -7,10 +7,10 @@ use serde_json::json;
 use synod_tests::{Block, new_folder};
 
 use super::{Process, run, until};
-use crate::gateway::servers::Server;
+use crate::json_client::JsonClient;
 
-#[test]
-fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
+#[tokio::test]
+async fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     if ["etcd", "etcdctl"].iter().any(|tool| Command::new(tool).arg("--help").output().is_err()) {
         return synod_tests::skip("etcd and etcdctl aren't there");
     }
@@ -47,7 +47,9 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
         let (is_done, text) = run(Command::new(tool), &folder, &line);
         assert!(is_done, "{text}");
     };
-    let keys = |index: usize| clients[index].ask("kv/range", json!({"key": "a"}))["kvs"].take();
+    let keys = async |index: usize| {
+        JsonClient::new(&clients[index]).ask("kv/range", json!({"key": "a"})).await["kvs"].take()
+    };
 
     // Only its value differs from the late snapshot.
     let etcd = real_etcd();
@@ -59,9 +61,9 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     let etcd = real_etcd();
     until("etcd", || etcdctl("put a first").0);
     assert!(etcdctl("snapshot save early.db").0);
-    let early = keys(0);
+    let early = keys(0).await;
     assert!(etcdctl("put a second").0 && etcdctl("snapshot save late.db").0);
-    let late = keys(0);
+    let late = keys(0).await;
     drop(etcd);
     let mut refused = start(0);
     assert_eq!(refused.exit_code(), Some(3));
@@ -77,9 +79,9 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     restore(1, "late.db", "m1");
     let members = [0, 1].map(start);
     members.iter().for_each(Process::ready);
-    assert_eq!(keys(1), late);
+    assert_eq!(keys(1).await, late);
     assert!(fs::read(folder.join("m0/member.etcd/snap/db")).unwrap() == database);
-    clients[0].ask("kv/put", json!({"key": "a", "value": "to be undone"}));
+    JsonClient::new(&clients[0]).ask("kv/put", json!({"key": "a", "value": "to be undone"})).await;
 
     let [first, second] = members;
     first.terminate();
@@ -93,7 +95,7 @@ fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     restore(1, "early.db", "m1");
     let members = [0, 1].map(start);
     members.iter().for_each(Process::ready);
-    assert_eq!(keys(0), early);
+    assert_eq!(keys(0).await, early);
     assert!(folder.join("m0/member.replaced/a1").is_dir(), "the replaced state is kept");
     drop(members);
     fs::remove_dir_all(folder).unwrap();

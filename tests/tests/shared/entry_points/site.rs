@@ -12,11 +12,11 @@ use crate::Daemons;
 
 pub(super) const HOSTS: [NodeId; 2] = [NodeId::Client(ClientId(1)), NodeId::Client(ClientId(2))];
 
-pub(super) struct Site {
-    pub(super) gateways: Vec<Gateway>,
-    pub(super) daemons: Daemons,
+pub(crate) struct Site {
+    pub(crate) gateways: Vec<Gateway>,
+    pub(crate) daemons: Daemons,
     /// May do everything, and its links never fail.
-    pub(super) operator: Client,
+    pub(crate) operator: Client,
     pub(super) wiring: Wiring,
 }
 
@@ -40,6 +40,6 @@ impl Site {
             access.cacert = Some(keys.join(USERS[host]).join("ca.pem"));
             access.cert = Some(keys.join(USERS[host]).join("client.pem"));
         }
-        EtcdClient::connect_with(&self.gateways[host].address, &access).await.unwrap()
+        EtcdClient::connect_with(self.gateways[host].address(), &access).await.unwrap()
     }
 }

@@ -29,16 +29,30 @@ impl Host {
 
 impl Site {
     pub(super) async fn open(daemons: Daemons) -> Site {
+        let mut site = Site::without_gateways(daemons, USERS).await;
+        if site.is_encrypted() {
+            add_users(&site.operator).await;
+        }
+        site.start_gateways().await;
+        site
+    }
+
+    /// The serving cluster. If it is encrypted, these users have certificates.
+    pub(crate) async fn without_gateways(daemons: Daemons, users: [&str; 2]) -> Site {
         let daemons = daemons.serving().await;
-        let operator = daemons.client();
         if let Protection::Tls(keys) = &daemons.cluster.protection {
-            for user in USERS {
+            for user in users {
                 synod::certificates::make_for_user(&daemons.cluster, keys, user, SystemTime::now()).unwrap();
             }
-            add_users(&operator).await;
         }
-        let gateways = vec![Gateway::start(&daemons).await, Gateway::start(&daemons).await];
-        Site { gateways, wiring: Rc::clone(&daemons.hosts), daemons, operator }
+        Site { gateways: Vec::new(), wiring: Rc::clone(&daemons.hosts), operator: daemons.client(), daemons }
+    }
+
+    /// Starts the gateways that are missing.
+    pub(crate) async fn start_gateways(&mut self) {
+        while self.gateways.len() < HOSTS.len() {
+            self.gateways.push(Gateway::start(&self.daemons).await);
+        }
     }
 
     /// New entry points on a host. Calls of its library have this deadline.

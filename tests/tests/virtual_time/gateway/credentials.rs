@@ -1,9 +1,10 @@
 //! A7: credentials. After each step, every token that was ever issued or forged is tried with every
 //! certificate, and the result is compared with a small model.
 
+mod callers;
+mod connection;
 mod foreign;
 mod lasting;
-mod site;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use synod_client::rights::{ROOT, RightsChange};
 
 use crate::json::HASHED;
 use crate::{for_seeds, seed};
-use site::{OPERATOR, PASSWORD, Site, USERS, key};
+use callers::{Callers, OPERATOR, PASSWORD, USERS, key};
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -76,7 +77,7 @@ struct Token {
 }
 
 struct Trial {
-    site: Site,
+    callers: Callers,
     model: Model,
     tokens: Vec<Token>,
     backup: Option<(PathBuf, Model)>,
@@ -92,66 +93,67 @@ impl Trial {
 
     async fn step(&mut self, step: Step) {
         self.steps.push(step);
-        let Trial { site, model, .. } = self;
+        let Trial { callers, model, .. } = self;
         match step {
             Step::LogIn(user) => {
-                let token = site.log_in(user, PASSWORD).await;
+                let token = callers.log_in(user, PASSWORD).await;
                 assert_eq!(token.is_some(), model.requires_login && model.users.contains_key(user));
                 self.tokens.extend(token.map(|text| Token { text, user: Some(user) }));
             }
             Step::SetPassword(user) if model.users.contains_key(user) => {
-                site.set_password(user).await;
+                callers.set_password(user).await;
                 self.end_tokens(Some(user));
             }
             Step::ToggleUser(user) if model.users.remove(user).is_some() => {
-                site.change(RightsChange::RemoveUser { user: user.into() }).await;
+                callers.change(RightsChange::RemoveUser { user: user.into() }).await;
                 self.end_tokens(Some(user));
             }
             Step::SetPassword(user) | Step::ToggleUser(user) => {
-                site.add_user(user).await;
+                callers.add_user(user).await;
                 model.users.insert(user, false);
             }
             Step::ToggleRole(name) => {
                 let Some(has_role) = model.users.get_mut(name) else { return };
                 let (user, role) = (name.into(), name.into());
                 *has_role = !*has_role;
-                site.change(if *has_role {
-                    RightsChange::Give { user, role }
-                } else {
-                    RightsChange::Take { user, role }
-                })
-                .await;
+                callers
+                    .change(if *has_role {
+                        RightsChange::Give { user, role }
+                    } else {
+                        RightsChange::Take { user, role }
+                    })
+                    .await;
             }
             Step::ToggleLogins => {
                 model.requires_login = !model.requires_login;
-                site.client.require_login(model.requires_login).await.unwrap();
+                callers.operator.require_login(model.requires_login).await.unwrap();
                 self.end_tokens(None);
             }
             Step::Backup => {
-                let file = site.daemons.folder.join(format!("backup-{}", self.steps.len()));
-                site.daemons.back_up(&file).await;
+                let file = callers.daemons.folder.join(format!("backup-{}", self.steps.len()));
+                callers.daemons.back_up(&file).await;
                 self.tokens.extend(forge(&file).map(|text| Token { text, user: None }));
                 self.backup = Some((file, model.clone()));
             }
             Step::Restore | Step::RestoreAnew => {
                 let Some((file, then)) = self.backup.clone() else { return };
                 if matches!(step, Step::RestoreAnew) {
-                    site.wipe().await;
+                    callers.wipe().await;
                 }
-                site.daemons.restore(&file).await;
+                callers.daemons.restore(&file).await;
                 // A gateway of release 0.1.0 notices a restore only by this number.
-                let since = format!(".{}.", site.client.rights().await.unwrap().users[ROOT].since);
+                let since = format!(".{}.", callers.operator.rights().await.unwrap().users[ROOT].since);
                 assert!(self.tokens.iter().all(|token| !token.text.contains(&since)), "A7: {since} repeats");
                 *model = then;
                 self.end_tokens(None);
             }
             Step::NewCluster => {
-                site.wipe().await;
-                site.add_users().await;
+                callers.wipe().await;
+                callers.add_users().await;
                 *model = Model::new();
                 self.end_tokens(None);
             }
-            Step::RestartGateways(count) => site.restart_gateways(count).await,
+            Step::RestartGateways(count) => callers.restart_gateways(count).await,
         }
     }
 
@@ -164,7 +166,7 @@ impl Trial {
         ];
         for token in self.tokens.iter().map(Some).chain([None]) {
             for certificate in [OPERATOR, USERS[0], USERS[1]] {
-                let connection = self.site.connection(random.random_range(0..2), certificate).await;
+                let connection = self.callers.connection(random.random_range(0..2), certificate).await;
                 let text = token.map_or("", |token| &token.text);
                 let mut answers = [const { Value::Null }; 4];
                 for ((call, ask), answer) in calls.iter().zip(&mut answers) {
@@ -202,9 +204,10 @@ fn forge(backup: &Path) -> [String; 2] {
 }
 
 async fn play(name: &str, steps: impl IntoIterator<Item = Step>) {
-    let site = Site::start(name).await;
-    let mut random = StdRng::seed_from_u64(site.daemons.seed);
-    let mut trial = Trial { site, model: Model::new(), tokens: Vec::new(), backup: None, steps: Vec::new() };
+    let callers = Callers::start(name).await;
+    let mut random = StdRng::seed_from_u64(callers.daemons.seed);
+    let mut trial =
+        Trial { callers, model: Model::new(), tokens: Vec::new(), backup: None, steps: Vec::new() };
     for step in steps {
         trial.step(step).await;
         trial.check(&mut random).await;
@@ -267,8 +270,8 @@ fn a7_a_certificate_binds_beside_an_ended_token() {
 #[test]
 fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certificate() {
     for_seeds(async || {
-        let site = Site::start("routes").await;
-        site.change(RightsChange::RemoveUser { user: USERS[0].into() }).await;
+        let callers = Callers::start("routes").await;
+        callers.change(RightsChange::RemoveUser { user: USERS[0].into() }).await;
         let routes = include_str!("../../../../crates/gateway/src/server/json.rs").lines();
         let routes = routes.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next());
         // Anybody may log in, and ask whether that is needed.
@@ -285,7 +288,7 @@ fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certifica
             for (certificate, ask) in
                 [(OPERATOR, &ask), (USERS[0], &ask), (OPERATOR, &empty_range), (USERS[0], &empty_range)]
             {
-                let mut connection = site.connect(0, certificate).await;
+                let mut connection = callers.connect(0, certificate).await;
                 // These two refuse unknown fields.
                 let is_strict = ["auth/user/add", "auth/user/changepw"].contains(&route);
                 let ask = if is_strict { &json!({"name": ask["name"]}) } else { ask };
@@ -309,8 +312,8 @@ fn a7_no_route_serves_a_caller_without_a_login_or_with_a_removed_users_certifica
 #[test]
 fn a7_a_password_change_without_a_plain_password_sets_no_empty_one() {
     for_seeds(async || {
-        let mut site = Site::start("hashed").await;
-        let (root, hashed) = (site.log_in(ROOT, PASSWORD).await.unwrap(), HASHED);
+        let mut callers = Callers::start("hashed").await;
+        let (root, hashed) = (callers.log_in(ROOT, PASSWORD).await.unwrap(), HASHED);
         for (call, ask, code, works) in [
             ("changepw", json!({"name": "ann", "hashedPassword": "bm8gaGFzaA=="}), json!(3), Some(PASSWORD)),
             ("changepw", json!({"name": "ann", "hashed_password": hashed}), json!(3), Some(PASSWORD)),
@@ -321,12 +324,12 @@ fn a7_a_password_change_without_a_plain_password_sets_no_empty_one() {
             ("add", json!({"name": "cy", "hashedPassword": hashed}), Value::Null, Some("new")),
         ] {
             assert_eq!(
-                site.ask(OPERATOR, &root, &format!("auth/user/{call}"), &ask).await["code"],
+                callers.ask(OPERATOR, &root, &format!("auth/user/{call}"), &ask).await["code"],
                 code,
                 "{ask}"
             );
             for password in ["", PASSWORD, "new"] {
-                let gets_in = site.log_in(ask["name"].as_str().unwrap(), password).await.is_some();
+                let gets_in = callers.log_in(ask["name"].as_str().unwrap(), password).await.is_some();
                 assert_eq!(gets_in, works == Some(password), "A7: {password:?} after {ask}");
             }
         }

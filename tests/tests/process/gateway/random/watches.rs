@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::draw::{Draw, KEYS};
-use crate::gateway::servers::Stream;
+use crate::json_client::Stream;
 
 const WATCHES: usize = 40;
 /// The id of the stream's last watch. Its creation shows that all requests were handled.
@@ -64,8 +64,8 @@ fn revision(event: &Value) -> i64 {
 }
 
 impl Heard {
-    fn hear(&mut self, stream: &mut Stream) {
-        let mut response = stream.next().expect("the stream goes on");
+    async fn hear(&mut self, stream: &mut Stream) {
+        let mut response = stream.next().await;
         assert!(response["result"].is_object(), "{response}");
         let mut response = response["result"].take();
         let events = self.events.entry(id(&response)).or_default();
@@ -79,17 +79,17 @@ impl Heard {
     }
 
     /// Reads until all requests are answered.
-    pub(super) fn replies(stream: &mut Stream) -> Heard {
+    pub(super) async fn replies(stream: &mut Stream) -> Heard {
         let mut heard = Heard::default();
         while heard.replies.last().is_none_or(|last| id(last) != LAST_ID) {
-            heard.hear(stream);
+            heard.hear(stream).await;
         }
         heard
     }
 
     /// Reads until the watches are over, and keeps those that match a change of the sweep that has
     /// ended at `swept`.
-    pub(super) fn finish(mut self, mut stream: Stream, requests: &[Value], swept: i64) -> Heard {
+    pub(super) async fn finish(mut self, mut stream: Stream, requests: &[Value], swept: i64) -> Heard {
         let mut creates = requests.iter().filter_map(|request| request.get("create_request"));
         let mut ends = BTreeMap::new();
         for reply in &self.replies {
@@ -101,7 +101,7 @@ impl Heard {
         }
         for (id, end) in &ends {
             while self.events[id].last().is_none_or(|last| revision(last) < *end) {
-                self.hear(&mut stream);
+                self.hear(&mut stream).await;
             }
         }
         self.events.retain(|id, _| ends.contains_key(id));

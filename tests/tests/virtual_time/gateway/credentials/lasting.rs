@@ -13,7 +13,7 @@ use synod_gateway::api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResp
 use synod_gateway::etcd_client::{ConnectOptions, EtcdClient};
 use synod_tests::DEADLINE;
 
-use super::site::{OPERATOR, PASSWORD, Site, USERS, key};
+use super::callers::{Callers, OPERATOR, PASSWORD, USERS, key};
 use crate::for_seeds;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +28,8 @@ enum End {
 #[test]
 fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
     for_seeds(async || {
-        let (mut site, [user, other]) = (Site::start("tokens-lasting").await, USERS);
-        let keys = site.daemons.folder.join("keys");
+        let (mut callers, [user, other]) = (Callers::start("tokens-lasting").await, USERS);
+        let keys = callers.daemons.folder.join("keys");
         for (end, certificate) in [
             (End::NewCluster, OPERATOR),
             (End::Password, OPERATOR),
@@ -38,9 +38,9 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
             (End::LoginsOffAndOn, OPERATOR),
             (End::LoginsOff, other),
         ] {
-            let token = site.log_in(user, PASSWORD).await.unwrap();
+            let token = callers.log_in(user, PASSWORD).await.unwrap();
             let [mut watch, mut put] =
-                [site.connect(0, certificate).await, site.connect(1, certificate).await];
+                [callers.connect(0, certificate).await, callers.connect(1, certificate).await];
             watch.send(&token, "watch", &json!({"create_request": key(user)})).await;
             assert_eq!(watch.next().await["result"]["created"], true);
             put.begin(&token, "kv/put", &key(user)).await;
@@ -50,7 +50,7 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
                 user: Some(format!("{user}:{PASSWORD}")),
                 ..ConnectOptions::default()
             };
-            let etcd = EtcdClient::connect_with(site.gateways[0].address(), &access).await.unwrap();
+            let etcd = EtcdClient::connect_with(callers.gateways[0].address(), &access).await.unwrap();
             let (renew, mut renewals) = tokio::sync::mpsc::unbounded_channel();
             let renewals = stream::poll_fn(move |context| renewals.poll_recv(context));
             let renewed =
@@ -59,24 +59,24 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
             renew.send(LeaseKeepAliveRequest { id: 1 }).unwrap();
             renewed.message().await.unwrap().unwrap();
             match end {
-                End::Password => site.set_password(user).await,
+                End::Password => callers.set_password(user).await,
                 End::AddedAgain => {
-                    site.change(RightsChange::RemoveUser { user: user.into() }).await;
-                    site.add_user(user).await;
-                    site.change(RightsChange::Give { user: user.into(), role: user.into() }).await;
+                    callers.change(RightsChange::RemoveUser { user: user.into() }).await;
+                    callers.add_user(user).await;
+                    callers.change(RightsChange::Give { user: user.into(), role: user.into() }).await;
                 }
                 End::LoginsOffAndOn => {
-                    site.client.require_login(false).await.unwrap();
-                    site.client.require_login(true).await.unwrap();
+                    callers.operator.require_login(false).await.unwrap();
+                    callers.operator.require_login(true).await.unwrap();
                 }
                 End::NewCluster => {
-                    site.wipe().await;
-                    site.add_users().await;
+                    callers.wipe().await;
+                    callers.add_users().await;
                 }
-                End::LoginsOff => site.client.require_login(false).await.unwrap(),
+                End::LoginsOff => callers.operator.require_login(false).await.unwrap(),
             }
-            let lease = site.client.grant(Duration::from_secs(600)).await.unwrap();
-            site.client.put_leased(user, "secret", lease).await.unwrap();
+            let lease = callers.operator.grant(Duration::from_secs(600)).await.unwrap();
+            callers.operator.put_leased(user, "secret", lease).await.unwrap();
             let heard = watch.next().await;
             assert!(
                 heard["result"]["canceled"] == true || heard["error"].is_object(),
@@ -94,23 +94,24 @@ fn a7_watches_renewals_and_unfinished_requests_end_with_their_token() {
 #[test]
 fn a7_a_token_stays_ended_when_all_disks_are_rolled_back_and_a_counter_repeats() {
     for_seeds(async || {
-        let mut site = Site::start("tokens-rolled-back").await;
+        let mut callers = Callers::start("tokens-rolled-back").await;
         let mut token = None;
         for script in ["mkdir copy && cp -a a1 l1 copy", "rm -r a1 l1 && mv copy/* ."] {
             // After the rollback, the id of its session would be that of the next client.
-            site.client.clone().close().await.unwrap();
-            site.daemons.kill_all();
-            let copied = Command::new("sh").args(["-c", script]).current_dir(&site.daemons.folder).status();
+            callers.operator.clone().close().await.unwrap();
+            callers.daemons.kill_all();
+            let copied =
+                Command::new("sh").args(["-c", script]).current_dir(&callers.daemons.folder).status();
             assert!(copied.unwrap().success());
-            site.daemons.start_all();
-            site.connect_again().await;
-            site.set_password(ROOT).await;
+            callers.daemons.start_all();
+            callers.connect_again().await;
+            callers.set_password(ROOT).await;
             let expected = token.as_ref().map(|_| 16);
             if token.is_none() {
-                token = site.log_in(ROOT, PASSWORD).await;
+                token = callers.log_in(ROOT, PASSWORD).await;
             }
             let token = token.as_ref().unwrap();
-            let answer = site.ask(OPERATOR, token, "kv/range", &key(ROOT)).await;
+            let answer = callers.ask(OPERATOR, token, "kv/range", &key(ROOT)).await;
             assert_eq!(answer["code"].as_i64(), expected, "A7: {answer}");
         }
     });
@@ -128,8 +129,8 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 #[test]
 fn a7_waiters_whose_token_ends_leave_no_key() {
     for_seeds(async || {
-        let (mut site, ttl) = (Site::start("tokens-waiting").await, Duration::from_secs(3_600));
-        let (token, client) = (site.log_in(ROOT, PASSWORD).await.unwrap(), site.client.clone());
+        let (mut callers, ttl) = (Callers::start("tokens-waiting").await, Duration::from_secs(3_600));
+        let (token, client) = (callers.log_in(ROOT, PASSWORD).await.unwrap(), callers.operator.clone());
         let (holder, lease) = (client.lock("m", ttl).await.unwrap(), client.grant(ttl).await.unwrap());
         let ticket = client.wait_queue("m").key(lease);
         let is_queued = async || {
@@ -137,11 +138,12 @@ fn a7_waiters_whose_token_ends_leave_no_key() {
         };
         // The first call creates the key, and the second adopts it.
         let ask = json!({"name": key("m")["key"], "lease": lease.0.to_string()});
-        let [mut creator, mut adopter] = [site.connect(0, USERS[0]).await, site.connect(1, USERS[0]).await];
+        let [mut creator, mut adopter] =
+            [callers.connect(0, USERS[0]).await, callers.connect(1, USERS[0]).await];
         creator.send(&token, "lock/lock", &ask).await;
         until("the waiter's key", is_queued).await;
         adopter.send(&token, "election/campaign", &ask).await;
-        site.set_password(ROOT).await;
+        callers.set_password(ROOT).await;
         holder.unlock().await.unwrap();
         assert_eq!([&creator.next().await["code"], &adopter.next().await["code"]], [16, 16]);
         until("the key's removal", async || !is_queued().await).await;
@@ -149,10 +151,10 @@ fn a7_waiters_whose_token_ends_leave_no_key() {
 }
 
 /// Shows the learner a card as a gateway of release 0.1.0 does, until the result is dropped.
-async fn old_gateway(site: &Site) -> synod::rpc::Connection {
+async fn old_gateway(callers: &Callers) -> synod::rpc::Connection {
     let card = Member { name: "old".into(), client_ur_ls: vec!["http://old".into()], ..Member::default() };
     let mut learner =
-        synod::rpc::connect(&site.daemons.cluster, LearnerId(1).into(), DEADLINE).await.unwrap();
+        synod::rpc::connect(&callers.daemons.cluster, LearnerId(1).into(), DEADLINE).await.unwrap();
     learner.status_and_cards(&Bytes::from(card.encode_to_vec())).await.unwrap();
     learner
 }
@@ -160,35 +162,35 @@ async fn old_gateway(site: &Site) -> synod::rpc::Connection {
 #[test]
 fn a7_unsigned_tokens_end_for_good_with_the_last_old_gateway_and_signed_ones_stay() {
     for_seeds(async || {
-        let mut site = Site::start("tokens-unsigned").await;
+        let mut callers = Callers::start("tokens-unsigned").await;
         let (signed, backup) =
-            (site.log_in(ROOT, PASSWORD).await.unwrap(), site.daemons.folder.join("backup"));
-        site.daemons.back_up(&backup).await;
-        let works = async |site: &mut Site, token: &str| {
-            site.ask(OPERATOR, token, "kv/range", &key(ROOT)).await["code"].is_null()
+            (callers.log_in(ROOT, PASSWORD).await.unwrap(), callers.daemons.folder.join("backup"));
+        callers.daemons.back_up(&backup).await;
+        let works = async |callers: &mut Callers, token: &str| {
+            callers.ask(OPERATOR, token, "kv/range", &key(ROOT)).await["code"].is_null()
         };
-        let (old, [_, unsigned]) = (old_gateway(&site).await, super::forge(&backup));
-        until("the unsigned token to work", async || works(&mut site, &unsigned).await).await;
-        let mut watch = site.connect(0, OPERATOR).await;
+        let (old, [_, unsigned]) = (old_gateway(&callers).await, super::forge(&backup));
+        until("the unsigned token to work", async || works(&mut callers, &unsigned).await).await;
+        let mut watch = callers.connect(0, OPERATOR).await;
         watch.send(&unsigned, "watch", &json!({"create_request": key(ROOT)})).await;
         assert_eq!(watch.next().await["result"]["created"], true);
         // Times of issue are whole seconds, so the old gateway runs on into the next one.
         tokio::time::sleep(Duration::from_secs(2)).await;
         drop(old);
-        until("the unsigned token to end", async || !works(&mut site, &unsigned).await).await;
-        site.client.put(ROOT, "secret").await.unwrap();
+        until("the unsigned token to end", async || !works(&mut callers, &unsigned).await).await;
+        callers.operator.put(ROOT, "secret").await.unwrap();
         let heard = watch.next().await;
         assert!(heard["error"].is_object(), "A7: the watch goes on: {heard}");
 
-        let (old, [_, later]) = (old_gateway(&site).await, super::forge(&backup));
-        until("a later token to work", async || works(&mut site, &later).await).await;
-        assert!(!works(&mut site, &unsigned).await, "A7: an old gateway's start revives a token");
+        let (old, [_, later]) = (old_gateway(&callers).await, super::forge(&backup));
+        until("a later token to work", async || works(&mut callers, &later).await).await;
+        assert!(!works(&mut callers, &unsigned).await, "A7: an old gateway's start revives a token");
 
         // The old gateway is the last to leave, and the learner must still keep the signing keys.
-        site.gateways.clear();
-        synod::status::status(&site.daemons.cluster).await;
+        callers.gateways.clear();
+        synod::status::status(&callers.daemons.cluster).await;
         drop(old);
-        site.restart_gateways(0).await;
-        assert!(works(&mut site, &signed).await, "the signing keys are lost");
+        callers.restart_gateways(0).await;
+        assert!(works(&mut callers, &signed).await, "the signing keys are lost");
     });
 }

@@ -1,18 +1,18 @@
-//! A cell's cluster: processes with `preload.c`, which are started again as systemd would.
+//! A cell's daemons and gateway, with `preload.c`, as units that are started again as systemd would.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, symlink};
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::process::Signal;
-use synod_protocol::cluster::tables;
-use synod_supervisor::local_cluster::{LocalCluster, OwnedProcess, Ports};
-use synod_tests::{bin_dir, command, isolate, new_folder};
+use synod_supervisor::local_cluster::OwnedProcess;
+use synod_tests::{Block, Daemons, command, isolate};
 
+use super::switch::{Switch, library};
 use super::{DISKS, How, Victim};
 
 const NAMES: [&str; 4] = ["a1", "p1", "l1", "gateway"];
@@ -23,45 +23,6 @@ pub(super) const TUNING: &str = "[tuning]\nsegment_bytes = 65536\ncheckpoint_byt
 const RESTART: Duration = Duration::from_secs(1);
 /// The longest wait for anything.
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// `preload.c`, compiled.
-fn library() -> &'static Path {
-    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    LIBRARY.get_or_init(|| {
-        let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("preload.so");
-        let new = library.with_extension(std::process::id().to_string());
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/io_errors/preload.c");
-        let made =
-            Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&new, &source]).arg("-ldl").status();
-        assert!(made.unwrap().success());
-        fs::rename(new, &library).unwrap();
-        library
-    })
-}
-
-/// Turns failing calls on and off.
-pub(crate) struct Switch(File);
-
-impl Switch {
-    /// For these calls of `command`, on files at `path`.
-    pub(crate) fn new(command: &mut Command, calls: &str, error: i32, path: &Path) -> Switch {
-        let file = path.with_extension("switch");
-        fs::write(&file, [0, 0]).unwrap();
-        command.env("LD_PRELOAD", library()).env("IO_ERROR_SWITCH", &file).env("IO_ERROR_PATH", path);
-        command.env("IO_ERROR_CALLS", format!(" {calls} ")).env("IO_ERROR_ERRNO", error.to_string());
-        Switch(File::options().read(true).write(true).open(file).unwrap())
-    }
-
-    pub(crate) fn set(&self, is_on: bool) {
-        self.0.write_all_at(&[is_on.into()], 0).unwrap();
-    }
-
-    pub(super) fn has_struck(&self) -> bool {
-        let mut struck = [0];
-        self.0.read_exact_at(&mut struck, 1).unwrap();
-        struck == [1]
-    }
-}
 
 pub(super) struct Unit {
     command: Command,
@@ -92,28 +53,31 @@ impl Unit {
     }
 }
 
-pub(super) struct Site {
-    pub(super) folder: PathBuf,
-    pub(super) units: Vec<Unit>,
+pub(super) struct Units {
+    pub(super) all: Vec<Unit>,
     /// The victim's index among the units.
     pub(super) victim: usize,
     pub(super) switch: Switch,
     /// The port of each unit.
     ports: Vec<u16>,
-    _claims: Ports,
+    /// It lays the cluster out, and starts nothing. Its directory must outlive the units.
+    pub(super) daemons: Daemons,
+    _gateway_port: Block,
 }
 
-impl Site {
+impl Units {
     /// A formed cluster, with the fault still off.
-    pub(super) fn formed(victim: Victim, how: How) -> Site {
-        let mut claims = Ports::default();
-        let ports = Vec::from_iter(claims.claim(NAMES.len()).unwrap());
+    pub(super) fn formed(victim: Victim, how: How) -> Units {
+        let (mut daemons, gateway_port) = (Daemons::prepare("trouble", (1, 1, 1), TUNING), Block::claim());
         // Each process has a host name, which `preload.c` resolves through a symbolic link.
-        let mut addresses = NAMES.iter().zip(&ports).map(|(name, port)| format!("{name}.test:{port}"));
-        let text =
-            format!("name = \"troubles\"\n{}{TUNING}", tables((1, 1, 1), |_| addresses.next().unwrap()));
-        let local = LocalCluster::create(&text, bin_dir(), &new_folder("trouble")).unwrap();
-        let (folder, file) = (local.data_dir.clone(), local.cluster_file.clone());
+        let addresses = daemons.cluster.nodes().map(|(_, address)| address.to_string());
+        let addresses = Vec::from_iter(addresses.chain(gateway_port.addresses().next()));
+        let ports = Vec::from_iter(addresses.iter().map(|at| at.parse::<SocketAddr>().unwrap().port()));
+        let named = |index: usize| format!("{}.test:{}", NAMES[index], ports[index]);
+        let text = fs::read_to_string(&daemons.file).unwrap();
+        let text = (0..GATEWAY).fold(text, |text, index| text.replace(&addresses[index], &named(index)));
+        daemons.rewrite(&text);
+        let (local, folder, file) = (daemons.local(), daemons.folder.clone(), daemons.file.clone());
         for name in NAMES {
             symlink("127.0.0.1", folder.join(format!("{name}.test"))).unwrap();
         }
@@ -121,8 +85,9 @@ impl Site {
             command.arg("--insecure").env("LD_PRELOAD", library()).current_dir(&folder);
             command
         };
-        let daemons = local.cluster.nodes().map(|(node, _)| local.command(node, &claims));
-        let commands = daemons.chain([local.gateway_command(&addresses.next().unwrap())]);
+        let roles =
+            local.cluster.nodes().map(|(node, _)| local.program(node, &daemons.data_dir(node)).command());
+        let commands = roles.chain([local.gateway_command(&named(GATEWAY))]);
         let mut commands = Vec::from_iter(commands.map(|command| preloaded(isolate(command.unwrap()))));
         // Only a preloaded process resolves the names, so the command forms the cluster.
         let mut form = preloaded(command("synod"));
@@ -146,55 +111,44 @@ impl Site {
         };
         let switch = Switch::new(&mut commands[index], calls, error, &path);
         let unit = |command| Unit { command, child: None, start_at: Instant::now(), ends: 0 };
-        let mut site = Site {
-            folder,
-            units: commands.into_iter().map(unit).collect(),
+        let mut units = Units {
+            all: commands.into_iter().map(unit).collect(),
             victim: index,
             switch,
             ports,
-            _claims: claims,
+            daemons,
+            _gateway_port: gateway_port,
         };
         form.args(["admin", "form"]);
-        site.wait_for("the cluster to be formed", |_| form.status().unwrap().success());
-        site
+        units.wait_for("the cluster to be formed", |_| form.status().unwrap().success());
+        units
     }
 
     pub(super) fn victim(&mut self) -> &mut Unit {
-        &mut self.units[self.victim]
+        &mut self.all[self.victim]
     }
 
     /// The victim's data directory.
     pub(super) fn data(&self) -> PathBuf {
-        self.folder.join(NAMES[self.victim])
+        self.daemons.folder.join(NAMES[self.victim])
     }
 
     /// Where the unit at this index listens at the moment.
     pub(super) fn address(&self, index: usize) -> String {
-        let host = fs::read_link(self.folder.join(format!("{}.test", NAMES[index]))).unwrap();
+        let host = fs::read_link(self.daemons.folder.join(format!("{}.test", NAMES[index]))).unwrap();
         format!("{}:{}", host.display(), self.ports[index])
     }
 
     /// Keeps the processes running until something holds.
-    pub(super) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Site) -> bool) {
+    pub(super) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Units) -> bool) {
         let began = Instant::now();
         loop {
-            self.units.iter_mut().for_each(Unit::poll);
+            self.all.iter_mut().for_each(Unit::poll);
             if holds(self) {
                 return;
             }
             assert!(began.elapsed() < DEADLINE, "waited {DEADLINE:?} for {what}");
             std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.units.iter_mut().for_each(Unit::kill);
-        if std::thread::panicking() {
-            eprintln!("logs and data: {}", self.folder.display());
-        } else {
-            fs::remove_dir_all(&self.folder).unwrap();
         }
     }
 }

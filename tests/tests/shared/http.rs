@@ -1,4 +1,4 @@
-//! HTTP/1.1 over the network in memory, with a connection for each request.
+//! HTTP/1.1 over real sockets or the network in memory, with a connection for each request.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
