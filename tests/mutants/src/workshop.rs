@@ -25,7 +25,7 @@ pub(crate) const ORIGINAL: &str = "SYNOD_ORIGINAL";
 /// pays only here, where thousands of seeds run. The same goes for the model and its long proofs.
 const WRAPPER: &str = r#"#!/usr/bin/env bash
 case " $* " in
-*" synod_simulator "* | *" synod_model "*) set -- "${@/#opt-level=1/opt-level=3}" ;;
+*" synod_simulator "* | *" synod_model "*) set -- "${@/#opt-level=s/opt-level=3}" ;;
 *" synod_checker "*) ;;
 *"/src/lib.rs "*" --test "*) set -- "${@/#opt-level=*/opt-level=0}" ;;
 esac

@@ -9,8 +9,10 @@ use synod_simulator::reduce::shrink;
 use synod_simulator::{Plan, run};
 
 fn plans() -> impl Iterator<Item = Plan> {
-    let (seeds, first) =
-        (crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(20), crate::number("SYNOD_SEARCH_FIRST"));
+    // Without a bug, `s1_to_s12_every_promise_is_kept_whatever_the_seed` runs these seeds anyway.
+    let default_seeds = if std::env::var_os("SYNOD_MUTANT").is_some() { 20 } else { 1 };
+    let seeds = crate::number("SYNOD_SEARCH_SEEDS").unwrap_or(default_seeds);
+    let first = crate::number("SYNOD_SEARCH_FIRST");
     first.into_iter().chain((1..=seeds).filter(move |seed| Some(*seed) != first)).map(Plan::draw)
 }
 
