@@ -23,11 +23,11 @@ use synod_protocol::Cluster;
 use synod_protocol::command::Operation;
 use synod_protocol::rights::Actor;
 use tokio::runtime::Builder;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::driver::{DEFAULT_DEADLINE, Driver, DriverHandle};
+use crate::fifo_watch;
 use crate::outcome::{CallError, Failure};
 use additions::Additions;
 pub(crate) use additions::parse_count;
@@ -48,7 +48,7 @@ pub(crate) struct Background {
     additions: Additions,
     retry_queues: RetryQueues,
     /// Whether `close` has begun. `close` then waits until all receivers are dropped.
-    closing: watch::Sender<bool>,
+    closing: fifo_watch::Sender<bool>,
     cleanups: Mutex<Cleanups>,
     /// The cluster and the actor with which to connect again after the runtime has stopped.
     cluster: Cluster,
@@ -115,7 +115,7 @@ impl Background {
             leases: LeaseRenewer::default(),
             additions: Additions::default(),
             retry_queues: RetryQueues::default(),
-            closing: watch::Sender::new(false),
+            closing: fifo_watch::Sender::new(false),
             cleanups: Mutex::new(Cleanups::Running {
                 pending: BTreeMap::new(),
                 last_id: 0,
@@ -231,7 +231,7 @@ impl Background {
 
     /// Makes `close` wait until the returned receiver is dropped. Its value turns true when `close`
     /// begins. Returns nothing if `close` has begun already.
-    pub(crate) fn delay_close(&self) -> Option<watch::Receiver<bool>> {
+    pub(crate) fn delay_close(&self) -> Option<fifo_watch::Receiver<bool>> {
         Some(self.closing.subscribe()).filter(|is_closing| !*is_closing.borrow())
     }
 

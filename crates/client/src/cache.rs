@@ -16,7 +16,7 @@ use futures::FutureExt;
 use imbl::OrdMap;
 use synod_protocol::Revision;
 use synod_protocol::message::{KeyRange, RangeQuery, WatchEvent};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::debug;
@@ -26,6 +26,7 @@ use crate::clock::timeout_at;
 use crate::codec::{Codec, Raw};
 use crate::driver::DEFAULT_DEADLINE;
 use crate::error::Error;
+use crate::fifo_watch;
 use crate::namespace::{Entry, Namespace};
 use crate::outcome::{CallError, Failure, Response};
 
@@ -43,7 +44,7 @@ const STALE_AFTER: Duration = Duration::from_secs(3);
 #[must_use = "dropping a cache discards its copy"]
 pub struct Cache<C = Raw> {
     namespace: Namespace<C>,
-    copy: watch::Receiver<Contents>,
+    copy: fifo_watch::Receiver<Contents>,
     /// The number of updates that [`Cache::changed`] has reported.
     seen_updates: u64,
     /// Asks the task to confirm the copy at once.
@@ -87,7 +88,8 @@ impl<C: Codec> Namespace<C> {
     /// # }
     /// ```
     pub async fn cache(&self) -> Result<Cache<C>, Error> {
-        let (sender, copy) = watch::channel(list(self.client(), self.keys()).await?);
+        let sender = fifo_watch::Sender::new(list(self.client(), self.keys()).await?);
+        let copy = sender.subscribe();
         let (confirm, mut task) = (Arc::new(Notify::new()), JoinSet::new());
         let client = self.client().with_deadline(DEFAULT_DEADLINE);
         let reflector = Reflector { client, keys: self.keys(), copy: sender, confirm: Arc::clone(&confirm) };
@@ -155,14 +157,14 @@ impl<C: Codec> Cache<C> {
     /// Waits until the copy has every write that was acknowledged before this call, at most until
     /// the deadline. This is cancel-safe.
     pub async fn sync(&self) -> Result<(), Error> {
-        let (called_at, mut copy) = (Instant::now(), self.copy.clone());
+        let called_at = Instant::now();
         self.confirm.notify_one();
         let result = |copy: &Contents| match &copy.refusal {
             _ if copy.confirmed_at > called_at => Some(Ok(())),
             Some((error, at)) if *at > called_at && !error.is_transient() => Some(Err(error.clone())),
             _ => None,
         };
-        let ended = async { result(&*copy.wait_for(|copy| result(copy).is_some()).await.ok()?) };
+        let ended = async { result(&*self.copy.wait_for(|copy| result(copy).is_some()).await.ok()?) };
         let driver = self.namespace.client().driver();
         if let Some(ended) = timeout_at(called_at + driver.deadline(), ended).await {
             return Ok(ended.ok_or(Failure::Closed)??);
@@ -246,7 +248,7 @@ async fn list(client: &Client, keys: KeyRange) -> Result<Contents, CallError> {
 struct Reflector {
     client: Client,
     keys: KeyRange,
-    copy: watch::Sender<Contents>,
+    copy: fifo_watch::Sender<Contents>,
     confirm: Arc<Notify>,
 }
 

@@ -127,6 +127,7 @@ mod connect;
 mod connect_error;
 mod driver;
 mod error;
+mod fifo_watch;
 mod key_bounds;
 mod kv;
 mod lease;

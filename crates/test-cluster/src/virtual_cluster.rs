@@ -3,7 +3,7 @@
 mod link;
 mod machine;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,7 +13,6 @@ use std::time::{Duration, SystemTime};
 use synod_client::{Client, Options};
 use synod_daemon::Setup;
 use synod_daemon::host::{self, Host};
-use synod_learner::daemon::Engine;
 use synod_operator::{bootstrap, certificates};
 use synod_protocol::cluster::{Protection, Settings, tables};
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
@@ -21,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 pub use link::Link;
-use machine::Machine;
+use machine::{Disks, Machine};
 
 /// The host of the test's own code.
 const OWN_HOST: NodeId = NodeId::Client(ClientId(0));
@@ -38,8 +37,7 @@ pub struct Builder {
     members: (u16, u16, u16),
     seed: u64,
     settings: String,
-    directory: Option<PathBuf>,
-    disk_engines: BTreeSet<LearnerId>,
+    disks: Disks,
     keys: Option<PathBuf>,
 }
 
@@ -51,28 +49,35 @@ impl Builder {
 
     /// Sets the seed of all that Synod and the network leave to chance. The clusters of one test
     /// share a network, and the seed of the first: give each seed a runtime of its own, one after
-    /// the other. Keys of [TLS](Builder::tls) are random all the same, so its packets vary by a few
-    /// bytes.
+    /// the other.
+    ///
+    /// Keys of [TLS](Builder::tls), salts and tokens are random all the same. So is what tokio
+    /// draws for the test's own code: the branch of a `select!` without `biased;`, and the order in
+    /// which a `watch` channel wakes its receivers.
     pub fn seed(self, seed: u64) -> Builder {
         Builder { seed, ..self }
     }
 
-    /// Adds lines to the cluster file, such as a table `[tuning]` or `[limits]`.
+    /// Adds lines to the cluster file, such as a table `[tuning]` or `[limits]`. As in any TOML
+    /// file, a table may stand only once.
     pub fn settings(self, lines: &str) -> Builder {
         Builder { settings: format!("{}{lines}\n", self.settings), ..self }
     }
 
     /// Gives each member a real data directory below this one, with a daemon's journal, checkpoints
     /// and history. The directories stay when the cluster is dropped, and the next cluster goes on
-    /// from them. So a run repeats only from the same files.
-    pub fn directory(self, directory: impl Into<PathBuf>) -> Builder {
-        Builder { directory: Some(directory.into()), ..self }
+    /// from them. So a run repeats only from the same files. If an acceptor's was
+    /// [wiped](VirtualCluster::wipe), the cluster can't be formed again: call [`Builder::build`], and
+    /// start the members.
+    pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
+        self.disks.directory = Some(directory.into());
+        self
     }
 
-    /// Lets a learner keep its keys on disk, as `--engine disk` does. It needs a
-    /// [directory](Builder::directory).
+    /// Lets a learner keep its keys on disk, as `--engine disk` does, also one that joins later.
+    /// It needs a [directory](Builder::directory).
     pub fn disk_engine(mut self, learner: LearnerId) -> Builder {
-        self.disk_engines.insert(learner);
+        self.disks.disk_engines.insert(learner);
         self
     }
 
@@ -92,24 +97,18 @@ impl Builder {
     /// thread. From then on, all of Synod's code in that runtime uses the network in memory.
     pub fn build(self) -> VirtualCluster {
         assert!(
-            self.disk_engines.is_empty() || self.directory.is_some(),
+            self.disks.disk_engines.is_empty() || self.disks.directory.is_some(),
             "the disk engine needs a directory"
         );
         host::virtualize(self.seed);
         // With the same chance, new clients would pass for those of an earlier run, and their
         // writes for retries.
-        if let Some(earlier @ 1..) = self.directory.as_deref().map(count_start) {
+        if let Some(earlier @ 1..) = self.disks.directory.as_deref().map(count_start) {
             host::salt_chance(earlier);
         }
         let mut machines = BTreeMap::from([(OWN_HOST, Machine::new(Host::current(), None))]);
-        let members = tables(self.members, |node| {
-            let mut machine =
-                Machine::new(Host::add(), self.directory.as_ref().map(|all| all.join(node.to_string())));
-            if matches!(node, NodeId::Learner(id) if self.disk_engines.contains(&id)) {
-                machine.engine = Engine::Disk;
-            }
-            machines.entry(node).or_insert(machine).address()
-        });
+        let members =
+            tables(self.members, |node| machines.entry(node).or_insert(self.disks.machine(node)).address());
         let text = format!("name = 'test'\n{}{members}", self.settings);
         let mut cluster = Cluster::parse(&text, &[]).unwrap_or_else(|error| panic!("{error}"));
         let settings = Settings::parse(&text).unwrap_or_else(|error| panic!("{error}"));
@@ -120,7 +119,7 @@ impl Builder {
         VirtualCluster {
             cluster,
             settings,
-            directory: self.directory,
+            disks: self.disks,
             machines: Mutex::new(machines),
             isolates_own_host: AtomicBool::new(false),
         }
@@ -150,7 +149,7 @@ fn count_start(directory: &Path) -> u64 {
 pub struct VirtualCluster {
     cluster: Cluster,
     settings: Settings,
-    directory: Option<PathBuf>,
+    disks: Disks,
     machines: Mutex<BTreeMap<NodeId, Machine>>,
     /// Whether it has isolated the test's own host, which it shares with other clusters.
     isolates_own_host: AtomicBool,
@@ -164,14 +163,7 @@ impl VirtualCluster {
 
     /// Begins to describe another cluster.
     pub fn builder() -> Builder {
-        Builder {
-            members: (3, 2, 2),
-            seed: 0,
-            settings: String::new(),
-            directory: None,
-            disk_engines: BTreeSet::new(),
-            keys: None,
-        }
+        Builder { members: (3, 2, 2), seed: 0, settings: String::new(), disks: Disks::default(), keys: None }
     }
 
     /// Starts all members of the cluster file, forms the cluster, and waits until it serves.
@@ -234,14 +226,15 @@ impl VirtualCluster {
         self.with(member.into(), |machine| machine.directory.clone())
     }
 
-    /// A new client with the default deadline, on the test's own host.
+    /// A new client with the default deadline, on the calling code's host. That is the test's own,
+    /// except within [`run_on`](Self::run_on) and [`spawn_on`](Self::spawn_on).
     pub fn client(&self) -> Client {
-        self.client_on(OWN_HOST)
+        Client::connect(self.cluster.clone(), Options::default())
     }
 
     /// A new client with the default deadline, on this host.
     pub fn client_on(&self, host: impl Into<NodeId>) -> Client {
-        self.host(host.into()).enter(|| Client::connect(self.cluster.clone(), Options::default()))
+        self.host(host.into()).enter(|| self.client())
     }
 
     /// Runs a future on this host: the clients that it connects are there.
@@ -254,8 +247,8 @@ impl VirtualCluster {
         std::future::poll_fn(move |context| host.enter(|| future.as_mut().poll(context)))
     }
 
-    /// Spawns a task on this host. It is paused and stopped with the host. The tasks that it spawns
-    /// with `tokio::spawn` are on the test's own host.
+    /// Spawns a task on this host. It is paused and stopped with the host. A task of
+    /// `tokio::spawn` is never paused or stopped, and its clients are on the test's own host.
     pub fn spawn_on<F>(&self, host: impl Into<NodeId>, future: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -265,7 +258,7 @@ impl VirtualCluster {
 
     /// How many tasks run on a host. It shows leaks.
     pub fn tasks_on(&self, host: impl Into<NodeId>) -> usize {
-        self.host(host.into()).task_count()
+        self.host(self.known(host)).task_count()
     }
 
     /// Starts a member, unless it runs already. It catches up in the background.
@@ -341,7 +334,8 @@ impl VirtualCluster {
         });
     }
 
-    /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on.
+    /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on. Calls of
+    /// its clients wait for [`resume`](Self::resume), beyond their deadlines.
     pub fn pause(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(true);
     }
@@ -363,7 +357,8 @@ impl VirtualCluster {
         self.host(node).isolate();
     }
 
-    /// Mends every link of this cluster's hosts.
+    /// Mends every link of this cluster's hosts. If it has isolated the test's own host, that
+    /// includes this host's links to other clusters.
     pub fn heal(&self) {
         for (node, machine) in self.machines().iter() {
             // The other links of the test's own host are another cluster's.
@@ -373,7 +368,9 @@ impl VirtualCluster {
         }
     }
 
-    /// A hash of the time and size of every packet so far. It shows whether two runs were alike.
+    /// A hash of the time and size of every packet so far. Two runs that are alike have the same.
+    /// It leaves out the bytes, which hold secrets and the real disk's free space, so compare the
+    /// test's results too.
     pub fn traffic_digest(&self) -> u64 {
         self.host(OWN_HOST).network_digest()
     }
@@ -383,8 +380,7 @@ impl VirtualCluster {
     }
 
     fn with<T>(&self, node: NodeId, work: impl FnOnce(&mut Machine) -> T) -> T {
-        let directory = || self.directory.as_ref().map(|all| all.join(node.to_string()));
-        work(self.machines().entry(node).or_insert_with(|| Machine::new(Host::add(), directory())))
+        work(self.machines().entry(node).or_insert_with(|| self.disks.machine(node)))
     }
 
     /// A fault of a member that was never named is a mistyped id.

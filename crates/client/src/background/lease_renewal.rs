@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::clock::timeout_at;
 use crate::driver::{DriverHandle, WeakDriverHandle, lease_key};
+use crate::fifo_watch;
 use crate::outcome::{CallError, Failure};
 
 /// The most leases that one write renews.
@@ -37,7 +38,7 @@ pub(crate) enum LossPolicy {
 /// The holder's view of a lease that is being renewed.
 #[derive(Debug)]
 pub(crate) struct LeaseStatus {
-    is_lost: watch::Receiver<bool>,
+    is_lost: fifo_watch::Receiver<bool>,
     expires_at: watch::Receiver<Instant>,
 }
 
@@ -52,12 +53,11 @@ impl LeaseStatus {
     }
 
     pub(crate) async fn lost(&self) {
-        let mut is_lost = self.is_lost.clone();
         // The timer fires even if the renewal task doesn't run.
         while !self.is_lost() {
             let expires_at = *self.expires_at.borrow();
             // An error means that the lease isn't tracked any more.
-            let reported = async { is_lost.wait_for(|is_lost| *is_lost).await.is_ok() };
+            let reported = async { self.is_lost.wait_for(|is_lost| *is_lost).await.is_ok() };
             if timeout_at(expires_at, reported).await.is_some() {
                 return;
             }
@@ -66,7 +66,7 @@ impl LeaseStatus {
 
     pub(crate) async fn ended(&self) {
         // The channel closes when the `TrackedLease` is dropped.
-        let _has_ended = self.is_lost.clone().wait_for(|_| false).await.is_err();
+        let _has_ended = self.is_lost.wait_for(|_| false).await.is_err();
     }
 }
 
@@ -80,13 +80,14 @@ pub(super) struct TrackedLease {
     /// When to renew the lease next.
     renew_at: Instant,
     policy: LossPolicy,
-    is_lost: watch::Sender<bool>,
+    is_lost: fifo_watch::Sender<bool>,
 }
 
 impl TrackedLease {
     /// `sent_at` is when the lease's grant was sent.
     fn new(id: LeaseId, ttl: Duration, sent_at: Instant, policy: LossPolicy) -> TrackedLease {
-        let (expires_at, is_lost) = (watch::Sender::new(sent_at + ttl), watch::Sender::new(false));
+        let expires_at = watch::Sender::new(sent_at + ttl);
+        let is_lost = fifo_watch::Sender::new(false);
         TrackedLease { id, ttl, expires_at, renew_at: sent_at + ttl / 3, policy, is_lost }
     }
 
@@ -284,8 +285,9 @@ fn on_renewed(leases: &mut Leases, Renewed { sent_at, ids, ended }: Renewed, now
                 lease.mark_lost();
             }
             lease.expires_at.send_replace(lease.expires_at().max(sent_at + lease.ttl));
-            if lease.expires_at() > now && lease.policy == LossPolicy::KeepRenewing {
-                lease.is_lost.send_if_modified(std::mem::take);
+            if lease.expires_at() > now && lease.policy == LossPolicy::KeepRenewing && *lease.is_lost.borrow()
+            {
+                lease.is_lost.send_replace(false);
             }
         }
     }

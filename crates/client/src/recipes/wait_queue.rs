@@ -307,7 +307,7 @@ impl WaitQueue {
     ) -> Result<Option<Ticket>, CallError> {
         let (client, key) = (self.client.with_deadline(UNTIL_ANSWERED), self.key(lease));
         let cleaner = self.cleaner.as_ref().unwrap_or(&self.client);
-        let mut closing = cleaner.background().delay_close().ok_or(Failure::Closed)?;
+        let closing = cleaner.background().delay_close().ok_or(Failure::Closed)?;
         let mut removal = RemovalGuard { cleaner: cleaner.clone(), operation: None, reported };
         let (reply, replied) = oneshot::channel();
         cleaner.background().runtime().spawn(async move {

@@ -1,5 +1,6 @@
 //! Tests of the virtual cluster: its clock, the faults of its hosts and links, and its disks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use synod_client::{AcceptorId, Client, LearnerId, NodeId};
@@ -35,6 +36,19 @@ async fn a_lock_outlasts_its_time_to_live_and_ends_with_its_holders_host() {
     let crashed_at = Instant::now();
     assert!(other.lock("lock", ttl).await.unwrap().token() > lock.token());
     assert!(crashed_at.elapsed() > ttl / 2, "a crash revokes nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_of_an_hour_ends_behind_a_cut_link() {
+    let builder = VirtualCluster::builder().members(1, 1, 1);
+    let cluster = builder.settings("[tuning]\nelection_timeout_ms = 10000").start().await;
+    let hour = Duration::from_secs(3_600);
+    let _lease = cluster.client_on(APP).lease(hour).await.unwrap();
+    cluster.isolate(APP);
+    sleep(hour - Duration::from_secs(10)).await;
+    assert_eq!(cluster.client().leases().await.unwrap().len(), 1);
+    sleep(hour / 10).await;
+    assert_eq!(cluster.client().leases().await.unwrap().len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,4 +189,61 @@ async fn a_cluster_neither_mends_anothers_faults_nor_leaves_its_own_behind() {
     one.pause(ClientId(0));
     drop(one);
     small.start().await.client().get("key").await.unwrap();
+}
+
+/// The order in which a test's plain tasks, woken together, get their puts in. Also all traffic.
+async fn race_of_waiters() -> (Vec<u64>, u64) {
+    let cluster = VirtualCluster::builder().members(1, 1, 1).start().await;
+    let client = cluster.client();
+    let cache = client.namespace("watched/").cache().await.unwrap();
+    let lock = Arc::new(client.lock("lock", Duration::from_secs(60)).await.unwrap());
+    let waiters = Vec::from_iter((0..16).map(|number| {
+        let (client, mut cache, lock) = (cluster.client(), cache.clone(), Arc::clone(&lock));
+        tokio::spawn(async move {
+            if number < 8 {
+                cache.changed().await.unwrap();
+            } else {
+                lock.lost().await;
+            }
+            client.put("key", number.to_string()).await.unwrap().value.0
+        })
+    }));
+    client.put("watched/key", "").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    client.close().await.unwrap();
+    let mut revisions = Vec::new();
+    for waiter in waiters {
+        revisions.push(waiter.await.unwrap());
+    }
+    (revisions, cluster.traffic_digest())
+}
+
+#[test]
+fn tasks_that_wait_for_a_cache_or_a_lock_wake_in_the_same_order_in_each_run() {
+    let [first, again] = [(); 2].map(|()| paused_runtime().block_on(race_of_waiters()));
+    assert_eq!(first, again);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_is_made_on_a_host_shares_its_faults() {
+    let cluster = VirtualCluster::builder().members(1, 1, 1).start().await;
+    cluster.isolate(APP);
+    cluster.run_on(APP, async { cluster.client().get("key").await }).await.unwrap_err();
+    cluster.client().get("key").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_starts_later_has_the_engine_that_was_asked_for() {
+    let program = std::env::current_exe().unwrap();
+    let directory = program.with_file_name(format!("virtual-engines-{}", std::process::id()));
+    let builder = VirtualCluster::builder().members(1, 1, 1).directory(&directory);
+    let cluster = builder.disk_engine(LearnerId(2)).build();
+    let stores = [1, 2].map(|id| {
+        cluster.start(LearnerId(id));
+        cluster.data_dir(LearnerId(id)).unwrap().join("store-1")
+    });
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(stores.map(|store| store.exists()), [false, true]);
+    drop(cluster);
+    std::fs::remove_dir_all(directory).unwrap();
 }

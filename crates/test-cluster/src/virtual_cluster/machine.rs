@@ -1,13 +1,14 @@
 //! One host of a virtual cluster, with the member that it runs and that member's disk.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use synod_daemon::host::Host;
 use synod_daemon::{Failure, Service, Setup};
 use synod_learner::daemon::Engine;
-use synod_protocol::NodeId;
 use synod_protocol::role::NothingToPersist;
+use synod_protocol::{LearnerId, NodeId};
 use tokio::sync::Notify;
 
 use crate::roles::{self, NoCheckpoints, Votes};
@@ -15,12 +16,32 @@ use crate::roles::{self, NoCheckpoints, Votes};
 /// The port of every member. Each has an address of its own.
 const PORT: u16 = 7000;
 
+/// Where a cluster's members keep their data.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disks {
+    /// Holds a directory for each member. Without it, all data is in memory.
+    pub(super) directory: Option<PathBuf>,
+    pub(super) disk_engines: BTreeSet<LearnerId>,
+}
+
+impl Disks {
+    /// A new host for this member or client.
+    pub(super) fn machine(&self, node: NodeId) -> Machine {
+        let directory = self.directory.as_ref().map(|all| all.join(node.to_string()));
+        let mut machine = Machine::new(Host::add(), directory);
+        if matches!(node, NodeId::Learner(id) if self.disk_engines.contains(&id)) {
+            machine.engine = Engine::Disk;
+        }
+        machine
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) host: Host,
     /// Where the member keeps its data, unless that is in memory.
     pub(super) directory: Option<PathBuf>,
-    pub(super) engine: Engine,
+    engine: Engine,
     /// An acceptor's disk in memory, from its first start on.
     pub(super) votes: Option<Votes>,
     /// The member's latest start, unless it was crashed since.

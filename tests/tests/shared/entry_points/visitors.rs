@@ -42,12 +42,12 @@ struct Visitor<'a> {
 }
 
 /// Calls, watches and locks at every entry point until `inject_faults` returns, and judges what has
-/// happened. That function gets each entry point's count of answers.
+/// happened. That function gets each entry point's count of answers. Returns all changes of keys.
 pub(super) async fn visit(
     site: &mut Site,
     random: &mut StdRng,
     inject_faults: impl AsyncFnOnce(&mut Site, &[(&str, &Cell<u32>)], &mut StdRng),
-) {
+) -> Vec<Change> {
     let (hosts, operator) = ([site.host(0, CALL).await, site.host(1, CALL).await], site.operator.clone());
     let fallbacks = [site.host(0, LONG_CALL).await, site.host(1, LONG_CALL).await];
     let is_over = &Cell::new(false);
@@ -84,6 +84,7 @@ pub(super) async fn visit(
     println!("{} calls, {counts:?} denied, failed and unknown; {} changes", calls.len(), changes.len());
     judge(calls, &changes).unwrap_or_else(|why| panic!("{why}"));
     join_all(visitors.iter().zip(heard).map(|(visitor, heard)| visitor.check_watches(heard, &changes))).await;
+    changes
 }
 
 /// A cluster with small sizes.

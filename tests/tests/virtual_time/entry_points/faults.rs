@@ -14,6 +14,7 @@ use synod_supervisor::network::Conditions;
 use synod_test_cluster::Link;
 use tokio::time::sleep;
 
+use super::calls::Change;
 use super::site::{HOSTS, Site};
 use super::visitors::{prepare, visit};
 use super::{times, until};
@@ -55,8 +56,8 @@ fn a_seed_repeats_to_the_last_packet() {
     assert_ne!(one, other, "seeds differ");
 }
 
-/// Returns a digest of all traffic. Odd seeds have TLS and users.
-async fn run() -> u64 {
+/// Returns a digest of all traffic, and all changes of keys. Odd seeds have TLS and users.
+async fn run() -> (u64, Vec<Change>) {
     let _caps = crate::small_caps();
     let mut random = StdRng::seed_from_u64(crate::seed());
     let mut daemons = prepare("entry-points", &mut random);
@@ -64,8 +65,8 @@ async fn run() -> u64 {
         daemons.encrypt();
     }
     let mut site = Site::open(daemons).await;
-    visit(&mut site, &mut random, inject_faults).await;
-    site.daemons.hosts.traffic_digest()
+    let changes = visit(&mut site, &mut random, inject_faults).await;
+    (site.daemons.hosts.traffic_digest(), changes)
 }
 
 /// Causes random faults. Between them, every entry point must answer again.
