@@ -4,10 +4,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
-use synod_protocol::AcceptorId;
-use synod_tests::{Daemons, command};
-
-use crate::lossy::{Loss, behind_a_lossy_learner};
+use synod_protocol::{AcceptorId, LearnerId};
+use synod_tests::{Block, Daemons, command};
 
 /// Runs `synod` with this cluster file and input.
 pub(crate) async fn synod(file: &Path, arguments: &[&str], input: &[u8]) -> Output {
@@ -80,7 +78,13 @@ async fn exit_codes_0_to_3() {
 #[tokio::test]
 async fn exit_code_4_says_that_the_outcome_is_unknown() {
     let daemons = Daemons::formed("command-unknown", (3, 1, 1)).await;
-    let (lossy, _ports) = behind_a_lossy_learner(&daemons, Loss::EveryReply).await;
+    let ports = Block::claim();
+    let address = ports.addresses().next().unwrap();
+    let learner = daemons.cluster.address(LearnerId(1).into()).unwrap();
+    crate::lossy::listen(&address, learner, |_| true).await;
+    let lossy = daemons.folder.join("lossy.toml");
+    std::fs::write(&lossy, std::fs::read_to_string(&daemons.file).unwrap().replace(learner, &address))
+        .unwrap();
     let mut deadline_ms = 2_000;
     let put = loop {
         let deadline = deadline_ms.to_string();

@@ -53,6 +53,7 @@ mod json_client;
 mod learners;
 mod leases;
 mod locks;
+#[path = "../shared/lossy.rs"]
 mod lossy;
 mod lost_disks;
 mod members;
@@ -69,6 +70,8 @@ mod server;
 mod service;
 mod shell;
 mod sites;
+#[path = "../shared/statements.rs"]
+mod statements;
 #[path = "../shared/steady.rs"]
 mod steady;
 mod strangers;

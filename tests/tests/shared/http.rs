@@ -7,6 +7,8 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use synod_link::{Socket, host};
 use synod_protocol::NodeId;
+use synod_tests::DEADLINE;
+use tokio::time::timeout;
 
 use crate::Daemons;
 
@@ -18,12 +20,13 @@ pub(crate) async fn send(
     let stream = Socket::connect(address).await.unwrap().into_stream().unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     host::spawn(connection);
-    let request = request.header("host", "localhost").body(Full::new(body.into()));
+    let request = request.header("host", address).body(Full::new(body.into()));
     sender.send_request(request.unwrap()).await.unwrap()
 }
 
 pub(crate) async fn text(response: Response<Incoming>) -> String {
-    String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    let body = timeout(DEADLINE, response.into_body().collect()).await.expect("the body ends in time");
+    String::from_utf8(body.unwrap().to_bytes().into()).unwrap()
 }
 
 /// The status code and the text of one of a member's pages.

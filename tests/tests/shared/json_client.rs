@@ -26,12 +26,12 @@ impl JsonClient {
     }
 
     pub(crate) async fn post(&self, token: &str, call: &str, text: String) -> Response<Incoming> {
-        // To reuse a connection, Go's HTTP server discards the unread requests of a stream as soon as
-        // etcd sends its first response.
+        // To reuse a connection, Go's HTTP server discards the unread requests of a stream as soon
+        // as etcd sends its first response.
         let request = Request::post(format!("/v3/{call}")).header("connection", "close");
         let request = if token.is_empty() { request } else { request.header("authorization", token) };
-        let response = timeout(DEADLINE, http::send(&self.address, request, text)).await;
-        response.unwrap_or_else(|_| panic!("{} doesn't answer {call}", self.address))
+        let response = timeout(DEADLINE, http::send(&self.address, request, text.clone())).await;
+        response.unwrap_or_else(|_| panic!("{} doesn't answer {call} {text:.200}", self.address))
     }
 
     /// The answer to a call, without what differs from cluster to cluster.

@@ -1,14 +1,14 @@
-//! What the client's caches and leases claim while their links are slow or cut.
+//! What the client's calls, caches and leases claim while their links are slow or cut.
 
 use std::time::Duration;
 
-use synod_client::Client;
 use synod_client::txn::{Action, Txn};
-use synod_protocol::ClientId;
+use synod_client::{Client, Options};
+use synod_protocol::{ClientId, LearnerId};
 use synod_tests::DEADLINE;
 use tokio::time::{sleep, timeout};
 
-use crate::{Daemons, for_seeds};
+use crate::{Daemons, for_seeds, lossy};
 
 const APP: ClientId = ClientId(1);
 const KEYS: usize = 30;
@@ -71,6 +71,31 @@ fn d24_a_lease_counts_its_time_from_the_request_and_not_from_the_reply() {
             assert!(!lease.is_lost());
             assert!(lease.remaining() <= ttl - delay, "D24: it claims {:?} more", lease.remaining());
             sleep(delay / 4).await;
+        }
+    });
+}
+
+#[test]
+fn s9_a_call_whose_reply_was_lost_is_asked_again_and_takes_effect_once() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("lost-replies", (3, 1, 1)).await;
+        let mut cluster = daemons.cluster.clone();
+        let address = daemons.hosts.address(APP);
+        let learner = cluster.learners.insert(LearnerId(1), address.clone()).unwrap();
+        // Every call is sent again. That tests both the kept replies and commands that are proposed
+        // twice.
+        let two_of_three = |reply: u64| !reply.is_multiple_of(3);
+        daemons.hosts.run_on(APP, lossy::listen(&address, &learner, two_of_three)).await;
+        let client = Client::connect(cluster, Options { deadline: DEADLINE });
+        for round in 0..5 {
+            client.put("key", round.to_string()).await.unwrap();
+            let deleted = client.delete("key").await.unwrap();
+            assert!(deleted.value.is_some(), "round {round}: asked again, the delete found the key gone");
+            assert_eq!(
+                client.get("key").await.unwrap().value,
+                None,
+                "round {round}: the put took effect again"
+            );
         }
     });
 }

@@ -14,6 +14,7 @@ mod faults;
 mod gateway;
 #[path = "../shared/entry_points/interface.rs"]
 mod interface;
+mod lagging;
 #[path = "../shared/entry_points/library.rs"]
 mod library;
 mod queue;

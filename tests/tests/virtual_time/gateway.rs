@@ -1,6 +1,7 @@
 //! What etcd's clients see at a gateway, through its own HTTP/2 and HTTP/1.1 server.
 
 mod alerts;
+mod answers;
 mod bursts;
 mod compaction;
 mod credentials;

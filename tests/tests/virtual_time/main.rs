@@ -39,12 +39,16 @@ mod json_client;
 mod learners;
 mod leases;
 mod links;
+#[path = "../shared/lossy.rs"]
+mod lossy;
 mod lost_disks;
 mod members;
 mod moving;
 mod operator;
 mod seeds;
 mod servers;
+#[path = "../shared/statements.rs"]
+mod statements;
 #[path = "../shared/steady.rs"]
 mod steady;
 

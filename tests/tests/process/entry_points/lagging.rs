@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use synod_client::rights::RightsChange;
 use synod_client::{KeyRange, LearnerId, LeaseId};
 use synod_gateway::api::etcdserverpb as api;
-use synod_protocol::message::Status;
 use synod_supervisor::network::Conditions;
 use synod_tests::{DEADLINE, Daemons};
 
@@ -92,7 +91,8 @@ fn reads<'a>(host: &'a Host, json: &'a JsonClient) -> Vec<Read<'a>> {
     read!("snapshot", {
         let parts = gateway
             .stream::<_, api::SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", stream::iter([()]));
-        parts.await.ok()?.message().await.ok()??.header
+        // The header's term isn't read from the store, and rises with any election.
+        parts.await.ok()?.message().await.ok()??.header?.revision
     });
     for (call, ask) in [
         ("kv/range", r#"{"key": "k", "range_end": "l", "keys_only": true}"#),
@@ -155,40 +155,5 @@ async fn s10_no_read_at_any_entry_point_shows_that_its_learner_lags() {
     for (at, new) in read_all().await.into_iter().enumerate() {
         assert_eq!(during[at], new, "S10: an old answer to {}", reads[at].0);
         assert_ne!(old[at], new, "S10: an old answer to {}, for good", reads[at].0);
-    }
-}
-
-#[tokio::test]
-async fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
-    let mut site = Site::open(Daemons::prepare("high-water", (1, 1, 2), "")).await;
-    let (l1, l2) = (LearnerId(1), LearnerId(2));
-    let json = JsonClient::new(site.address(1));
-    let ask = async |call: &'static str, ask: Value| {
-        Some(json.ask(call, ask).await).filter(|answer| answer["code"] != 14)
-    };
-    let put = async || until("a put", async || ask("kv/put", json!({"key": "k"})).await).await;
-    put().await;
-    // The reply may have come from l1. The stale read below needs the key at l2.
-    let has_key = async |daemons: &Daemons| {
-        matches!(daemons.status(l2).await, Some(Status::Learner(status)) if status.keys == 1).then_some(())
-    };
-    site.daemons.wait_for("the key at l2", has_key).await;
-    site.hears(l2, Conditions::SILENT);
-    let revision = put().await["header"]["revision"].take();
-    // Only the learner that lags is left.
-    site.daemons.kill(l1);
-    let range = |end: &str, revision: &Value| json!({"key": "k", "range_end": end, "revision": revision, "serializable": true});
-    let txn = json!({"success": [{"request_range": range("", &json!(0))}]});
-    let calls = [("kv/txn", txn)].into_iter().chain(
-        [range("", &json!(0)), range("l", &json!(0)), range("", &revision)].map(|range| ("kv/range", range)),
-    );
-    let reads =
-        join_all(calls.map(async |(call, read)| until(call, async || ask(call, read.clone()).await).await));
-    let heal = async {
-        site.host(1, DEADLINE).await.command.prints("get k --stale").await.unwrap();
-        site.heal();
-    };
-    for answer in tokio::join!(reads, heal).0 {
-        assert_eq!(answer["header"]["revision"], revision, "{answer}");
     }
 }

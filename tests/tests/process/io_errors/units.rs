@@ -1,4 +1,4 @@
-//! A cell's daemons and gateway, with `preload.c`, as units that are started again as systemd would.
+//! A cell's daemons and gateway, with `preload.c`, as units that are restarted as by systemd.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
