@@ -32,7 +32,7 @@ use synod_supervisor::local_cluster::{LocalCluster, OwnedProcess, Ports};
 
 pub use binaries::{bin_dir, binary, command, compile, isolate};
 pub use ports::Block;
-pub use probe::{connect, dial_as, status};
+pub use probe::{connect, dial_as, raw_stream, status};
 pub use skip::skip;
 
 /// The longest that anything may take. Generous: it ends a test that hangs, not a slow one.
@@ -126,13 +126,6 @@ impl Daemons {
     /// Forms the cluster, like `synod admin form`.
     pub async fn form(&self) {
         self.local().form(DEADLINE).await.unwrap();
-    }
-
-    /// Adds an observer to the cluster file. Running processes needn't know of it.
-    pub fn add_observer(&mut self, id: u16) {
-        let address = self.ports.claim_address().unwrap();
-        let text = std::fs::read_to_string(&self.file).unwrap();
-        self.rewrite(&format!("{text}\n[[observers]]\nid = {id}\naddress = \"{address}\"\n"));
     }
 
     /// Replaces the cluster file.
@@ -229,6 +222,14 @@ impl Daemons {
         let status = self.take_process(node).wait(DEADLINE).await.unwrap();
         let status = status.unwrap_or_else(|| panic!("{node} goes on; it logged:\n{}", self.log(node)));
         (status.code(), self.log(node))
+    }
+}
+
+/// Checks that a text contains all of `parts`.
+#[track_caller]
+pub fn says(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in:\n{text}");
     }
 }
 

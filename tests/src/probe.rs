@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
-use synod_link::{Link, LinkError, PendingLink, host};
+use synod_link::{ByteStream, Link, LinkError, PendingLink, Socket, host};
 use synod_protocol::message::Status;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tokio::net::TcpListener;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to `to` on which nothing has been sent.
+pub async fn raw_stream(cluster: &Cluster, to: NodeId) -> ByteStream {
+    Socket::connect(cluster.address(to).unwrap()).await.unwrap().into_stream().unwrap()
+}
 
 /// Shakes hands with `to` as a new client.
 pub async fn connect(cluster: &Cluster, to: NodeId) -> Result<Link, LinkError> {

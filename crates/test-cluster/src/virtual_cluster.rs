@@ -221,6 +221,14 @@ impl VirtualCluster {
         self.with(host.into(), |machine| machine.address())
     }
 
+    /// Gives a member another address from its next start on, and returns it. The member keeps its
+    /// host and disk. The others learn of it only by a reconfiguration, or from a
+    /// [changed cluster file](Self::config_mut).
+    #[doc(hidden)]
+    pub fn relocate(&self, member: impl Into<NodeId>) -> String {
+        self.with(self.known(member), Machine::relocate)
+    }
+
     /// A member's data directory, if the cluster has [directories](Builder::directory).
     pub fn data_dir(&self, member: impl Into<NodeId>) -> Option<PathBuf> {
         self.with(member.into(), |machine| machine.directory.clone())

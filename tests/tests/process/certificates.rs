@@ -2,21 +2,28 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use synod::certificates::{make, make_for_user};
+use synod::certificates::{AUTHORITY_KEY, make, make_for_user};
+use synod_client::{Client, Options, Protection};
+use synod_link::CA_FILE;
 use synod_link::inspect::names_and_expiry;
 use synod_protocol::message::ToClient;
-use synod_protocol::{AcceptorId, Cluster};
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
 use synod_tests::{DEADLINE, Daemons, command, connect};
+
+use crate::steady::Steady;
+
+const A1: NodeId = NodeId::Acceptor(AcceptorId(1));
+const P1: NodeId = NodeId::Proposer(ProposerId(1));
 
 fn days_ago(days: u64) -> SystemTime {
     SystemTime::now() - Duration::from_secs(days * 24 * 60 * 60)
 }
 
-async fn formed(name: &str) -> (Daemons, PathBuf) {
-    let mut daemons = Daemons::prepare(name, (1, 1, 1), "");
+async fn formed(name: &str, sizes: (u16, u16, u16)) -> (Daemons, PathBuf) {
+    let mut daemons = Daemons::prepare(name, sizes, "");
     daemons.encrypt();
     daemons.bring_up().await;
     let keys = daemons.folder.join("keys");
@@ -33,7 +40,7 @@ fn synod(daemons: &Daemons, line: &str) -> (i32, String) {
 
 #[tokio::test]
 async fn a_clients_own_mistake_is_named_and_is_no_outage() {
-    let (daemons, _) = formed("own-mistakes").await;
+    let (daemons, _) = formed("own-mistakes", (1, 1, 1)).await;
     make(&daemons.cluster, &daemons.folder.join("foreign"), days_ago(0)).unwrap();
     make(&daemons.cluster, &daemons.folder.join("old"), days_ago(400)).unwrap();
     let text = fs::read_to_string(&daemons.file).unwrap();
@@ -59,7 +66,7 @@ async fn a_clients_own_mistake_is_named_and_is_no_outage() {
 
 #[tokio::test]
 async fn status_warns_of_ends_and_one_command_renews_all() {
-    let (daemons, keys) = formed("ends").await;
+    let (daemons, keys) = formed("ends", (1, 1, 1)).await;
     let mut grown = daemons.cluster.clone();
     grown.acceptors.insert(AcceptorId(4), String::new());
     make(&grown, &keys, days_ago(350)).unwrap();
@@ -100,11 +107,11 @@ fn no_certificate_is_made_that_would_be_refused() {
 
 #[tokio::test]
 async fn a_repaired_certificate_is_read_and_connections_of_the_old_authority_end() {
-    let (daemons, keys) = formed("repaired").await;
+    let (daemons, keys) = formed("repaired", (1, 1, 1)).await;
     let (a1, new) = (AcceptorId(1), daemons.folder.join("new"));
     // This caller keeps its files, as a thief would.
     let stolen = make_for_user(&daemons.cluster, &keys, "thief", days_ago(0)).unwrap();
-    let protection = synod_protocol::cluster::Protection::Tls(stolen);
+    let protection = Protection::Tls(stolen);
     let mut link = connect(&Cluster { protection, ..daemons.cluster.clone() }, a1.into()).await.unwrap();
     let files = make(&daemons.cluster, &new, days_ago(0)).unwrap();
     fs::set_permissions(new.join("a1.pem"), Permissions::from_mode(0o644)).unwrap();
@@ -118,4 +125,68 @@ async fn a_repaired_certificate_is_read_and_connections_of_the_old_authority_end
     let read = tokio::time::timeout(DEADLINE, link.reader.message::<ToClient>()).await;
     read.expect("the connection ends").unwrap_err();
     assert_eq!(synod(&daemons, "--deadline-ms 30000 put k v").0, 0);
+}
+
+#[tokio::test]
+async fn certificates_and_their_authority_are_replaced_while_clients_go_on() {
+    let (mut daemons, keys) = formed("renewal", (3, 2, 2)).await;
+    let old = daemons.folder.join("old");
+    fs::create_dir(&old).unwrap();
+    for file in [CA_FILE, "client.pem"] {
+        fs::copy(keys.join(file), old.join(file)).unwrap();
+    }
+    let steady = Steady::start(&daemons).await;
+    // A new authority: processes believe both, until the older one is taken out of the file.
+    fs::remove_file(keys.join(AUTHORITY_KEY)).unwrap();
+    make(&daemons.cluster, &keys, SystemTime::now()).unwrap();
+    let both = fs::read_to_string(keys.join(CA_FILE)).unwrap();
+    let end = "-----END CERTIFICATE-----\n";
+    let (newer, older) = both.split_once(end).unwrap();
+    assert!(older.contains(end), "{both}");
+    steady.go_on(&daemons, 20).await;
+    fs::write(keys.join(CA_FILE), newer.to_string() + end).unwrap();
+    // New connections use only the new ones.
+    for node in [P1, A1, NodeId::Learner(LearnerId(1))] {
+        daemons.kill(node);
+        daemons.start(node);
+        daemons.wait_for("it to answer", async |daemons| daemons.status(node).await).await;
+        steady.go_on(&daemons, 20).await;
+    }
+    steady.finish_well().await;
+    // A client with only the old certificate is refused, and doesn't trust the new one either.
+    let outdated = Cluster { protection: Protection::Tls(old), ..daemons.cluster.clone() };
+    let client = Client::connect(outdated, Options { deadline: Duration::from_secs(1) });
+    client.put("late", "1").await.unwrap_err();
+    Client::connect(daemons.cluster.clone(), Options::default()).put("now", "1").await.unwrap();
+    // Files that don't work change nothing for processes that run, and stop those that start.
+    fs::write(keys.join("a1.pem"), "nonsense").unwrap();
+    assert!(daemons.status(A1).await.is_some());
+    daemons.kill(A1);
+    daemons.start(A1);
+    let (code, log) = daemons.ended(A1).await;
+    assert_eq!(code, Some(2), "{log}");
+    assert!(log.contains("a1.pem") && log.contains("synod admin certificates"), "{log}");
+}
+
+#[tokio::test]
+async fn the_command_makes_certificates_for_a_cluster_on_other_hosts() {
+    let folder = synod_tests::new_folder("make-certificates");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/five-servers.toml");
+    let keys = folder.join("keys");
+    let make = || {
+        let mut synod = command("synod");
+        synod.args(["admin", "certificates"]).arg(&keys).arg("--cluster").arg(&file);
+        synod.output().unwrap()
+    };
+    let output = make();
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && text.contains("a5.pem") && text.contains("client.pem"), "{text}");
+    let authority = fs::read(keys.join(CA_FILE)).unwrap();
+    assert!(make().status.success());
+    assert_eq!(authority, fs::read(keys.join(CA_FILE)).unwrap(), "renewing keeps the authority");
+    for entry in fs::read_dir(&keys).unwrap() {
+        let entry = entry.unwrap();
+        assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
+    }
+    fs::remove_dir_all(folder).unwrap();
 }

@@ -151,16 +151,6 @@ async fn s7_a_cluster_at_version_3_admits_its_release_until_it_is_upgraded() {
     expect_min_protocol(&daemons, 16);
 }
 
-#[tokio::test]
-async fn s7_a_new_cluster_has_the_newest_version_though_a_learner_is_down() {
-    let mut daemons = Daemons::prepare("newest-version", (1, 1, 2), "");
-    daemons.nodes().into_iter().filter(|node| *node != L2.into()).for_each(|node| daemons.start(node));
-    daemons.form().await;
-    let client = daemons.client();
-    client.administer(&AdminCommand::ConfirmVersion(ClusterVersion::NEWEST)).await.unwrap();
-    client.limit_total_bytes(0).await.unwrap();
-}
-
 /// Waits until `synod admin divergence` says this of so many learners.
 async fn wait_for_learners(daemons: &Daemons, count: usize, text: &str) {
     let says = |daemons: &Daemons| synod(daemons, &["admin", "divergence"]).1.matches(text).count() == count;

@@ -156,3 +156,17 @@ async fn each_daemon_starts_as_its_help_says() {
         daemons.kill_all();
     }
 }
+
+#[tokio::test]
+async fn a_hangup_ends_no_daemon() {
+    let daemons = Daemons::formed("hangup", (1, 1, 1)).await;
+    for (node, pid) in daemons.pids() {
+        synod_tests::signal(pid, Signal::HUP);
+        daemons
+            .wait_for("it to say that it goes on", async |daemons| {
+                daemons.log(node).contains("ignores SIGHUP").then_some(())
+            })
+            .await;
+        assert!(daemons.status(node).await.is_some(), "{node} is gone");
+    }
+}

@@ -30,7 +30,6 @@ mod console;
 mod data_directory;
 mod disk_engine;
 mod earlier;
-mod encrypted;
 mod entry_points;
 mod etcd;
 mod examples;
@@ -44,7 +43,6 @@ mod history;
 #[path = "../shared/http.rs"]
 mod http;
 mod identity;
-mod impostors;
 mod io_errors;
 #[path = "../shared/json.rs"]
 mod json;
@@ -56,7 +54,6 @@ mod locks;
 #[path = "../shared/lossy.rs"]
 mod lossy;
 mod lost_disks;
-mod members;
 mod metrics;
 mod mounted;
 mod names;
@@ -67,6 +64,7 @@ mod release;
 mod released;
 mod replaced;
 mod server;
+#[path = "../shared/service.rs"]
 mod service;
 mod shell;
 mod sites;
@@ -74,9 +72,12 @@ mod sites;
 mod statements;
 #[path = "../shared/steady.rs"]
 mod steady;
+#[path = "../shared/strangers.rs"]
 mod strangers;
 mod supervisor;
 mod three_hosts;
+#[path = "../shared/turnover.rs"]
+mod turnover;
 mod updates;
 mod votes;
 

@@ -11,7 +11,7 @@ use synod::membership::Edit;
 use synod_client::KeyRange;
 use synod_protocol::message::{AcceptorStatus, Status};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId, Revision};
-use synod_tests::{Daemons, command};
+use synod_tests::{Daemons, command, says};
 
 use crate::backups::{client, ended};
 use crate::history::all;
@@ -32,11 +32,6 @@ async fn synod(daemons: &Daemons, line: &str, code: i32) -> String {
     synod.arg("--cluster").arg(&daemons.file).arg("--deadline-ms=25000").args(line.split_whitespace());
     synod.current_dir(&daemons.folder).env("TMPDIR", &daemons.folder);
     ended(&tokio::task::spawn_blocking(move || synod.output().unwrap()).await.unwrap(), code)
-}
-
-#[track_caller]
-fn says(text: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in:\n{text}"));
 }
 
 async fn acceptor(daemons: &Daemons, id: AcceptorId) -> Option<AcceptorStatus> {
@@ -311,20 +306,4 @@ async fn s12_one_lost_vote_is_noticed_after_all_have_restarted_and_an_empty_disk
         .await
         .unwrap_err();
     says(&synod(&daemons, "status", 3).await, &["no quorum", "a1 isn't open", "isn't a member yet"]);
-}
-
-#[tokio::test]
-async fn m10_a_learner_finds_its_cluster_though_no_member_of_its_file_is_left() {
-    let mut daemons = prepare("outdated-file", (1, 1, 1), "");
-    daemons.bring_up().await;
-    let (new_acceptor, new_proposer) = (daemons.start_new(A[1]), daemons.start_new(ProposerId(2)));
-    let edit = Edit { replace: vec![(A[0], Some(new_acceptor))], add: vec![new_proposer], ..Edit::default() };
-    daemons.change(&edit).await;
-    daemons.change(&Edit { remove: vec![ProposerId(1).into()], ..Edit::default() }).await;
-    put(&daemons, 1, 1).await;
-    daemons.ended(A[0]).await;
-    daemons.ended(ProposerId(1)).await;
-    daemons.kill(L[0]);
-    daemons.start(L[0]);
-    assert_eq!(client(&daemons).get("key-0").await.unwrap().value.unwrap(), "value-1");
 }

@@ -16,11 +16,12 @@ use synod_client::Protection;
 use synod_protocol::{ClientId, Cluster, LearnerId, NodeId};
 use synod_test_cluster::{Builder, VirtualCluster};
 use synod_tests::{DEADLINE, status};
+use tokio::time::timeout;
 
 use crate::seeds;
 
 pub(crate) struct Daemons {
-    /// The members as the test knows them. Those that start read the first cluster file.
+    /// The members as the test knows them. Those that start read the cluster file.
     pub(crate) cluster: Cluster,
     pub(crate) folder: PathBuf,
     pub(crate) seed: u64,
@@ -70,7 +71,12 @@ impl Daemons {
         let keys = self.folder.join("keys");
         synod::certificates::make(&self.cluster, &keys, SystemTime::now()).unwrap();
         self.cluster.protection = Protection::Tls(keys);
-        *Rc::get_mut(&mut self.hosts).expect("no gateway runs yet").config_mut() = self.cluster.clone();
+        self.rewrite(self.cluster.clone());
+    }
+
+    /// Replaces the cluster file, for the members that start from now on.
+    pub(crate) fn rewrite(&mut self, file: Cluster) {
+        *Rc::get_mut(&mut self.hosts).expect("no gateway runs yet").config_mut() = file;
     }
 
     pub(crate) async fn form(&self) {
@@ -105,6 +111,19 @@ impl Daemons {
         let node = node.into();
         self.start(node);
         MemberAddress { node, address: self.hosts.address(node) }
+    }
+
+    /// Where `node` listens from its next start on: at an address that nobody else has.
+    pub(crate) fn move_to(&mut self, node: NodeId) -> MemberAddress {
+        MemberAddress { node, address: self.hosts.relocate(node) }
+    }
+
+    /// Waits until a node has ended by itself. Returns its exit code, and its log with its error.
+    pub(crate) async fn ended(&mut self, node: impl Into<NodeId>) -> (Option<i32>, String) {
+        let node = node.into();
+        let ended = timeout(DEADLINE, self.hosts.ended(node)).await;
+        let (code, error) = ended.unwrap_or_else(|_| panic!("{node} goes on"));
+        (Some(code.into()), self.log(node) + &error)
     }
 
     pub(crate) fn kill(&mut self, node: impl Into<NodeId>) {

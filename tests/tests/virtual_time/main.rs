@@ -18,10 +18,12 @@ macro_rules! in_both_programs {
     };
 }
 
+mod backups;
 mod client;
 mod daemons;
 mod data_model;
 mod disk_engine;
+mod encrypted;
 mod entry_points;
 mod extremes;
 #[path = "../shared/frames.rs"]
@@ -31,6 +33,8 @@ mod generations;
 mod healing;
 #[path = "../shared/http.rs"]
 mod http;
+mod identity;
+mod impostors;
 #[path = "../shared/json.rs"]
 mod json;
 #[path = "../shared/json_client.rs"]
@@ -47,10 +51,16 @@ mod moving;
 mod operator;
 mod seeds;
 mod servers;
+#[path = "../shared/service.rs"]
+mod service;
 #[path = "../shared/statements.rs"]
 mod statements;
 #[path = "../shared/steady.rs"]
 mod steady;
+#[path = "../shared/strangers.rs"]
+mod strangers;
+#[path = "../shared/turnover.rs"]
+mod turnover;
 
 use daemons::Daemons;
 use seeds::{for_seeds, seed, small_caps};

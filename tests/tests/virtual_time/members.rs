@@ -1,11 +1,12 @@
-//! A reconfiguration is interrupted at each of its steps, while clients write and read.
+//! Members join, move and leave: with a crash at each step, and with outdated cluster files.
 
 use std::time::Duration;
 
 use synod::membership::{self, Edit};
-use synod_protocol::{AcceptorId, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 
+use crate::learners::{formed, put, wait_for_floor, wait_until_level, wait_until_synced};
 use crate::steady::Steady;
 use crate::{Daemons, for_seeds};
 
@@ -91,5 +92,80 @@ fn m2_a_lost_disk_that_was_needed_is_not_replaced() {
             refused.contains("only a leader changes members") && refused.contains("`synod admin recover`"),
             "{refused}"
         );
+    });
+}
+
+#[test]
+fn m10_a_learner_finds_its_cluster_though_no_member_of_its_file_is_left() {
+    for_seeds(async || {
+        let tuning = "[tuning]\nsegment_bytes = 65536\nchunk_bytes = 300";
+        let mut daemons = Daemons::prepare("outdated-file", (1, 1, 1), tuning).serving().await;
+        let new_acceptor = daemons.start_new(AcceptorId(2));
+        let new_proposer = daemons.start_new(ProposerId(2));
+        let edit = Edit {
+            replace: vec![(AcceptorId(1), Some(new_acceptor))],
+            add: vec![new_proposer],
+            ..Edit::default()
+        };
+        daemons.change(&edit).await;
+        daemons.change(&Edit { remove: vec![ProposerId(1).into()], ..Edit::default() }).await;
+        put(&daemons, 1, 1).await;
+        daemons.ended(AcceptorId(1)).await;
+        daemons.ended(ProposerId(1)).await;
+        daemons.kill(LearnerId(1));
+        daemons.start(LearnerId(1));
+        assert_eq!(daemons.client().get("key-0").await.unwrap().value.unwrap(), "value-1");
+    });
+}
+
+/// As after the restore of a virtual network: only the cluster file says where everybody is.
+#[test]
+fn all_members_get_new_addresses_at_once() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("new-addresses", (3, 1, 1)).await;
+        daemons.hosts.client().put("before", "all").await.unwrap();
+        let mut file = daemons.cluster.clone();
+        // The roster becomes newer than the file, so clients know its addresses too.
+        let add = vec![daemons.start_new(ProposerId(2))];
+        daemons.change(&Edit { add, ..Edit::default() }).await;
+        daemons.kill_all();
+        file.acceptors.iter_mut().for_each(|(id, address)| *address = daemons.hosts.relocate(*id));
+        file.proposers.iter_mut().for_each(|(id, address)| *address = daemons.hosts.relocate(*id));
+        file.learners.iter_mut().for_each(|(id, address)| *address = daemons.hosts.relocate(*id));
+        daemons.cluster = file.clone();
+        daemons.rewrite(file);
+        daemons.start_all();
+        daemons.wait_until_serving().await;
+        let client = daemons.hosts.client();
+        assert_eq!(client.get("before").await.unwrap().value.as_deref(), Some(&b"all"[..]));
+        client.put("after", "all").await.unwrap();
+        daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
+        client.put("after", "the change").await.unwrap();
+    });
+}
+
+#[test]
+fn an_observer_joins_by_the_cluster_file_and_counts_for_nothing() {
+    for_seeds(async || {
+        let mut daemons = formed("observer").await;
+        put(&daemons, 1, 60).await;
+        wait_until_synced(&daemons, LearnerId(1), 20).await;
+        wait_for_floor(&daemons, 10).await;
+        // The members that run don't know of it.
+        daemons.cluster.observers.insert(LearnerId(7), daemons.hosts.address(LearnerId(7)));
+        daemons.rewrite(daemons.cluster.clone());
+        daemons.start(LearnerId(7));
+        let status = wait_until_level(&daemons, LearnerId(7)).await;
+        assert!(status.keys >= 60, "{status:?}");
+        // Clients find it in the cluster file. It answers reads though all configured learners but
+        // one are gone.
+        for learner in [LearnerId(1), LearnerId(2)] {
+            daemons.kill(learner);
+        }
+        put(&daemons, 3, 5).await;
+        let client = put(&daemons, 4, 5).await;
+        assert_eq!(client.get("key-3").await.unwrap().value.as_deref(), Some(&b"value-4"[..]));
+        let text = synod::status::status(&daemons.cluster).await.to_string();
+        assert!(text.lines().any(|line| line.starts_with("l7") && line.contains("applied")), "{text}");
     });
 }

@@ -4,6 +4,7 @@ use synod::bootstrap::{self, FormError};
 use synod::membership::{self, Edit};
 use synod::{MoveError, UpgradeError, move_leader, upgrade};
 use synod_link::Received;
+use synod_protocol::command::AdminCommand;
 use synod_protocol::message::ToClient;
 use synod_protocol::{AcceptorId, ClusterVersion, Control, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
@@ -85,5 +86,21 @@ fn m10_a_change_of_members_ends_only_when_the_removed_acceptor_knows() {
         let edit = Edit { replace: vec![(leaver, Some(new))], ..Edit::default() };
         membership::reconfigure(&daemons.cluster, &edit, DEADLINE, |_| {}).await.unwrap();
         assert!(!daemons.hosts.is_running(leaver), "M10: {leaver} doesn't know of its removal");
+    });
+}
+
+#[test]
+fn s7_a_new_cluster_has_the_newest_version_though_a_learner_is_down() {
+    for_seeds(async || {
+        let mut daemons = Daemons::prepare("newest-version", (1, 1, 2), "");
+        daemons
+            .nodes()
+            .into_iter()
+            .filter(|node| *node != LearnerId(2).into())
+            .for_each(|node| daemons.start(node));
+        daemons.form().await;
+        let client = daemons.client();
+        client.administer(&AdminCommand::ConfirmVersion(ClusterVersion::NEWEST)).await.unwrap();
+        client.limit_total_bytes(0).await.unwrap();
     });
 }

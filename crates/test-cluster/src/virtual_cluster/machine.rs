@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use crate::roles::{self, NoCheckpoints, Votes};
 
-/// The port of every member. Each has an address of its own.
-const PORT: u16 = 7000;
+/// The port of every member that hasn't moved. Each has an IP address of its own.
+const FIRST_PORT: u16 = 7000;
 
 /// Where a cluster's members keep their data.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +42,8 @@ pub(super) struct Machine {
     /// Where the member keeps its data, unless that is in memory.
     pub(super) directory: Option<PathBuf>,
     engine: Engine,
+    /// Where the member listens from its next start on.
+    port: u16,
     /// An acceptor's disk in memory, from its first start on.
     pub(super) votes: Option<Votes>,
     /// The member's latest start, unless it was crashed since.
@@ -57,11 +59,17 @@ pub(super) struct Run {
 
 impl Machine {
     pub(super) fn new(host: Host, directory: Option<PathBuf>) -> Machine {
-        Machine { host, directory, engine: Engine::Memory, votes: None, run: None }
+        Machine { host, directory, engine: Engine::Memory, port: FIRST_PORT, votes: None, run: None }
     }
 
     pub(super) fn address(&self) -> String {
-        format!("{}:{PORT}", self.host.address())
+        format!("{}:{}", self.host.address(), self.port)
+    }
+
+    /// Takes another port, and returns the new address.
+    pub(super) fn relocate(&mut self) -> String {
+        self.port += 1;
+        self.address()
     }
 
     pub(super) fn is_running(&self) -> bool {

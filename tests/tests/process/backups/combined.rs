@@ -4,20 +4,17 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use synod::archive::{self, Moment};
-use synod::backup::{self, Reader, Target};
+use synod::backup::{self, Reader};
 use synod::membership::Edit;
 use synod_client::txn::{Action, Txn};
 use synod_client::{AcceptorId, Client, KeyRange, KeyValue, LearnerId};
-use synod_protocol::{ProposerId, Slot};
+use synod_protocol::ProposerId;
 use synod_tests::{Daemons, command};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
@@ -210,50 +207,4 @@ async fn is_restored(far: &Path, over_limit: &Path, right: &[KeyValue]) {
     assert!(said.contains("the restored size limit is 1000"), "{said}");
     succeeds(&daemons, spawn(&daemons, "backup -", "backup.log"), "backup.log").await;
     crate::archives::archiver(&daemons, &[]).await;
-}
-
-/// Forwards connections to `to`, and counts the bytes that come back. The first large reply
-/// trickles for longer than a timeout; then nothing comes for as long.
-async fn narrow_link(listener: TcpListener, to: String, sent: Arc<AtomicUsize>) {
-    while let Ok((client, _)) = listener.accept().await {
-        let (mut from_client, mut to_client) = client.into_split();
-        let (mut from_server, mut to_server) = TcpStream::connect(&to).await.unwrap().into_split();
-        tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
-        let (sent, mut buffer) = (Arc::clone(&sent), vec![0; 10_000]);
-        tokio::spawn(async move {
-            while let Ok(bytes @ 1..) = from_server.read(&mut buffer).await {
-                let before = sent.fetch_add(bytes, Ordering::Relaxed);
-                let is_pause = (before..before + bytes).contains(&450_000);
-                sleep(Duration::from_millis(if is_pause {
-                    4_500
-                } else if before < 450_000 {
-                    bytes as u64 / 100
-                } else {
-                    0
-                }))
-                .await;
-                if to_client.write_all(&buffer[..bytes]).await.is_err() {
-                    return;
-                }
-            }
-        });
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_slow_or_late_chunk_is_not_asked_for_again() {
-    let daemons = formed("narrow-backup", (1, 1, 1), "").await;
-    let client = client(&daemons);
-    try_join_all(["a", "b", "c"].map(|key| client.put(key, vec![7; 600_000]))).await.unwrap();
-    let (listener, sent) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
-    let mut far = daemons.cluster.clone();
-    let near = far.learners.insert(L[1], listener.local_addr().unwrap().to_string()).unwrap();
-    tokio::spawn(narrow_link(listener, near, Arc::clone(&sent)));
-    let target = Target::file(&daemons.folder.join("backup"), false).unwrap();
-    let made = backup::back_up(&far, target, Slot::ZERO, |line| println!("{line}")).await.unwrap();
-    let sent = sent.load(Ordering::Relaxed) as u64;
-    assert!(
-        made.summary.keys == 3 && (made.bytes..made.bytes * 6 / 5).contains(&sent),
-        "{sent} for {made:?}"
-    );
 }

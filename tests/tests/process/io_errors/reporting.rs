@@ -151,20 +151,6 @@ async fn clients_leave_files_for_segments_checkpoints_and_members() {
 }
 
 #[tokio::test]
-async fn the_directory_of_another_role_is_refused() {
-    let (mut daemons, _) = formed(L1, "", Errno::IO).await;
-    daemons.kill_all();
-    for (from, to) in [("a1", "other"), ("l1", "a1"), ("other", "l1")] {
-        std::fs::rename(daemons.folder.join(from), daemons.folder.join(to)).unwrap();
-    }
-    for (node, whose) in [(L1, "of an acceptor (a1), not of l1"), (A1, "of a learner (l1), not of a1")] {
-        daemons.start(node);
-        let (code, log) = daemons.ended(node).await;
-        assert!(code == Some(3) && log.contains(whose), "{code:?}: {log}");
-    }
-}
-
-#[tokio::test]
 async fn a_log_that_works_again_reports_its_gap() {
     let mut daemons = Daemons::prepare("log-gap", (1, 1, 1), "");
     let switch = start(&mut daemons, A1, "log", Errno::NOSPC, true);

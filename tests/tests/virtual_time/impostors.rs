@@ -1,12 +1,11 @@
 //! Anybody who can reach the ports can claim any name, but can't stop a process, move a floor or
 //! end a connection with that.
 
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
 use synod::membership;
-use synod_link::{Link, LinkError};
+use synod_link::{Link, LinkError, host};
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
     Fetched, Message, ReconfigRequest, SnapshotChunk, Status, StreamMode, Subscribe, ToAcceptor, ToClient,
@@ -16,22 +15,22 @@ use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, No
 use synod_protocol::{
     AcceptorId, Ballot, Cluster, DiskId, LearnerId, NodeId, ProposerId, Roster, Slot, Value, wire,
 };
-use synod_tests::{Daemons, connect};
+use synod_tests::{connect, raw_stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::steady::Steady;
+use crate::{Daemons, for_seeds};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const P1: ProposerId = ProposerId(1);
 
 fn pretending(cluster: &Cluster, from: NodeId, to: NodeId) -> Hello {
-    Hello { call: rand::random(), ..Hello::new(from, to, cluster) }
+    Hello { call: host::random(), ..Hello::new(from, to, cluster) }
 }
 
 /// The bytes of the answer to a caller with other limits.
 async fn refusal_of_a_guess(cluster: &Cluster, to: NodeId) -> Vec<u8> {
-    let mut stream = TcpStream::connect(cluster.address(to).unwrap()).await.unwrap();
+    let mut stream = raw_stream(cluster, to).await;
     let guess = Hello { limits: 1, ..pretending(cluster, LearnerId(1).into(), to) };
     let (mut bytes, mut answer) = (Vec::new(), Vec::new());
     wire::encode_greeting(&Greeting::Hello(guess), &mut bytes);
@@ -137,85 +136,68 @@ async fn floors(daemons: &Daemons) -> Vec<Slot> {
     floors
 }
 
-#[tokio::test]
-async fn no_word_of_a_stranger_stops_a_process_moves_a_floor_or_ends_a_connection() {
-    let daemons = Daemons::formed("impostors", (3, 2, 3)).await;
-    let client = Steady::start(&daemons).await;
-    let (pids, floors_before) = (daemons.pids(), floors(&daemons).await);
-    let hash = daemons.cluster.limits_hash().to_le_bytes();
-    for node in daemons.nodes() {
-        let refusal = refusal_of_a_guess(&daemons.cluster, node).await;
-        let (refused, _) = wire::decode_greeting(&refusal[4..]).unwrap();
-        assert_eq!(refused, Greeting::Refused(HandshakeRefusal::Limits { refused_by: node }));
-        assert!(
-            !refusal.windows(hash.len()).any(|part| part == hash),
-            "{node} reveals what the caller didn't know"
-        );
-    }
-    for acceptor in daemons.cluster.acceptors.keys() {
-        attack_acceptor(&daemons, *acceptor).await;
-    }
-    attack_others(&daemons).await;
-    client.go_on(&daemons, 40).await;
-    client.finish_well().await;
-    for node in daemons.nodes() {
-        assert!(daemons.status(node).await.is_some(), "{node} is gone:\n{}", daemons.log(node));
-    }
-    assert_eq!((daemons.pids(), floors(&daemons).await), (pids, floors_before));
-    // On a busy machine, a process may be silent for so long that its peers connect again. There
-    // may be no other reason.
-    let count = |what: &str| -> usize {
-        daemons.nodes().iter().map(|node| daemons.log(*node).matches(what).count()).sum()
-    };
-    let (lost, silent) = (count("connection lost"), count("silent for too long: closes its connection"));
-    assert!(lost <= silent, "{lost} connections were lost, {silent} because a peer was silent");
+#[test]
+fn no_word_of_a_stranger_stops_a_process_moves_a_floor_or_ends_a_connection() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("impostors", (3, 2, 3)).await;
+        let client = Steady::start(&daemons).await;
+        let floors_before = floors(&daemons).await;
+        let hash = daemons.cluster.limits_hash().to_le_bytes();
+        for node in daemons.nodes() {
+            let refusal = refusal_of_a_guess(&daemons.cluster, node).await;
+            let (refused, _) = wire::decode_greeting(&refusal[4..]).unwrap();
+            assert_eq!(refused, Greeting::Refused(HandshakeRefusal::Limits { refused_by: node }));
+            assert!(
+                !refusal.windows(hash.len()).any(|part| part == hash),
+                "{node} reveals what the caller didn't know"
+            );
+        }
+        for acceptor in daemons.cluster.acceptors.keys() {
+            attack_acceptor(&daemons, *acceptor).await;
+        }
+        attack_others(&daemons).await;
+        client.go_on(&daemons, 40).await;
+        client.finish_well().await;
+        for node in daemons.nodes() {
+            assert!(daemons.status(node).await.is_some(), "{node} is gone:\n{}", daemons.log(node));
+            assert!(!daemons.log(node).contains("connection lost"), "{node} has lost a connection");
+        }
+        assert_eq!(floors(&daemons).await, floors_before);
+    });
 }
 
-#[tokio::test]
-async fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
-    let tuning = "[tuning]\nsegment_bytes = 1048576\nhello_timeout_ms = 1000\n";
-    let mut daemons = Daemons::prepare("namesakes", (3, 2, 1), tuning);
-    daemons.bring_up().await;
-    let client = Steady::start(&daemons).await;
-    let log = daemons.folder.join("second.log");
-    let mut second = daemons.daemon(P1.into(), &daemons.file, "".as_ref());
-    second.args(["--listen", "127.0.0.1:0"]).stderr(std::fs::File::create(&log).unwrap());
-    let mut second = second.spawn().unwrap();
-    daemons
-        .wait_for("the second to say why it waits", async |_| {
-            std::fs::read_to_string(&log).unwrap().contains("another one runs as p1").then_some(())
-        })
-        .await;
-    let refusal = daemons
-        .wait_for("the first to say that there is a second", async |daemons| {
-            let status = synod::status::status(&daemons.cluster).await.to_string();
-            let line = status.lines().find(|line| line.contains("says that it is p1 too"))?.to_string();
-            daemons.log(P1).contains("another process says that it is p1").then_some(line)
-        })
-        .await;
-    let here = daemons.cluster.address(P1.into()).unwrap();
-    assert!(refusal.contains(here) && refusal.contains("another process at 127.0.0.1:"), "{refusal}");
-    client.go_on(&daemons, 40).await;
-    assert!(second.try_wait().unwrap().is_none());
-    let log = std::fs::read_to_string(&log).unwrap();
-    assert!(!log.contains("dialer: connected"), "it got hold of an acceptor:\n{log}");
-    second.kill().unwrap();
-    second.wait().unwrap();
-    client.finish_well().await;
-}
-
-#[tokio::test]
-async fn a_hangup_ends_no_daemon() {
-    let daemons = Daemons::formed("hangup", (1, 1, 1)).await;
-    for (node, pid) in daemons.pids() {
-        let sent =
-            Command::new("kill").args(["-HUP", &pid.to_string()]).stdin(Stdio::null()).status().unwrap();
-        assert!(sent.success());
+#[test]
+fn of_two_proposers_with_one_id_the_second_waits_and_both_say_so() {
+    for_seeds(async || {
+        let tuning = "[tuning]\nsegment_bytes = 1048576\nhello_timeout_ms = 1000\n";
+        let mut daemons = Daemons::prepare("namesakes", (3, 2, 1), tuning);
+        daemons.bring_up().await;
+        let client = Steady::start(&daemons).await;
+        // Another host has the same cluster file.
+        let mut second = Daemons::prepare("second", (1, 1, 1), tuning);
+        second.rewrite(daemons.cluster.clone());
+        second.start(P1);
         daemons
-            .wait_for("it to say that it goes on", async |daemons| {
-                daemons.log(node).contains("ignores SIGHUP").then_some(())
+            .wait_for("the second to say why it waits", async |_| {
+                second.log(P1).contains("another one runs as p1").then_some(())
             })
             .await;
-        assert!(daemons.status(node).await.is_some(), "{node} is gone");
-    }
+        let refusal = daemons
+            .wait_for("the first to say that there is a second", async |daemons| {
+                let status = synod::status::status(&daemons.cluster).await.to_string();
+                let line = status.lines().find(|line| line.contains("says that it is p1 too"))?.to_string();
+                daemons.log(P1).contains("another process says that it is p1").then_some(line)
+            })
+            .await;
+        let here = daemons.cluster.address(P1.into()).unwrap();
+        let there = second.hosts.address(P1);
+        let other = format!("another process at {}:", there.split_once(':').unwrap().0);
+        assert!(refusal.contains(here) && refusal.contains(&other), "{refusal}");
+        client.go_on(&daemons, 40).await;
+        assert!(second.hosts.is_running(P1));
+        let log = second.log(P1);
+        assert!(!log.contains("dialer: connected"), "it got hold of an acceptor:\n{log}");
+        second.kill(P1);
+        client.finish_well().await;
+    });
 }

@@ -1,15 +1,16 @@
 //! Acceptors, proposers and learners are killed. Service goes on, or stops and resumes. No
 //! acknowledged write is lost or repeated.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use synod_client::{CallError, Client, Failure, Options};
 use synod_protocol::{AcceptorId, LearnerId};
-use synod_tests::Daemons;
+use tokio::time::Instant;
 
+use crate::Daemons;
 use crate::steady::Steady;
 
 const FULL: (u16, u16, u16) = (5, 3, 3);
@@ -25,7 +26,6 @@ fn client(daemons: &Daemons, deadline: Duration) -> Client {
     Client::connect(daemons.cluster.clone(), Options { deadline })
 }
 
-#[tokio::test]
 async fn acceptors_killed_under_load_cost_no_call() {
     let mut daemons = Daemons::formed("acceptors-killed", FULL).await;
     let mut random = StdRng::seed_from_u64(daemons.seed);
@@ -42,7 +42,6 @@ async fn acceptors_killed_under_load_cost_no_call() {
     println!("6 kills: {} calls ok, longest gap {:?}", tally.ok, tally.longest_gap);
 }
 
-#[tokio::test]
 async fn s8_two_of_five_acceptors_killed_for_good_cost_no_call() {
     let mut daemons = Daemons::formed("two-killed", FULL).await;
     let steady = Steady::start(&daemons).await;
@@ -57,7 +56,6 @@ async fn s8_two_of_five_acceptors_killed_for_good_cost_no_call() {
     steady.finish_well().await;
 }
 
-#[tokio::test]
 async fn with_three_of_five_killed_no_call_is_answered_wrongly_and_service_resumes_by_itself() {
     let mut daemons = Daemons::formed("three-killed", FULL).await;
     let acknowledged = client(&daemons, Duration::from_secs(20));
@@ -99,7 +97,6 @@ async fn with_three_of_five_killed_no_call_is_answered_wrongly_and_service_resum
     assert_eq!(now, later);
 }
 
-#[tokio::test]
 async fn another_proposer_leads_when_the_leader_is_killed() {
     let mut daemons = Daemons::formed("leader-killed", FULL).await;
     let steady = Steady::start(&daemons).await;
@@ -116,7 +113,6 @@ async fn another_proposer_leads_when_the_leader_is_killed() {
     println!("longest gap {:?}", tally.longest_gap);
 }
 
-#[tokio::test]
 async fn s8_killing_every_learner_loses_and_repeats_nothing() {
     let mut daemons = Daemons::formed("learners-killed", FULL).await;
     let steady = Steady::start(&daemons).await;
@@ -134,7 +130,6 @@ async fn s8_killing_every_learner_loses_and_repeats_nothing() {
     steady.finish_well().await;
 }
 
-#[tokio::test]
 async fn s8_killing_every_process_at_once_loses_and_repeats_nothing() {
     let mut daemons = Daemons::formed("everything-killed", FULL).await;
     let steady = Steady::start(&daemons).await;
@@ -162,3 +157,12 @@ async fn s8_killing_every_process_at_once_loses_and_repeats_nothing() {
         assert_eq!(found.as_deref(), Some(format!("value-{number}").as_bytes()));
     }
 }
+
+in_both_programs!(
+    acceptors_killed_under_load_cost_no_call,
+    s8_two_of_five_acceptors_killed_for_good_cost_no_call,
+    with_three_of_five_killed_no_call_is_answered_wrongly_and_service_resumes_by_itself,
+    another_proposer_leads_when_the_leader_is_killed,
+    s8_killing_every_learner_loses_and_repeats_nothing,
+    s8_killing_every_process_at_once_loses_and_repeats_nothing,
+);

@@ -4,9 +4,9 @@
 use synod::membership::{Edit, MemberAddress};
 use synod_client::{Client, Options};
 use synod_protocol::message::Status;
-use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId};
-use synod_tests::Daemons;
+use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 
+use crate::Daemons;
 use crate::steady::Steady;
 
 /// Waits until a removed process has ended itself, and deletes its data.
@@ -33,7 +33,6 @@ fn replace(old: u16, new: MemberAddress) -> Edit {
     Edit { replace: vec![(AcceptorId(old), Some(new))], ..Edit::default() }
 }
 
-#[tokio::test]
 async fn all_members_are_replaced_while_clients_go_on() {
     let mut daemons = Daemons::formed("members", (3, 2, 2)).await;
     let first = daemons.cluster.clone();
@@ -95,27 +94,4 @@ async fn all_members_are_replaced_while_clients_go_on() {
     clients.finish_well().await;
 }
 
-/// As after the restore of a virtual network: only the cluster file says where everybody is.
-#[tokio::test]
-async fn all_members_get_new_addresses_at_once() {
-    let mut daemons = Daemons::formed("new-addresses", (3, 1, 1)).await;
-    Client::connect(daemons.cluster.clone(), Options::default()).put("before", "all").await.unwrap();
-    let mut text = std::fs::read_to_string(&daemons.file).unwrap();
-    // The roster becomes newer than the file, so clients know its addresses too.
-    let add = vec![daemons.start_new(ProposerId(2))];
-    daemons.change(&Edit { add, ..Edit::default() }).await;
-    daemons.kill_all();
-    for node in daemons.nodes() {
-        let new = daemons.move_to(node).address;
-        text = text.replace(daemons.cluster.address(node).unwrap(), &new);
-    }
-    std::fs::write(&daemons.file, &text).unwrap();
-    daemons.cluster = Cluster::parse(&text, &[]).unwrap();
-    daemons.start_all();
-    daemons.wait_until_serving().await;
-    let client = Client::connect(daemons.cluster.clone(), Options::default());
-    assert_eq!(client.get("before").await.unwrap().value.as_deref(), Some(&b"all"[..]));
-    client.put("after", "all").await.unwrap();
-    daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
-    client.put("after", "the change").await.unwrap();
-}
+in_both_programs!(all_members_are_replaced_while_clients_go_on);

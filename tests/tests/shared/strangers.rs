@@ -1,25 +1,21 @@
 //! A caller that sends nonsense to a daemon loses the connection, and nobody else notices.
 
 use std::io;
-use std::net::SocketAddr;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use synod_link::{ByteStream, host};
 use synod_protocol::membership::disk_positions::DiskPositions;
 use synod_protocol::message::{Message, ToAcceptor, ToClient, ToLearner, ToProposer};
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::{Ballot, ClientId, DiskId, NodeId, Slot, wire};
-use synod_tests::{DEADLINE, Daemons, connect};
+use synod_tests::{DEADLINE, connect, raw_stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
-async fn dial(daemons: &Daemons, node: NodeId) -> TcpStream {
-    let address: SocketAddr = daemons.cluster.address(node).unwrap().parse().unwrap();
-    TcpStream::connect(address).await.unwrap()
-}
+use crate::Daemons;
 
 /// Waits until the other side closes the connection, whatever it sends before that.
-async fn is_closed(mut stream: TcpStream, what: &str) {
+async fn is_closed(mut stream: ByteStream, what: &str) {
     let mut bytes = [0; 4096];
     let read = async {
         // A reset connection counts as closed.
@@ -31,22 +27,22 @@ async fn is_closed(mut stream: TcpStream, what: &str) {
 }
 
 /// Sends bytes that the other side may not read to the end.
-async fn send(stream: &mut TcpStream, bytes: &[u8]) {
+async fn send(stream: &mut ByteStream, bytes: &[u8]) {
     let sent: io::Result<()> = stream.write_all(bytes).await;
     // It may have closed the connection at the first wrong byte.
     let _closed = sent;
 }
 
 fn greeting(daemons: &Daemons, to: NodeId) -> Vec<u8> {
-    let hello = Hello::new(ClientId(rand::random()), to, &daemons.cluster);
+    let hello = Hello::new(ClientId(host::random()), to, &daemons.cluster);
     let mut bytes = Vec::new();
     wire::encode_greeting(&Greeting::Hello(hello), &mut bytes);
     bytes
 }
 
 /// A connection past its handshake, with raw bytes to follow.
-async fn welcomed(daemons: &Daemons, node: NodeId) -> TcpStream {
-    let mut stream = dial(daemons, node).await;
+async fn welcomed(daemons: &Daemons, node: NodeId) -> ByteStream {
+    let mut stream = raw_stream(&daemons.cluster, node).await;
     stream.write_all(&greeting(daemons, node)).await.unwrap();
     let length = stream.read_u32_le().await.unwrap();
     stream.read_exact(&mut vec![0; length as usize]).await.unwrap();
@@ -56,8 +52,11 @@ async fn welcomed(daemons: &Daemons, node: NodeId) -> TcpStream {
 async fn garbage(daemons: &Daemons, node: NodeId, random: &mut StdRng) {
     for round in 0..20 {
         let bytes: Vec<u8> = (0..random.random_range(1..3_000)).map(|_| random.random()).collect();
-        let mut stream =
-            if round % 2 == 0 { dial(daemons, node).await } else { welcomed(daemons, node).await };
+        let mut stream = if round % 2 == 0 {
+            raw_stream(&daemons.cluster, node).await
+        } else {
+            welcomed(daemons, node).await
+        };
         // The length fits, so the body itself must be refused.
         send(&mut stream, &(bytes.len() as u32).to_le_bytes()).await;
         send(&mut stream, &bytes).await;
@@ -66,12 +65,12 @@ async fn garbage(daemons: &Daemons, node: NodeId, random: &mut StdRng) {
 }
 
 async fn oversized(daemons: &Daemons, node: NodeId) {
-    let (before, after) = (dial(daemons, node).await, welcomed(daemons, node).await);
+    let (before, after) = (raw_stream(&daemons.cluster, node).await, welcomed(daemons, node).await);
     for (mut stream, cap) in [(before, wire::CAP_BEFORE_HELLO), (after, wire::CAP_CLIENT)] {
         send(&mut stream, &(cap as u32 + 1).to_le_bytes()).await;
         is_closed(stream, &format!("a frame of more than {cap} bytes to {node}")).await;
     }
-    let mut stream = dial(daemons, node).await;
+    let mut stream = raw_stream(&daemons.cluster, node).await;
     send(&mut stream, &u32::MAX.to_le_bytes()).await;
     is_closed(stream, &format!("a frame of 4 GiB to {node}")).await;
 }
@@ -80,8 +79,8 @@ async fn oversized(daemons: &Daemons, node: NodeId) {
 async fn slow(daemons: &Daemons) {
     let mut waiting = Vec::new();
     for node in daemons.nodes() {
-        let silent = dial(daemons, node).await;
-        let mut half = dial(daemons, node).await;
+        let silent = raw_stream(&daemons.cluster, node).await;
+        let mut half = raw_stream(&daemons.cluster, node).await;
         let bytes = greeting(daemons, node);
         half.write_all(&bytes[..bytes.len() / 2]).await.unwrap();
         waiting.push((node, silent, half));
@@ -115,13 +114,11 @@ async fn misdirected(daemons: &Daemons, node: NodeId) {
     assert!(closed.is_ok(), "{node} goes on listening to a client that plays another role");
 }
 
-#[tokio::test]
 async fn strangers_are_disconnected_while_a_client_goes_on() {
     let tuning = "[tuning]\nhello_timeout_ms = 700\nsegment_bytes = 1048576\n";
     let mut daemons = Daemons::prepare("strangers", (3, 2, 2), tuning);
     daemons.bring_up().await;
     let mut random = StdRng::seed_from_u64(daemons.seed);
-    let pids_before = daemons.pids();
     let client = crate::steady::Steady::start(&daemons).await;
     for node in daemons.nodes() {
         garbage(&daemons, node, &mut random).await;
@@ -130,8 +127,10 @@ async fn strangers_are_disconnected_while_a_client_goes_on() {
     }
     slow(&daemons).await;
     client.finish_well().await;
-    assert_eq!(daemons.pids(), pids_before);
     for node in daemons.nodes() {
         assert!(daemons.status(node).await.is_some(), "{node} is gone");
     }
 }
+
+// The first bytes are peeked at, which the kernel's sockets do in code of their own.
+in_both_programs!(strangers_are_disconnected_while_a_client_goes_on);
