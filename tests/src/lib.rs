@@ -128,6 +128,13 @@ impl Daemons {
         self.local().form(DEADLINE).await.unwrap();
     }
 
+    /// Adds an observer to the cluster file. Running processes needn't know of it.
+    pub fn add_observer(&mut self, id: u16) {
+        let address = self.ports.claim_address().unwrap();
+        let text = std::fs::read_to_string(&self.file).unwrap();
+        self.rewrite(&format!("{text}\n[[observers]]\nid = {id}\naddress = \"{address}\"\n"));
+    }
+
     /// Replaces the cluster file.
     pub fn rewrite(&mut self, text: &str) {
         std::fs::write(&self.file, text).unwrap();

@@ -343,7 +343,7 @@ impl VirtualCluster {
     }
 
     /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on. Calls of
-    /// its clients wait for [`resume`](Self::resume), beyond their deadlines.
+    /// its clients may wait for [`resume`](Self::resume), beyond their deadlines.
     pub fn pause(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(true);
     }

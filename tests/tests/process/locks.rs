@@ -1,14 +1,12 @@
 //! Locks, elections and leases on the command line, while their holders die.
 
-use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use synod_client::{Client, KeyRange, LeaseId};
-use synod_tests::{DEADLINE, Daemons, command};
+use synod_tests::{Daemons, command};
 
 use crate::command::synod;
 
@@ -135,35 +133,4 @@ async fn a_lease_takes_its_keys_with_it_and_candidates_lead_in_turn() {
     assert_eq!(seen, printed);
     observer.child.kill().unwrap();
     assert_eq!(observer.lines.read_to_end(&mut Vec::new()).unwrap(), 0);
-}
-
-/// The holders leave at once, so a waiter must not miss a change between two queries.
-#[tokio::test]
-async fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
-    let daemons = Daemons::formed("line", (3, 2, 2)).await;
-    let client = daemons.client();
-    // A wait queue with a longer name is another one.
-    let _other = client.lock("job/part", DEADLINE).await.unwrap();
-    let mut observer = client.observe("job");
-    for round in 0..30 {
-        let mut arrived = Vec::new();
-        for _ in 0..5 {
-            let lease = client.grant(DEADLINE * 10).await.unwrap();
-            arrived.push((lease, client.wait_queue("job").enter(lease, "").await.unwrap()));
-        }
-        let (last_lease, last) = arrived.pop().unwrap();
-        let came_first = RefCell::new(Vec::new());
-        let others = join_all(arrived.iter().map(async |(lease, ticket)| {
-            ticket.first().await.unwrap();
-            came_first.borrow_mut().push(ticket.made);
-            client.revoke(*lease).await.unwrap();
-        }));
-        let seen = async { while observer.next().await.unwrap().token != last.made {} };
-        let all = async { futures::join!(others, last.first(), seen) };
-        let ended = tokio::time::timeout(DEADLINE, all).await;
-        assert!(ended.is_ok(), "somebody missed a change: round {round}, {came_first:?} came first");
-        let arrived: Vec<_> = arrived.iter().map(|(_, ticket)| ticket.made).collect();
-        assert_eq!(came_first.into_inner(), arrived, "round {round}");
-        client.revoke(last_lease).await.unwrap();
-    }
 }

@@ -57,6 +57,8 @@ mod lost_disks;
 mod metrics;
 mod mounted;
 mod names;
+#[path = "../shared/observer.rs"]
+mod observer;
 mod page;
 mod readmes;
 mod recovery;

@@ -1,7 +1,9 @@
-//! What the client's calls, caches and leases claim while their links are slow or cut.
+//! What the client's calls, caches, leases and locks claim, also while their links are slow or cut.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
+use futures::future::join_all;
 use synod_client::txn::{Action, Txn};
 use synod_client::{Client, Options};
 use synod_protocol::{ClientId, LearnerId};
@@ -96,6 +98,39 @@ fn s9_a_call_whose_reply_was_lost_is_asked_again_and_takes_effect_once() {
                 None,
                 "round {round}: the put took effect again"
             );
+        }
+    });
+}
+
+/// The holders leave at once, so a waiter must not miss a change between two queries.
+#[test]
+fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("line", (3, 2, 2)).await;
+        let client = daemons.client();
+        // A wait queue with a longer name is another one.
+        let _other = client.lock("job/part", DEADLINE).await.unwrap();
+        let mut observer = client.observe("job");
+        for round in 0..30 {
+            let mut arrived = Vec::new();
+            for _ in 0..5 {
+                let lease = client.grant(DEADLINE * 10).await.unwrap();
+                arrived.push((lease, client.wait_queue("job").enter(lease, "").await.unwrap()));
+            }
+            let (last_lease, last) = arrived.pop().unwrap();
+            let came_first = RefCell::new(Vec::new());
+            let others = join_all(arrived.iter().map(async |(lease, ticket)| {
+                ticket.first().await.unwrap();
+                came_first.borrow_mut().push(ticket.made);
+                client.revoke(*lease).await.unwrap();
+            }));
+            let seen = async { while observer.next().await.unwrap().token != last.made {} };
+            let all = async { futures::join!(others, last.first(), seen) };
+            let ended = timeout(DEADLINE, all).await;
+            assert!(ended.is_ok(), "somebody missed a change: round {round}, {came_first:?} came first");
+            let arrived: Vec<_> = arrived.iter().map(|(_, ticket)| ticket.made).collect();
+            assert_eq!(came_first.into_inner(), arrived, "round {round}");
+            client.revoke(last_lease).await.unwrap();
         }
     });
 }

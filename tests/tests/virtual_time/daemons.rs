@@ -74,6 +74,12 @@ impl Daemons {
         self.rewrite(self.cluster.clone());
     }
 
+    /// Adds an observer to the cluster file. Running members needn't know of it.
+    pub(crate) fn add_observer(&mut self, id: u16) {
+        self.cluster.observers.insert(LearnerId(id), self.hosts.address(LearnerId(id)));
+        self.rewrite(self.cluster.clone());
+    }
+
     /// Replaces the cluster file, for the members that start from now on.
     pub(crate) fn rewrite(&mut self, file: Cluster) {
         *Rc::get_mut(&mut self.hosts).expect("no gateway runs yet").config_mut() = file;

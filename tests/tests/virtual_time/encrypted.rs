@@ -146,8 +146,10 @@ fn an_older_tls_and_recorded_bytes_are_refused() {
         let cluster = &encrypted.cluster;
         let greeting = |cluster| Greeting::Hello(Hello::new(NodeId::from(ClientId(7)), A1, cluster));
         let own = keys.join("client.pem");
-        let error =
-            encrypt(raw_stream(cluster, A1).await, cluster, &keys, &own, &[&TLS12]).await.err().unwrap();
+        let error = encrypt(raw_stream(cluster, A1).await, cluster, &keys, &own, &[&TLS12])
+            .await
+            .err()
+            .expect("TLS 1.2 is accepted");
         assert!(error.to_string().contains("ProtocolVersion"), "{error}");
 
         let mut tape = Tape::default();

@@ -48,6 +48,8 @@ mod lossy;
 mod lost_disks;
 mod members;
 mod moving;
+#[path = "../shared/observer.rs"]
+mod observer;
 mod operator;
 mod seeds;
 mod servers;

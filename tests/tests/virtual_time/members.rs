@@ -6,7 +6,7 @@ use synod::membership::{self, Edit};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 
-use crate::learners::{formed, put, wait_for_floor, wait_until_level, wait_until_synced};
+use crate::learners::put;
 use crate::steady::Steady;
 use crate::{Daemons, for_seeds};
 
@@ -141,31 +141,5 @@ fn all_members_get_new_addresses_at_once() {
         client.put("after", "all").await.unwrap();
         daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
         client.put("after", "the change").await.unwrap();
-    });
-}
-
-#[test]
-fn an_observer_joins_by_the_cluster_file_and_counts_for_nothing() {
-    for_seeds(async || {
-        let mut daemons = formed("observer").await;
-        put(&daemons, 1, 60).await;
-        wait_until_synced(&daemons, LearnerId(1), 20).await;
-        wait_for_floor(&daemons, 10).await;
-        // The members that run don't know of it.
-        daemons.cluster.observers.insert(LearnerId(7), daemons.hosts.address(LearnerId(7)));
-        daemons.rewrite(daemons.cluster.clone());
-        daemons.start(LearnerId(7));
-        let status = wait_until_level(&daemons, LearnerId(7)).await;
-        assert!(status.keys >= 60, "{status:?}");
-        // Clients find it in the cluster file. It answers reads though all configured learners but
-        // one are gone.
-        for learner in [LearnerId(1), LearnerId(2)] {
-            daemons.kill(learner);
-        }
-        put(&daemons, 3, 5).await;
-        let client = put(&daemons, 4, 5).await;
-        assert_eq!(client.get("key-3").await.unwrap().value.as_deref(), Some(&b"value-4"[..]));
-        let text = synod::status::status(&daemons.cluster).await.to_string();
-        assert!(text.lines().any(|line| line.starts_with("l7") && line.contains("applied")), "{text}");
     });
 }

@@ -44,14 +44,17 @@ fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
         let reads = join_all(
             calls.map(async |(call, read)| until(call, async || ask(call, read.clone()).await).await),
         );
+        let watch = json.first(1, "watch", json!({"create_request": {"key": "k", "start_revision": 1}}));
         let heal = async {
             site.host(1, DEADLINE).await.library.get_stale("k").await.unwrap();
-            // The reads have long reached the learner by then.
-            sleep(Duration::from_secs(2)).await;
+            // By then, the reads have reached the learner, and the watch has given up on a quorum.
+            sleep(Duration::from_secs(4)).await;
             site.heal();
         };
-        for answer in tokio::join!(reads, heal).0 {
-            assert_eq!(answer["header"]["revision"], revision, "{answer}");
+        let (answers, created, ()) = tokio::join!(reads, watch, heal);
+        for answer in answers {
+            assert_eq!(answer["header"]["revision"], revision, "a read goes back: {answer}");
         }
+        assert_eq!(created[0]["result"]["header"]["revision"], revision, "a watch goes back: {created:?}");
     });
 }
