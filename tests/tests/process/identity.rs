@@ -51,7 +51,7 @@ async fn s12_two_acceptors_on_one_directory_the_second_is_refused_by_the_lock() 
     assert_eq!(status.code(), Some(1), "{log}");
     says(
         &log,
-        &["in use by process", "stop that process first", &daemons.data_dir(A1).display().to_string()],
+        &["in use by process", "Stop that process first", &daemons.data_dir(A1).display().to_string()],
     );
     assert!(daemons.status(A1).await.is_some(), "the first goes on");
     daemons.kill(A1);
