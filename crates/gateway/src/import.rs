@@ -368,6 +368,8 @@ impl Import {
             println!("the connection to etcd is lost; trying again ({text})");
         } else if let Some(RestoreError::Refused(Refusal::NotEmpty { .. })) = error.downcast_ref() {
             self.phase = Phase::Resume;
+        } else if matches!(error.downcast_ref(), Some(RestoreError::NoAnswer(_))) {
+            println!("Synod doesn't answer; the copy starts over when it does");
         } else if error.downcast_ref().is_some_and(|it: &CallError| it.is_unknown() || it.is_retryable()) {
             wait_for_synod(&self.client).await;
         } else {

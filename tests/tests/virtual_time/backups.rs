@@ -1,16 +1,20 @@
-//! A backup over a link that is narrow, and stalls.
+//! A backup over a link that is narrow and stalls, and a restore that runs again.
 
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use serde_json::json;
 use synod::backup::{self, Target};
+use synod::restore::restore;
 use synod_link::{Listener, Socket, host};
 use synod_protocol::{LearnerId, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
 use tokio::time::sleep;
 
+use crate::gateway::server::Gateway;
 use crate::{Daemons, for_seeds};
 
 /// Forwards connections to `to`, and counts the bytes that come back. The first large reply
@@ -60,5 +64,21 @@ fn a_slow_or_late_chunk_is_not_asked_for_again() {
             made.summary.keys == 3 && (made.bytes..made.bytes * 6 / 5).contains(&sent),
             "{sent} for {made:?}"
         );
+    });
+}
+
+#[test]
+fn a_repeated_restore_succeeds_only_while_the_roles_are_the_backups() {
+    for_seeds(async || {
+        let (old, new) = tokio::join!(Daemons::formed("old", (1, 1, 1)), Daemons::formed("new", (1, 1, 1)));
+        old.client().put("key", "").await.unwrap();
+        let file = old.folder.join("backup");
+        old.back_up(&file).await;
+        let client = new.client();
+        let run = async || restore(&client, &new.cluster.limits, File::open(&file).unwrap(), |_| {}).await;
+        let revision = run().await.unwrap().summary.revision;
+        assert_eq!(run().await.unwrap().summary.revision, revision);
+        Gateway::start(&new).await.ask("auth/role/add", json!({"name": "later"})).await;
+        run().await.expect_err("a cluster with another role passes for restored");
     });
 }

@@ -1,6 +1,6 @@
 //! What the client's calls, caches, leases and locks claim, also while their links are slow or cut.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -119,7 +119,8 @@ fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
             }
             let (last_lease, last) = arrived.pop().unwrap();
             let came_first = RefCell::new(Vec::new());
-            let others = join_all(arrived.iter().map(async |(lease, ticket)| {
+            // The later ones ask first, so only the queue can put them in order.
+            let others = join_all(arrived.iter().rev().map(async |(lease, ticket)| {
                 ticket.first().await.unwrap();
                 came_first.borrow_mut().push(ticket.made);
                 client.revoke(*lease).await.unwrap();
@@ -129,8 +130,31 @@ fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
             let ended = timeout(DEADLINE, all).await;
             assert!(ended.is_ok(), "somebody missed a change: round {round}, {came_first:?} came first");
             let arrived: Vec<_> = arrived.iter().map(|(_, ticket)| ticket.made).collect();
-            assert_eq!(came_first.into_inner(), arrived, "round {round}");
+            assert_eq!(came_first.into_inner(), arrived, "a waiter overtakes another in round {round}");
             client.revoke(last_lease).await.unwrap();
         }
+    });
+}
+
+/// A transaction can lose once before it queues, and once to an attempt that was under way.
+#[test]
+fn no_transaction_starves_among_those_of_its_client_on_one_key() {
+    for_seeds(async || {
+        let daemons = Daemons::formed("contended", (1, 1, 1)).await;
+        let client = daemons.client();
+        let numbers = client.namespace("numbers/").json::<u32>();
+        let add_ten = async |_| {
+            for _ in 0..10 {
+                let attempts = Cell::new(0);
+                let added = client.transact(async |tx| {
+                    attempts.set(attempts.get() + 1);
+                    tx.put(&numbers, "sum", tx.get(&numbers, "sum").await?.unwrap_or(0) + 1)
+                });
+                added.await.unwrap();
+                assert!(attempts.get() <= 3, "a transaction runs {} times", attempts.get());
+            }
+        };
+        join_all((0..8).map(add_ten)).await;
+        assert_eq!(numbers.get("sum").await.unwrap(), Some(80));
     });
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use synod::membership::{self, Edit};
+use synod_client::{Client, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 
@@ -141,5 +142,23 @@ fn all_members_get_new_addresses_at_once() {
         client.put("after", "all").await.unwrap();
         daemons.change(&Edit { remove: vec![ProposerId(2).into()], ..Edit::default() }).await;
         client.put("after", "the change").await.unwrap();
+    });
+}
+
+#[test]
+fn a_client_with_an_outdated_file_learns_the_members_before_it_needs_them() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("outdated-client", (1, 1, 1)).await;
+        let file = daemons.cluster.clone();
+        let replace = vec![(AcceptorId(1), Some(daemons.start_new(AcceptorId(2))))];
+        let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(LearnerId(2))];
+        daemons.change(&Edit { replace, add, ..Edit::default() }).await;
+        daemons.ended(AcceptorId(1)).await;
+        let client = Client::connect(file, Options { deadline: DEADLINE });
+        client.put("before", "").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        daemons.kill(ProposerId(1));
+        daemons.kill(LearnerId(1));
+        client.put("after", "").await.expect("the client knows the new members");
     });
 }

@@ -1,6 +1,7 @@
 //! The move from etcd. Another cluster's gateway plays the etcd.
 
 mod leases;
+mod outages;
 mod snapshot;
 
 use std::time::Duration;

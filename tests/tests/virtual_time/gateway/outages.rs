@@ -9,7 +9,7 @@ use synod_gateway::api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use synod_gateway::etcd_client::EtcdClient;
-use synod_protocol::{Ballot, LearnerId, ProposerId};
+use synod_protocol::{AcceptorId, Ballot, LearnerId, ProposerId};
 use synod_tests::DEADLINE;
 use tokio::time::timeout;
 
@@ -164,5 +164,24 @@ fn a_large_delete_reports_its_count_after_all_learners_were_away_beyond_the_dead
         daemons.start(LearnerId(2));
         let done: DeleteRangeResponse = timeout(DEADLINE, delete).await.unwrap().unwrap().unwrap();
         assert_eq!(done.deleted, 1_500);
+    });
+}
+
+#[test]
+fn a_transaction_needs_no_quorum_if_all_its_reads_are_serializable() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("serializable-txn", (1, 1, 1)).await;
+        let gateway = Gateway::start(&daemons).await;
+        gateway.ask("kv/put", json!({"key": "k"})).await;
+        daemons.kill(AcceptorId(1));
+        let ask = async |flags: [bool; 2]| {
+            let read = |flag| json!({"request_range": {"key": "k", "range_end": "l", "serializable": flag}});
+            gateway.ask("kv/txn", json!({"success": flags.map(read)})).await
+        };
+        let answer = ask([true, true]).await;
+        assert_eq!(answer["responses"][1]["response_range"]["count"], "1", "it needs a quorum: {answer}");
+        for flags in [[true, false], [false, true]] {
+            assert_eq!(ask(flags).await["code"], 14, "{flags:?}");
+        }
     });
 }
