@@ -26,6 +26,9 @@ async fn import_through_outages(prefix: &'static str) {
         assert!(!import.1.is_finished(), "the import gives up before {key}: {:?}", import.1.await);
         site.wait_for(key).await;
     }
+    // Both clusters have one name, so the import tells them apart with a lease of ten seconds.
+    // If an outage prevents its revocation, it has to expire.
+    sleep(12 * SECOND).await;
     import.stop().await;
     assert!(site.is_same(prefix.is_empty()).await);
 }
