@@ -209,9 +209,19 @@ fn catcher(
 impl Test<'_> {
     /// How long it takes to pass. Nothing if it fails, or doesn't end in time.
     fn passes(&self, on: &str, timeout: Duration) -> Result<Option<Duration>> {
+        Ok(self.run(on, timeout)?.ok())
+    }
+
+    /// How long it takes to pass, or its error output, which has its seed.
+    fn run(&self, on: &str, timeout: Duration) -> Result<Result<Duration, String>> {
         let began = Instant::now();
-        let ended = trial::run(self.program.command(Some(on)).args(&self.arguments), timeout)?;
-        Ok(matches!(ended, Some((true, _))).then(|| began.elapsed()))
+        let mut command = self.program.command(Some(on));
+        command.args(&self.arguments).env("RUST_TEST_NOCAPTURE", "1");
+        Ok(match trial::run(&mut command, timeout)? {
+            Some((true, _)) => Ok(began.elapsed()),
+            Some((false, errors)) => Err(errors),
+            None => Err(format!("it doesn't end within {timeout:?}")),
+        })
     }
 
     /// Runs the test without a mistake, to learn its time and what it reaches. Complains if it
@@ -221,7 +231,8 @@ impl Test<'_> {
         if usual.is_none() {
             let folder = folder.join(format!("reached-{}", rand::random::<u64>()));
             fs::create_dir(&folder)?;
-            let time = self.passes(&folder.to_string_lossy(), TIMEOUT)?;
+            let ended = self.run(&folder.to_string_lossy(), TIMEOUT)?;
+            let time = ended.inspect_err(|errors| eprintln!("{} fails:\n{errors}", self.name)).ok();
             let reached =
                 folder.read_dir()?.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok()).collect();
             // A process that is ending may still write there.
