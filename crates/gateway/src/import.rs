@@ -206,9 +206,10 @@ impl Import {
                 };
                 println!("stopped at revision {}; {rest}", follower.revision());
             }
-            Phase::Load => {
-                println!("stopped before all keys were copied; Synod serves nothing until this is run again")
-            }
+            // The command that ends the copy may be under way.
+            Phase::Load => println!(
+                "stopped before all keys were copied for certain; move no client until this has run again with --resume"
+            ),
             Phase::Resume | Phase::Overwrite(_) => {
                 println!("stopped before all keys were copied; --resume goes on")
             }

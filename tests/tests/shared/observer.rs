@@ -4,7 +4,7 @@ use synod_protocol::LearnerId;
 
 use crate::learners::{formed, put, wait_for_floor, wait_until_level, wait_until_synced};
 
-async fn an_observer_joins_by_one_command_and_counts_for_nothing() {
+async fn an_observer_joins_by_one_command_and_catches_up() {
     let mut daemons = formed("observer").await;
     put(&daemons, 1, 60).await;
     wait_until_synced(&daemons, LearnerId(1), 20).await;
@@ -25,4 +25,4 @@ async fn an_observer_joins_by_one_command_and_counts_for_nothing() {
     assert!(text.lines().any(|line| line.starts_with("l7") && line.contains("applied")), "{text}");
 }
 
-in_both_programs!(an_observer_joins_by_one_command_and_counts_for_nothing);
+in_both_programs!(an_observer_joins_by_one_command_and_catches_up);

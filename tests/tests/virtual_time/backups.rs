@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use serde_json::json;
 use synod::backup::{self, Target};
-use synod::restore::restore;
+use synod::restore::{RestoreError, restore};
+use synod_client::Refusal;
 use synod_link::{Listener, Socket, host};
 use synod_protocol::{LearnerId, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
@@ -79,6 +80,7 @@ fn a_repeated_restore_succeeds_only_while_the_roles_are_the_backups() {
         let revision = run().await.unwrap().summary.revision;
         assert_eq!(run().await.unwrap().summary.revision, revision);
         Gateway::start(&new).await.ask("auth/role/add", json!({"name": "later"})).await;
-        run().await.expect_err("a cluster with another role passes for restored");
+        let refused = run().await.expect_err("a cluster with another role passes for restored");
+        assert!(matches!(refused, RestoreError::Refused(Refusal::NotEmpty { .. })), "{refused}");
     });
 }

@@ -126,7 +126,11 @@ fn waiters_get_a_lock_one_by_one_in_the_order_of_arrival() {
                 client.revoke(*lease).await.unwrap();
             }));
             let seen = async { while observer.next().await.unwrap().token != last.made {} };
-            let all = async { futures::join!(others, last.first(), seen) };
+            let comes_last = async {
+                last.first().await.unwrap();
+                assert_eq!(came_first.borrow().len(), arrived.len(), "the last waiter overtakes another");
+            };
+            let all = async { futures::join!(comes_last, others, seen) };
             let ended = timeout(DEADLINE, all).await;
             assert!(ended.is_ok(), "somebody missed a change: round {round}, {came_first:?} came first");
             let arrived: Vec<_> = arrived.iter().map(|(_, ticket)| ticket.made).collect();

@@ -44,7 +44,7 @@ fn an_import_of_a_prefix_outlasts_outages_of_synod() {
 }
 
 #[test]
-fn the_watch_of_an_import_ends_at_a_member_that_is_cut_off_from_its_cluster() {
+fn the_etcd_clients_watch_ends_at_a_member_that_is_cut_off_from_its_cluster() {
     for_seeds(async || {
         let site = Move::prepare("").await;
         let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
