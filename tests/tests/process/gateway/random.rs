@@ -147,7 +147,11 @@ impl Pair {
         self.ask(0, "kv/deleterange", json!({"key": LAST})).await;
         // Both have delivered the same changes, though perhaps not cut into the same replies.
         let heard = try_join_all(heard).await.unwrap();
-        assert!(heard[0] == heard[1], "the watches of all keys differ");
+        if let Some((right, event)) = heard[0].iter().zip(&heard[1]).find(|(right, event)| right != event) {
+            let [right, event] = [right, event].map(Value::to_string);
+            panic!("the watches of all keys differ: etcd has {right:.500}, the gateway {event:.500}");
+        }
+        assert_eq!(heard[0].len(), heard[1].len(), "the watches of all keys differ");
     }
 
     /// Compares a stream of random watches. Without new writes, they get only history.
