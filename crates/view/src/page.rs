@@ -15,7 +15,7 @@ macro_rules! files {
 }
 
 /// The page's files: name and text.
-pub(crate) const FILES: &[(&str, &str)] = files!("index.html" "style.css" "app.js" "board.js" "dom.js" "draw.js" "engine.js" "lesson.js" "live.js" "recording.js");
+pub(crate) const FILES: &[(&str, &str)] = files!("index.html" "style.css" "address.js" "app.js" "board.js" "dom.js" "draw.js" "engine.js" "lesson.js" "live.js" "recording.js");
 
 /// Where the roles lie as WebAssembly, from this program's folder: in a release, and in a build.
 const WASM: [&str; 2] = ["../share/synod/synod_view.wasm", "../wasm32-unknown-unknown/page/synod_view.wasm"];

@@ -187,6 +187,21 @@ fn learn(browser: &Browser, view: &View) {
     browser.wait_until(DONE);
     assert_eq!(browser.evaluate(SENTENCE), sentence);
 
+    // After many quick steps a browser refuses to change the address, silently or with an error.
+    for refusal in ["", "throw new Error('too often')"] {
+        browser.click("#back");
+        browser.wait_until(&format!("!{DONE}"));
+        browser.evaluate(&format!("void (history.replaceState = () => {{ {refusal} }})"));
+        browser.evaluate("void (navigator.clipboard.writeText = async text => (window.shared = text))");
+        browser.click("#next");
+        browser.wait_until(DONE);
+        browser.click("header .right button");
+        assert_eq!(browser.evaluate("shared.split('~')[0]"), solved, "Share names another moment");
+        assert_eq!(browser.evaluate("document.querySelectorAll('.trouble').length"), 0);
+        browser.evaluate("delete history.replaceState, delete window.shared");
+        browser.wait_until(&format!("location.href === {solved}"));
+    }
+
     // At every width the page fits, and no choice covers another.
     browser.go(&format!("{}#learn/highest", view.address));
     for width in [1400, 900, 640, 360] {

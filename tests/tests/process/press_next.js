@@ -25,8 +25,10 @@ async function pressNext(lesson) {
     return { ok, text: async () => text, json: async () => JSON.parse(text) };
   };
 
-  location.hash = `learn/${lesson}`;
-  await answered();
+  // On a quick machine the presses exceed the browser's limit on changes of the address.
+  const previous = location.hash;
+  (await import("/address.js")).visit(`#learn/${lesson}`);
+  await answered(previous.startsWith(`#learn/${lesson}/`) ? undefined : previous);
   for (let part, yieldedAt = performance.now(); reader.complaints.length === 0; reader.presses++) {
     const before = location.hash, wasDone = Boolean(find(".task.won"));
     if (part !== before.split("/")[2]) {

@@ -2,6 +2,7 @@
 // same list, so Back, sharing and reloading need nothing else.
 // @ts-check
 import { html, render, useEffect, useRef, useState } from "./dom.js";
+import { here, rewrite, visit } from "./address.js";
 import { Board, Legend, Track } from "./board.js";
 import { ask, contents, pack, unpack } from "./engine.js";
 import { Lesson, More, Now, Sheets, STATES, Twins, word } from "./lesson.js";
@@ -62,7 +63,7 @@ const doubt = hash => {
 function afterLastMoment({ lesson, name, part }, { picture, twin, rewind, solved }) {
   if (picture.next && !twin) return { move: picture.next };
   if (rewind !== null) return { kept: rewind, note: `Next goes back to moment ${rewind}, and shows a solution.` };
-  if (solved && lesson.parts[part + 1]) return { hash: `learn/${word(name)}/${part + 1}`, note: `Next opens part ${part + 2}.` };
+  if (solved && lesson.parts[part + 1]) return { hash: `#learn/${word(name)}/${part + 1}`, note: `Next opens part ${part + 2}.` };
 }
 
 function App() {
@@ -87,7 +88,7 @@ function App() {
       setScene(next);
       setAnswer(got);
       setTrouble("");
-      history.replaceState(null, "", address(next, got));
+      rewrite(address(next, got));
     } catch (error) {
       if (number !== latest.current.number) return;
       // What is shown stays, and Next goes on from there.
@@ -101,7 +102,7 @@ function App() {
   const record = async file => {
     const found = await minute(file);
     setRecorded(({ number = 0 }) => ({ ...found, number: number + 1 }));
-    location.hash = "recording";
+    visit("#recording");
   };
   /** Opens a file: a saved minute, or a lesson. */
   const take = async file => {
@@ -110,7 +111,7 @@ function App() {
       const source = await file.text();
       if (/\.json$/i.test(file.name) || source[0] === "{") return record(source);
       warnings.current = (await ask({ source, load: true })).lesson.warnings.map(warning => `${file.name}: ${warning}`).join("\n");
-      location.hash = `learn/${await pack(source)}`;
+      visit(`#learn/${await pack(source)}`);
     } catch (error) {
       setTrouble(`${file.name}: ${error.message}`);
       setScene(scene => (scene.about ? scene : {}));
@@ -141,7 +142,7 @@ function App() {
     if (latest.current.step < asked().length) return go(latest.current.step + 1);
     if (answer.number !== latest.current.number || !onward) return;
     if (onward.move) act(onward.move);
-    else if (onward.hash) location.hash = onward.hash;
+    else if (onward.hash) visit(onward.hash);
     else show(scene, moments.slice(0, onward.kept), onward.kept);
   };
   const back = () => go(latest.current.step - 1);
@@ -196,7 +197,7 @@ function App() {
 }
 
 /** This moment's address, without the token of a live cluster. */
-const link = (query = "") => `${location.origin}${location.pathname}${query}${location.hash}~${version}`;
+const link = (query = "") => `${location.origin}${location.pathname}${query}${here()}~${version}`;
 
 function Copy({ name, text }) {
   const [copied, setCopied] = useState(false);
@@ -231,7 +232,7 @@ const Judged = ({ mistake }) => html`<section class="lesson">
 </section>`;
 
 function Free({ cast }) {
-  const sizes = [1, 3, 5, 7], change = event => (location.hash = `play/2-2-${event.target.value}-${cast.learners}`);
+  const sizes = [1, 3, 5, 7], change = event => visit(`#play/2-2-${event.target.value}-${cast.learners}`);
   return html`<section class="lesson">
     <div><h1>Play</h1><p>Do whatever you like to this cluster: lose messages, kill processes, let two of them lead. Can you get two values chosen for one slot?</p></div>
     <div class="task"><small>Acceptors</small>

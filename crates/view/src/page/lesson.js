@@ -1,6 +1,7 @@
 // The words of a lesson, two runs side by side, and lessons on paper.
 // @ts-check
 import { html } from "./dom.js";
+import { visit } from "./address.js";
 import { Board, Legend, rich } from "./board.js";
 
 /** A lesson's name as a part of an address. */
@@ -14,7 +15,7 @@ export function Lesson({ lessons, scene, verdict: { state, reason } }) {
   const on = more ? `#learn/${word(lesson.name)}/${scene.part + 1}` : next && `#learn/${word(next.name)}`;
   return html`<section class="lesson">
     <div><h1>
-      <select aria-label="Lesson" onChange=${event => (location.hash = `learn/${word(event.target.value)}`)}>
+      <select aria-label="Lesson" onChange=${event => visit(`#learn/${word(event.target.value)}`)}>
         ${lessons.map((each, i) => html`<option value=${each.name} selected=${i === at}>${i + 1} of ${lessons.length}: ${each.title}</option>`)}
       </select>
       ${lesson.title}${lesson.parts.length > 1 && html`<nav>${lesson.parts.map((_, i) => html`<a href=${`#learn/${word(lesson.name)}/${i}`} aria-current=${i === scene.part ? "page" : undefined}>part ${i + 1}</a>`)}</nav>`}</h1>
