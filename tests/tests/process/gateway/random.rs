@@ -9,6 +9,7 @@ use futures::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 use synod_protocol::AcceptorId;
 use synod_tests::{DEADLINE, Daemons};
+use tokio::sync::watch;
 
 use super::program::Gateway;
 use crate::etcd::Etcd;
@@ -28,6 +29,8 @@ struct Pair {
     draw: Draw,
     /// The revision of the latest compaction.
     compacted: i64,
+    /// For each watch of all keys, the revision of its latest event.
+    watched: Vec<watch::Receiver<i64>>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,6 +43,7 @@ async fn random_calls_are_answered_as_by_etcd() {
         servers: [(etcd.clone(), log_in(&etcd).await), (gateway.clone(), log_in(&gateway).await)],
         draw: Draw::new(daemons.seed),
         compacted: 0,
+        watched: Vec::new(),
     };
     pair.compare_calls().await;
     pair.compare_watches(true).await;
@@ -112,9 +116,25 @@ impl Pair {
 
     async fn ask_random(&mut self, may_compact: bool) {
         let (call, ask) = self.draw.call();
-        if may_compact || call != "kv/compaction" {
-            let who = self.caller(call, &ask);
-            self.ask(who, call, ask).await;
+        if call == "kv/compaction" {
+            if !may_compact {
+                return;
+            }
+            self.await_watches().await;
+        }
+        let who = self.caller(call, &ask);
+        self.ask(who, call, ask).await;
+    }
+
+    /// Waits until the watches of all keys have every change. In both servers, a watch that a
+    /// compaction overtakes may lose its `prev_kv`, or end.
+    async fn await_watches(&mut self) {
+        let (etcd, tokens) = &self.servers[0];
+        let answer = etcd.ask_as(&tokens[0], "kv/range", json!({"key": LAST})).await;
+        let newest: i64 = answer["header"]["revision"].as_str().unwrap().parse().unwrap();
+        for watched in &mut self.watched {
+            let caught_up = tokio::time::timeout(DEADLINE, watched.wait_for(|revision| *revision >= newest));
+            assert!(matches!(caught_up.await, Ok(Ok(_))), "a watch doesn't reach revision {newest}");
         }
     }
 
@@ -126,7 +146,9 @@ impl Pair {
         for (at, tokens) in &self.servers {
             let mut stream = at.open_as(&tokens[0], "watch", all.clone()).await;
             assert_eq!(stream.next().await["result"]["created"], true);
-            heard.push(tokio::spawn(events(stream)));
+            let (progress, watched) = watch::channel(1);
+            self.watched.push(watched);
+            heard.push(tokio::spawn(events(stream, progress)));
         }
         let expiry_at = self.draw.below(CALLS as u32) as usize;
         for number in 0..CALLS {
@@ -228,12 +250,13 @@ async fn let_expire(server: &JsonClient, token: &str, puts: &Value) {
 }
 
 /// The events of a watch, up to the first one of the last key.
-async fn events(mut stream: Stream) -> Vec<Value> {
+async fn events(mut stream: Stream, progress: watch::Sender<i64>) -> Vec<Value> {
     let mut all: Vec<Value> = Vec::new();
     loop {
         let answer = stream.next().await["result"].take();
         for event in answer["events"].as_array().unwrap_or_else(|| panic!("{answer}")) {
             all.push(event.clone());
+            progress.send_replace(event["kv"]["mod_revision"].as_str().unwrap().parse().unwrap());
             if event["kv"]["key"] == LAST {
                 return all;
             }
