@@ -256,7 +256,7 @@ impl Driver {
             }
             Event::Message(message) => self.session.on_message(node, message, now),
             Event::Receipt(receipt) => self.on_receipt(*receipt),
-            Event::Compacted(revision) => self.session.on_compacted(revision),
+            Event::Compacted(revision) => self.session.on_compacted(node, revision),
             Event::KeepaliveReply => self.session.on_keepalive_reply(node, now),
             Event::Progress => {
                 connection.outbox.iter_mut().for_each(|outbox| outbox.push_control(&Control::Receiving));

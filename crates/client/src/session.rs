@@ -32,7 +32,7 @@ mod starvation;
 mod tests;
 mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,7 +41,7 @@ use synod_protocol::command::{Operation, Refusal, check_lengths};
 use synod_protocol::message::{Consistency, KeyRange, RangeQuery};
 use synod_protocol::random::Random;
 use synod_protocol::rights::Actor;
-use synod_protocol::{Cluster, NodeId, Slot};
+use synod_protocol::{Cluster, NodeId, Revision, Slot};
 
 pub use crate::compat::in_session::*;
 use crate::outcome::Failure;
@@ -74,6 +74,9 @@ pub struct Session<T> {
     writes: Writes<T>,
     reads: Reads<T>,
     queries: Queries<T>,
+    /// The latest compaction that each learner has reported. It holds for one connection, since the
+    /// next may lead to a restored cluster.
+    compactions: BTreeMap<NodeId, Revision>,
     limits: Limits,
     /// The user whose permissions apply. Without one, the client may do everything.
     actor: Option<Actor>,
@@ -93,6 +96,7 @@ impl<T> Session<T> {
             writes: Writes::new(cluster.limits.session_window),
             reads: Reads::new(),
             queries: Queries::new(),
+            compactions: BTreeMap::new(),
             limits: cluster.limits,
             actor: None,
             random,

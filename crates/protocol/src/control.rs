@@ -113,7 +113,7 @@ pub enum Control {
     #[doc(hidden)]
     Receipt(Receipt),
     /// The history before this revision is compacted at every learner, so a client needn't ask the
-    /// others for it. It precedes a reply that misses the history.
+    /// others for it. It precedes a reply that misses the history, and a page from before it.
     #[doc(hidden)]
     Compacted(Revision),
     /// An archiver asks a learner for its replicated state without the keys.

@@ -12,6 +12,7 @@ use synod_protocol::{Cluster, LearnerId, NodeId, Revision};
 use tracing::{debug, trace, warn};
 
 use super::Session;
+use super::queries::Sender;
 use super::writes::{CallId, FollowUp};
 use crate::outcome::{At, Committed, Failure, Results};
 
@@ -19,6 +20,7 @@ impl<T> Session<T> {
     /// Reports that a dialed connection is up. If several learners were dialed, the client attaches
     /// to the first one that is up, and hangs up on the others.
     pub fn on_link_up(&mut self, node: NodeId, now: Duration) {
+        self.compactions.remove(&node);
         self.router.on_link_up(node, self.actor.as_ref(), now, &mut self.effects);
     }
 
@@ -111,9 +113,10 @@ impl<T> Session<T> {
         self.queries.fail_watches(&Failure::OTHER_HISTORY, &mut self.effects);
     }
 
-    /// Reports that the history before this revision is compacted at every learner.
-    pub(crate) fn on_compacted(&mut self, revision: Revision) {
-        self.queries.on_compacted(revision);
+    /// Reports the word of `learner` that the history before this revision is compacted.
+    pub(crate) fn on_compacted(&mut self, learner: NodeId, revision: Revision) {
+        let known = self.compactions.entry(learner).or_default();
+        *known = revision.max(*known);
     }
 
     /// Handles a message from a proposer or a learner.
@@ -268,8 +271,10 @@ impl<T> Session<T> {
         if reply.sight.is_progress() {
             self.router.on_read_reply(from, now);
         }
-        let (is_attached, learners) = (self.router.is_attached_learner(from), self.router.learner_count());
-        self.queries.on_reply(reply, is_attached, learners, now, &mut self.random, &mut self.effects);
+        let compacted = self.compactions.get(&from).copied().unwrap_or_default();
+        let sender = Sender { is_attached: self.router.is_attached_learner(from), compacted };
+        let learners = self.router.learner_count();
+        self.queries.on_reply(reply, sender, learners, now, &mut self.random, &mut self.effects);
     }
 }
 

@@ -72,6 +72,14 @@ struct HistoryMisses {
     oldest: Option<Revision>,
 }
 
+/// What the session knows of the learner that has sent a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sender {
+    pub(super) is_attached: bool,
+    /// The latest compaction that it has reported.
+    pub(super) compacted: Revision,
+}
+
 /// A request that hasn't ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Pending<T> {
@@ -96,11 +104,13 @@ impl<T> Pending<T> {
         matches!(self.request, QueryRequest::Watch(_))
     }
 
-    /// Whether no learner can serve it, since it needs a state before the revision `compacted`.
+    /// Whether it must be refused, since it needs a state before the revision `compacted`.
     fn is_compacted(&self, compacted: Revision) -> bool {
         match &self.request {
             QueryRequest::Look(query) => {
-                let needed = query.revision.filter(|_| query.want.reads_keys() && !self.continues_list);
+                // The keys of a lease are listed as they are, whatever revision the query names.
+                let reads_past = query.want.reads_keys() && !matches!(query.want, QueryKind::Attached(_));
+                let needed = query.revision.filter(|_| reads_past && !self.continues_list);
                 needed.is_some_and(|revision| revision < compacted)
             }
             // The changes at the revision of a compaction can still be watched.
@@ -145,8 +155,6 @@ pub(super) struct Queries<T> {
     /// The ids of the watches that were sent after every range query with a reply, in order.
     unconfirmed_watches: VecDeque<u64>,
     progress: Progress,
-    /// The latest compaction that a learner has reported.
-    compacted: Revision,
     starvation: Starvation,
     /// Whether a request waits for a learner with a longer history, or with a quorum.
     wants_failover: bool,
@@ -172,7 +180,6 @@ impl<T> Queries<T> {
             last_probe_id: 0,
             unconfirmed_watches: VecDeque::new(),
             progress: Progress { below_id: 0, revision: Revision::ZERO },
-            compacted: Revision::ZERO,
             starvation: Starvation::default(),
             wants_failover: false,
             last_failover_at: None,
@@ -388,12 +395,11 @@ impl<T> Queries<T> {
             self.begin(None, QueryRequest::Look(RangeQuery::read_barrier(0)), now + PROBE_INTERVAL);
     }
 
-    /// Handles a reply. `is_attached` says whether it comes from the attached learner, and
-    /// `learner_count` how many learners there are to try.
+    /// Handles a reply. `learner_count` says how many learners there are to try.
     pub(super) fn on_reply(
         &mut self,
         QueryReply { id, slot, sight: result }: QueryReply,
-        is_attached: bool,
+        Sender { is_attached, compacted }: Sender,
         learner_count: usize,
         now: Duration,
         random: &mut Random,
@@ -404,7 +410,10 @@ impl<T> Queries<T> {
         {
             self.starvation.on_served(query.consistency);
         }
+        let is_compacted = || self.pending.get(&id).is_some_and(|pending| pending.is_compacted(compacted));
         let response = match result {
+            // The learner has taken the first page of this list for a later page of another (D9).
+            QueryResult::Part(_) if is_compacted() => Err(Failure::Compacted { oldest: compacted }),
             QueryResult::Part(mut page) => {
                 if self.starts.contains_key(&id) {
                     page.count = self.cluster_generation;
@@ -423,10 +432,12 @@ impl<T> Queries<T> {
                 return self.on_busy(id, Duration::from_millis(retry_ms), now, random);
             }
             QueryResult::OTHER_HISTORY => Err(Failure::OTHER_HISTORY),
-            QueryResult::Elsewhere { oldest } => match self.on_history_miss(id, oldest, learner_count) {
-                Some(oldest) => Err(Failure::Compacted { oldest }),
-                None => return,
-            },
+            QueryResult::Elsewhere { oldest } => {
+                // On a compaction all learners agree, so one miss is enough.
+                let learner_count = if is_compacted() { 1 } else { learner_count };
+                let Some(oldest) = self.on_history_miss(id, oldest, learner_count) else { return };
+                Err(Failure::Compacted { oldest })
+            }
         };
         self.complete(id, response.map(|value| At { value, slot }).map_err(Into::into), effects);
     }
@@ -445,7 +456,6 @@ impl<T> Queries<T> {
     /// Forgets the progress, because another cluster counts its revisions anew.
     pub(super) fn reset_progress(&mut self) {
         self.progress.revision = Revision::ZERO;
-        self.compacted = Revision::ZERO;
         self.cluster_generation += 1;
     }
 
@@ -457,22 +467,15 @@ impl<T> Queries<T> {
         }
     }
 
-    /// The history before this revision is compacted at every learner.
-    pub(super) fn on_compacted(&mut self, revision: Revision) {
-        self.compacted = revision;
-    }
-
     /// A learner's history begins at `oldest`, after the revision that the request needs. The
     /// request waits for the next learner, until `learner_count` of them have missed (D9). Then
-    /// this returns the oldest revision that any of them has. On a compaction all learners agree,
-    /// so one miss is enough.
+    /// this returns the oldest revision that any of them has.
     fn on_history_miss(&mut self, id: u64, oldest: Revision, learner_count: usize) -> Option<Revision> {
         let pending = self.pending.get_mut(&id)?;
-        let is_compacted = pending.is_compacted(self.compacted);
         let misses = &mut pending.misses;
         misses.count += 1;
         misses.oldest = Some(misses.oldest.map_or(oldest, |known| known.min(oldest)));
-        if is_compacted || misses.count >= learner_count {
+        if misses.count >= learner_count {
             return misses.oldest;
         }
         self.wants_failover = true;

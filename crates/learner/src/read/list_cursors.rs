@@ -4,6 +4,9 @@
 //! page that has a successor leaves a cursor, and only a query from exactly there sees a compacted
 //! revision. A cursor is small and independent of any snapshot, so no list ever displaces
 //! another's. It names no connection, since a client may reconnect between two pages.
+//!
+//! A new list may happen to begin at a cursor, and only its client can tell. So a report of the
+//! compaction precedes each page of a compacted revision, and the client refuses a first one.
 
 use std::collections::BTreeMap;
 

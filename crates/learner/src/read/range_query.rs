@@ -18,7 +18,7 @@ use synod_protocol::message::{
 };
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::role::Delay;
-use synod_protocol::{ClientId, LeaseId, Revision};
+use synod_protocol::{ClientId, Control, LeaseId, Revision};
 use synod_store::history::{History, HistoryReadError, UndoScans};
 use synod_store::{FilteredSnapshot, Lease, Leases, RecordRef, Storage};
 
@@ -143,7 +143,11 @@ impl<S: Storage> RangeQueries<S> {
                 {
                     admission.charge_history_scan(client, revision, state);
                 }
-                self.read_page(query, history, state, effects)
+                let result = self.read_page(query, history, state, effects);
+                if matches!(&result, QueryResult::Part(page) if page.revision < history.compacted()) {
+                    effects.send_control(client, Control::Compacted(history.compacted()));
+                }
+                result
             }
         };
         admission.charge_result(client, &result);
