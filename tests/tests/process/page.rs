@@ -118,6 +118,24 @@ fn next_alone_finishes_every_lesson_at_every_width() {
 }
 
 #[test]
+#[ignore = "waits for the browser's limit to end; scripts/check.sh runs it"]
+fn a_link_is_followed_after_more_steps_than_the_browser_allows() {
+    let Some(browser) = browser() else { return };
+    let view = View::start(&["play", "--port", "0"]);
+    browser.go(&view.address);
+    browser.wait_until("document.querySelector('#next')");
+    let shown = browser.evaluate("location.href");
+    browser.evaluate(
+        "(() => { navigator.clipboard.writeText = async text => (window.shared = text); \
+         for (let i = 0; i < 500; i++) history.replaceState(null, '', location.hash); \
+         document.querySelector('a[href=\"#play\"]').click(); \
+         document.querySelector('header .right button').click() })()",
+    );
+    assert_eq!(browser.evaluate("shared.split('~')[0]"), shown, "Share names another page");
+    browser.wait_until("document.querySelector('h1').textContent === 'Play'");
+}
+
+#[test]
 #[ignore = "needs the roles as WebAssembly, which CI doesn't build; `scripts/check.sh page` runs it"]
 fn not_in_ci_a_site_works_on_a_plain_web_server_and_then_without_it() {
     let Ok(wasm) = std::env::var("SYNOD_WASM") else {

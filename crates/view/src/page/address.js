@@ -4,11 +4,10 @@
 
 const RETRY_MS = 200;
 
-/** The latest change. It is void once the address isn't `from`: it was made, or the reader went elsewhere. */
-let change = { from: "", to: "" }, timer = 0;
+let shown = "", timer = 0;
 
-/** The address's part from `#` on, as it is or is about to be. @type {() => string} */
-export const here = () => (location.hash === change.from ? change.to : location.hash);
+/** The part from `#` on that names the moment shown. The browser's may lag. @type {() => string} */
+export const here = () => shown;
 
 /** @type {(to: string, write: () => void) => void} */
 function insist(to, write) {
@@ -16,7 +15,7 @@ function insist(to, write) {
   clearTimeout(timer);
   try { write(); } catch { /* It is tried again. */ }
   const isRefused = location.hash === from && from !== new URL(to, location.href).hash;
-  change = { from, to: isRefused ? to : from };
+  // The reader may go elsewhere meanwhile.
   if (isRefused) timer = setTimeout(() => location.hash === from && insist(to, write), RETRY_MS);
 }
 
@@ -24,4 +23,15 @@ function insist(to, write) {
 export const visit = hash => insist(hash, () => (location.hash = hash));
 
 /** Makes the address name what is shown. @type {(hash: string) => void} */
-export const rewrite = hash => insist(hash, () => history.replaceState(null, "", hash));
+export function rewrite(hash) {
+  shown = new URL(hash, location.href).hash;
+  insist(hash, () => history.replaceState(null, "", hash));
+}
+
+// The browser would drop a link within the page for good.
+addEventListener("click", event => {
+  const link = event.target instanceof Element && event.target.closest('a[href^="#"]');
+  if (!link || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  visit(link.getAttribute("href") ?? "");
+});
