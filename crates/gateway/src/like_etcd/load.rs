@@ -269,3 +269,35 @@ async fn still_starting<T>(work: impl Future<Output = T>) -> T {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_name_the_members_only_if_the_restore_has_named_none() {
+        let line = "--name a --initial-advertise-peer-urls http://one:1 --initial-cluster a=http://one:1,b=http://two:1";
+        let arguments = Vec::from_iter(line.split(' ').map(String::from));
+        let config = MemberConfig::read(&arguments, &BTreeMap::new()).unwrap();
+        for (name, url, is_alone) in [
+            ("default", DEFAULT_PEER_URL, false),
+            ("a", DEFAULT_PEER_URL, true),
+            ("default", "http://one:1", true),
+        ] {
+            let restored = RestoredMember {
+                database: PathBuf::new(),
+                fingerprint: String::new(),
+                cluster_id: 7,
+                member_id: 8,
+                members: vec![Entry {
+                    id: 8,
+                    name: name.into(),
+                    peer_urls: vec![url.into()],
+                    ..Entry::default()
+                }],
+            };
+            let (list, own) = restored_members(&config, &restored).unwrap();
+            assert_eq!(list.is_sole_voter(own), is_alone, "the members after a restore as {name}={url}");
+        }
+    }
+}

@@ -292,3 +292,25 @@ fn i26_a_learner_that_answers_writes_but_no_linearizable_read_is_left() {
         assert!(has_left, "I26: it stays");
     }
 }
+
+#[test]
+fn d9_a_reported_compaction_refuses_first_pages_until_the_next_connection() {
+    for (revision, reconnects, is_served) in [(4, false, false), (5, false, true), (4, true, true)] {
+        let mut harness = Harness::open();
+        let learner = harness.learner();
+        harness.session.on_compacted(learner, Revision(5));
+        if reconnects {
+            harness.dead = (1..=3).map(|id| LearnerId(id).into()).filter(|node| *node != learner).collect();
+            harness.session.on_link_down(learner, "closed".into(), harness.now);
+        }
+        let revision = Revision(revision);
+        let query = RangeQuery { revision: Some(revision), ..RangeQuery::read_barrier(0) };
+        harness.session.query(1, QueryRequest::Look(query), ms(60_000));
+        harness.advance(ms(300));
+        let id = sent_queries(&mut harness).1.pop().unwrap();
+        let sight = QueryResult::Part(RangePage { revision, count: 0, found: Vec::new(), next: None });
+        harness.deliver(learner, ToClient::Seen(QueryReply { id, slot: Slot(9), sight }));
+        let refusal = (!is_served).then(|| Failure::Compacted { oldest: Revision(5) }.into());
+        assert_eq!(harness.ended().remove(0).1.err(), refusal, "at {revision}, reconnects: {reconnects}");
+    }
+}
