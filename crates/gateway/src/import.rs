@@ -6,6 +6,7 @@
 //! Synod first skips to a revision far above etcd's.
 
 mod attachments;
+mod baseline;
 mod compare;
 mod copy;
 mod destination;
@@ -32,6 +33,7 @@ use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
 use crate::membership::discover_etcd_cluster_id;
 use attachments::Attachments;
+use baseline::Baseline;
 #[doc(hidden)]
 pub use compare::compare;
 use compare::compare_keys;
@@ -70,6 +72,7 @@ pub struct Import {
     can_administer: bool,
     leases: Arc<LeaseCopies>,
     phase: Phase,
+    baseline: Baseline,
     /// The id of the cluster that is copied.
     source_id: u64,
     /// Whether the copy has been exact.
@@ -148,6 +151,7 @@ impl Import {
             can_administer: lack.is_none(),
             leases,
             phase,
+            baseline: if resumes { Baseline::Anything } else { Baseline::NoKeys },
             source_id,
             was_exact: false,
         })
@@ -169,7 +173,8 @@ impl Import {
     /// returns only with an error.
     ///
     /// # Errors
-    /// If either cluster refuses a request.
+    /// If either cluster refuses a request, or the keys have to be copied anew over writes that
+    /// clients have made at Synod.
     pub async fn run(&mut self) -> Result<()> {
         self.run_until(std::future::pending()).await
     }
@@ -258,10 +263,10 @@ impl Import {
     async fn advance(&mut self, signals: &Signals) -> Result<()> {
         self.source.log_in().await?;
         self.check_identity().await?;
-        let Import { client, source, keys, leases, phase, .. } = self;
+        let Import { client, source, keys, leases, phase, baseline, .. } = self;
         match phase {
             Phase::Load => {
-                let (revision, attachments) = copy::load(client, source, leases).await?;
+                let (revision, attachments) = copy::load(client, source, leases, baseline).await?;
                 self.begin_following(revision, attachments, parse_revision(revision));
             }
             Phase::Resume => {
@@ -281,6 +286,7 @@ impl Import {
             }
             Phase::Overwrite(reason) => {
                 if let Some(reason) = reason.clone() {
+                    baseline.check(client, keys, &reason).await?;
                     self.give_up_revisions(&reason).await?;
                     self.phase = Phase::Overwrite(None);
                 } else {
@@ -325,13 +331,14 @@ impl Import {
     }
 
     /// Says that the keys get new revisions, and raises Synod's above etcd's if it can.
-    async fn give_up_revisions(&self, reason: &str) -> Result<()> {
+    async fn give_up_revisions(&mut self, reason: &str) -> Result<()> {
         let theirs = source::header(&self.source, &self.keys, 0).await?.revision.unsigned_abs();
         let current =
             async || anyhow::Ok(self.client.record("", Consistency::Linearizable).await?.value.revision);
         let (before, target) = (current().await?, Revision(theirs + REVISION_MARGIN));
         if before.0 < theirs + REVISION_MARGIN / 2 {
             if self.can_administer {
+                self.baseline.allow(target);
                 self.client.administer(&AdminCommand::SkipTo(target)).await?;
             } else if before == Revision::ZERO {
                 // Every cluster version takes a restore without keys, from an operator.
@@ -361,7 +368,7 @@ impl Import {
     /// Prepares the next attempt, or returns the error if there is no use in one.
     async fn recover(&mut self, error: anyhow::Error) -> Result<()> {
         if source::is_compacted(&error) {
-            self.start_over().await?;
+            self.start_over();
         } else if let Some((_, text)) = source::status(&error) {
             if text.contains("permission denied") || text.contains("authentication failed") {
                 return Err(error);
@@ -370,7 +377,7 @@ impl Import {
         } else if let Some(RestoreError::Refused(Refusal::NotEmpty { .. })) = error.downcast_ref() {
             self.phase = Phase::Resume;
         } else if matches!(error.downcast_ref(), Some(RestoreError::NoAnswer(_))) {
-            println!("Synod doesn't answer; the copy starts over when it does");
+            println!("Synod doesn't answer; trying again");
         } else if error.downcast_ref().is_some_and(|it: &CallError| it.is_unknown() || it.is_retryable()) {
             wait_for_synod(&self.client).await;
         } else {
@@ -381,20 +388,18 @@ impl Import {
     }
 
     /// etcd has compacted a revision that is needed.
-    async fn start_over(&mut self) -> Result<()> {
+    fn start_over(&mut self) {
         let Phase::Follow(follower) = &self.phase else {
             println!("etcd has forgotten the revision that was being copied: starting over");
-            return Ok(());
+            return;
         };
         let forgotten = format!("etcd has forgotten revision {}", follower.revision());
-        if self.was_exact && follower.was_written_to().await.unwrap_or(true) {
-            bail!(
-                "{forgotten}, so its later changes can't be copied. Synod has changes of its own, which a new copy would undo; if none of \
-                 them counts, run this again with --resume"
-            );
+        if self.was_exact {
+            self.baseline = Baseline::Revisions(Vec::from_iter(follower.exact_revision()));
+            self.phase = Phase::Overwrite(Some(forgotten));
+        } else {
+            println!("{forgotten}: making all keys equal to etcd's again");
+            self.phase = Phase::Overwrite(None);
         }
-        println!("{forgotten}: comparing all keys again");
-        self.phase = Phase::Overwrite(self.was_exact.then_some(forgotten));
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 mod leases;
 mod outages;
+mod own_writes;
 mod snapshot;
 
 use std::time::Duration;

@@ -12,6 +12,7 @@ use synod_operator::restore::FirstCopy;
 use synod_protocol::{Lineage, wire};
 
 use super::attachments::Attachments;
+use super::baseline::Baseline;
 use super::follower::put;
 use super::leases::{ENDED_TTL, LeaseCopies, for_each};
 use super::source::{self, Life, Page, Pages};
@@ -26,6 +27,7 @@ pub(super) async fn load(
     client: &Client,
     source: &EtcdClient,
     leases: &LeaseCopies,
+    baseline: &mut Baseline,
 ) -> Result<(i64, Attachments)> {
     let all = KeyRange::all();
     let header = source::header(source, &all, 0).await?;
@@ -53,6 +55,8 @@ pub(super) async fn load(
     }
     // Once the cluster serves, it can't start over. So etcd must still have the next changes.
     source::header(source, &all, header.revision).await?;
+    // The end may take effect though its reply is lost.
+    *baseline = Baseline::Revisions(vec![lineage.revision]);
     copy.end().await?;
     for (lease, life) in lives {
         leases.insert(lease, life).await;

@@ -127,9 +127,9 @@ impl Follower {
         self.exact.is_some()
     }
 
-    /// Whether Synod has a revision that isn't etcd's.
-    pub(super) async fn was_written_to(&self) -> Result<bool> {
-        Ok(self.exact != Some(self.client.record("", Consistency::Linearizable).await?.value.revision))
+    /// The revision at which an exact copy has left Synod.
+    pub(super) fn exact_revision(&self) -> Option<Revision> {
+        self.exact
     }
 
     /// Sends what is pending, and ends the copies of leases that have ended without keys.

@@ -1,0 +1,106 @@
+//! An import that has to write the keys anew, with and without writes of clients at Synod.
+
+use std::pin::pin;
+
+use synod_gateway::etcd_client::EtcdClient;
+use synod_gateway::import::Import;
+use tokio::time::{sleep, timeout};
+
+use super::{IMPORTER, Move, SECOND, revision};
+use crate::for_seeds;
+
+async fn prepare(site: &Move, prefix: &'static str, resumes: bool) -> Import {
+    let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
+    Import::prepare_with(site.to.cluster.clone(), source, prefix.into(), resumes).await.unwrap()
+}
+
+async fn expect_refusal(site: &Move, import: impl Future<Output = anyhow::Result<()>>) {
+    let ended = timeout(40 * SECOND, import).await;
+    assert!(site.new.get("k/own").await.unwrap().value.is_some(), "an acknowledged write is undone");
+    let error = ended.expect("the import goes on").unwrap_err().to_string();
+    assert!(error.contains("Synod has changes of its own") && error.contains("--resume"), "{error}");
+}
+
+/// Runs an import until its first copy has ended at Synod, and keeps the reply from it until it has
+/// given that call up. `meanwhile` runs at the start of that time.
+async fn lose_the_end(
+    site: &Move,
+    meanwhile: impl Future<Output = ()>,
+) -> impl Future<Output = anyhow::Result<()>> {
+    site.old.put("k/copied", "").await.unwrap();
+    let hosts = &site.to.hosts;
+    let replies = || site.to.nodes().into_iter().map(|node| hosts.link(node, IMPORTER));
+    replies().for_each(|link| _ = link.delay(SECOND / 10));
+    let mut import = hosts.run_on(IMPORTER, prepare(site, "", false)).await;
+    let import = hosts.spawn_on(IMPORTER, async move { import.run().await });
+    while !site.new.get("k/copied").await.is_ok_and(|found| found.value.is_some()) {
+        sleep(SECOND / 100).await;
+    }
+    // The reset drops the reply that is under way.
+    replies().for_each(|link| _ = link.cut().reset());
+    meanwhile.await;
+    sleep(100 * SECOND).await;
+    hosts.heal();
+    async { import.await.unwrap() }
+}
+
+#[test]
+fn only_a_resumed_import_undoes_what_clients_wrote_before_its_copy_began() {
+    for_seeds(async || {
+        for (prefix, is_used) in [("", false), ("", true), ("k/", false)] {
+            let site = Move::prepare("").await;
+            site.old.put("k/copied", "").await.unwrap();
+            if is_used {
+                site.new.put("gone", "").await.unwrap();
+                site.new.delete("gone").await.unwrap();
+            }
+            let mut import = prepare(&site, prefix, false).await;
+            let written = site.new.put("k/own", "").await.unwrap().value;
+            expect_refusal(&site, import.run()).await;
+            assert_eq!(revision(&site.new).await, written, "a refused import changes Synod");
+
+            let import = site.import(prefix, true);
+            site.wait_for("k/copied").await;
+            import.stop().await;
+            assert!(site.is_same(false).await);
+        }
+    });
+}
+
+#[test]
+fn an_import_that_misses_the_end_of_its_copy_undoes_no_later_write() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        let import = lose_the_end(&site, async { _ = site.new.put("k/own", "").await.unwrap() }).await;
+        expect_refusal(&site, import).await;
+    });
+}
+
+#[test]
+fn an_import_writes_anew_over_its_own_copy_if_etcd_has_compacted_that() {
+    for_seeds(async || {
+        for is_following in [false, true] {
+            let site = Move::prepare("").await;
+            let overtake = async {
+                site.old.delete("k/copied").await.unwrap();
+                site.old.put("k/later", "").await.unwrap();
+                site.old.compact(site.old.put("k/later", "").await.unwrap().value).await.unwrap();
+            };
+            if is_following {
+                site.old.put("k/copied", "").await.unwrap();
+                let import = site.import("", false);
+                site.wait_for("k/copied").await;
+                site.from.hosts.link(IMPORTER, site.etcd.host).both_ways().cut().reset();
+                overtake.await;
+                site.from.hosts.heal();
+                site.wait_for("k/later").await;
+                import.stop().await;
+            } else {
+                let import = pin!(lose_the_end(&site, overtake).await);
+                timeout(20 * SECOND, import).await.expect_err("the import ends");
+            }
+            assert!(site.is_same(false).await);
+            assert!(revision(&site.new).await > revision(&site.old).await, "it hasn't written anew");
+        }
+    });
+}
