@@ -225,6 +225,7 @@ impl VirtualCluster {
     /// host and disk. The others learn of it only by a reconfiguration, or from a
     /// [changed cluster file](Self::config_mut).
     #[doc(hidden)]
+    #[track_caller]
     pub fn relocate(&self, member: impl Into<NodeId>) -> String {
         self.with(self.known(member), Machine::relocate)
     }
@@ -265,11 +266,13 @@ impl VirtualCluster {
     }
 
     /// How many tasks run on a host. It shows leaks.
+    #[track_caller]
     pub fn tasks_on(&self, host: impl Into<NodeId>) -> usize {
         self.host(self.known(host)).task_count()
     }
 
     /// Starts a member, unless it runs already. It catches up in the background.
+    #[track_caller]
     pub fn start(&self, member: impl Into<NodeId>) {
         let node = member.into();
         assert!(
@@ -290,6 +293,7 @@ impl VirtualCluster {
 
     /// Crashes all that runs on a host, as `kill -9` does. An acceptor keeps its votes. A learner
     /// without a directory loses its state, and learns it again.
+    #[track_caller]
     pub fn stop(&self, host: impl Into<NodeId>) {
         let host = self.with(self.known(host), |machine| {
             machine.run = None;
@@ -331,6 +335,7 @@ impl VirtualCluster {
     }
 
     /// Crashes a member, and empties its disk.
+    #[track_caller]
     pub fn wipe(&self, member: impl Into<NodeId>) {
         let node = member.into();
         self.stop(node);
@@ -344,21 +349,25 @@ impl VirtualCluster {
 
     /// Freezes a host, as SIGSTOP does. Its connections stay open, and its clock runs on. Calls of
     /// its clients may wait for [`resume`](Self::resume), beyond their deadlines.
+    #[track_caller]
     pub fn pause(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(true);
     }
 
     /// Lets a paused host go on.
+    #[track_caller]
     pub fn resume(&self, host: impl Into<NodeId>) {
         self.host(self.known(host)).set_paused(false);
     }
 
     /// The way from one host to another, to cut, delay or narrow it.
+    #[track_caller]
     pub fn link(&self, from: impl Into<NodeId>, to: impl Into<NodeId>) -> Link {
         Link::new(self.host(self.known(from)), self.host(self.known(to)))
     }
 
     /// Cuts a host off from all others, both ways, also from those that are named later.
+    #[track_caller]
     pub fn isolate(&self, host: impl Into<NodeId>) {
         let node = self.known(host);
         self.isolates_own_host.fetch_or(node == OWN_HOST, Relaxed);
@@ -376,9 +385,9 @@ impl VirtualCluster {
         }
     }
 
-    /// A hash of the time and size of every packet so far. Two runs that are alike have the same.
-    /// It leaves out the bytes, which hold secrets and the real disk's free space, so compare the
-    /// test's results too.
+    /// A hash of the time and size of every packet so far. Two runs that are alike have the same,
+    /// except with [TLS](Builder::tls), whose signatures vary in length. It leaves out the bytes,
+    /// which hold secrets and the real disk's free space, so compare the test's results too.
     pub fn traffic_digest(&self) -> u64 {
         self.host(OWN_HOST).network_digest()
     }
