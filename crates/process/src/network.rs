@@ -523,14 +523,27 @@ impl Network {
                 dial.redirect(cluster.address(*peer).map(Into::into));
             }
         }
+        // The first roster is the cluster file's, which clients have.
+        let is_news = rosters.now.number > in_force.number.max(1);
         let is_removed = self.membership.update(node, cluster, rosters, other);
         self.follow_members(now);
+        if is_news {
+            self.announce_members();
+        }
         is_removed.then(|| {
             format!(
                 "M10: {node} was removed from the cluster, and isn't needed any more; don't start it again; if it has a data directory, that \
                  may be deleted"
             )
         })
+    }
+
+    /// Tells the connected clients of the roster in force. Otherwise a client learns of it only when
+    /// it dials again, and all members that it knows may be gone by then.
+    fn announce_members(&mut self) {
+        let announcement = Control::Members(self.members().into());
+        let clients = self.peers.nodes().filter(|peer| matches!(peer, NodeId::Client(_)));
+        self.controls.extend(clients.map(|client| (client, announcement.clone())));
     }
 
     /// Pings and dials the current members, and no others.

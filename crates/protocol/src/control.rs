@@ -19,6 +19,7 @@ use crate::keys::KeyMetadata;
 use crate::limits::Limits;
 use crate::lineage::{Lineage, Stage};
 use crate::membership::placement::PlacementEdits;
+use crate::transport::handshake::Members;
 use crate::version::ClusterVersion;
 
 /// A control message, between any two processes.
@@ -141,6 +142,9 @@ pub enum Control {
     /// The reply to [`Control::LinkProbe`]: its number, and the length of its padding.
     #[doc(hidden)]
     LinkProbed(u64, u64),
+    /// A daemon tells its clients that a reconfiguration has put these members in force.
+    #[doc(hidden)]
+    Members(Box<Members>),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -173,6 +177,7 @@ impl Control {
             Control::LeaseAges(..) => "leases: their ages",
             Control::Stall(_) => "the apply loop is stalled",
             Control::TxnCosts(..) => "costs of transactions",
+            Control::Members(_) => "the members have changed",
             Control::Placement(_) => "sites and priorities",
             Control::Relay(_, HandoverNote::Candidate(_)) => "handover: a proposer could lead",
             Control::Relay(_, HandoverNote::Withdraw) => "handover: a proposer withdraws",

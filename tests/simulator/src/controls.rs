@@ -13,7 +13,9 @@ use crate::world::{Event, World};
 
 impl<T: Tracer> World<T> {
     pub(crate) fn send_control(&mut self, from: NodeId, to: NodeId, control: Control) {
-        if let Control::LeaderMoved(_) = control {
+        // Left out: the simulator has no operator, and its clients have no driver, which takes the
+        // members. The tests in virtual time run both.
+        if let Control::LeaderMoved(_) | Control::Members(_) = control {
             return;
         }
         self.count_control(from, &control);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use synod::membership::{self, Edit};
-use synod_client::{Client, Options};
+use synod_client::{Client, KeyRange, Options};
 use synod_protocol::{AcceptorId, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
 
@@ -160,5 +160,27 @@ fn a_client_with_an_outdated_file_learns_the_members_before_it_needs_them() {
         daemons.kill(ProposerId(1));
         daemons.kill(LearnerId(1));
         client.put("after", "").await.expect("the client knows the new members");
+    });
+}
+
+#[test]
+fn a_client_that_keeps_its_connection_outlives_all_members_of_its_file() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("resting-client", (1, 1, 1)).await;
+        let (file, reader) = (daemons.cluster.clone(), daemons.client());
+        let mut watch = reader.watch(KeyRange::all());
+        watch.begin().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let replace = vec![(AcceptorId(1), Some(daemons.start_new(AcceptorId(2))))];
+        let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(LearnerId(2))];
+        daemons.change(&Edit { replace, add, ..Edit::default() }).await;
+        // The new members have the first file too, and need a moment to find the others.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let remove = vec![ProposerId(1).into(), LearnerId(1).into()];
+        daemons.change(&Edit { remove, ..Edit::default() }).await;
+        file.nodes().for_each(|(node, _)| daemons.kill(node));
+        daemons.client().put("after", "").await.unwrap();
+        reader.get("after").await.expect("the client has lost its cluster");
+        assert_eq!(watch.next().await.unwrap().key, "after");
     });
 }

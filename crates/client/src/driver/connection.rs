@@ -41,6 +41,8 @@ pub(super) enum Event {
     Down(String),
     /// The client's roster may be stale: the peer knows a newer one, or can't be reached.
     StaleRoster,
+    /// The peer has learned of a reconfiguration.
+    Members(Box<Members>),
 }
 
 /// Sends each event with its peer and the id of its connection.
@@ -126,6 +128,7 @@ async fn read(mut reader: FrameReader, node: NodeId, connection_id: u64, events:
                 Control::Delayed => Event::Delayed,
                 Control::Receipt(receipt) => Event::Receipt(Box::new(receipt)),
                 Control::Compacted(revision) => Event::Compacted(revision),
+                Control::Members(members) => Event::Members(members),
                 _ => continue,
             },
             // Servers send no keepalives to clients, and this client requests no trace events.

@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use super::*;
 use crate::message::ToProposer;
+use crate::transport::handshake::Members;
 use commands::commands;
 use messages::{to_acceptors, to_clients, to_learners, to_proposers};
 
@@ -189,6 +190,7 @@ fn controls() -> Vec<Control> {
         Control::Settle(Slot(5)),
         Control::LinkProbe(7, Bytes::from_static(b"k")),
         Control::LinkProbed(7, 1),
+        Control::Members(Box::new(Members { cluster: Some(ClusterId(7)), rosters: Default::default() })),
     ]
 }
 
