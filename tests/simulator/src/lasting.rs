@@ -146,13 +146,13 @@ fn cut<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Random) -> C
         world.end(index, false);
         world.start(index)?;
     }
-    await_leader(world, PROMISE)?;
+    await_leader(world, PROMISE, Link::Open)?;
     if !is_quiet {
-        await_rest(world)?;
+        await_rest(world, Link::Open)?;
     }
     await_service(world)?;
     if is_quiet {
-        await_rest(world)?;
+        await_rest(world, Link::Open)?;
     }
     let (has_left_behind, is_none_fit) =
         look(world, |now| (now.has_left_behind(), now.fit().is_empty() && now.leader.is_some()));
@@ -188,7 +188,8 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
         })?;
         world.see(Happening::LastingChoked);
     }
-    await_rest(world)?;
+    // A choked link carries all that a leader without load sends, so that leader is serving.
+    await_rest(world, if is_loaded { Link::Open } else { Link::Choked })?;
     await_service(world)
 }
 
@@ -214,7 +215,7 @@ fn choke_link<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
 /// stay.
 fn choke_all<T: Tracer>(world: &mut World<T>, sites: &Sites) -> Check {
     if world.plan.ending.cut.is_empty() {
-        await_rest(world)?;
+        await_rest(world, Link::Open)?;
         world.await_preferred_leader()?;
         let elections = world.ballots.len();
         choke(world, sites.pairs(|_, _| true));
@@ -383,16 +384,16 @@ fn look<T: Tracer, A>(world: &World<T>, ask: impl FnOnce(&Topology<'_>) -> A) ->
     ask(&topology)
 }
 
-fn await_leader<T: Tracer>(world: &mut World<T>, promise: u64) -> Check {
+fn await_leader<T: Tracer>(world: &mut World<T>, promise: u64, least: Link) -> Check {
     let deadline = world.now + promise * world.timeout_us();
-    let is_led = until(world, deadline, |world| look(world, |now| now.is_led_well()))?;
+    let is_led = until(world, deadline, |world| look(world, |now| now.is_led_well(least)))?;
     check(is_led, "I26", || {
         look(world, |now| format!("{:?} leads for good, though these are fit: {:?}", now.leader, now.fit()))
     })
 }
 
-/// The lead comes to rest, and rests where it should.
-fn await_rest<T: Tracer>(world: &mut World<T>) -> Check {
+/// The lead comes to rest, and rests with a proposer whose links are at least `least`.
+fn await_rest<T: Tracer>(world: &mut World<T>, least: Link) -> Check {
     let first = world.ballots.len();
     // The waits of a leader don't grow with its round trips.
     let rest_us = (REST - 1) * 10_000 * world.plan.cluster.tuning.election_timeout_ms + world.timeout_us();
@@ -400,7 +401,7 @@ fn await_rest<T: Tracer>(world: &mut World<T>) -> Check {
         let elections = world.ballots.len();
         check(elections <= first + MAX_ELECTIONS, "I26", || "the lead doesn't come to rest".into())?;
         world.run(world.now + rest_us, |world| world.ballots.len() > elections)?;
-        await_leader(world, 3 * PROMISE)?;
+        await_leader(world, 3 * PROMISE, least)?;
         if world.ballots.len() == elections {
             return Ok(());
         }

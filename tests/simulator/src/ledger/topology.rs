@@ -110,13 +110,13 @@ impl Topology<'_> {
         self.chooses(least) && self.current(Link::Choked).into_iter().any(is_heard)
     }
 
-    /// Whether the lead is where it should be: with a proposer that serves if any is fit, and else
-    /// with one that reaches a quorum if any does.
-    pub(crate) fn is_led_well(&self) -> bool {
+    /// Whether the lead is where it should be: with a proposer that serves over links that are at
+    /// least `least` if any is fit, and else with one that reaches a quorum if any does.
+    pub(crate) fn is_led_well(&self, least: Link) -> bool {
         if self.fit().is_empty() {
             self.chooses(Link::Choked) || !self.proposers.iter().any(|proposer| self.has_quorum(*proposer))
         } else {
-            self.serves(Link::Open)
+            self.serves(least)
         }
     }
 
