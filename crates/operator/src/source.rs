@@ -65,6 +65,15 @@ impl Source {
         Source { has_observers: true, ..self }
     }
 
+    /// Takes over members that were discovered elsewhere, if they are newer. A source looks for
+    /// members only after a failure, when all that it knows may be gone.
+    pub(crate) fn learn_members(&mut self, cluster: &Cluster) {
+        if cluster.members > self.cluster.members {
+            self.cluster = cluster.clone();
+            self.is_outdated = true;
+        }
+    }
+
     /// Discovers the members, and ranks the learners for a transfer that needs `min_slot`.
     /// Cancel-safe.
     pub(crate) async fn locate(&mut self, min_slot: Slot) {

@@ -123,6 +123,7 @@ impl<'a> HistoryStream<'a> {
     /// Archives every change that was acknowledged so far. Cancel-safe.
     pub(super) async fn catch_up(&mut self, is_last: bool) -> Result<(), ArchiveError> {
         let archiver = self.archiver;
+        self.learners.learn_members(&archiver.cluster.borrow());
         if self.needs_base {
             self.finish_file()?;
             self.open = None;
