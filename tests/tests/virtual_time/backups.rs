@@ -1,5 +1,6 @@
-//! A backup over a link that is narrow and stalls, and a restore that runs again.
+//! Backups over a narrow link, archives of changing members, and what follows a restore or a loss.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,13 +8,17 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use serde_json::json;
-use synod::backup::{self, Target};
+use synod::archive;
+use synod::backup::{self, Reader, Target};
+use synod::membership::Edit;
 use synod::restore::{RestoreError, restore};
-use synod_client::Refusal;
+use synod_client::rights::RightsChange;
+use synod_client::{KeyRange, Refusal};
 use synod_link::{Listener, Socket, host};
-use synod_protocol::{LearnerId, Slot};
+use synod_protocol::{AcceptorId, LearnerId, ProposerId, Slot};
+use synod_tests::DEADLINE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::gateway::server::Gateway;
 use crate::{Daemons, for_seeds};
@@ -82,5 +87,91 @@ fn a_repeated_restore_succeeds_only_while_the_roles_are_the_backups() {
         Gateway::start(&new).await.ask("auth/role/add", json!({"name": "later"})).await;
         let refused = run().await.expect_err("a cluster with another role passes for restored");
         assert!(matches!(refused, RestoreError::Refused(Refusal::NotEmpty { .. })), "{refused}");
+    });
+}
+
+#[test]
+fn a_client_that_has_lived_through_a_restore_begins_new_watches() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("restored", (1, 1, 1)).await;
+        let client = daemons.client();
+        client.put("key", "old").await.unwrap();
+        let file = daemons.folder.join("backup");
+        daemons.back_up(&file).await;
+        daemons.nodes().into_iter().for_each(|node| daemons.hosts.wipe(node));
+        daemons.bring_up().await;
+        daemons.restore(&file).await;
+        daemons.wait_for("the restored key", async |_| client.get("key").await.ok()?.value).await;
+        assert_eq!(client.cluster_generation(), 1);
+        let mut watch = client.watch(KeyRange::all());
+        watch.begin().await.unwrap();
+        let revision = client.put("key", "new").await.unwrap().value;
+        let event = timeout(DEADLINE, watch.next()).await.unwrap();
+        assert_eq!(event.expect("a new watch passes for one of the old cluster").revision, revision);
+    });
+}
+
+#[test]
+fn an_archiver_takes_bases_after_all_members_of_its_file_have_left() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("archived", (1, 1, 1)).await;
+        let (file, client) = (daemons.cluster.clone(), daemons.client());
+        let settings = archive::Settings {
+            directory: daemons.folder.join("archive"),
+            base_every: Duration::from_secs(1),
+            keep: None,
+            carry: None,
+            finish_every: Duration::from_secs(1),
+        };
+        let lines = RefCell::new(String::new());
+        let report = |line: &str| *lines.borrow_mut() += &format!("{line}\n");
+        let expect_base = async || {
+            let base = format!("took a base: revision {},", client.put("key", "").await.unwrap().value);
+            let taken = async {
+                while !lines.borrow().contains(&base) {
+                    sleep(Duration::from_millis(100)).await;
+                }
+            };
+            assert!(timeout(DEADLINE, taken).await.is_ok(), "no base is taken: {:?}", lines.borrow());
+        };
+        let turnover = async {
+            expect_base().await;
+            let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(LearnerId(2))];
+            let replace = vec![(AcceptorId(1), Some(daemons.start_new(AcceptorId(2))))];
+            daemons.change(&Edit { add, replace, ..Edit::default() }).await;
+            // The archiver looks for members now and then.
+            sleep(Duration::from_secs(15)).await;
+            let remove = vec![ProposerId(1).into(), LearnerId(1).into()];
+            daemons.change(&Edit { remove, ..Edit::default() }).await;
+            file.nodes().for_each(|(node, _)| daemons.kill(node));
+            expect_base().await;
+        };
+        tokio::select! {
+            biased;
+            () = turnover => {}
+            ended = archive::run(&file, &client, &settings, std::future::pending(), &report) => {
+                panic!("the archiver has ended: {ended:?}")
+            }
+        }
+    });
+}
+
+#[test]
+fn i25_a_cluster_that_has_only_roles_is_recovered_from_its_running_processes() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("only-roles", (3, 1, 1)).await;
+        let client = daemons.client();
+        client.change_rights(RightsChange::AddRole { role: "kept".into() }).await.unwrap();
+        // A vote that the learner hasn't applied could be a write, and would be rescued as one.
+        client.close().await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        [2, 3].into_iter().for_each(|id| daemons.kill(AcceptorId(id)));
+        sleep(Duration::from_secs(3)).await;
+        let rescue = synod_recovery::examine(&daemons.cluster, &[], false).await;
+        let file = daemons.folder.join("rescue");
+        rescue.expect("I25: the survivors aren't used").save(&file).unwrap();
+        let mut reader = Reader::open(&file).unwrap();
+        while reader.records().unwrap().is_some() {}
+        assert_eq!(Vec::from_iter(reader.rights().roles.keys().cloned()), ["kept"]);
     });
 }

@@ -260,6 +260,18 @@ mod tests {
         is_served
     }
 
+    #[test]
+    fn integers_go_on_behind_a_full_prefix() {
+        for (hex, bits, number) in
+            [("ea", 5, 10), ("1f00", 5, 31), ("1f9a0a", 5, 1_337), ("ff808001", 7, 16_511)]
+        {
+            let (encoded, mut at) = (bytes(hex), 0);
+            assert_eq!(read_integer(&encoded, &mut at, bits), Some(number), "{hex} is misread");
+            assert_eq!(at, encoded.len());
+            assert_eq!(read_integer(&encoded[..at - 1], &mut 0, bits), None);
+        }
+    }
+
     #[tokio::test]
     async fn a_url_is_accepted_as_authority() {
         let capture = CAPTURE.map(bytes);

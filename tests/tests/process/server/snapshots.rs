@@ -64,6 +64,8 @@ async fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
     let early = keys(0).await;
     assert!(etcdctl("put a second").0 && etcdctl("snapshot save late.db").0);
     let late = keys(0).await;
+    // A role takes no revision.
+    assert!(etcdctl("role add r").0 && etcdctl("snapshot save with-role.db").0);
     drop(etcd);
     let mut refused = start(0);
     assert_eq!(refused.exit_code(), Some(3));
@@ -71,7 +73,7 @@ async fn a_restored_snapshot_is_loaded_or_refused_and_never_ignored() {
 
     restore(0, "late.db", "m0");
     let database = fs::read(folder.join("m0/member/snap/db")).unwrap();
-    for other in ["early.db", "forked.db"] {
+    for other in ["early.db", "forked.db", "with-role.db"] {
         restore(1, other, "m1");
         let members = [0, 1].map(start);
         until("a refusal", || members.iter().any(|member| member.log().contains("the same snapshot")));

@@ -26,6 +26,7 @@ fn lost_acceptors_count_as_down() {
         let gateway = Gateway::start(&daemons).await;
         sleep(Duration::from_secs(10)).await;
         assert_eq!(scrape(&gateway, "etcd_server_has_leader").await, 0.0);
+        assert_eq!(scrape(&gateway, "synod_release_info").await, 1.0, "the release isn't named");
         let failures = r#"etcd_network_peer_sent_failures_total{To="a3"}"#;
         let before = scrape(&gateway, failures).await;
         sleep(Duration::from_secs(200)).await;

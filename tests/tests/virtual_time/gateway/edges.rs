@@ -21,6 +21,11 @@ fn hashes_numbers_of_watches_and_errors_in_streams_are_right() {
         }
         assert!(hashes[0] != hashes[1] && hashes[1] != hashes[2], "{hashes:?}");
         assert_eq!(hashes, [hash(2).await, hash(3).await, hash(4).await]);
+        for call in ["kv/range", "watch"] {
+            let response = gateway.post("", call, "{}".into()).await;
+            let content_type = response.headers().get("content-type");
+            assert!(content_type.is_some_and(|it| it == "application/json"), "{call} isn't labelled as JSON");
+        }
         // A request without a body.
         assert_eq!(gateway.ask("auth/status", json!([])).await["authRevision"], "1");
 
