@@ -33,7 +33,7 @@ use crate::convert::{etcd_revision, parse_revision};
 use crate::etcd_client::EtcdClient;
 use crate::membership::discover_etcd_cluster_id;
 use attachments::Attachments;
-use baseline::Baseline;
+use baseline::{Baseline, Start};
 #[doc(hidden)]
 pub use compare::compare;
 use compare::compare_keys;
@@ -151,7 +151,7 @@ impl Import {
             can_administer: lack.is_none(),
             leases,
             phase,
-            baseline: if resumes { Baseline::Anything } else { Baseline::NoKeys },
+            baseline: Baseline::new(if resumes { Start::Anything } else { Start::NoKeys }),
             source_id,
             was_exact: false,
         })
@@ -290,7 +290,10 @@ impl Import {
                     self.give_up_revisions(&reason).await?;
                     self.phase = Phase::Overwrite(None);
                 } else {
-                    let (revision, attachments) = copy::overwrite(client, source, leases, keys).await?;
+                    let (revision, attachments) =
+                        copy::overwrite(client, source, leases, keys, baseline).await?;
+                    // The follower keeps no account of what it writes.
+                    *baseline = Baseline::new(Start::Anything);
                     self.begin_following(revision, attachments, None);
                 }
             }
@@ -338,7 +341,7 @@ impl Import {
         let (before, target) = (current().await?, Revision(theirs + REVISION_MARGIN));
         if before.0 < theirs + REVISION_MARGIN / 2 {
             if self.can_administer {
-                self.baseline.allow(target);
+                self.baseline.on_skip(target);
                 self.client.administer(&AdminCommand::SkipTo(target)).await?;
             } else if before == Revision::ZERO {
                 // Every cluster version takes a restore without keys, from an operator.
@@ -395,7 +398,7 @@ impl Import {
         };
         let forgotten = format!("etcd has forgotten revision {}", follower.revision());
         if self.was_exact {
-            self.baseline = Baseline::Revisions(Vec::from_iter(follower.exact_revision()));
+            self.baseline = Baseline::new(Start::Exact(follower.exact_revision()));
             self.phase = Phase::Overwrite(Some(forgotten));
         } else {
             println!("{forgotten}: making all keys equal to etcd's again");

@@ -12,7 +12,7 @@ use synod_operator::restore::FirstCopy;
 use synod_protocol::{Lineage, wire};
 
 use super::attachments::Attachments;
-use super::baseline::Baseline;
+use super::baseline::{Baseline, Start};
 use super::follower::put;
 use super::leases::{ENDED_TTL, LeaseCopies, for_each};
 use super::source::{self, Life, Page, Pages};
@@ -56,7 +56,7 @@ pub(super) async fn load(
     // Once the cluster serves, it can't start over. So etcd must still have the next changes.
     source::header(source, &all, header.revision).await?;
     // The end may take effect though its reply is lost.
-    *baseline = Baseline::Revisions(vec![lineage.revision]);
+    *baseline = Baseline::new(Start::Exact(Some(lineage.revision)));
     copy.end().await?;
     for (lease, life) in lives {
         leases.insert(lease, life).await;
@@ -71,6 +71,7 @@ pub(super) async fn overwrite(
     source: &EtcdClient,
     leases: &LeaseCopies,
     keys: &KeyRange,
+    baseline: &mut Baseline,
 ) -> Result<(i64, Attachments)> {
     let revision = source::header(source, keys, 0).await?.revision;
     let (mut pages, mut attachments) = (Pages::new(keys, revision), Attachments::default());
@@ -81,10 +82,18 @@ pub(super) async fn overwrite(
             .await?;
         let mut actions = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))));
         let mut local = client.list(keys);
-        while let Some(KeyValue { key, record }) = local.next().await? {
-            let same = Action::Put { key: key.clone(), value: record.value, lease: record.lease };
+        while let Some(found) = local.next().await? {
+            let KeyValue { key, record } = &found;
+            let same = Action::Put { key: key.clone(), value: record.value.clone(), lease: record.lease };
             if *actions.entry(key.clone()).or_insert(Action::Delete(KeyRange::one(key.clone()))) == same {
-                actions.remove(&key);
+                actions.remove(key);
+            } else {
+                baseline.check_record(&found)?;
+            }
+        }
+        for action in actions.values() {
+            if let Action::Put { key, value, .. } = action {
+                baseline.on_put(key, value);
             }
         }
         for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {

@@ -20,6 +20,7 @@ async fn import_through_outages(prefix: &'static str) {
     while site.new.get("k/0").await.is_ok_and(|found| found.value.is_none()) {}
     for key in ["k/copies", "k/follows"] {
         site.to.kill_all();
+        site.old.put("k/0", key).await.unwrap();
         site.old.put(key, "").await.unwrap();
         sleep(100 * SECOND).await;
         site.to.start_all();

@@ -6,7 +6,7 @@ use synod_gateway::etcd_client::EtcdClient;
 use synod_gateway::import::Import;
 use tokio::time::{sleep, timeout};
 
-use super::{IMPORTER, Move, SECOND, revision};
+use super::{IMPORTER, Move, Running, SECOND, revision};
 use crate::for_seeds;
 
 async fn prepare(site: &Move, prefix: &'static str, resumes: bool) -> Import {
@@ -71,8 +71,38 @@ fn only_a_resumed_import_undoes_what_clients_wrote_before_its_copy_began() {
 fn an_import_that_misses_the_end_of_its_copy_undoes_no_later_write() {
     for_seeds(async || {
         let site = Move::prepare("").await;
-        let import = lose_the_end(&site, async { _ = site.new.put("k/own", "").await.unwrap() }).await;
-        expect_refusal(&site, import).await;
+        let import = lose_the_end(&site, async { _ = site.new.delete("k/copied").await.unwrap() }).await;
+        let ended = timeout(40 * SECOND, import).await;
+        assert_eq!(site.new.get("k/copied").await.unwrap().value, None, "an acknowledged delete is undone");
+        let error = ended.expect("the import goes on").unwrap_err().to_string();
+        assert!(error.contains("Synod has changes of its own"), "{error}");
+    });
+}
+
+#[test]
+fn an_import_undoes_no_write_that_comes_after_its_first_check() {
+    for_seeds(async || {
+        for was_exact in [false, true] {
+            let site = Move::prepare("").await;
+            site.old.put("k/copied", "").await.unwrap();
+            let link = || site.from.hosts.link(IMPORTER, site.etcd.host).both_ways();
+            link().delay(SECOND / 2);
+            let Running(_stop, import) = site.import(if was_exact { "" } else { "k/" }, false);
+            if was_exact {
+                site.wait_for("k/copied").await;
+                link().cut().reset();
+                for _ in 0..3 {
+                    site.old.compact(site.old.put("k/later", "").await.unwrap().value).await.unwrap();
+                }
+                link().mend().delay(SECOND / 2);
+            }
+            // The import raises the revision between its check and its copy.
+            while revision(&site.new).await <= revision(&site.old).await {
+                sleep(SECOND / 10).await;
+            }
+            site.new.put("k/own", "").await.unwrap();
+            expect_refusal(&site, async { import.await.unwrap() }).await;
+        }
     });
 }
 
