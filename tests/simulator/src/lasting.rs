@@ -176,8 +176,12 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
     // is fit is settled now. A leader that gets no large write is no bottleneck.
     let fit = look(world, |now| now.fit());
     let callers = clients(world).into_iter().map(|index| world.nodes[index].id);
-    let mut callers = callers.filter(|id| *id != world.node_indexes.probe());
-    let is_loaded = callers.any(|id| link(world, id, leader.into()) > Link::Cut);
+    let callers = Vec::from_iter(callers.filter(|id| *id != world.node_indexes.probe()));
+    let reaches = |one: NodeId, other: NodeId| link(world, one, other) > Link::Cut;
+    let is_loaded = callers.iter().any(|id| reaches(*id, leader.into()));
+    let learners = world.nodes.iter().map(|node| node.id).filter(|id| matches!(id, NodeId::Learner(_)));
+    let mut relays = learners.filter(|learner| reaches(*learner, leader.into()));
+    let may_be_loaded = is_loaded || relays.any(|relay| callers.iter().any(|id| reaches(*id, relay)));
     if is_loaded && !fit.is_empty() && !look(world, |now| now.serves(Link::Open)) {
         // Another proposer at that site may take the lead first, and the waits of each may have
         // doubled.
@@ -189,7 +193,7 @@ fn choke_site<T: Tracer>(world: &mut World<T>, sites: &Sites, random: &mut Rando
         world.see(Happening::LastingChoked);
     }
     // A choked link carries all that a leader without load sends, so that leader is serving.
-    await_rest(world, if is_loaded { Link::Open } else { Link::Choked })?;
+    await_rest(world, if may_be_loaded { Link::Open } else { Link::Choked })?;
     await_service(world)
 }
 
