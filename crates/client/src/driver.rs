@@ -268,7 +268,9 @@ impl Driver {
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
             Event::Down(why) => self.on_down(node, why, now),
             Event::StaleRoster => self.discover_members(),
-            Event::Members(members) if members.cluster == self.cluster_id => self.on_members(Some(*members)),
+            Event::Members(members) if self.cluster_id.is_none_or(|id| members.cluster == Some(id)) => {
+                self.on_members(Some(*members))
+            }
             // A connection to a cluster that was replaced may still be open.
             Event::Members(_) => {}
         }
