@@ -538,8 +538,8 @@ impl Network {
         })
     }
 
-    /// Tells the connected clients of the roster in force. Otherwise a client learns of it only when
-    /// it dials again, and all members that it knows may be gone by then.
+    /// Tells the connected clients of the roster in force. Otherwise a client learns of it only
+    /// when it dials again, and all members that it knows may be gone by then.
     fn announce_members(&mut self) {
         let announcement = Control::Members(self.members().into());
         let clients = self.peers.nodes().filter(|peer| matches!(peer, NodeId::Client(_)));

@@ -194,8 +194,8 @@ impl<T: Tracer> World<T> {
                 Input::Control { from, control, .. } => match *control {
                     Control::Receiving => client.session.on_transfer(from, now),
                     Control::Delayed => client.session.on_delayed(from, now),
-                    // The others are for the driver above the session, such as receipts and reports of
-                    // a compaction. The tests in virtual time run it.
+                    // The others are for the driver above the session, such as receipts and
+                    // reports of a compaction. The tests in virtual time run it.
                     _ => {}
                 },
                 Input::Members(rosters) => {

@@ -86,8 +86,8 @@ fn run_seeds(usual: u64, test: &Test<'_, ()>) {
             }
         }
     };
-    // With few seeds, other tests have the other cores. An optimized run spends most of its real time
-    // waiting for the syncs of its data directories, so several share a core.
+    // With few seeds, other tests have the other cores. An optimized run spends most of its real
+    // time waiting for the syncs of its data directories, so several share a core.
     let workers = if count > 10 { 3 * thread::available_parallelism().unwrap().get() } else { 1 };
     thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(work))));
     let failed = failed.into_inner().unwrap();

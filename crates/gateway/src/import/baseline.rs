@@ -1,8 +1,8 @@
 //! What Synod may hold when an import writes the keys anew.
 //!
-//! Such a copy deletes the keys that etcd doesn't have. An outage may hold it up at any step and for
-//! any time, while Synod serves. So the whole store is checked before anything is changed, and each
-//! record again when the copy is about to replace it.
+//! Such a copy deletes the keys that etcd doesn't have. An outage may hold it up at any step and
+//! for any time, while Synod serves. So the whole store is checked before anything is changed, and
+//! each record again when the copy is about to replace it.
 
 use std::collections::HashSet;
 
