@@ -157,7 +157,7 @@ impl Leader {
     /// An acceptor has voted in this ballot, or replied to a heartbeat.
     pub fn on_accepted(&mut self, from: AcceptorId, accepted: &Accepted, tuning: &Tuning) {
         let (voter, rosters) = ((from, accepted.disk.id), self.reconfig.rosters());
-        match self.progress.update(from, accepted, &rosters.now.quorums) {
+        match self.progress.update(from, accepted, rosters) {
             Update::Recorded => {}
             Update::DiskReplaced => self.healing.reset(from),
             Update::RolledBack => {
@@ -391,7 +391,7 @@ impl Leader {
         }
         self.quorum_check.check(rosters.is_phase2(&voters), has_learner)?;
         self.quorum_check.start_period(&self.progress, tuning.times, effects);
-        self.progress.refresh_free_space(&rosters.now.quorums);
+        self.progress.refresh_free_space(rosters);
         Ok(())
     }
 

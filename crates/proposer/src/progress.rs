@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::Accepted;
-use synod_protocol::{AcceptorId, DiskId, QuorumSystem, Roster, Slot, Voter};
+use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Slot, Voter};
 
 /// What one acceptor has reported in this ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,8 +85,8 @@ impl ProgressTracker {
         }
     }
 
-    /// Records an acceptor's reply to an Accept or a heartbeat. `quorums` are those in force.
-    pub(crate) fn update(&mut self, from: AcceptorId, accepted: &Accepted, quorums: &QuorumSystem) -> Update {
+    /// Records an acceptor's reply to an Accept or a heartbeat.
+    pub(crate) fn update(&mut self, from: AcceptorId, accepted: &Accepted, rosters: &Rosters) -> Update {
         if self.phase1_positions.rolled_back_from(accepted.disk).is_some() {
             return Update::RolledBack;
         }
@@ -109,7 +109,7 @@ impl ProgressTracker {
             progress.position = old.position.max(reported.position);
             progress.roster_version = old.roster_version.max(reported.roster_version);
         }
-        self.refresh_free_space(quorums);
+        self.refresh_free_space(rosters);
         if is_same_disk { Update::Recorded } else { Update::DiskReplaced }
     }
 
@@ -268,15 +268,24 @@ impl ProgressTracker {
 
     // Free space.
 
-    /// Recomputes the free space of a Phase-2 quorum. After the first period, an inactive acceptor
-    /// counts as full.
-    pub(crate) fn refresh_free_space(&mut self, quorums: &QuorumSystem) {
-        let free_bytes = quorums.acceptors().map(|acceptor| match self.acceptors.get(&acceptor) {
+    /// Recomputes the free space of a Phase-2 quorum, which a slot needs in each roster (M4).
+    pub(crate) fn refresh_free_space(&mut self, rosters: &Rosters) {
+        self.quorum_free_bytes = self.free_bytes_in(&rosters.now);
+        if let Some((_, next)) = &rosters.heir {
+            self.quorum_free_bytes = self.quorum_free_bytes.min(self.free_bytes_in(next));
+        }
+    }
+
+    /// The free space of a Phase-2 quorum of `roster`. An acceptor counts as full if it replies
+    /// with another disk (M1), and after the first period if it is inactive.
+    fn free_bytes_in(&self, roster: &Roster) -> u64 {
+        let free_bytes = roster.disks.iter().map(|(acceptor, disk)| match self.acceptors.get(acceptor) {
+            Some(progress) if progress.disk != *disk => 0,
             Some(progress) if self.is_first_period || progress.is_active() => progress.free_bytes,
             None if self.is_first_period => u64::MAX,
             Some(_) | None => 0,
         });
-        self.quorum_free_bytes = quorum_value(free_bytes, quorums.count(), quorums.phase2());
+        quorum_value(free_bytes, roster.disks.len(), roster.quorums.phase2())
     }
 
     /// About how many bytes of new values a Phase-2 quorum has space for.

@@ -70,3 +70,19 @@ fn i14_a_new_leader_does_not_begin_the_whole_wait_anew() {
     world.message(L1, subscribe(501, 500));
     assert_eq!(choose(&mut world, ballot, 0), 391);
 }
+
+/// Learners release their pins only when they hear that no quorum has space.
+#[test]
+fn i15_the_space_of_a_disk_that_does_not_vote_yet_hides_no_full_quorum() {
+    let (mut world, ballot) = behind();
+    world.message(acceptor(3), free_space(ballot, 0));
+    assert_ne!(reported_space(world.message(L1, subscribe(6, 5))), Some(0));
+    let ToProposer::Accepted(mut replaced) = free_space(ballot, u64::MAX) else { unreachable!() };
+    replaced.disk.id = disk(9);
+    world.message(acceptor(2), ToProposer::Accepted(replaced));
+    assert_eq!(
+        reported_space(world.message(L1, subscribe(6, 5))),
+        Some(0),
+        "I15: a quorum seems to have space"
+    );
+}
