@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Everything that must hold before a change goes in; CI runs exactly this. Needs a Rust toolchain and a C linker, and installs
+# Everything that must hold before a change goes in; CI runs scripts/test.sh and then this. Needs a Rust toolchain and a C linker, and installs
 # what is missing of them where it can. Works on a clean clone and from any directory; CARGO_TARGET_DIR is respected.
 #   scripts/check.sh                all steps
 #   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc api test count)
@@ -8,7 +8,7 @@ set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
 # Programs written for the last release must compile. It passed the same check against the one before it, so this covers both.
-released=84b3bae0
+released=b6911c5c
 # Files that this commit lacks are linted.
 unlinted=15f95a26
 # Tools that this script installs outlive the clone, because some take minutes to compile. Those on PATH come first.
@@ -111,7 +111,7 @@ need() {
 api() {
     need_commit "$released"
     need cargo-semver-checks
-    scripts/api.sh "$released"
+    scripts/api.sh "$released" && scripts/old-tokio.sh
 }
 
 lint() {

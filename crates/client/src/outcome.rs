@@ -30,7 +30,7 @@ pub enum Failure {
         trouble: Option<String>,
     },
     /// The cluster file is another cluster's, or this client has no certificate that works.
-    #[error("the certificate or the cluster file doesn't match the running cluster: nothing was done; {why}")]
+    #[error("this client's setup doesn't match the running cluster: nothing was done; {why}")]
     Mismatch {
         /// The reason that a learner gave.
         why: String,

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use synod_protocol::command::Record;
 use synod_protocol::message::{Consistency, KeyRange};
-use synod_protocol::txn::{Comparison, Condition, Predicate, Step, Txn};
+use synod_protocol::txn::{Comparison, Condition, MAX_TXN_OPS, Predicate, Step, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::time::Instant;
 
@@ -66,6 +66,8 @@ struct Attempt {
     snapshot: Option<(Revision, u64)>,
     /// The keys that were read, with the revision that set each; 0 for an absent one.
     read: BTreeMap<Bytes, Revision>,
+    /// The leases of the keys that were read.
+    leases: BTreeMap<Bytes, LeaseId>,
     /// The conditions on ranges and on locks.
     conditions: Vec<Condition<Bytes>>,
     written: WriteSet,
@@ -96,8 +98,14 @@ impl Attempt {
             keys: KeyRange::one(key),
             test: Predicate::Modified(Comparison::Equal, modified),
         };
+        let is_kept = |(key, lease): &(Bytes, LeaseId)| matches!(self.written.get(key), Some(Some((_, Some(new)))) if new == *lease);
+        let kept =
+            self.leases.into_iter().filter(is_kept).map(|(key, lease)| Condition::has_lease(key, lease));
+        let mut when = Vec::from_iter(self.read.into_iter().map(unchanged).chain(self.conditions));
+        // These only spare a right, so they never make a transaction too long.
+        when.extend(kept.take(MAX_TXN_OPS.saturating_sub(when.len())));
         Txn {
-            when: self.read.into_iter().map(unchanged).chain(self.conditions).collect(),
+            when,
             then: self.written.into_actions().into_iter().map(Step::Do).collect(),
             otherwise: Vec::new(),
         }
@@ -492,6 +500,7 @@ impl Transaction {
             return Ok(written);
         }
         let record = self.checked(self.record(&key)).await?;
+        self.open()?.leases.extend(record.as_ref().and_then(|record| Some((key.clone(), record.lease?))));
         self.open()?.read.insert(key, record.as_ref().map_or(Revision::ZERO, |record| record.stamp.modified));
         Ok(record.map(|record| (record.value, record.lease)))
     }

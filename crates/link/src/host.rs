@@ -36,7 +36,7 @@ const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
 /// What the virtual hosts of a runtime share.
 struct World {
-    runtime: tokio::runtime::Id,
+    runtime: Handle,
     start: Instant,
     random: StdRng,
     hosts: u32,
@@ -64,9 +64,9 @@ pub fn virtualize(seed: u64) {
             let _world = WORLD.try_with(RefCell::take);
         }
     }
-    let runtime = Handle::current().id();
-    if let Some(known) = with_world(|world| world.runtime) {
-        assert!(known == runtime, "a thread has one virtual runtime at a time: drop the earlier one first");
+    let runtime = Handle::current();
+    if let Some(known) = with_world(|world| world.runtime.clone()) {
+        assert!(is_current(&known), "a thread has one virtual runtime at a time: drop the earlier one first");
         return;
     }
     let is_one_thread = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
@@ -87,6 +87,14 @@ pub fn virtualize(seed: u64) {
         let _ends_world = ends_world;
         network.run().await;
     });
+}
+
+/// Whether a runtime with one thread is the current one: then it gets a task that is spawned here.
+/// `Handle::id` would need tokio 1.49 of every program that uses the client.
+fn is_current(runtime: &Handle) -> bool {
+    let before = runtime.metrics().num_alive_tasks();
+    tokio::spawn(async {});
+    runtime.metrics().num_alive_tasks() > before
 }
 
 /// Makes all later chance in this virtual runtime depend on `salt` too.
@@ -298,5 +306,17 @@ impl Host {
     /// A hash of all traffic in its network so far. Two runs that are alike have the same.
     pub fn network_digest(&self) -> u64 {
         self.network.digest()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runtime_is_told_from_another_one() {
+        let [one, other] = [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().build().unwrap());
+        let _entered = one.enter();
+        assert!(is_current(one.handle()) && !is_current(other.handle()));
     }
 }

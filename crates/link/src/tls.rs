@@ -43,6 +43,7 @@ pub mod inspect;
 mod reload;
 mod restrictions;
 
+use std::fmt;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -77,18 +78,36 @@ pub const GATEWAY: &str = "gateway";
 
 /// Why a process has no usable certificate.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{}: {why}{}", path.display(), if *is_external { "" } else { "; `synod admin certificates` makes new ones" })]
 pub struct CredentialsError {
-    path: PathBuf,
+    /// The file that is at fault, if one is.
+    path: Option<PathBuf>,
     why: String,
     is_external: bool,
     /// The system's error, if the file can't be read.
     source: Option<Arc<io::Error>>,
 }
 
+impl fmt::Display for CredentialsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(path) = &self.path else { return f.write_str(&self.why) };
+        let advice = if self.is_external { "" } else { "; `synod admin certificates` makes new ones" };
+        write!(f, "{}: {}{advice}", path.display(), self.why)
+    }
+}
+
+/// Fails if this program has no cryptography, which is no file's fault.
+fn check_provider() -> Result<(), CredentialsError> {
+    crypto::provider().map(drop).map_err(|why| CredentialsError {
+        path: None,
+        why,
+        is_external: false,
+        source: None,
+    })
+}
+
 impl CredentialsError {
     fn new(path: &Path, why: String) -> CredentialsError {
-        CredentialsError { path: path.into(), why, is_external: false, source: None }
+        CredentialsError { path: Some(path.into()), why, is_external: false, source: None }
     }
 
     fn unreadable(path: &Path, error: io::Error) -> CredentialsError {
@@ -175,6 +194,7 @@ pub(crate) fn gateway_credentials(cluster: &Cluster) -> Result<Option<Credential
 
 /// The latest usable credentials of `holder`. Without a `name`, other processes don't verify them.
 fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Credentials, CredentialsError> {
+    check_provider()?;
     Source { file: directory.join(format!("{holder}.pem")), name: name.map(Into::into) }.latest()
 }
 
@@ -294,6 +314,7 @@ pub fn own_user(cluster: &Cluster) -> Result<Option<String>, CredentialsError> {
 
 /// The name of the cluster whose client certificate is in `directory`.
 pub(crate) fn cluster_name(directory: &Path) -> Result<String, CredentialsError> {
+    check_provider()?;
     // External certificates name no cluster, so any name will do.
     if ExternalCertificates::read(directory)?.is_some() {
         return Ok("any".into());

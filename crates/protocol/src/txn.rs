@@ -123,6 +123,15 @@ pub enum Predicate<B> {
     Lease(Comparison, Option<LeaseId>),
 }
 
+impl Condition<Bytes> {
+    /// The key has this lease. Among the outermost conditions of a transaction without `otherwise`,
+    /// it lets a put keep that lease without a right to the lease, from cluster version 5 on.
+    #[doc(hidden)]
+    pub fn has_lease(key: Bytes, lease: LeaseId) -> Condition<Bytes> {
+        Condition { keys: KeyRange::one(key), test: Predicate::Lease(Comparison::Equal, Some(lease)) }
+    }
+}
+
 impl<B> Predicate<B> {
     /// The key doesn't exist.
     pub const ABSENT: Predicate<B> = Predicate::Version(Comparison::Equal, 0);

@@ -30,8 +30,10 @@ impl ClusterVersion {
     pub const V3: ClusterVersion = ClusterVersion(3);
     /// The version of release 0.1.2.
     pub const V4: ClusterVersion = ClusterVersion(4);
+    /// The version of release 0.1.3.
+    pub const V5: ClusterVersion = ClusterVersion(5);
     /// The newest version that this release supports. A new cluster begins with it.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V4;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V5;
 
     /// The version with this number, which may be newer than [`ClusterVersion::NEWEST`].
     pub fn new(number: u32) -> Option<ClusterVersion> {
@@ -50,7 +52,8 @@ impl ClusterVersion {
             (_, NodeId::Client(_)) | (..=1, _) | (2, NodeId::Acceptor(_)) => 13,
             (2, NodeId::Proposer(_) | NodeId::Learner(_)) => 14,
             (3, _) => 15,
-            (4.., _) => 16,
+            (4, _) => 16,
+            (5.., _) => 17,
         }
     }
 
@@ -76,6 +79,7 @@ impl ClusterVersion {
                 "roles that share an address",
                 "etcd's member commands",
             ],
+            5 => &["refusal of release 0.1.2", "keeping a lease that has other users' keys"],
             _ => &[],
         }
     }
@@ -116,8 +120,13 @@ impl BatchVersion {
     /// * The state records its [`Lineage`](crate::Lineage). A cluster that is formed to be loaded
     ///   takes no write from its first slot on, and no loading one changes leases or users.
     pub const V4: BatchVersion = BatchVersion(3);
+    /// Cluster version 5:
+    ///
+    /// * Acceptors, proposers and learners of release 0.1.2 are refused.
+    /// * A put that keeps its key's lease needs no right to the lease's other keys.
+    pub const V5: BatchVersion = BatchVersion(4);
     /// The newest cluster version that this release supports.
-    pub const NEWEST: BatchVersion = BatchVersion::V4;
+    pub const NEWEST: BatchVersion = BatchVersion::V5;
 }
 
 impl From<BatchVersion> for ClusterVersion {
@@ -143,7 +152,7 @@ mod tests {
     #[test]
     fn s7_a_version_admits_the_daemons_of_its_first_release_and_no_older_ones() {
         let daemons: [NodeId; 3] = [AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into()];
-        let first_protocols = [(ClusterVersion::V3, 15), (ClusterVersion::V4, 16)];
+        let first_protocols = [(ClusterVersion::V3, 15), (ClusterVersion::V4, 16), (ClusterVersion::V5, 17)];
         for (version, protocol) in first_protocols {
             assert_eq!(daemons.map(|daemon| version.min_protocol(daemon)), [protocol; 3], "{version}");
             assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);

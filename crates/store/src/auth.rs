@@ -3,15 +3,16 @@
 //!
 //! [`required_permissions`] is the one place that says what an operation needs: everything that it
 //! might read or write, on any branch. Otherwise its outcome, or an error, could reveal keys that
-//! the user may not read. Access to a lease counts as access to all its keys.
+//! the user may not read. Access to a lease counts as access to all its keys, but a put that
+//! keeps the lease of its key needs none, as with etcd's `ignore_lease`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use synod_protocol::command::{Operation, Refusal};
+use synod_protocol::command::{BatchVersion, Operation, Refusal};
 use synod_protocol::message::{KeyRange, QueryKind, SizeQuota};
 use synod_protocol::rights::{Access, Actor, Grants, ROOT, Rights, RightsChange, RightsError, User};
-use synod_protocol::txn::{Action, FlatTxn};
+use synod_protocol::txn::{Action, Comparison, FlatTxn, Predicate};
 use synod_protocol::{LeaseId, wire};
 
 use crate::lease::Leases;
@@ -38,12 +39,15 @@ pub enum Permission<'a> {
 }
 
 /// The permissions that an operation requires.
-pub(crate) fn required_permissions<'a>(operation: Operation<&'a [u8]>) -> Vec<Permission<'a>> {
+pub(crate) fn required_permissions<'a>(
+    operation: Operation<&'a [u8]>,
+    version: BatchVersion,
+) -> Vec<Permission<'a>> {
     match operation {
         Operation::Put { key, value: _ } | Operation::Delete { key } => {
             vec![Permission::Key(key, Access::Write)]
         }
-        Operation::Txn { body } => txn_permissions(body),
+        Operation::Txn { body } => txn_permissions(body, version),
         Operation::Grant { .. } | Operation::Renew { .. } => vec![Permission::User],
         Operation::Revoke { lease } => vec![Permission::User, Permission::Attached(lease, Access::Write)],
         Operation::Compact { .. } => vec![Permission::AnyWrite],
@@ -61,17 +65,19 @@ pub(crate) fn required_permissions<'a>(operation: Operation<&'a [u8]>) -> Vec<Pe
 }
 
 /// The permissions for all steps of a transaction, including branches that will not be taken.
-fn txn_permissions(body: &[u8]) -> Vec<Permission<'_>> {
+fn txn_permissions(body: &[u8], version: BatchVersion) -> Vec<Permission<'_>> {
     // A transaction that can't be decoded is refused later.
     let Ok(program) = wire::decode_command::<FlatTxn<&[u8]>>(body) else { return vec![Permission::User] };
     let mut required = vec![Permission::User];
     required
         .extend(program.conditions.iter().map(|condition| Permission::Keys(condition.keys, Access::Read)));
+    let kept = if version >= BatchVersion::V5 { kept_leases(&program) } else { BTreeSet::new() };
     for step in &program.steps {
         match step {
             Action::Put { key, value: _, lease } => {
                 required.push(Permission::Key(key, Access::Write));
-                required.extend(lease.map(|lease| Permission::Attached(lease, Access::Write)));
+                let attached = lease.filter(|lease| !kept.contains(&(*key, *lease)));
+                required.extend(attached.map(|lease| Permission::Attached(lease, Access::Write)));
             }
             Action::Delete(keys) => required.push(Permission::Keys(*keys, Access::Write)),
             Action::Read(keys) => required.push(Permission::Keys(*keys, Access::Read)),
@@ -79,6 +85,20 @@ fn txn_permissions(body: &[u8]) -> Vec<Permission<'_>> {
         }
     }
     required
+}
+
+/// The keys that have a known lease whenever any step of this transaction runs: its outermost
+/// conditions say so, and it does nothing if they fail.
+fn kept_leases<'a>(program: &FlatTxn<&'a [u8]>) -> BTreeSet<(&'a [u8], LeaseId)> {
+    let outermost = program.blocks.first().filter(|block| block.otherwise == 0);
+    let guards = program.conditions.iter().take(outermost.map_or(0, |block| block.conditions as usize));
+    let kept = guards.filter_map(|guard| match guard.test {
+        Predicate::Lease(Comparison::Equal, Some(lease)) if guard.keys.single().is_some() => {
+            Some((guard.keys.first, lease))
+        }
+        _ => None,
+    });
+    kept.collect()
 }
 
 /// The permission that a range query over `keys` requires, if any.

@@ -62,7 +62,7 @@ impl<S: Storage> ApplyContext<'_, S> {
     ) -> Result<Outcome, Refusal> {
         operation.check(self.limits)?;
         if let Some(actor) = actor {
-            self.authorizer.check(actor, required_permissions(operation), self.leases)?;
+            self.authorizer.check(actor, required_permissions(operation, self.batch_version), self.leases)?;
             self.check_lease_ownership(actor, operation)?;
         }
         match operation {

@@ -17,7 +17,7 @@ use synod_tests::{DEADLINE, Daemons, command};
 const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
 /// The newest protocol version of each release.
-const PROTOCOLS: [u32; 4] = [13, 14, 15, 16];
+const PROTOCOLS: [u32; 5] = [13, 14, 15, 16, 17];
 
 /// The exit code of `synod`, and all that it prints.
 fn synod(daemons: &Daemons, arguments: &[&str]) -> (Option<i32>, String) {
@@ -89,7 +89,7 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     let client = daemons.client();
     client.put("key", "before").await.unwrap();
     restart_all(&mut daemons, false).await;
-    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V4);
+    let confirm = AdminCommand::ConfirmVersion(ClusterVersion::V5);
     assert_eq!(client.administer(&confirm).await, Err(CallError::Failed(Failure::Refused(Refusal::Unsound))));
     assert_eq!(new_formats(&daemons), [false; 3]);
     expect_min_protocol(&daemons, 14);
@@ -106,10 +106,10 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     daemons.start(AcceptorId(3));
     daemons.wait_until_serving().await;
     for _ in 0..2 {
-        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 4"]);
+        expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 5"]);
     }
     assert_eq!(new_formats(&daemons), [true; 3]);
-    expect_min_protocol(&daemons, 16);
+    expect_min_protocol(&daemons, 17);
     daemons.kill(AcceptorId(3));
     expect(&daemons, &["admin", "upgrade"], 0, &["already", "a3 doesn't answer"]);
     daemons.start(AcceptorId(3));
@@ -122,33 +122,47 @@ async fn s7_a_cluster_keeps_its_version_until_it_is_upgraded_and_then_refuses_ol
     restart_all(&mut daemons, true).await;
     client.administer(&confirm).await.unwrap();
     assert_eq!(client.get("key").await.unwrap().value.unwrap(), "before");
-    expect_min_protocol(&daemons, 16);
+    expect_min_protocol(&daemons, 17);
 }
 
 #[tokio::test]
 async fn s7_a_cluster_at_version_3_admits_its_release_until_it_is_upgraded() {
-    let mut daemons =
-        Daemons::prepare("upgrade-from-3", (1, 1, 2), "[settings]\ninitial_cluster_version = 3");
+    admits_its_release_until_it_is_upgraded(3, 15).await;
+}
+
+#[tokio::test]
+async fn s7_a_cluster_at_version_4_admits_its_release_until_it_is_upgraded() {
+    admits_its_release_until_it_is_upgraded(4, 16).await;
+}
+
+async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
+    let settings = format!("[settings]\ninitial_cluster_version = {version}");
+    let mut daemons = Daemons::prepare("upgrade-from", (1, 1, 2), &settings);
     daemons.start_with(L2, &["--engine", "disk"]);
     daemons.start_all();
     expect(&daemons, &["admin", "form"], 0, &[]);
     expect(&daemons, &["put", "key", "before"], 0, &[]);
     restart_all(&mut daemons, true).await;
-    expect_min_protocol(&daemons, 15);
-    expect(&daemons, &["status"], 0, &["cluster version 3", "raises it to 4, which adds: "]);
+    expect_min_protocol(&daemons, protocol);
+    expect(
+        &daemons,
+        &["status"],
+        0,
+        &[&format!("cluster version {version}"), "raises it to 5, which adds: "],
+    );
 
-    expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 4"]);
+    expect(&daemons, &["admin", "upgrade"], 0, &["done: cluster version 5"]);
     daemons.kill_all();
-    // This file makes release 0.1.1 refuse the directory.
+    // This file makes earlier releases refuse the directory.
     for node in [AcceptorId(1).into(), NodeId::from(L1), L2.into()] {
         let recorded = std::fs::read_to_string(daemons.data_dir(node).join("cluster-version")).unwrap();
-        assert!(recorded.starts_with("4 "), "{node}: {recorded}");
+        assert!(recorded.starts_with("5 "), "{node}: {recorded}");
     }
     daemons.start_with(L2, &["--engine", "disk"]);
     daemons.start_all();
     daemons.wait_until_serving().await;
     expect(&daemons, &["get", "key"], 0, &["before"]);
-    expect_min_protocol(&daemons, 16);
+    expect_min_protocol(&daemons, 17);
 }
 
 /// Waits until `synod admin divergence` says this of so many learners.

@@ -13,6 +13,7 @@ mod outages;
 mod packed;
 mod receipts;
 pub(crate) mod server;
+mod shared_leases;
 mod shortcuts;
 mod streams;
 mod together;

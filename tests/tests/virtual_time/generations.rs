@@ -86,7 +86,7 @@ struct World {
 
 impl World {
     async fn start(mut random: StdRng) -> World {
-        let version = [2, 3, 4, 4][random.random_range(0..4)];
+        let version = [2, 3, 4, 5][random.random_range(0..4)];
         let checkpoint_bytes = [2_000, 20_000, 1 << 28][random.random_range(0..3)];
         let mut builder =
             VirtualCluster::builder().members(3, 1, 2).directory(seeds::folder()).settings(&format!(

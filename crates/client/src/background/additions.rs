@@ -10,16 +10,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use synod_link::host::Spawner;
-use synod_protocol::Revision;
-use synod_protocol::command::{Operation, Record};
+use synod_protocol::command::{Operation, Record, Refusal};
 use synod_protocol::message::{Consistency, KeyRange};
-use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
+use synod_protocol::txn::{Action, Comparison, Condition, Predicate, Txn};
+use synod_protocol::{LeaseId, Revision};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::clock::{Deadline, conflict_pause, timeout_at, until};
 use crate::driver::{DriverHandle, ReplyReceiver};
 use crate::outcome::{At, CallError, Failure, Response};
+
+const DENIED: CallError = CallError::Failed(Failure::Refused(Refusal::Denied));
 
 /// The sum after an addition, or `None` if the value or the sum isn't an `i64`.
 type Sum = Result<Option<i64>, CallError>;
@@ -116,6 +119,7 @@ struct Combiner {
 impl Combiner {
     async fn run(mut self) {
         let mut conflicts = 0;
+        let mut denied_lease = None;
         while let Some((before_id, deadline)) = self.next_round() {
             let started_at = Instant::now();
             let too_late = CallError::from(if conflicts > 0 { Failure::Busy } else { Failure::OUT_OF_TIME });
@@ -135,7 +139,9 @@ impl Combiner {
                 }
             };
             self.fail(before_id, &too_late, |late| !late.allows_commit());
-            let (combined, write) = self.submit(before_id, record.as_ref(), deadline);
+            let lease =
+                record.as_ref().and_then(|record| record.lease).filter(|lease| Some(*lease) != denied_lease);
+            let (combined, write) = self.submit(before_id, record.as_ref(), lease, deadline);
             let succeeded = match write {
                 Some(write) => match async { write?.await.unwrap_or(Err(CallError::Unknown)) }.await {
                     Ok(At { value: Response::Committed(committed), .. }) => Ok(committed.held),
@@ -143,6 +149,20 @@ impl Combiner {
                 },
                 None => Ok(true),
             };
+            if succeeded == Err(DENIED)
+                && let Some(lease) = lease
+            {
+                self.requeue(combined);
+                match self.may_keep(lease, deadline).await {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        warn!(key = ?self.key, "a counter loses its lease, which has another user's keys; after `synod admin upgrade`, counters keep such leases");
+                        denied_lease = Some(lease);
+                    }
+                    Err(error) => self.fail(before_id, &error, |_| !error.is_transient()),
+                }
+                continue;
+            }
             if succeeded == Ok(false) {
                 self.requeue(combined);
                 conflicts += 1;
@@ -151,6 +171,7 @@ impl Combiner {
                 continue;
             }
             conflicts = 0;
+            denied_lease = None;
             for (_, addition, sum) in combined {
                 let _gone = addition.reply_to.send(succeeded.clone().map(|_| sum));
             }
@@ -184,6 +205,7 @@ impl Combiner {
         &self,
         before_id: u64,
         record: Option<&Record>,
+        lease: Option<LeaseId>,
         deadline: Deadline,
     ) -> (Vec<Combined>, Option<Result<ReplyReceiver, CallError>>) {
         let mut state = self.additions.state();
@@ -196,15 +218,41 @@ impl Combiner {
             combined.push((id, addition, sum));
         }
         let modified = record.map_or(Revision::ZERO, |record| record.stamp.modified);
-        let lease = record.and_then(|record| record.lease);
-        let write = |total: i64| {
-            let body = Txn::new()
-                .when(KeyRange::one(self.key.clone()), Predicate::Modified(Comparison::Equal, modified))
-                .then(Action::Put { key: self.key.clone(), value: total.to_string().into(), lease })
-                .encode();
-            self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body })
+        let unchanged = Predicate::Modified(Comparison::Equal, modified);
+        (combined, total.map(|total| self.put_if(unchanged, total, lease, deadline)))
+    }
+
+    /// Queues a put of `count`, on the condition that the key passes `test`, and has `lease` if any.
+    fn put_if(
+        &self,
+        test: Predicate<Bytes>,
+        count: i64,
+        lease: Option<LeaseId>,
+        deadline: Deadline,
+    ) -> Result<ReplyReceiver, CallError> {
+        let mut txn = Txn::new().when(KeyRange::one(self.key.clone()), test).then(Action::Put {
+            key: self.key.clone(),
+            value: count.to_string().into(),
+            lease,
+        });
+        txn.when.extend(lease.map(|lease| Condition::has_lease(self.key.clone(), lease)));
+        self.driver.with_deadline(until(deadline.end)).submit_write(Operation::Txn { body: txn.encode() })
+    }
+
+    /// Whether the user may keep the key's lease. Below cluster version 5, that takes the right to
+    /// all keys of the lease. Fails if the user may not write the key at all.
+    async fn may_keep(&self, lease: LeaseId, deadline: Deadline) -> Result<bool, CallError> {
+        let dry_run = |lease| {
+            let write =
+                self.put_if(Predicate::Modified(Comparison::Less, Revision::ZERO), 0, lease, deadline);
+            async { write?.await.map_err(closed)? }
         };
-        (combined, total.map(write))
+        // In this order, a right that is granted meanwhile costs no lease.
+        dry_run(None).await?;
+        match dry_run(Some(lease)).await {
+            Err(error) if error == DENIED => Ok(false),
+            other => other.map(|_| true),
+        }
     }
 
     /// Lets the additions of a write that lost its compare-and-swap wait again.

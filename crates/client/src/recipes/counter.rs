@@ -43,8 +43,9 @@ impl Counter {
     /// additions of a client and its clones share one write. If other clients keep changing the key
     /// until the deadline, the call fails with [`Failure::Busy`](crate::Failure::Busy).
     ///
-    /// The key keeps its lease, so a user needs the right to write all keys of that lease. Once the
-    /// lease has ended, the next addition creates the key anew, without a lease.
+    /// The key keeps its lease. Once the lease has ended, the next addition creates the key anew,
+    /// without a lease. Below cluster version 5, the key loses a lease with keys that the user may
+    /// not write, and a warning is logged.
     ///
     /// If the call ends as [`Unknown`](crate::CallError::Unknown) or its future is dropped, the
     /// addition may have happened, or may still happen, so a retry may count twice. Where that

@@ -169,6 +169,11 @@ impl CallContext {
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     let test = Predicate::Modified(Comparison::Equal, modified.unwrap_or_default());
                     guards.push(Condition { keys: KeyRange::one(put.key.clone()), test });
+                    if put.ignore_lease
+                        && let Some(lease) = found.value.record.as_ref().and_then(|record| record.lease)
+                    {
+                        guards.push(Condition::has_lease(put.key.clone(), lease));
+                    }
                     let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
                     prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));
                 }

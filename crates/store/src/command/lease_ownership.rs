@@ -53,11 +53,13 @@ impl<S: Storage> ApplyContext<'_, S> {
             Operation::Renew { leases } => decode_lease_ids(leases).all(may_manage),
             Operation::Revoke { lease } => may_manage(lease),
             Operation::Txn { .. } => {
-                required_permissions(operation).into_iter().all(|permission| match permission {
-                    Permission::Attached(lease, _) => {
-                        owners.get(lease) == Some(OPERATOR) || may_manage(lease)
+                required_permissions(operation, self.batch_version).into_iter().all(|permission| {
+                    match permission {
+                        Permission::Attached(lease, _) => {
+                            owners.get(lease) == Some(OPERATOR) || may_manage(lease)
+                        }
+                        _ => true,
                     }
-                    _ => true,
                 })
             }
             _ => true,

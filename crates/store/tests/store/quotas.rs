@@ -10,7 +10,7 @@ use synod_protocol::command::{
 };
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, ROOT, RightsChange};
-use synod_protocol::txn::{Action, Txn};
+use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
 use synod_protocol::{LeaseId, Slot, wire};
 use synod_store::{ApplyResult, Cursor, MemoryStorage, Snapshot, SnapshotLoader, StateMachine, Storage};
 
@@ -240,5 +240,37 @@ fn a7_from_version_3_on_no_change_of_rights_revives_a_login() {
         let restored = world.0.authorizer().rights();
         assert_eq!(restored.seal, backup.seal);
         assert_eq!(restored.users == backup.users, rules == BatchVersion::V2, "A7: at {rules:?}");
+    }
+}
+
+#[test]
+fn a7_from_version_5_on_a_put_keeps_a_shared_lease_but_attaches_no_key_to_it() {
+    for rules in [BatchVersion::V4, BatchVersion::V5] {
+        let mut world = World::new(rules);
+        let read = RightsChange::Grant { role: "a".into(), keys: KeyRange::prefix(""), access: Access::Read };
+        world.call(OPERATOR, Operation::Rights { change: wire::encode_opaque(&read) });
+        let a = world.open("a").unwrap();
+        let put =
+            |key: &'static str, to| Action::Put { key: key.into(), value: "".into(), lease: Some(lease(to)) };
+        for number in [1, 2] {
+            world.call(OPERATOR, Operation::Grant { lease: lease(number), ttl_ms: 9 });
+        }
+        world.call(OPERATOR, txn([put("a1", 1), put("b1", 1), put("b2", 2)]));
+        let when = |keys, comparison| Txn::new().when(keys, Predicate::Lease(comparison, Some(lease(1))));
+        let has = |key: &'static str| when(KeyRange::one(key), Comparison::Equal);
+        let mut is_denied = |txn: Txn| world.call(a, Operation::Txn { body: txn.encode() }) == DENIED;
+        assert_eq!(is_denied(has("a1").then(put("a1", 1))), rules == BatchVersion::V4, "S7: {rules:?}");
+        for txn in [
+            Txn::new().then(put("a1", 1)),
+            has("a1").then(put("a1", 2)),
+            has("a1").then(put("a2", 1)),
+            has("b1").then(put("b1", 1)),
+            has("a2").otherwise(put("a2", 1)),
+            Txn::new().then(has("a2")).then(put("a2", 1)),
+            when(KeyRange::prefix("a"), Comparison::Equal).then(put("a", 1)),
+            when(KeyRange::one("a2"), Comparison::Less).then(put("a2", 1)),
+        ] {
+            assert!(is_denied(txn.clone()), "A7: allowed {txn:?}");
+        }
     }
 }
