@@ -110,6 +110,7 @@ impl Background {
         actor: Option<Actor>,
         deadline: Duration,
     ) -> (Arc<Background>, DriverHandle) {
+        let cluster = synod_link::affiliated(&cluster);
         let background = Arc::new(Background {
             runtime: Spawner::current(),
             leases: LeaseRenewer::default(),

@@ -3,6 +3,7 @@
 //! The addresses are seeds. The first member that answers describes the cluster, and from then on
 //! the client follows reconfigurations as it does with a file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::sync::OnceLock;
@@ -10,9 +11,9 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_link::host;
-use synod_link::{LinkError, describe_cluster_observed};
+use synod_link::{Affiliation, LinkError, describe_cluster_observed, last_call};
 use synod_protocol::cluster::{Protection, port_of};
-use synod_protocol::{ClientId, Cluster};
+use synod_protocol::{ClientId, Cluster, Sightings};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{Client, Options};
@@ -61,6 +62,8 @@ impl Endpoints {
     }
 
     /// Asks the addresses for what a client needs of their cluster file: members, name and limits.
+    /// A client that is made from the result keeps to the cluster that has answered there; if
+    /// several have, to that of most addresses.
     /// This needs a tokio runtime, and is cancel-safe.
     pub async fn discover(&self) -> Result<Cluster, ConnectError> {
         if self.addresses.is_empty() {
@@ -85,16 +88,33 @@ impl Endpoints {
         };
         let mut asked: FuturesUnordered<_> =
             (0..self.addresses.len()).map(|index| ask(index, Duration::ZERO)).collect();
-        let end = Instant::now() + self.timeout;
+        let began = Instant::now();
+        let mut end = began + self.timeout;
+        let addresses = BTreeSet::from_iter(self.addresses.iter().map(String::as_str));
+        let mut sightings = Sightings::default();
+        let mut found = BTreeMap::new();
         let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
         while let Ok(Some((index, reply))) = timeout_at(end, asked.next()).await {
             seeds[index] = match reply {
-                Ok(Some(cluster)) => return Ok(cluster),
+                Ok(Some(cluster)) => {
+                    let own = Affiliation::of_or_new(&cluster).own().expect("a seed names its cluster");
+                    sightings.record(ClientId(0).into(), &self.addresses[index], Some(own.clone()));
+                    if !sightings.are_mixed() && sightings.has_most_of(&own, &addresses) {
+                        return Ok(cluster);
+                    }
+                    found.insert(own.id, cluster);
+                    end = end.min(last_call(began));
+                    continue;
+                }
                 Ok(None) => Seed::Unformed,
                 Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
                 Err(error) => Seed::Failed(error),
             };
-            asked.extend((!seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
+            asked.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
+        }
+        let chosen = sightings.choose(None, &addresses, |_| true).map_err(ConnectError::Mismatch)?;
+        if let Some(cluster) = chosen.and_then(|own| found.remove(&own.id)) {
+            return Ok(cluster);
         }
         let why = self.explain(&seeds, roster.get());
         Err(if asked.is_empty() { ConnectError::Mismatch(why) } else { ConnectError::Unreachable(why) })

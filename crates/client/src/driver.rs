@@ -5,6 +5,8 @@
 //! task that dials and then reads. The queue from these tasks to the driver is bounded: when it is
 //! full, the tasks stop reading, and TCP's backpressure slows the peer down. All decisions about
 //! calls are the session's.
+//!
+//! Upholds S13: all connections that the session sees lead to the cluster of the [`Affiliation`].
 
 mod backpressure;
 mod connection;
@@ -15,22 +17,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use synod_link::Outbox;
 use synod_link::host;
+use synod_link::{Affiliation, Outbox};
 use synod_protocol::Receipt;
 use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::rights::Actor;
-use synod_protocol::transport::handshake::Members;
 use synod_protocol::wire::CAP_CLIENT;
-use synod_protocol::{ClientId, Cluster, ClusterId, Control, LearnerId, NodeId};
+use synod_protocol::{ClientId, Cluster, ClusterId, Control, LearnerId, NodeId, Profile};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::clock::FOREVER;
-use crate::session::{Effect, Randomness, Session};
+use crate::session::{Effect, NO_CLUSTER, Randomness, Session};
 use backpressure::WriteCredit;
 use connection::{Event, EventSender};
 pub(crate) use handle::{DEFAULT_DEADLINE, DriverHandle, ReplyReceiver, WeakDriverHandle, lease_key};
@@ -50,6 +51,8 @@ struct Connection {
     /// ignored.
     id: u64,
     task: AbortHandle,
+    /// The peer's cluster, once it has named one.
+    cluster: Option<ClusterId>,
     /// `None` until the connection is up.
     outbox: Option<Outbox>,
 }
@@ -66,14 +69,16 @@ pub(crate) struct Driver {
     configured: Arc<Cluster>,
     /// The cluster with the newest members that this client knows.
     cluster: Arc<Cluster>,
-    /// The result of the member discovery in progress.
-    discovery: Option<oneshot::Receiver<Option<Members>>>,
+    /// The member discovery in progress.
+    discovery: Option<JoinHandle<()>>,
     /// When the latest member discovery began.
     last_discovery_at: Option<Instant>,
-    /// The identity of the cluster that has answered last.
+    /// Which cluster is meant. Other clients may share it.
+    affiliation: Arc<Affiliation>,
+    /// Its version, when the driver has last followed it.
+    followed: u64,
+    /// The cluster of the session.
     cluster_id: Option<ClusterId>,
-    /// The cluster whose roster was adopted last.
-    roster_cluster_id: Option<ClusterId>,
     session: Session<ReplySender>,
     /// Whether the client acts for the callers of a gateway.
     is_gateway: bool,
@@ -98,6 +103,10 @@ pub(crate) struct Driver {
 impl Driver {
     /// Creates a driver and its first handle. `deadline` is the default timeout of a call.
     pub(crate) fn new(cluster: Cluster, deadline: Duration, actor: Option<Actor>) -> (Driver, DriverHandle) {
+        let affiliation = Affiliation::of_or_new(&cluster);
+        let configured = Arc::new(affiliation.attached_to(&cluster));
+        let cluster =
+            configured.with_rosters(&affiliation.own().map(|own| own.rosters).unwrap_or_default(), None);
         let randomness = Randomness { seed: host::random(), nonce: host::random() };
         let (event_sender, events) = mpsc::channel(MAX_QUEUED_EVENTS.get());
         // The session's own renewals take this deadline, and must have a chance.
@@ -114,10 +123,11 @@ impl Driver {
         let driver = Driver {
             session,
             is_gateway,
-            configured: Arc::clone(&cluster),
+            configured,
             cluster,
             cluster_id: None,
-            roster_cluster_id: None,
+            affiliation,
+            followed: 0,
             discovery: None,
             last_discovery_at: None,
             start: Instant::now(),
@@ -171,10 +181,7 @@ impl Driver {
                     });
                     self.on_request(request, self.now());
                 }
-                members = async { self.discovery.as_mut()?.await.ok()? }, if self.discovery.is_some() => {
-                    self.discovery = None;
-                    self.on_members(members);
-                }
+                _ = async { self.discovery.as_mut()?.await.ok() }, if self.discovery.is_some() => self.discovery = None,
                 () = &mut timer, if wake.is_some() => {}
             }
             now = self.now();
@@ -232,19 +239,12 @@ impl Driver {
             return ignore_closed_connection(node);
         };
         match event {
-            // The attached learner still serves the known cluster, so that hasn't been replaced.
-            Event::Cluster(cluster) if self.session.is_rival(node) => {
-                if self.cluster_id != Some(cluster) {
-                    self.on_down(node, "it belongs to another cluster".into(), now);
-                }
-            }
             Event::Cluster(cluster) => {
-                self.session.set_cluster_unknown(false);
-                if self.cluster_id.replace(cluster).is_some_and(|known| known != cluster) {
-                    self.shared.cluster_generation.fetch_add(1, Ordering::Relaxed);
-                    self.session.on_cluster_replaced(now);
-                    self.discover_members();
-                }
+                connection.cluster = Some(cluster);
+                self.follow_affiliation(now);
+            }
+            Event::Up(_) if connection.cluster != self.cluster_id => {
+                self.on_down(node, NO_CLUSTER.into(), now)
             }
             Event::Up(mut outbox) => {
                 if self.is_gateway && matches!(node, NodeId::Learner(_)) {
@@ -268,11 +268,9 @@ impl Driver {
             Event::Mismatch(why) => self.session.on_mismatch(node, why),
             Event::Down(why) => self.on_down(node, why, now),
             Event::StaleRoster => self.discover_members(),
-            Event::Members(members) if self.cluster_id.is_none_or(|id| members.cluster == Some(id)) => {
-                self.on_members(Some(*members))
+            Event::Members(members) => {
+                Profile::of(&members).iter().for_each(|cluster| self.affiliation.learn(cluster))
             }
-            // A connection to a cluster that was replaced may still be open.
-            Event::Members(_) => {}
         }
     }
 
@@ -302,40 +300,46 @@ impl Driver {
             return;
         }
         self.last_discovery_at = Some(Instant::now());
-        let (sender, receiver) = oneshot::channel();
-        self.discovery = Some(receiver);
-        let [configured, cluster] = [&self.configured, &self.cluster].map(Arc::clone);
-        host::spawn(async move {
+        let cluster = Arc::clone(&self.cluster);
+        self.discovery = Some(host::spawn(async move {
             let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
-            let own_id = ClientId(host::random()).into();
-            let mut members = synod_link::discover_members(&cluster, own_id, timeout).await;
-            if members.is_none() && configured != cluster {
-                // All members may have moved to new addresses, which only the file has.
-                members = synod_link::discover_members(&configured, own_id, timeout).await;
-            }
-            // The client may be gone.
-            drop(sender.send(members));
-        });
+            synod_link::discover_members(&cluster, ClientId(host::random()).into(), timeout).await;
+        }));
     }
 
-    fn on_members(&mut self, members: Option<Members>) {
-        let Some(Members { cluster, rosters }) = members else { return };
-        // A restored or recovered cluster numbers its rosters anew.
-        let is_replaced = self.roster_cluster_id.zip(cluster).is_some_and(|(known, found)| known != found);
-        if rosters.now.number <= self.cluster.members && !is_replaced {
-            return;
+    /// Takes over the affiliation's cluster and roster, and closes all connections to others.
+    #[cold]
+    fn follow_affiliation(&mut self, now: Duration) {
+        let version = self.affiliation.version();
+        let Some(own) = self.affiliation.own() else { return };
+        self.session.set_cluster_unknown(false);
+        if self.cluster_id.replace(own.id).is_some_and(|known| known != own.id) {
+            self.shared.cluster_generation.fetch_add(1, Ordering::Relaxed);
+            self.session.on_cluster_replaced(now);
         }
-        self.roster_cluster_id = cluster;
-        debug!(number = rosters.now.number, "adopts a newer roster");
-        self.cluster = Arc::new(self.configured.with_rosters(&rosters, None));
-        let now = self.now();
-        self.session.on_members(&self.cluster, now);
+        let others = self
+            .connections
+            .iter()
+            .filter(|(_, it)| it.cluster.map_or(it.outbox.is_some(), |id| id != own.id));
+        for node in Vec::from_iter(others.map(|(node, _)| *node)) {
+            self.on_down(node, format!("it doesn't belong to cluster {own}"), now);
+        }
+        if self.followed != version {
+            self.followed = version;
+            let cluster = self.configured.with_rosters(&own.rosters, None);
+            if cluster != *self.cluster {
+                debug!(number = cluster.members, "adopts another roster");
+                self.cluster = Arc::new(cluster);
+                self.session.on_members(&self.cluster, now);
+            }
+        }
     }
 
     #[cold]
     fn attach_to(&mut self, cluster: Cluster, learner: LearnerId, now: Duration) {
+        self.follow_affiliation(now);
         if cluster.members >= self.cluster.members {
-            self.cluster = Arc::new(cluster);
+            self.cluster = Arc::new(self.affiliation.attached_to(&cluster));
             self.session.on_members(&self.cluster, now);
         }
         self.session.attach_to(learner, now);
@@ -349,6 +353,9 @@ impl Driver {
 
     /// Steps the session and carries out its effects. If that breaks a connection, steps again.
     fn step(&mut self, now: Duration) {
+        if self.followed != self.affiliation.version() {
+            self.follow_affiliation(now);
+        }
         if std::mem::take(&mut self.has_dropped_watches) {
             self.session.cancel_watches(ReplySender::is_closed);
         }
@@ -386,7 +393,12 @@ impl Driver {
             self.last_connection_id,
             self.event_sender.clone(),
         ));
-        let connection = Connection { id: self.last_connection_id, task: task.abort_handle(), outbox: None };
+        let connection = Connection {
+            id: self.last_connection_id,
+            task: task.abort_handle(),
+            cluster: None,
+            outbox: None,
+        };
         self.connections.insert(node, connection);
     }
 

@@ -51,6 +51,7 @@ use lifecycle::Lifecycle;
 use queries::Queries;
 pub use queries::QueryRequest;
 use reads::Reads;
+pub(crate) use routing::diagnosis::NO_CLUSTER;
 use routing::{Failover, Router};
 use writes::{Destination, Writes};
 

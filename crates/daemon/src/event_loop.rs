@@ -18,8 +18,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use synod_link::Outbox;
 use synod_link::host;
+use synod_link::{Affiliation, Outbox};
 use synod_process::{HostCommand, HostEvent, Maintenance, Process, StepOutput};
 use synod_protocol::message::{Message, ToClient};
 use synod_protocol::role::{Effects, Role};
@@ -27,7 +27,7 @@ use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::{self, Payload};
 use synod_protocol::{
-    ClientId, Cluster, ClusterVersion, Control, HealthReport, NodeId, Placement, PlacementEdits,
+    ClientId, Cluster, ClusterVersion, Control, HealthReport, NodeId, Placement, PlacementEdits, Profile,
     VersionReport,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
@@ -82,6 +82,10 @@ pub(crate) struct EventLoop<R: Role, D> {
     recorded_edits: PlacementEdits,
     monitor: HealthMonitor,
     watchdog: Watchdog,
+    /// The cluster of this role's server, if it runs in one that has data.
+    server: Option<Arc<Affiliation>>,
+    /// Whether the role's data named a cluster at the start.
+    had_cluster: bool,
 }
 
 impl<R, D> EventLoop<R, D>
@@ -91,8 +95,16 @@ where
 {
     pub(crate) fn new(node: NodeId, cluster: Cluster, role: R, disk: D) -> Self {
         let (inputs, inbox) = mpsc::unbounded_channel();
+        let had_cluster = role.stored_cluster().is_some();
+        let mut process = Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO);
+        let server = Affiliation::of(&cluster).filter(|affiliation| affiliation.is_of_server());
+        if let Some(server) = &server {
+            process.network.tie_to_server(server.name().clone(), server.own());
+        }
         EventLoop {
-            process: Process::new(node, cluster.clone(), role, host::random(), Duration::ZERO),
+            process,
+            server,
+            had_cluster,
             disk,
             transport: Transport::new(node, Arc::new(cluster), InboxSender::new(inputs)),
             inbox,
@@ -286,6 +298,9 @@ where
                 }
                 Input::Event(event) => *event,
                 Input::Greeted(connection, from, greeting, other) => {
+                    if let Some(introduction) = other.introduction() {
+                        self.process.network.on_introduction(connection, introduction);
+                    }
                     self.transport.on_greeted(connection, from, greeting, other)
                 }
                 Input::Pong(connection) => HostEvent::Answered { connection },
@@ -357,11 +372,18 @@ where
 
     #[cold]
     fn drain_commands(&mut self) {
-        for order in self.process.commands() {
+        if let Some(server) = &self.server
+            && let Some(own) = Profile::of(&self.process.network.members())
+        {
+            // What the directories said at the start has been weighed in `server_cluster`.
+            if self.had_cluster { server.learn(&own) } else { server.bind(&own) }
+        }
+        loop {
+            let Some(order) = self.process.commands().next() else { break };
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
                 self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));
             }
-            self.transport.execute(order);
+            self.transport.execute(order, |dialed| self.process.network.introduction(dialed));
         }
         if let Some(controls) = self.process.controls() {
             controls.iter().for_each(|(to, control)| self.send_control(*to, control));
@@ -438,6 +460,7 @@ where
                     self.read_as(client, &request)?;
                 }
             }
+            Chore::LookAround => self.process.network.look_around(now),
             Chore::Refused(why) => complaints.record_refusal(now, &why),
             Chore::Forbidden(user) => {
                 if let Some(total) = complaints.refused.record(now) {

@@ -71,6 +71,8 @@ pub(crate) enum Chore {
     Refused(String),
     /// A user has asked for what only the cluster's own certificate for clients allows.
     Forbidden(Actor),
+    /// Another role of this server has met a successor of its cluster.
+    LookAround,
     /// A peer has sent a malformed frame.
     Garbage(NodeId, LinkError),
     #[cfg(test)]

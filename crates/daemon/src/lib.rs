@@ -43,6 +43,7 @@ mod metrics;
 mod probes;
 mod readiness;
 mod role_set;
+mod server_cluster;
 mod service;
 mod setup;
 mod shutdown;

@@ -2,28 +2,30 @@
 //!
 //! Each role has a thread and a runtime of its own, with a daemon's event loop. So one that is busy
 //! or stuck on its disk delays no other. A role whose data can't be used, or that was removed,
-//! stops alone. Any other failure is the whole server's, which upholds S3.
+//! stops alone. Any other failure is the whole server's, which upholds S3, and so is an
+//! acceptor's giving way to another cluster (S13).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
 use futures::future::join_all;
-use synod_link::{Listener as Port, LocalPort, host};
+use synod_link::{Affiliation, Listener as Port, LocalPort, host};
 use synod_protocol::cluster::Settings;
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{Cluster, DISPLACED, Introduction, NodeId};
 use tokio::sync::{Mutex, Notify, broadcast, mpsc};
 use tokio::time::{Duration, timeout};
 use tracing::{Instrument, error, info};
 
 use crate::failure::Failure;
-use crate::inbox::{InboxHandle, Route};
+use crate::inbox::{Chore, InboxHandle, Route};
 use crate::logging;
 use crate::probes::Probes;
+use crate::server_cluster::ServerCluster;
 use crate::service::Service;
 use crate::setup::Setup;
 use crate::transport::connection::AbortOnDrop;
@@ -59,9 +61,12 @@ pub struct RoleSet {
     settings: Settings,
     slots: BTreeMap<NodeId, Slot>,
     reception: Arc<Reception>,
-    report_failure: mpsc::UnboundedSender<Failure>,
-    failures: Mutex<mpsc::UnboundedReceiver<Failure>>,
+    report_failure: mpsc::UnboundedSender<(NodeId, Failure)>,
+    failures: Mutex<mpsc::UnboundedReceiver<(NodeId, Failure)>>,
     listeners: Vec<AbortOnDrop>,
+    /// Absent if no role has data.
+    own_cluster: Option<Arc<ServerCluster>>,
+    acceptor_directory: OnceLock<PathBuf>,
 }
 
 impl fmt::Debug for RoleSet {
@@ -97,7 +102,21 @@ impl RoleSet {
             .map(|(role, port)| AbortOnDrop::spawn(Arc::clone(&reception).receive_local(role, port)));
         let listeners = remote.chain(local).collect();
         let (report_failure, failures) = mpsc::unbounded_channel();
-        RoleSet { cluster, settings, slots, reception, report_failure, failures: failures.into(), listeners }
+        let directories = slots.keys().filter(|node| !matches!(node, NodeId::Proposer(_))).count();
+        let own_cluster = Affiliation::of(&cluster)
+            .filter(|it| it.is_of_server())
+            .map(|it| ServerCluster::new(it, directories).into());
+        RoleSet {
+            own_cluster,
+            acceptor_directory: OnceLock::new(),
+            cluster,
+            settings,
+            slots,
+            reception,
+            report_failure,
+            failures: failures.into(),
+            listeners,
+        }
     }
 
     /// The server's readiness and metrics.
@@ -105,9 +124,9 @@ impl RoleSet {
         self.reception.probes()
     }
 
-    /// From here on, the hellos with which proposers and learners call, whether they are let in or
-    /// not.
-    pub fn hellos(&self) -> broadcast::Receiver<Hello> {
+    /// From here on, the hellos with which proposers and learners of any cluster call, whether they
+    /// are let in or not.
+    pub fn hellos(&self) -> broadcast::Receiver<(Hello, Option<Introduction>)> {
         self.reception.hellos()
     }
 
@@ -137,22 +156,30 @@ impl RoleSet {
         let setup = Setup::embedded(node, cluster, self.settings.clone(), address.to_string());
         let listener = Listener::of_server(*address, inbox.clone());
         let stop = Arc::clone(stop);
+        let own_cluster = self.own_cluster.clone();
+        let is_acceptor = matches!(node, NodeId::Acceptor(_));
+        if is_acceptor {
+            self.acceptor_directory.get_or_init(|| directory.clone());
+        }
         let run = async move {
-            let verdict = directory.join(VERDICT_FILE);
-            let is_acceptor = matches!(node, NodeId::Acceptor(_));
-            if is_acceptor && let Ok(why) = fs::read_to_string(&verdict) {
-                return Err(Failure::data(format!("{} says: {why}", verdict.display())));
+            let service = match fs::read_to_string(directory.join(VERDICT_FILE)) {
+                Ok(why) if is_acceptor && why.starts_with(DISPLACED) => Err(verdict(&directory, why)),
+                Ok(why) if is_acceptor => {
+                    Err(Failure::data(format!("{} says: {why}", directory.join(VERDICT_FILE).display())))
+                }
+                Ok(_) | Err(_) => open(setup, &directory),
+            };
+            let stored = service.as_ref().ok().and_then(|service| service.stored.clone());
+            own_cluster.iter().for_each(|own| own.report(node, stored.clone()));
+            let service = service?;
+            if let Some(own) = own_cluster {
+                own.admit(node, stored).await?;
             }
-            let service = open(setup, &directory)?;
             info!(address = %listener.address(), "runs");
-            let result = service.serve_on(listener, stop.notified()).await;
-            if is_acceptor && let Err(Failure::Data(why)) = &result {
-                let sync = |path| File::open(path)?.sync_all();
-                // The directory of a removed one may be gone already.
-                let _best_effort =
-                    fs::write(&verdict, why).and_then(|()| sync(&verdict)).and_then(|()| sync(&directory));
+            match service.serve_on(listener, stop.notified()).await {
+                Err(Failure::Data(why)) if is_acceptor => Err(record_verdict(&directory, why)),
+                result => result,
             }
-            result
         };
         let inbox = inbox.clone();
         let report_failure = self.report_failure.clone();
@@ -161,13 +188,13 @@ impl RoleSet {
             error!("has stopped: {failure}");
             let why = format!("it has stopped: {failure}");
             inbox.set_route(Route::Closed(why));
-            let _server_may_have_ended = report_failure.send(failure);
+            let _server_may_have_ended = report_failure.send((node, failure));
         };
         if host::is_virtual() {
             host::spawn(async move { end(run.await) }.instrument(logging::span(node)));
         } else if let Err(error) = spawn_thread(node, run, end) {
             let _is_received =
-                self.report_failure.send(Failure::fatal(format!("cannot start {node}: {error}")));
+                self.report_failure.send((node, Failure::fatal(format!("cannot start {node}: {error}"))));
         }
     }
 
@@ -184,12 +211,28 @@ impl RoleSet {
     pub async fn failed(&self) -> Failure {
         let mut failures = self.failures.lock().await;
         loop {
-            let failure = failures.recv().await.expect("this holds a sender");
+            let (node, failure) = failures.recv().await.expect("this holds a sender");
+            if matches!(&failure, Failure::Data(why) if why.starts_with(DISPLACED)) {
+                if matches!(node, NodeId::Acceptor(_)) {
+                    return failure;
+                }
+                // An acceptor dials nobody, so it would never meet the other cluster by itself.
+                self.slots.values().for_each(|slot| slot.inbox.chore(Chore::LookAround));
+            }
             let is_last =
                 self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
             if is_last || !matches!(failure, Failure::Data(_)) {
                 return failure;
             }
+        }
+    }
+
+    /// The failure with which this server gives way to another cluster, also at later starts.
+    pub fn give_way(&self, why: &str) -> Failure {
+        let why = format!("{DISPLACED}{why}");
+        match self.acceptor_directory.get() {
+            Some(directory) => record_verdict(directory, why),
+            None => Failure::data(why),
         }
     }
 
@@ -208,9 +251,28 @@ impl RoleSet {
         }
         join_all(self.listeners.into_iter().map(AbortOnDrop::end)).await;
         let mut failures = self.failures.into_inner();
-        let mut all = std::iter::from_fn(|| failures.try_recv().ok());
+        let mut all = std::iter::from_fn(|| failures.try_recv().ok()).map(|(_, failure)| failure);
         all.find(|failure| matches!(failure, Failure::Fatal(_))).map_or(Ok(()), Err)
     }
+}
+
+fn record_verdict(directory: &Path, why: String) -> Failure {
+    let file = directory.join(VERDICT_FILE);
+    let sync = |path: &Path| File::open(path)?.sync_all();
+    // The directory of a removed acceptor may be gone already.
+    let _ = fs::write(&file, &why).and_then(|()| sync(&file)).and_then(|()| sync(directory));
+    verdict(directory, why)
+}
+
+/// Only an acceptor that has given way has a way back: any other has lost its vote.
+fn verdict(directory: &Path, mut why: String) -> Failure {
+    if why.starts_with(DISPLACED) {
+        why += &format!(
+            "; a server starts with this data only after you delete {}",
+            directory.join(VERDICT_FILE).display()
+        );
+    }
+    Failure::data(why)
 }
 
 fn spawn_thread(

@@ -5,6 +5,8 @@
 
 use std::pin::Pin;
 
+use synod_protocol::Profile;
+
 use crate::failure::Failure;
 use crate::transport::listener::{Endpoint, Listener};
 
@@ -19,6 +21,8 @@ pub(crate) type Start = Box<dyn FnOnce(Listener) -> (Running, Stop) + Send>;
 pub struct Service {
     pub(crate) endpoint: Endpoint,
     pub(crate) start: Start,
+    /// The cluster to which its data belongs.
+    pub(crate) stored: Option<Profile>,
 }
 
 impl std::fmt::Debug for Service {

@@ -219,6 +219,7 @@ impl Setup {
         S: Maintenance<R> + Send + 'static,
     {
         let endpoint = self.endpoint();
+        let stored = role.stored_cluster();
         let start: Start = Box::new(move |listener| {
             let mut event_loop = EventLoop::new(self.node, self.cluster, role, storage);
             event_loop.set_data_dir(self.data);
@@ -228,7 +229,7 @@ impl Setup {
             let inputs = event_loop.inputs().clone();
             (Box::pin(event_loop.run(listener)), Arc::new(move |why| inputs.send(Input::Stop(why))))
         });
-        Service { endpoint, start }
+        Service { endpoint, start, stored }
     }
 
     /// Like [`Setup::run`], for a service that was made from a clone of this.

@@ -21,7 +21,7 @@ use synod_protocol::message::Message;
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
-use synod_protocol::{Cluster, ClusterVersion, Control, NodeId};
+use synod_protocol::{Cluster, ClusterVersion, Control, Introduction, NodeId};
 use tokio::time::{Duration, Instant, timeout_at};
 use tracing::{debug, warn};
 
@@ -181,15 +181,17 @@ impl<M: Payload + Send + 'static> Transport<M> {
         );
     }
 
-    pub(crate) fn execute(&mut self, order: HostCommand) {
+    /// `introduce` gives what follows a hello to an address, or without one a reply.
+    pub(crate) fn execute(&mut self, order: HostCommand, introduce: impl Fn(Option<&str>) -> Introduction) {
         match order {
             HostCommand::Call { connection, to, address, greeting } => {
                 let (cluster, inputs) = (Arc::clone(&self.cluster), self.inputs.clone());
+                let introduction = matches!(*greeting, Greeting::Hello(_)).then(|| introduce(Some(&address)));
                 let _task = AbortOnDrop::spawn(connection::dial(
                     cluster,
                     (to, connection),
                     address,
-                    greeting,
+                    (greeting, introduction),
                     inputs,
                 ));
                 self.pending.insert(connection, Pending::Dialing { _task });
@@ -198,13 +200,16 @@ impl<M: Payload + Send + 'static> Transport<M> {
                 if let Some(Pending::AwaitingReply(caller, Some(hello))) = self.pending.remove(&connection) {
                     let peer = (hello.from, connection);
                     self.start_reading(connection, caller.establish(hello, self.node));
-                    self.write(peer, |outbox| outbox.push_greeting(&greeting));
+                    self.write(peer, |outbox| outbox.push_introduced(&greeting, &introduce(None)));
                 }
             }
             HostCommand::Reply { connection, greeting } => {
                 if let Some(Pending::AwaitingReply(caller, _)) = self.pending.remove(&connection) {
                     let timeout = Duration::from_millis(self.cluster.tuning.hello_timeout_ms);
-                    host::spawn(async move { with_timeout(timeout, caller.reply(&greeting)).await });
+                    let introduction = introduce(None);
+                    host::spawn(async move {
+                        with_timeout(timeout, caller.reply_introduced(&greeting, &introduction)).await
+                    });
                 }
             }
             HostCommand::Close { connection } => drop(self.pending.remove(&connection)),

@@ -6,6 +6,7 @@
 
 mod formation;
 mod program;
+mod twin;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,7 +18,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use synod_console::log;
 use synod_daemon::{Failure, READY, RolePort, RoleSet};
 pub use synod_learner::daemon::Engine;
-use synod_link::host;
+use synod_link::{Affiliation, host};
 use synod_proposer::{Config, Proposer};
 use synod_protocol::cluster::Settings;
 use synod_protocol::role::NothingToPersist;
@@ -28,6 +29,7 @@ use crate::member_list::Registry;
 use crate::server::{ListenConfig, Server, bind_tcp};
 pub(crate) use formation::{Waiting, form_new_cluster};
 pub use program::{Stop, is_own_address, run_program, stop_request};
+pub(crate) use twin::{Calls, listening_time};
 
 /// One role of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,24 +81,37 @@ async fn run_plan(plan: ServerPlan, stop: Stop) -> Result<()> {
     for (address, roles) in by_address {
         ports.push(open_port(address, roles, "the cluster file or --listen").await?);
     }
+    let has_data = roles.iter().any(|role| !matches!(role.node, NodeId::Proposer(_)));
+    let own_cluster =
+        if has_data { Affiliation::of_server(cluster, None).attached_to(cluster) } else { cluster.clone() };
     let server =
-        Composition::new(cluster, settings, ports, &plan.gateway_settings.host_whitelist, plan.engine);
+        Composition::new(&own_cluster, settings, ports, &plan.gateway_settings.host_whitelist, plan.engine);
     roles.iter().for_each(|role| server.start(role.node, role.directory.clone()));
+    let calls = Calls::listen(&server);
     let work = async {
         let mut gateway = None;
         if let Some(address) = &plan.gateway {
             let ports = vec![ListenConfig::new(cluster, address)];
-            gateway = Some(server.open_gateway(cluster, ports, plan.gateway_settings.clone(), None).await?);
+            gateway = Some(server.open_gateway(ports, plan.gateway_settings.clone(), None).await?);
         }
         let start = async {
             server.roles().loaded().await;
             announce(gateway);
             if plan.is_new_cluster {
-                form_new_cluster(cluster, settings).await;
+                form_new_cluster(cluster, settings, calls).await;
             }
         };
         tokio::join!(biased; start, OptionFuture::from(gateway.map(Server::serve)));
         std::future::pending::<Result<Infallible>>().await
+    };
+    let remedy = "start it with an empty one, and run `synod admin change --replace` for its acceptor";
+    let twin = Calls::listen(&server).until_twin(|own| formation::is_unattended(cluster, own), remedy);
+    let work = async {
+        tokio::select! {
+            biased;
+            failure = twin => Err(failure.into()),
+            failed = work => failed,
+        }
     };
     let ended = server.run(work, stop).await;
     server.finish(ended).await.map(drop)
@@ -114,6 +129,14 @@ pub(crate) async fn open_port(
     Ok(RolePort { port, roles })
 }
 
+/// Checks that a server could listen at the address that `flag` names.
+///
+/// # Errors
+/// If it is in use, or not this host's.
+pub async fn check_port(address: &str, flag: &str) -> Result<()> {
+    open_port(address, BTreeMap::new(), flag).await.map(drop)
+}
+
 /// Says that the server is ready: in its log, on standard output, and to the service manager.
 pub(crate) fn announce(gateway: Option<&Server>) {
     info!(version = %env!("CARGO_PKG_VERSION"), "{READY}");
@@ -125,6 +148,7 @@ pub(crate) fn announce(gateway: Option<&Server>) {
 
 /// The parts of a running server.
 pub(crate) struct Composition {
+    own_cluster: Cluster,
     roles: RoleSet,
     engine: Engine,
     gateway: OnceLock<Server>,
@@ -139,10 +163,16 @@ impl Composition {
         engine: Engine,
     ) -> Self {
         Composition {
+            own_cluster: cluster.clone(),
             roles: RoleSet::new(cluster.clone(), settings.clone(), ports, hosts),
             engine,
             gateway: OnceLock::new(),
         }
+    }
+
+    /// The cluster file, for callers that must keep to the cluster of this server's data (S13).
+    pub(crate) fn own_cluster(&self) -> &Cluster {
+        &self.own_cluster
     }
 
     pub(crate) fn roles(&self) -> &RoleSet {
@@ -171,14 +201,19 @@ impl Composition {
     /// Opens the gateway's ports. The caller lets it serve.
     pub(crate) async fn open_gateway(
         &self,
-        cluster: &Cluster,
         ports: Vec<ListenConfig>,
         settings: crate::settings::Settings,
         registry: Option<Arc<Registry>>,
     ) -> Result<&Server> {
         let all = Vec::from_iter(ports.iter().map(|port| port.address.as_str())).join(", ");
-        let gateway =
-            Server::bind_beside(cluster, ports, settings, Some(self.roles.probes().clone()), registry).await;
+        let gateway = Server::bind_beside(
+            &self.own_cluster,
+            ports,
+            settings,
+            Some(self.roles.probes().clone()),
+            registry,
+        )
+        .await;
         let gateway = gateway.with_context(|| format!("cannot listen for etcd's clients at {all}"))?;
         Ok(self.gateway.get_or_init(|| gateway))
     }

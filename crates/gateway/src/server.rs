@@ -136,6 +136,7 @@ impl Server {
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> io::Result<Server> {
+        let cluster = &synod_link::affiliated(cluster);
         file_limit::raise_limit();
         let mut listeners = Vec::new();
         for port in ports {

@@ -53,8 +53,8 @@ use synod_protocol::role::{Delay, NamedTimer, Never, ProtocolViolation, Role};
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
 use synod_protocol::transport::timeouts::Timeouts;
 use synod_protocol::{
-    ClientId, ClusterId, ClusterVersion, Control, Handicap, LearnerId, NodeId, ProposerId, Rosters, Slot,
-    StallReport,
+    ClientId, ClusterId, ClusterVersion, Control, Handicap, LearnerId, NodeId, Profile, ProposerId, Rosters,
+    Slot, StallReport,
 };
 use synod_store::Storage;
 use tracing::{debug, info};
@@ -560,6 +560,12 @@ impl<S: Storage> Role for Learner<S> {
         }
         effects.send_control(from, Control::Divergence(self.suspected_divergence()));
         Ok(())
+    }
+
+    fn stored_cluster(&self) -> Option<Profile> {
+        let remembered = self.state.remembered.as_ref().and_then(Profile::of);
+        let Some(id) = self.state.cluster else { return remembered };
+        Some(remembered.filter(|it| it.id == id).unwrap_or_else(|| Profile::new(id)))
     }
 
     fn remembered_members(&self) -> Option<&Members> {

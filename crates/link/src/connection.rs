@@ -7,11 +7,11 @@
 use std::io;
 
 use futures::StreamExt;
-use synod_protocol::Control;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::PROGRESS_INTERVAL;
 use synod_protocol::transport::handshake::Hello;
 use synod_protocol::wire::{self, Payload, Release, WireError};
+use synod_protocol::{Control, Introduction, Profile};
 use tokio::time::Instant;
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
@@ -34,6 +34,18 @@ pub struct Link {
     pub reader: FrameReader,
     /// Messages to the peer.
     pub outbox: Outbox,
+}
+
+impl Link {
+    /// The cluster that the peer has adopted, or to which its data belongs.
+    #[doc(hidden)]
+    pub fn profile(&self) -> Option<Profile> {
+        self.reader.introduction().and_then(Introduction::profile).or(self
+            .hello
+            .standing
+            .cluster
+            .map(Profile::new))
+    }
 }
 
 /// A frame that was received.
@@ -105,6 +117,7 @@ pub struct FrameReader {
     release: Release,
     /// The newest protocol version that the peer supports.
     protocol: u32,
+    introduction: Option<Box<Introduction>>,
 }
 
 impl FrameReader {
@@ -117,16 +130,28 @@ impl FrameReader {
             .new_codec();
         let frames =
             FramedRead::with_capacity(incoming, Framing { codec, report_at: None }, READ_BUFFER_BYTES);
-        FrameReader { frames, release: Release::Same, protocol: wire::SUPPORTED_VERSIONS.newest }
+        FrameReader {
+            frames,
+            release: Release::Same,
+            protocol: wire::SUPPORTED_VERSIONS.newest,
+            introduction: None,
+        }
     }
 
     pub(crate) fn set_max_frame_bytes(&mut self, bytes: usize) {
         self.frames.decoder_mut().codec.set_max_frame_length(bytes);
     }
 
-    /// Records what the peer's greeting has shown of its release.
-    pub(crate) fn set_peer(&mut self, release: Release, protocol: u32) {
+    /// Records what the peer's greeting has shown of its release and its cluster.
+    pub(crate) fn set_peer(&mut self, release: Release, protocol: u32, introduction: Option<Introduction>) {
+        self.introduction = introduction.map(Box::new);
         (self.release, self.protocol) = (release, protocol);
+    }
+
+    /// What the peer has said of its cluster. Clients and older releases say nothing.
+    #[doc(hidden)]
+    pub fn introduction(&self) -> Option<&Introduction> {
+        self.introduction.as_deref()
     }
 
     pub(crate) fn incoming(&self) -> &Reader {

@@ -1,57 +1,157 @@
-//! Member discovery for clients: finds the current members of a cluster that may have been
-//! reconfigured since its file was written.
+//! Member discovery for clients: finds the cluster that the caller means, and its current members.
+//! Both may have changed since its file was written.
+//!
+//! Upholds S13: [`dial`] hands out no connection to another cluster than that of the caller's
+//! [`Affiliation`]. Whenever an answer leaves a doubt, a *survey* asks all known addresses.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
 use synod_protocol::transport::handshake::{Hello, Members};
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, NodeId, Rosters};
+use synod_protocol::{ClientId, Cluster, NodeId, Profile, Rosters, Sightings};
+use tokio::time::{Instant, timeout_at};
 
+use crate::affiliation::Affiliation;
 use crate::connection::Link;
 use crate::error::LinkError;
-use crate::handshake::{dial, fetch_members};
+use crate::handshake::{ask_rosters, exchange_hellos, with_timeout};
+use crate::host;
 
 /// How long only the cluster file's address of a node is tried, if the roster has another.
 const HEAD_START: Duration = Duration::from_millis(50);
+/// The shortest time between two surveys that connections cause.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Until when silent addresses are waited for, once an answer that was asked for at `began` would
+/// do. They get a second more than twice its time.
+pub fn last_call(began: Instant) -> Instant {
+    Instant::now() + began.elapsed() + Duration::from_secs(1)
+}
+
+/// Connects to the node that `hello` is for. If `cluster` comes from a client or from discovery,
+/// a process of another cluster is refused.
+pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
+    let began = Instant::now();
+    let link = exchange_hellos(cluster, hello, timeout).await?;
+    let (Some(affiliation), Some(theirs)) = (Affiliation::of(cluster), link.profile()) else {
+        return Ok(link);
+    };
+    if affiliation.is_of_server() {
+        // The objection below reports a timeout.
+        let _ = tokio::time::timeout(timeout.saturating_sub(began.elapsed()), affiliation.bound()).await;
+    } else {
+        if link.reader.introduction().is_some_and(|introduction| affiliation.agrees_with(introduction)) {
+            affiliation.bind(&theirs);
+        }
+        if affiliation.id() != Some(theirs.id) {
+            let mut survey = Survey::new(cluster, hello.from, timeout);
+            survey.sightings.record(
+                hello.to,
+                cluster.address(hello.to).unwrap_or_default(),
+                Some(theirs.clone()),
+            );
+            survey.end = Some(last_call(began));
+            // In a task, it comes to an end even if every dial is given up sooner.
+            host::spawn(survey.run_unless_recent(began)).await.map_err(io::Error::other)?;
+        }
+    }
+    affiliation.objection_to(&theirs).map_or(Ok(link), |why| Err(io::Error::other(why).into()))
+}
+
+/// One round of asking every known address for its cluster and roster.
+struct Survey {
+    cluster: Cluster,
+    affiliation: Arc<Affiliation>,
+    from: NodeId,
+    /// How long one reply may take.
+    timeout: Duration,
+    /// When it stops waiting for replies, once that is known.
+    end: Option<Instant>,
+    sightings: Sightings,
+}
+
+impl Survey {
+    fn new(cluster: &Cluster, from: NodeId, timeout: Duration) -> Survey {
+        let affiliation = Affiliation::of_or_new(cluster);
+        Survey {
+            cluster: cluster.clone(),
+            affiliation,
+            from,
+            timeout,
+            end: None,
+            sightings: Sightings::default(),
+        }
+    }
+
+    /// Connections that are made at about the time `began` share one survey.
+    async fn run_unless_recent(self, began: Instant) {
+        let affiliation = Arc::clone(&self.affiliation);
+        let mut surveyed_at = affiliation.surveyed_at().lock().await;
+        if surveyed_at.is_none_or(|at| at + SURVEY_INTERVAL <= began) {
+            self.run().await;
+            *surveyed_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns the newest members that the caller's cluster has reported.
+    async fn run(self) -> Option<Members> {
+        let Survey { cluster, affiliation, from, timeout, mut end, mut sightings } = self;
+        let began = Instant::now();
+        let cluster = &cluster;
+        let ask = |(node, address): (NodeId, String)| async move {
+            let to = (!matches!(node, NodeId::Client(_))).then_some(node);
+            let reply = with_timeout(timeout, ask_rosters(cluster, from, to, &address)).await;
+            (node, address, reply.ok().and_then(|(_, profile)| profile))
+        };
+        // No node is known to be at an endpoint, so it stands under a client's id.
+        let endpoint = affiliation.endpoint().map(|address| (ClientId(0).into(), address));
+        let known = cluster.nodes().chain(affiliation.file().nodes()).chain(endpoint);
+        let mut asked = BTreeSet::from_iter(known.map(|(node, address)| (node, address.to_string())));
+        let mut replies: FuturesUnordered<_> = asked.iter().cloned().map(ask).collect();
+        loop {
+            if let Ok(Some(meant)) = affiliation.meant(&sightings) {
+                if sightings.has_quorum(&meant) {
+                    let fits_file = || {
+                        meant.may_be_called(Some(affiliation.name()))
+                            && sightings.has_most_of(&meant, &affiliation.file().addresses())
+                    };
+                    let is_reported = sightings.profile(meant.id).is_some_and(|it| it.rosters.now.is_known());
+                    if is_reported
+                        && !sightings.are_mixed()
+                        && affiliation.id().map_or_else(fits_file, |id| id == meant.id)
+                    {
+                        break;
+                    }
+                    end.get_or_insert_with(|| last_call(began));
+                }
+                let members = meant.rosters.now.nodes().map(|(node, address)| (*node, address.clone()));
+                replies.extend(members.filter(|place| asked.insert(place.clone())).map(ask));
+            }
+            let reply = match end {
+                Some(end) => timeout_at(end, replies.next()).await.unwrap_or_default(),
+                None => replies.next().await,
+            };
+            let Some((node, address, profile)) = reply else { break };
+            if profile.is_some() {
+                sightings.record(node, &address, profile);
+            }
+        }
+        affiliation.conclude(&sightings);
+        sightings.profile(affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
+    }
+}
 
 /// Asks every process of `cluster` for its roster. Returns the newest, once a Phase-1 quorum of its
 /// acceptors has replied, or else all that reply within `timeout`. `None` if no process knows one.
 ///
-/// Members of a cluster that was restored or recovered may answer too, and their roster's number
-/// says nothing of the new one. The cluster that replaces the other counts, or else the one with
-/// more acceptors.
+/// If several clusters answer, a successor beats its predecessor; then the file's name counts, and
+/// then most of its addresses. If that doesn't decide, the result is `None` too.
 pub async fn discover_members(cluster: &Cluster, from: NodeId, timeout: Duration) -> Option<Members> {
-    let ask = |node| async move { (node, fetch_members(cluster, from, node, timeout).await) };
-    let mut replies: FuturesUnordered<_> = cluster.nodes().map(|(node, _)| ask(node)).collect();
-    let (mut rosters, mut replied) =
-        (Vec::<Members>::new(), BTreeMap::<AcceptorId, Option<ClusterId>>::new());
-    let mut best = None;
-    while let Some((node, reply)) = replies.next().await {
-        let Ok(reported) = reply else { continue };
-        if let NodeId::Acceptor(acceptor) = node {
-            replied.insert(acceptor, reported.cluster);
-        }
-        if reported.rosters.now.is_known() {
-            rosters.push(reported);
-        }
-        let rank = |members: &&Members| {
-            let is_replaced =
-                members.cluster.is_some_and(|id| rosters.iter().any(|other| other.supersedes(id).is_some()));
-            let acceptors = replied.values().filter(|id| **id == members.cluster).count();
-            (!is_replaced, acceptors, members.rosters.now.number)
-        };
-        best = rosters.iter().rev().max_by_key(rank).cloned();
-        let Some(Members { cluster, rosters: Rosters { now, .. } }) = &best else { continue };
-        let counts = |(acceptor, id): &(&AcceptorId, &Option<ClusterId>)| {
-            now.quorums.contains(**acceptor) && (id.is_none() || *id == cluster)
-        };
-        if replied.iter().filter(counts).count() >= now.quorums.phase1() {
-            break;
-        }
-    }
-    best
+    Survey::new(cluster, from, timeout).run().await
 }
 
 /// Connects a client to `to`, at its address in the cluster `file` or among the `current` members,
@@ -70,6 +170,10 @@ pub async fn dial_member<'a>(
             }
             // Both addresses may lead to one process, which admits each client id only once.
             let link = dial(cluster, &Hello::new(ClientId(from.0 ^ rank), to, cluster), timeout).await?;
+            if is_elsewhere && rank == 0 && link.profile().is_none() {
+                // It may be a new process on a retired host, so the roster's address gets its turn.
+                tokio::time::sleep_until(last_call(Instant::now())).await;
+            }
             Ok((link, cluster.address(to).unwrap_or_default()))
         })
     };

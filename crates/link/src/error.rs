@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use synod_protocol::NodeId;
 use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
 use synod_protocol::wire::WireError;
+use synod_protocol::{Introduction, NodeId};
 
 use crate::tls::{CredentialsError, Mismatch};
 
@@ -54,14 +54,17 @@ pub enum LinkError {
 /// claims to be.
 #[derive(Debug, thiserror::Error)]
 #[error("a caller says that it is {}, and its certificate doesn't name the host of such a member", .0.from)]
-pub(crate) struct UnlistedHost(pub(crate) Hello);
+pub(crate) struct UnlistedHost(pub(crate) Hello, pub(crate) Option<Introduction>);
 
 impl LinkError {
     /// The hello of a caller that has proved its host, which is no known member's.
     #[doc(hidden)]
-    pub fn hello_of_unlisted_host(&self) -> Option<&Hello> {
+    pub fn hello_of_unlisted_host(&self) -> Option<(&Hello, Option<&Introduction>)> {
         let LinkError::Io(error) = self else { return None };
-        error.get_ref()?.downcast_ref().map(|UnlistedHost(hello)| hello)
+        error
+            .get_ref()?
+            .downcast_ref()
+            .map(|UnlistedHost(hello, introduction)| (hello, introduction.as_ref()))
     }
 
     /// Whether the caller's cluster file or certificate doesn't fit, so that waiting won't help.

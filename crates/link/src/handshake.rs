@@ -21,7 +21,7 @@ use synod_protocol::transport::handshake::{
     self, CallbackRequest, Greeting, HandshakeRefusal, Hello, Members, StopOrder,
 };
 use synod_protocol::wire::{self, WireError};
-use synod_protocol::{ClientId, Cluster, NodeId};
+use synod_protocol::{ClientId, Cluster, Introduction, NodeId, Profile};
 use tokio::io::Join;
 use tokio::net::TcpStream;
 
@@ -35,17 +35,42 @@ pub async fn send_greeting(
     address: &str,
     greeting: &Greeting,
 ) -> Result<PendingLink, LinkError> {
+    send_introduced(cluster, Some(to), address, (greeting, None)).await
+}
+
+/// Like [`send_greeting`], with a daemon's introduction. Without `to`, any member may answer.
+pub async fn send_introduced(
+    cluster: &Cluster,
+    to: Option<NodeId>,
+    address: &str,
+    (greeting, introduction): (&Greeting, Option<&Introduction>),
+) -> Result<PendingLink, LinkError> {
     let credentials = credentials(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
-    if let Some(socket) = local::connect(to, address)? {
-        return PendingLink::new(stream::plain(socket)).begin(Some(to), greeting).await;
+    let mut link = if let Some(to) = to
+        && let Some(socket) = local::connect(to, address)?
+    {
+        PendingLink::new(stream::plain(socket))
+    } else {
+        let tls = credentials.map(|own| match to {
+            Some(to) => own.client_session(certified_name(&holder(to), &cluster.name), address),
+            None => own.session_with_any_member(&cluster.name, address),
+        });
+        connect(cluster, address, tls.transpose()?).await?
+    };
+    if let Greeting::AskRosters { .. } = greeting {
+        link.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
     }
-    let name = certified_name(&holder(to), &cluster.name);
-    let tls = credentials.map(|own| own.client_session(name, address)).transpose()?;
-    connect(cluster, address, tls).await?.begin(Some(to), greeting).await
+    match (introduction, to) {
+        (Some(introduction), _) => link.outbox.push_introduced(greeting, introduction),
+        (None, Some(to)) => link.outbox.push_greeting_to(to, greeting),
+        (None, None) => link.outbox.push_greeting(greeting),
+    }
+    link.outbox.drain().await?;
+    Ok(link)
 }
 
 /// Connects to an address, in this TLS session if there is one.
-pub(crate) async fn connect(
+async fn connect(
     cluster: &Cluster,
     address: &str,
     tls: Option<(rustls::Connection, Credentials)>,
@@ -73,8 +98,12 @@ async fn request_reply(
     }
 }
 
-/// Connects to the node that `hello` is for.
-pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result<Link, LinkError> {
+/// Connects to the node that `hello` is for, in whichever cluster it is.
+pub(crate) async fn exchange_hellos(
+    cluster: &Cluster,
+    hello: &Hello,
+    timeout: Duration,
+) -> Result<Link, LinkError> {
     let (reply, other) = request_reply(cluster, hello.to, Greeting::Hello(hello.clone()), timeout).await?;
     let Greeting::Hello(theirs) = reply else { return Err(LinkError::OutOfTurn) };
     handshake::check_reply(hello, &theirs).map_err(LinkError::Refused)?;
@@ -109,8 +138,32 @@ pub async fn fetch_members(
     to: NodeId,
     timeout: Duration,
 ) -> Result<Members, LinkError> {
-    let (reply, _) = request_reply(cluster, to, Greeting::AskRosters { from }, timeout).await?;
-    if let Greeting::Rosters(members) = reply { Ok(members) } else { Err(LinkError::OutOfTurn) }
+    let address = cluster.address(to).unwrap_or_default();
+    Ok(with_timeout(timeout, ask_rosters(cluster, from, Some(to), address)).await?.0)
+}
+
+/// Asks `to`, or any member at this address, for its roster. Also returns its cluster, if it has
+/// one.
+pub(crate) async fn ask_rosters(
+    cluster: &Cluster,
+    from: NodeId,
+    to: Option<NodeId>,
+    address: &str,
+) -> Result<(Members, Option<Profile>), LinkError> {
+    match send_introduced(cluster, to, address, (&Greeting::AskRosters { from }, None))
+        .await?
+        .read_greeting()
+        .await?
+    {
+        (Greeting::Rosters(members), link) => {
+            let profile =
+                link.introduction().and_then(Introduction::profile).or(members.cluster.map(Profile::new));
+            let profile = profile.map(|profile| Profile { rosters: members.rosters.in_force(), ..profile });
+            Ok((members, profile))
+        }
+        (Greeting::Refused(refused), _) => Err(LinkError::Refused(refused)),
+        _ => Err(LinkError::OutOfTurn),
+    }
 }
 
 /// A connection that carries another protocol, such as HTTP.
@@ -201,21 +254,21 @@ pub async fn accept_detached(
 }
 
 impl PendingLink {
-    /// Sends the first greeting, to `to` or to whichever member answers.
-    pub(crate) async fn begin(
+    /// What the peer has said of its cluster, once it has greeted.
+    #[doc(hidden)]
+    pub fn introduction(&self) -> Option<&Introduction> {
+        self.reader.introduction()
+    }
+
+    /// Like [`PendingLink::reply`], with a daemon's introduction.
+    #[doc(hidden)]
+    pub async fn reply_introduced(
         mut self,
-        to: Option<NodeId>,
         greeting: &Greeting,
-    ) -> Result<PendingLink, LinkError> {
-        if let Greeting::AskRosters { .. } = greeting {
-            self.reader.set_max_frame_bytes(wire::CAP_MEMBERS);
-        }
-        match to {
-            Some(to) => self.outbox.push_greeting_to(to, greeting),
-            None => self.outbox.push_greeting(greeting),
-        }
-        self.outbox.drain().await?;
-        Ok(self)
+        introduction: &Introduction,
+    ) -> Result<(), LinkError> {
+        self.outbox.push_introduced(greeting, introduction);
+        Ok(self.outbox.drain().await?)
     }
 
     /// Like [`accept_inbound`], but refuses HTTP clients.
@@ -246,7 +299,11 @@ impl PendingLink {
         }
         let body = body?;
         let (greeting, release) = wire::decode_greeting(&body)?;
-        self.reader.set_peer(release, wire::protocol_of_greeting(&body).ok_or(WireError::NotSynod)?);
+        self.reader.set_peer(
+            release,
+            wire::protocol_of_greeting(&body).ok_or(WireError::NotSynod)?,
+            wire::introduction_of_greeting(&body),
+        );
         Ok((greeting, self))
     }
 
@@ -280,7 +337,9 @@ impl PendingLink {
             if let (true, Greeting::Hello(hello)) = (is_external, greeting)
                 && tls::has_name(&certificate, &caller.ip().to_canonical().to_string())
             {
-                return Err(std::io::Error::other(UnlistedHost(hello)).into());
+                return Err(
+                    std::io::Error::other(UnlistedHost(hello, pending.introduction().cloned())).into()
+                );
             }
             return Err(LinkError::OtherName(from));
         }

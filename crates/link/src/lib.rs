@@ -5,6 +5,7 @@
 //! of this crate.
 
 mod addressee;
+mod affiliation;
 mod compat;
 mod connection;
 mod discovery;
@@ -25,18 +26,23 @@ mod traffic;
 
 #[doc(hidden)]
 pub use addressee::Addressee;
+#[doc(hidden)]
+pub use affiliation::{Affiliation, affiliated, unaffiliated};
 pub use compat::*;
 pub use connection::{Frame, FrameReader, Link, Received};
-pub use discovery::{dial_member, discover_members, locate_members};
+#[doc(hidden)]
+pub use discovery::last_call;
+pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
 pub use error::LinkError;
 #[doc(hidden)]
 pub use handshake::{
     Accepted, accept_detached, accept_gateway_socket, accept_gateway_unix_socket, accept_socket,
+    send_introduced,
 };
 pub use handshake::{
     Inbound, PendingLink, Stream, accept_gateway_client, accept_gateway_client_unix, accept_inbound,
-    call_back, dial, fetch_members, send_greeting, send_stop, with_timeout,
+    call_back, fetch_members, send_greeting, send_stop, with_timeout,
 };
 pub use listener::Listener;
 #[doc(hidden)]

@@ -109,6 +109,15 @@ impl Outbox {
         self.queue_heads(start);
     }
 
+    /// Adds a daemon's greeting and its introduction.
+    #[doc(hidden)]
+    pub fn push_introduced(&mut self, greeting: &Greeting, introduction: &synod_protocol::Introduction) {
+        let start = self.heads.len();
+        wire::encode_greeting(greeting, &mut self.heads);
+        wire::append_introduction(introduction, &mut self.heads, start);
+        self.queue_heads(start);
+    }
+
     /// Adds the first greeting to `to`.
     pub(crate) fn push_greeting_to(&mut self, to: synod_protocol::NodeId, greeting: &Greeting) {
         let start = self.heads.len();

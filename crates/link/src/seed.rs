@@ -4,19 +4,24 @@
 //! The member sends its roster to any caller. The client then connects to a member of that roster
 //! with [`UNKNOWN_LIMITS`], and asks for the settings. With TLS, the cluster's name comes from the
 //! client's own certificate.
+//!
+//! The result means the cluster that has answered at that address (S13), wherever the addresses
+//! of its roster lead from here.
 
+use std::io;
 use std::time::Duration;
 
 use futures::future::select_ok;
 use synod_protocol::cluster::{Protection, tables};
 use synod_protocol::message::ToClient;
-use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
-use synod_protocol::{ClientId, Cluster, Control, NodeId};
+use synod_protocol::transport::handshake::{HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
+use synod_protocol::{ClientId, Cluster, Control, NodeId, Profile};
 
+use crate::affiliation::Affiliation;
 use crate::connection::Received;
 use crate::error::LinkError;
-use crate::handshake::{connect, dial, with_timeout};
-use crate::tls::{cluster_name, credentials, holder};
+use crate::handshake::{ask_rosters, exchange_hellos, with_timeout};
+use crate::tls::cluster_name;
 
 /// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
 /// cluster isn't formed or the process has only just started.
@@ -41,14 +46,17 @@ pub async fn describe_cluster_observed(
 ) -> Result<Option<Cluster>, LinkError> {
     with_timeout(timeout, async {
         let blank = blank_cluster(protection)?;
-        let Some(known) = members_at(&blank, address, from).await? else { return Ok(None) };
+        let (_, known) = ask_rosters(&blank, from.into(), None, address).await?;
+        let Some(known) = known.filter(|known| known.rosters.now.is_known()) else { return Ok(None) };
         let cluster = blank.with_rosters(&known.rosters, None);
         on_roster(&cluster);
         // If the roster spells the address differently, any member may answer.
         let is_listed = cluster.nodes().any(|(_, listed)| listed == address);
         let members = cluster.nodes().filter(|(_, listed)| !is_listed || *listed == address);
-        let asked = members.map(|(to, _)| Box::pin(with_settings(cluster.clone(), from, to, timeout)));
-        Ok(Some(select_ok(asked).await?.0))
+        let asked =
+            members.map(|(to, _)| Box::pin(with_settings(cluster.clone(), &known, from, to, timeout)));
+        let complete = select_ok(asked).await?.0;
+        Ok(Some(Affiliation::of_endpoint(&complete, address, &known).attached_to(&complete)))
     })
     .await
 }
@@ -60,14 +68,8 @@ pub async fn members_at(
     address: &str,
     from: ClientId,
 ) -> Result<Option<Members>, LinkError> {
-    let own = credentials(cluster, &holder(from.into()))?;
-    let tls = own.map(|own| own.session_with_any_member(&cluster.name, address)).transpose()?;
-    let ask = Greeting::AskRosters { from: from.into() };
-    match connect(cluster, address, tls).await?.begin(None, &ask).await?.read_greeting().await?.0 {
-        Greeting::Rosters(known) => Ok(known.rosters.now.is_known().then_some(known)),
-        Greeting::Refused(refused) => Err(LinkError::Refused(refused)),
-        _ => Err(LinkError::OutOfTurn),
-    }
+    let (known, _) = ask_rosters(cluster, from.into(), None, address).await?;
+    Ok(known.rosters.now.is_known().then_some(known))
 }
 
 /// A cluster with the default settings, whose members are placeholders that are never dialed.
@@ -80,21 +82,28 @@ fn blank_cluster(protection: &Protection) -> Result<Cluster, LinkError> {
     Ok(Cluster { protection: protection.clone(), ..cluster })
 }
 
-/// Completes `cluster` with the settings of the member `to`.
+/// Completes `cluster` with the settings of the member `to`, which must belong to `own`.
 async fn with_settings(
     mut cluster: Cluster,
+    own: &Profile,
     from: ClientId,
     to: NodeId,
     timeout: Duration,
 ) -> Result<Cluster, LinkError> {
     let hello = Hello::new(from, to, &cluster);
-    let mut link = match dial(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
-        // An earlier release doesn't send its settings, but it shows whether it has the defaults.
-        Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
-            return dial(&cluster, &hello, timeout).await.map(|_| cluster);
-        }
-        dialed => dialed?,
-    };
+    let mut link =
+        match exchange_hellos(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
+            // An earlier release doesn't send its settings, but it shows whether it has the defaults.
+            Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
+                return exchange_hellos(&cluster, &hello, timeout).await.map(|_| cluster);
+            }
+            dialed => dialed?,
+        };
+    match link.profile() {
+        Some(theirs) if theirs.id == own.id => {}
+        Some(theirs) => return Err(io::Error::other(theirs.instead_of(own)).into()),
+        None => return Err(LinkError::Refused(HandshakeRefusal::NotReady { refused_by: to })),
+    }
     link.outbox.push_control(&Control::AskClientSettings);
     link.outbox.drain().await?;
     loop {

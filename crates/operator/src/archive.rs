@@ -143,6 +143,7 @@ pub async fn run(
     crate::backup::attach(client).await;
     // This changes no key, but uses a slot: a cluster without any slot has no snapshot to send.
     client.compact(Revision::ZERO).await?;
+    let file = &synod_link::Affiliation::of_or_new(client.cluster()).attached_to(file);
     let membership = membership::discover(file, DISCOVERY_TIMEOUT)
         .await
         .map_err(|error| ArchiveError::Members(error.into()))?;

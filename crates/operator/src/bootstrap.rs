@@ -249,6 +249,7 @@ async fn form_on_disks(
     timeout: Duration,
     mut report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
+    let cluster = &synod_link::unaffiliated(cluster);
     let acceptors = cluster.acceptors.keys().copied().map(NodeId::from);
     wait_until_listening(cluster, acceptors, timeout, |id| {
         if let NodeId::Acceptor(id) = id {

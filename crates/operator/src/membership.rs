@@ -122,18 +122,18 @@ pub struct Membership {
 pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, ReconfigurationError> {
     let client_id = NodeId::from(ClientId(host::random()));
     let began = Instant::now();
-    let Some(mut known) = synod_link::discover_members(file, client_id, timeout).await else {
+    let affiliation = synod_link::Affiliation::of_or_new(file);
+    let file = &affiliation.attached_to(file);
+    let Some(known) = synod_link::discover_members(file, client_id, timeout).await else {
+        if let Some(why) = affiliation.doubt() {
+            return Err(ReconfigurationError::Mismatch(RpcError::Link(std::io::Error::other(why).into())));
+        }
         let remaining = timeout.saturating_sub(began.elapsed());
         let handshakes = StatusPoller::members(file, remaining).once(|_| async { Ok(()) }).await;
         let mismatch =
             handshakes.into_iter().filter_map(|(_, reply)| reply.err()).find(RpcError::is_mismatch);
         return Err(mismatch.map_or(ReconfigurationError::Unknown, ReconfigurationError::Mismatch));
     };
-    if known.rosters.now.number > file.members {
-        // The newly found members may know an even newer roster.
-        let cluster = file.with_rosters(&known.rosters, None);
-        known = synod_link::discover_members(&cluster, client_id, timeout).await.unwrap_or(known);
-    }
     let id = known.cluster.ok_or(ReconfigurationError::Unknown)?;
     let cluster = synod_link::locate_members(file, &known.rosters, ClientId(host::random()), timeout).await;
     Ok(Membership { cluster, id, rosters: known.rosters })
@@ -141,6 +141,7 @@ pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, R
 
 /// Returns the cluster with its current members, or as the file describes it if discovery fails.
 pub async fn current_cluster(file: &Cluster) -> Cluster {
+    let file = &synod_link::affiliated(file);
     discover(file, SHORT_TIMEOUT).await.map_or_else(|_| file.clone(), |membership| membership.cluster)
 }
 

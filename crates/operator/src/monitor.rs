@@ -53,6 +53,7 @@ struct Shared {
 impl Monitor {
     /// Starts polling. It must be called inside a tokio runtime.
     pub fn start(cluster: Cluster) -> Monitor {
+        let cluster = synod_link::affiliated(&cluster);
         let samples = Mutex::new(Samples::new(cluster.clone()));
         let shared = Arc::new(Shared { cluster, began: Instant::now(), samples });
         let (mut tasks, handler) = (JoinSet::new(), Arc::clone(&shared));
@@ -60,6 +61,12 @@ impl Monitor {
             StatusPoller::members_and_observers(&handler.cluster, POLL_TIMEOUT).continuously(&*handler).await;
         }));
         Monitor { shared, _tasks: tasks }
+    }
+
+    /// The cluster that it polls. Whoever uses this value keeps to the same one.
+    #[doc(hidden)]
+    pub fn polled(&self) -> &Cluster {
+        &self.shared.cluster
     }
 
     /// The cluster at this moment, and its last five minutes.

@@ -1,12 +1,14 @@
 //! Requests to a single process, without a client session: its status, its trace events, a step of
 //! formation, or a reconfiguration.
 
+use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use synod_client::Bytes;
 use synod_link::host;
-use synod_link::{Frame, Link, LinkError, Outbox, Received};
+use synod_link::{Affiliation, Frame, Link, LinkError, Outbox, Received};
 use synod_protocol::message::{
     FormStep, Formation, Message, Promise, QueryReply, QueryResult, RangeQuery, ReconfigReply,
     ReconfigRequest, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
@@ -15,8 +17,8 @@ use synod_protocol::trace::events::{TraceMessage, TraceReply, TraceRequest};
 use synod_protocol::transport::handshake::{HandshakeRefusal, Hello};
 use synod_protocol::wire::Payload;
 use synod_protocol::{
-    AcceptorId, ClientId, Cluster, ClusterId, Control, Freshness, HealthReport, NodeId, ProposerId, Slot,
-    StallReport, VersionReport,
+    AcceptorId, ClientId, Cluster, ClusterId, Control, Freshness, HealthReport, NodeId, Profile, ProposerId,
+    Slot, StallReport, VersionReport,
 };
 
 /// Timeout of a status request, for connecting and then for each reply. It allows for several round
@@ -113,13 +115,19 @@ async fn call<A>(
 #[derive(Debug)]
 pub struct Connection {
     link: Link,
+    /// The cluster that the caller means, if it keeps to one.
+    affiliation: Option<Arc<Affiliation>>,
     timeout: Duration,
 }
 
 /// Connects to `node`. Connecting may take `timeout`, and so may the wait for each reply to begin.
 pub async fn connect(cluster: &Cluster, node: NodeId, timeout: Duration) -> Result<Connection, RpcError> {
     let hello = Hello::new(ClientId(host::random()), node, cluster);
-    Ok(Connection { link: synod_link::dial(cluster, &hello, timeout).await?, timeout })
+    Ok(Connection {
+        link: synod_link::dial(cluster, &hello, timeout).await?,
+        affiliation: Affiliation::of(cluster),
+        timeout,
+    })
 }
 
 impl Connection {
@@ -285,6 +293,12 @@ impl Connection {
         self.link.hello.standing.cluster
     }
 
+    /// The cluster that the process has adopted, or to which its data belongs.
+    #[doc(hidden)]
+    pub fn profile(&self) -> Option<Profile> {
+        self.link.profile()
+    }
+
     /// The address of a duplicate process with the same node id, if one has connected lately.
     pub(crate) fn namesake(&self) -> Option<SocketAddr> {
         self.link.hello.namesake
@@ -353,6 +367,10 @@ impl Connection {
         timeout: Duration,
         mut extract: impl FnMut(Received<M>) -> Option<A>,
     ) -> Result<A, RpcError> {
+        // The caller may have moved to another cluster since it has connected.
+        if let Some(why) = self.affiliation.as_ref().and_then(|own| own.objection_to(&self.profile()?)) {
+            return Err(RpcError::Link(io::Error::other(why).into()));
+        }
         let link = &mut self.link;
         loop {
             let reply_or_progress = async {

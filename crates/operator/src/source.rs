@@ -28,7 +28,6 @@ pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The learners from which a transfer fetches.
 #[derive(Debug)]
 pub(crate) struct Source {
-    file: Cluster,
     /// The cluster with the members that were discovered last, and its id.
     cluster: Cluster,
     found_id: Option<ClusterId>,
@@ -48,8 +47,7 @@ impl Source {
     /// The learners of the cluster that `file` describes. With an id, only those of that cluster.
     pub(crate) fn new(file: &Cluster, cluster_id: Option<ClusterId>) -> Source {
         Source {
-            file: file.clone(),
-            cluster: file.clone(),
+            cluster: synod_link::affiliated(file),
             found_id: None,
             has_observers: false,
             statuses: BTreeMap::new(),
@@ -77,11 +75,7 @@ impl Source {
     /// Discovers the members, and ranks the learners for a transfer that needs `min_slot`.
     /// Cancel-safe.
     pub(crate) async fn locate(&mut self, min_slot: Slot) {
-        let mut found = membership::discover(&self.cluster, DISCOVERY_TIMEOUT).await;
-        if found.is_err() && self.cluster != self.file {
-            found = membership::discover(&self.file, DISCOVERY_TIMEOUT).await;
-        }
-        if let Ok(membership) = found {
+        if let Ok(membership) = membership::discover(&self.cluster, DISCOVERY_TIMEOUT).await {
             (self.cluster, self.found_id) = (membership.cluster, Some(membership.id));
         }
         let observers = self.cluster.observers.keys().filter(|_| self.has_observers);

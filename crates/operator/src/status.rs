@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Slot};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
 use tokio::time::{Instant, sleep};
 
 pub use crate::compat::status_aliases::*;
@@ -165,13 +165,19 @@ struct Answer {
     report: Option<HealthReport>,
     /// The cluster to which it belongs, if it does to any.
     cluster: Option<ClusterId>,
+    /// That cluster, or the one of its data.
+    profile: Option<Profile>,
     /// The address of a duplicate process with its id.
     namesake: Option<SocketAddr>,
 }
 
 /// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
 pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diagnosis) {
-    let replies = StatusPoller::members_and_observers(cluster, STATUS_TIMEOUT).once(query_process).await;
+    let everybody = synod_link::unaffiliated(cluster);
+    let replies = StatusPoller::members_and_observers(&everybody, STATUS_TIMEOUT).once(query_process).await;
+    let profiles =
+        replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
+    let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
     let (mut reports, mut silent) = (BTreeMap::new(), Vec::new());
@@ -180,7 +186,8 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         mismatches += usize::from(answer.as_ref().is_err_and(RpcError::is_mismatch));
         silent.extend(answer.as_ref().is_err_and(RpcError::is_timeout).then_some(node));
         let (status, other) = match answer {
-            Ok(Answer { status, health, report, cluster, namesake }) => {
+            Ok(_) if taken.contains_key(&node) => (Err(taken[&node].clone()), None),
+            Ok(Answer { status, health, report, cluster, namesake, .. }) => {
                 belonging.insert(node, cluster);
                 reports.extend(report.map(|report| (node, report)));
                 (Ok(status), Some((node, health, namesake)))
@@ -234,7 +241,14 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let status = connection.status().await?;
     let health = connection.counters().await?.into();
     let report = connection.health().await.ok().flatten();
-    Ok(Answer { status, health, report, cluster: connection.cluster(), namesake: connection.namesake() })
+    Ok(Answer {
+        status,
+        health,
+        report,
+        cluster: connection.cluster(),
+        profile: connection.profile(),
+        namesake: connection.namesake(),
+    })
 }
 
 /// The open acceptors that answer here, but that the leader doesn't reach. One that has just

@@ -71,6 +71,9 @@ impl<R: Role> Process<R> {
     pub fn new(node: NodeId, file: Cluster, role: R, seed: u128, now: Duration) -> Self {
         let mut network = Network::new(node, file, role.standing(), seed, now);
         network.on_rosters_changed(now, role.rosters(), role.others());
+        if let Some(cluster) = role.stored_cluster() {
+            network.tie_to_data(cluster.id);
+        }
         if let Some(members) = role.remembered_members() {
             network.learn_members(now, members);
         }

@@ -5,7 +5,8 @@
 //! | question | component |
 //! |---|---|
 //! | Who are the members, and at which addresses? | `membership.rs` |
-//! | Which cluster is this process's own, and which disks were rolled back? | `adoption.rs` |
+//! | Which cluster does this process mean, and which others has it met? | `neighbours.rs` |
+//! | Has a quorum confirmed that cluster, and which disks were rolled back? | `adoption.rs` |
 //! | Which of its own handshakes wait for a reply? | `handshakes.rs` |
 //! | Which inbound connections wait for a callback? | `callback.rs` |
 //! | Which peers are connected, and still answer pings? | `peers.rs` |
@@ -21,6 +22,7 @@ mod cluster_version;
 mod dialer;
 mod handshakes;
 mod membership;
+mod neighbours;
 mod peers;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,19 +36,20 @@ use synod_protocol::transport::handshake::{Greeting, Hello, Members, NodeIdentit
 use synod_protocol::transport::timeouts::{RoundTrips, Timeouts};
 use synod_protocol::{
     ClientId, Cluster, ClusterId, ClusterVersion, Control, DiskPositions, NodeId, Placement, PlacementEdits,
-    Roster, Rosters,
+    Profile, Relation, Roster, Rosters, relation,
 };
 use tracing::{debug, info, warn};
 
 use crate::coalescing::Grid;
 use crate::error_counters::ErrorCounters;
 use crate::host::{ConnectionId, HostCommand};
-use adoption::{Adoption, EARLY_SESSION, Verdict};
+use adoption::{Adoption, EARLY_SESSION};
 use callback::Callbacks;
 use cluster_version::{KnownVersion, Reaction};
 use dialer::{Dial, HEAD_START, HELLO_ROUND_TRIPS};
 use handshakes::{Handshake, Handshakes, Purpose, Reply, failure_reason};
 use membership::Membership;
+use neighbours::Neighbours;
 use peers::Peers;
 
 /// Something that the role must learn of.
@@ -84,6 +87,7 @@ pub struct Network {
     /// The role's identity when its records were last durable.
     durable_identity: NodeIdentity,
     adoption: Adoption,
+    neighbours: Neighbours,
     membership: Membership,
     peers: Peers,
     /// The nodes to which this process keeps a connection.
@@ -120,6 +124,7 @@ impl Network {
         let mut network = Network {
             node,
             complaints: ErrorCounters::default(),
+            neighbours: Neighbours::new(node, &file),
             membership: Membership::new(&file, now),
             idle_delay: Duration::from_millis(file.tuning.seal_ms),
             file,
@@ -243,7 +248,10 @@ impl Network {
 
     /// The hello for a new dial attempt. This process confirms the attempt if `to` calls back.
     pub fn outbound_hello(&mut self, to: NodeId) -> Hello {
-        Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) }
+        let mut hello = Hello { call: self.handshakes.new_dial_number(to), ..self.hello(to) };
+        // Otherwise a stranger with the same certificates would take this caller for its member.
+        hello.standing.cluster = hello.standing.cluster.or(self.neighbours.of_server());
+        hello
     }
 
     fn hello_timeout(&self) -> Duration {
@@ -269,8 +277,20 @@ impl Network {
         else {
             return;
         };
+        match &reply {
+            Ok(Greeting::Hello(hello)) => {
+                self.neighbours.record(to, &address, hello.standing.cluster.map(Profile::new))
+            }
+            Ok(Greeting::Rosters(members)) => self.neighbours.record(to, &address, Profile::of(members)),
+            Err(_) => self.neighbours.record(to, &address, None),
+            // Only an introduction says whose refusal this is.
+            Ok(_) => {}
+        }
         match purpose {
-            Purpose::Link(known) => return self.on_hello_reply(now, to, connection, known, reply),
+            Purpose::Link(known) => {
+                self.on_hello_reply(now, to, connection, known, reply);
+                return self.try_adopt(now, self.meant_cluster());
+            }
             Purpose::Stop => self.back_off(now, to),
             Purpose::Members => {
                 self.on_members_reply(now, to, address, reply, now.saturating_sub(started_at))
@@ -487,15 +507,14 @@ impl Network {
             return is_ours;
         }
         self.adoption.learn_members(reported);
-        let newest = self.adoption.rosters_of(reported.cluster).unwrap_or(&reported.rosters);
-        self.membership.set_candidates(&self.file, &newest.now);
-        self.follow_members(now);
-        // Acceptors that were no quorum of an older roster may be a quorum of this one.
-        if let Some(Verdict::Adopted(cluster, rosters)) =
-            reported.cluster.map(|id| self.adoption.try_adopt(id))
-        {
-            self.on_adopted(now, cluster, rosters);
+        Profile::of(reported).into_iter().for_each(|cluster| self.neighbours.describe(cluster));
+        if self.meant_cluster().zip(reported.cluster).is_none_or(|(meant, found)| meant == found) {
+            let newest = self.adoption.rosters_of(reported.cluster).unwrap_or(&reported.rosters);
+            self.membership.set_candidates(&self.file, &newest.now);
+            self.follow_members(now);
         }
+        // Acceptors that were no quorum of an older roster may be a quorum of this one.
+        self.try_adopt(now, reported.cluster);
         false
     }
 
@@ -562,6 +581,13 @@ impl Network {
         number > self.adoption.rosters_of(cluster).unwrap_or(self.membership.rosters()).now.number
     }
 
+    /// Asks every known address for its roster soon.
+    #[doc(hidden)]
+    pub fn look_around(&mut self, now: Duration) {
+        self.membership.suspect_stale();
+        self.wake_by(now);
+    }
+
     /// Asks every known address for its roster, if this process may have missed a reconfiguration.
     /// Otherwise asks only the nodes whose hello is overdue: a reply cuts that short.
     fn discover_members(&mut self, now: Duration) {
@@ -583,11 +609,12 @@ impl Network {
     }
 
     /// Whether the roster could change without this process learning of it. An acceptor learns of
-    /// it as long as any peer is connected, and one without a cluster waits for its operator. Other
+    /// it as long as a daemon is connected, and one without a cluster waits for its operator. Other
     /// roles learn of it from a quorum of acceptors, one of which has voted for the next roster.
     fn is_isolated(&self) -> bool {
         if let NodeId::Acceptor(_) = self.node {
-            return self.durable_identity.cluster.is_some() && self.connections() == 0;
+            return self.durable_identity.cluster.is_some()
+                && self.peers.nodes().all(|peer| matches!(peer, NodeId::Client(_)));
         }
         let quorums = &self.membership.rosters().now.quorums;
         quorums.acceptors().filter(|acceptor| self.is_connected((*acceptor).into())).count()
@@ -605,8 +632,19 @@ impl Network {
         let Ok(Greeting::Rosters(reported)) = reply else {
             return self.on_members_fetched(now, to, address, Err(failure_reason(reply)));
         };
-        if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) {
-            self.learn_members(now, &reported);
+        let own = self.own_cluster();
+        let met = own
+            .zip(Profile::of(&reported))
+            .map(|(own, other)| relation(&Profile::new(own), &other, self.is_current_address(&address)));
+        match met {
+            Some(Relation::Successor) => self
+                .notifications
+                .extend(own.and_then(|own| reported.supersedes(own)).map(Notification::Halt)),
+            Some(Relation::Twin | Relation::Stranger) if self.identity().cluster.is_some() => {}
+            _ if reported.rosters.now.is_known() && !self.defers_removal(now, to, &reported) => {
+                self.learn_members(now, &reported);
+            }
+            _ => {}
         }
         self.on_members_fetched(now, to, address, Ok(took));
     }

@@ -21,6 +21,7 @@
 //! make sure that nothing is sent before it is on disk ([`role::Effects`]). It contains neither the
 //! roles' logic nor sockets.
 
+mod attachment;
 mod backoff;
 pub mod cluster;
 mod codec;
@@ -30,6 +31,7 @@ mod control;
 pub mod fair_scheduling;
 mod handover;
 mod health;
+mod identity;
 pub mod ids;
 mod keys;
 mod limits;
@@ -62,6 +64,8 @@ pub use control::{ControlEvent, Receipt};
 pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
+#[doc(hidden)]
+pub use identity::{ClusterName, DISPLACED, Introduction, Layout, Profile, Relation, Sightings, relation};
 pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,

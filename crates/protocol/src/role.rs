@@ -14,6 +14,7 @@ pub use crate::compat::in_role::*;
 use crate::control::{Control, StallReport};
 use crate::fair_scheduling::CallerId;
 use crate::handover::Pace;
+use crate::identity::Profile;
 use crate::ids::{ClientId, ClusterId, NodeId, Slot};
 use crate::membership::disk_positions::DiskPositions;
 use crate::membership::placement::Placement;
@@ -146,6 +147,12 @@ pub trait Role {
 
     /// The rosters that this role knows. The host dials their members, and admits them.
     fn rosters(&self) -> &Rosters;
+
+    /// At its start: the cluster to which its data belongs, with the roster if it has that (S13).
+    #[doc(hidden)]
+    fn stored_cluster(&self) -> Option<Profile> {
+        Profile::of(&Members { cluster: self.standing().cluster, rosters: self.rosters().clone() })
+    }
 
     /// The members that this role knew before its restart. The host dials them too, in case the
     /// cluster file is outdated.

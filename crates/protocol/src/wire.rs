@@ -21,6 +21,7 @@ pub use crate::codec::{
 use crate::command::Command;
 pub use crate::compat::in_wire::*;
 use crate::control::Control;
+use crate::identity::Introduction;
 use crate::ids::NodeId;
 use crate::message::Message;
 use crate::trace::events::TraceMessage;
@@ -246,6 +247,21 @@ pub fn encode_greeting_to(to: NodeId, greeting: &Greeting, out: &mut Vec<u8>) {
     }
 }
 
+/// Lets an introduction follow the greeting in the frame at `start`, which is the last one.
+#[doc(hidden)]
+pub fn append_introduction(introduction: &Introduction, out: &mut Vec<u8>, start: usize) {
+    encode(introduction, out);
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+}
+
+/// The introduction in the body of a greeting's frame, if it has one.
+#[doc(hidden)]
+pub fn introduction_of_greeting(body: &[u8]) -> Option<Introduction> {
+    let (_, bytes) = release::split_versions(body).ok()?;
+    codec::decode_prefix::<(Greeting, Introduction)>(bytes).ok().map(|((_, introduction), _)| introduction)
+}
+
 /// The node that the body of a greeting's frame is meant for, if it says so.
 #[doc(hidden)]
 pub fn addressee_of_greeting(body: &[u8]) -> Option<NodeId> {
@@ -266,7 +282,7 @@ pub fn decode_greeting(body: &[u8]) -> Result<(Greeting, Release), WireError> {
     let greeting =
         decode_from(bytes, release).or_else(|error| match decode_head::<(Greeting, NodeId)>(bytes) {
             Ok((ask @ Greeting::AskRosters { .. }, _addressee)) => Ok(ask),
-            Ok(_) | Err(_) => Err(error),
+            Ok(_) | Err(_) => decode_head::<(Greeting, Introduction)>(bytes).map(|(it, _)| it).or(Err(error)),
         })?;
     Ok((greeting, release))
 }

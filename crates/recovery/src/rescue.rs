@@ -97,6 +97,14 @@ impl Rescue {
         })
     }
 
+    /// The old cluster's id, if it still has a quorum and its keys at the addresses of `old`.
+    #[doc(hidden)]
+    pub async fn still_serving(&self, old: &Cluster) -> Option<ClusterId> {
+        let groups = running::survey(old).await.0;
+        let mut healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
+        healthy.find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
+    }
+
     /// Checks that no process of the new cluster runs with old data. Changes nothing.
     ///
     /// # Errors

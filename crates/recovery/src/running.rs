@@ -133,7 +133,8 @@ pub(crate) async fn survey(file: &Cluster) -> (Vec<Group>, Silent) {
     let (mut found, mut silent) = (BTreeMap::new(), Silent::new());
     let mut files = vec![file.clone(), membership::current_cluster(file).await];
     files.dedup_by(|current, file| current.nodes().eq(file.nodes()));
-    for file in files {
+    // A recovery must see every cluster.
+    for file in files.iter().map(|file| file.with_attachment(None)) {
         for (node, reply) in StatusPoller::members_and_observers(&file, TIMEOUT).once(ask).await {
             let place = (node, file.address(node).unwrap_or_default().to_string());
             match reply {

@@ -94,7 +94,8 @@ fn main() -> ExitCode {
             );
             return Err(Failure::configuration(text).into());
         }
-        let _claim = if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster()?) } else { None };
+        let _claim =
+            if flags.cluster.cluster.is_none() { Some(flags.use_local_cluster().await?) } else { None };
         composition::serve(flags.plan()?, stop_request(flags.lifeline)?).await
     })
 }
@@ -102,7 +103,7 @@ fn main() -> ExitCode {
 impl Flags {
     /// Writes the file of a cluster on loopback. The `synod` command finds it while the result
     /// lives.
-    fn use_local_cluster(&mut self) -> Result<File> {
+    async fn use_local_cluster(&mut self) -> Result<File> {
         // These flags show that a cluster file was meant, and forgotten.
         if self.selection.names_roles()
             || self.new_cluster
@@ -130,6 +131,12 @@ impl Flags {
                 tables((1, 1, 1), |_| address.clone())
             );
             Cluster::parse(&text, &[]).map_err(Failure::configuration)?;
+            // The file outlasts this start, and must not name another cluster's ports.
+            let listen = self.selection.listen().unwrap_or(LOCAL_ADDRESS);
+            composition::check_port(listen, "--listen").await?;
+            for gateway in gateways.iter().filter(|gateway| !gateway.contains("://")) {
+                composition::check_port(gateway, "--gateway").await?;
+            }
             let new = file.with_extension("new");
             let written = std::fs::write(&new, text).and_then(|()| File::open(&new)?.sync_all());
             written

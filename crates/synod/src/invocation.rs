@@ -45,6 +45,7 @@ impl Invocation {
         file: Option<PathBuf>,
         deadline: Duration,
     ) -> Invocation {
+        let cluster = synod_link::affiliated(&cluster);
         Invocation { cluster, settings, file, deadline, client: OnceCell::new(), source: Source::Arguments }
     }
 

@@ -62,7 +62,8 @@ impl Live {
     /// Watches a cluster. To be called inside a tokio runtime.
     pub fn new(cluster: Cluster, owned: Option<Supervisor>) -> Live {
         let owned = owned.map(|session| Owned { session, allowed: Mutex::new(None) });
-        Live { watch: Monitor::start(cluster.clone()), cluster, owned }
+        let watch = Monitor::start(cluster);
+        Live { cluster: watch.polled().clone(), watch, owned }
     }
 
     pub(crate) fn frame(&self) -> Frame {

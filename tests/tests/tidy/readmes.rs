@@ -26,7 +26,7 @@ fn safety_rules_are_tested(files: &Files) -> Vec<String> {
         }
     }
     let mut complaints = Vec::new();
-    for rule in 1..=12 {
+    for rule in 1..=13 {
         if !page.lines().any(|line| line.starts_with(&format!("| S{rule} |"))) {
             complaints.push(format!("tests/README.md: no line for S{rule}: what it says, and who holds it"));
         }
@@ -40,8 +40,9 @@ fn safety_rules_are_tested(files: &Files) -> Vec<String> {
 #[test]
 fn every_safety_rule_has_a_line_and_a_test() {
     let page: String =
-        (1..=12).filter(|rule| *rule != 7).map(|rule| format!("| S{rule} | rule |\n")).collect();
-    let tests: String = (2..=9).map(|rule| format!("#[test]\nfn s{rule}_holds() {{}}\n")).collect();
+        (1..=13).filter(|rule| *rule != 7).map(|rule| format!("| S{rule} | rule |\n")).collect();
+    let tests: String =
+        (2..=9).chain([13]).map(|rule| format!("#[test]\nfn s{rule}_holds() {{}}\n")).collect();
     let tests = format!(
         "//! Tests.\n{tests}#[tokio::test(flavor = \"x\")]\nasync fn s10_holds() {{}}\n#[test]\nfn s11_holds() {{}}\n\
          // fn s1_is_only_spoken_of()\nfn s12_is_no_test() {{}}"

@@ -5,6 +5,7 @@ mod earlier;
 mod etcds;
 mod from_file;
 mod member_calls;
+mod neighbours;
 
 use std::time::Duration;
 

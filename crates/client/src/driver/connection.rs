@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use synod_link::host;
-use synod_link::{Frame, FrameReader, Outbox, Received};
+use synod_link::{Affiliation, Frame, FrameReader, Outbox, Received};
 use synod_protocol::Receipt;
 use synod_protocol::message::ToClient;
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, NodeId, Revision};
+use synod_protocol::{Backoff, ClientId, Cluster, ClusterId, Control, Layout, NodeId, Profile, Revision};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+
+use crate::session::NO_CLUSTER;
 
 /// After so many bytes of replies, the reader lets their callers take them. The queue's bound alone
 /// would let large replies pile up (I14).
@@ -19,7 +21,7 @@ const TURN_BYTES: usize = 512 << 10;
 /// What the task of a connection reports to the driver.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The peer belongs to this cluster. This comes before `Up` if the peer knows it by then.
+    /// The peer belongs to this cluster. Only of an older release may this come after `Up`.
     Cluster(ClusterId),
     Up(Outbox),
     Message(ToClient),
@@ -60,22 +62,36 @@ pub(super) async fn connect(
     let own_id = ClientId(host::random());
     let timeout = Duration::from_millis(cluster.tuning.hello_timeout_ms);
     let why = match synod_link::dial_member(&configured, &cluster, (own_id, node), timeout).await {
+        // It may enter any cluster later on.
+        Ok((link, _)) if link.reader.introduction().is_some_and(|it| it.cluster.is_none()) => {
+            let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
+            NO_CLUSTER.into()
+        }
         Ok((link, address)) => {
-            if link.hello.known.0 > cluster.members {
+            let theirs = link.profile().map(|profile| profile.id);
+            // The file's number may be of a cluster that has been recovered since.
+            let is_stale = link
+                .reader
+                .introduction()
+                .map_or(link.hello.known.0 > cluster.members, |it| it.layout != Layout::of(cluster.nodes()));
+            if is_stale {
                 let _gone = events.send((node, connection_id, Event::StaleRoster)).await;
             }
-            if let Some(id) = link.hello.standing.cluster {
+            if let Some(id) = theirs {
                 let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
             }
             let _gone = events.send((node, connection_id, Event::Up(link.outbox))).await;
             // Dropping the set aborts its task when this one ends.
             let mut identity_task = JoinSet::new();
-            if link.hello.standing.cluster.is_none() {
+            if theirs.is_none() {
                 let addresses =
                     Arc::clone(if cluster.address(node) == Some(address) { &cluster } else { &configured });
                 let events = events.clone();
                 identity_task.spawn(host::inherit(async move {
                     let id = await_cluster_id(&addresses, own_id, node, timeout).await;
+                    Affiliation::of(&addresses)
+                        .filter(|it| !it.is_of_server())
+                        .inspect(|it| it.bind(&Profile::new(id)));
                     let _gone = events.send((node, connection_id, Event::Cluster(id))).await;
                 }));
             }

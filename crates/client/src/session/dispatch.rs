@@ -69,11 +69,6 @@ impl<T> Session<T> {
         self.queries.postpone_retries(until);
     }
 
-    /// Whether the connection to `node` only serves to compare it with the attached learner.
-    pub(crate) fn is_rival(&self, node: NodeId) -> bool {
-        self.router.is_rival(node)
-    }
-
     /// Reports whether none of the peers that have answered knows its cluster.
     pub(crate) fn set_cluster_unknown(&mut self, is_unknown: bool) {
         self.router.set_cluster_unknown(is_unknown);

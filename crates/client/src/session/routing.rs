@@ -10,7 +10,7 @@
 //! peers, it returns a [`Failover`] that says what must be sent again.
 
 mod attached_learner;
-mod diagnosis;
+pub(super) mod diagnosis;
 mod latency_probe;
 mod leader;
 mod links;

@@ -85,7 +85,13 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
         let connection = ConnectionId::inbound(0);
         transport.on_greeted(connection, Some(address), greeting.into(), caller.into());
         let greeting = Greeting::Hello(Hello::new(A1, CLIENT, &net.cluster)).into();
-        transport.execute(HostCommand::Welcome { connection, greeting });
+        transport.execute(HostCommand::Welcome { connection, greeting }, |_| synod_protocol::Introduction {
+            name: synod_protocol::ClusterName::new("", None),
+            cluster: None,
+            layout: synod_protocol::Layout::of(std::iter::empty()),
+            has_quorum: false,
+            lists_receiver: false,
+        });
     };
     let mut client = tokio::join!(net.call(net.hello_of(CLIENT, None), A1), welcome).0.unwrap();
     // The last message is larger than the whole budget, and is handled alone.

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use synod_link::host;
 use synod_link::{Frame, FrameReader, LinkError, Received};
 use synod_process::HostEvent;
-use synod_protocol::Cluster;
 use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::handshake::Greeting;
 use synod_protocol::wire::Payload;
+use synod_protocol::{Cluster, Introduction};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tracing::warn;
@@ -57,10 +57,11 @@ pub(crate) async fn dial<M>(
     cluster: Arc<Cluster>,
     (to, connection): Peer,
     address: String,
-    greeting: Box<Greeting>,
+    (greeting, introduction): (Box<Greeting>, Option<Introduction>),
     inputs: InboxSender<M>,
 ) {
-    let called = synod_link::send_greeting(&cluster, to, &address, &greeting).await;
+    let called =
+        synod_link::send_introduced(&cluster, Some(to), &address, (&greeting, introduction.as_ref())).await;
     if let (Greeting::Stop(..), Err(error)) = (&*greeting, &called) {
         warn!(peer = %to, %error, "cannot send the stop order; retrying");
     }

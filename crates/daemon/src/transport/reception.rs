@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello};
-use synod_protocol::{Cluster, NodeId};
+use synod_protocol::{Cluster, Introduction, NodeId};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Reception {
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
     probes: Probes,
-    hellos: broadcast::Sender<Hello>,
+    hellos: broadcast::Sender<(Hello, Option<Introduction>)>,
 }
 
 impl Reception {
@@ -52,13 +52,14 @@ impl Reception {
         &self.probes
     }
 
-    pub(crate) fn hellos(&self) -> broadcast::Receiver<Hello> {
+    pub(crate) fn hellos(&self) -> broadcast::Receiver<(Hello, Option<Introduction>)> {
         self.hellos.subscribe()
     }
 
-    fn on_hello(&self, hello: &Hello) {
-        if !matches!(hello.from, NodeId::Client(_)) {
-            let _may_have_no_subscriber = self.hellos.send(hello.clone());
+    fn on_hello(&self, hello: &Hello, introduction: Option<&Introduction>) {
+        let has_cluster = hello.standing.cluster.or(introduction.and_then(|it| it.cluster)).is_some();
+        if has_cluster && !matches!(hello.from, NodeId::Client(_)) {
+            let _may_have_no_subscriber = self.hellos.send((hello.clone(), introduction.cloned()));
         }
     }
 
@@ -145,7 +146,7 @@ impl Reception {
         match accepted {
             Accepted::Greeted(greeting, caller) => {
                 if let Greeting::Hello(hello) = &greeting {
-                    self.on_hello(hello);
+                    self.on_hello(hello, caller.introduction());
                 }
                 let waiting = disk_waits().get(&node).cloned();
                 if waiting.is_some() || role.loaded().await.is_none() {
@@ -181,7 +182,9 @@ impl Reception {
                 debug!(%error, "a peer disconnected during the handshake");
             }
             Err(error) => {
-                error.hello_of_unlisted_host().inspect(|hello| self.on_hello(hello));
+                error
+                    .hello_of_unlisted_host()
+                    .inspect(|(hello, introduction)| self.on_hello(hello, *introduction));
                 role.chore(Chore::Refused(error.to_string()));
             }
         }

@@ -7,12 +7,14 @@ use synod_operator::StatusPoller;
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, Slot, wire};
+use synod_protocol::{Cluster, Profile, Roster, Slot, wire};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::twin::Calls;
+
 /// How long a process may take to reply.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged, and the time between two such lines.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,8 +52,17 @@ impl Waiting {
     }
 }
 
+/// Whether [`form_new_cluster`] has made `own`: its id then follows from its name and its founders.
+/// Those are in its roster, or else in the `file` of its first day.
+pub(super) fn is_unattended(file: &Cluster, own: &Profile) -> bool {
+    let mut disks = own.rosters.now.disks.clone();
+    disks.retain(|id, _| file.acceptors.contains_key(id));
+    let is_first = |roster: &Roster| roster.cluster(wire::hash_of(&file.name), &file.limits) == own.id;
+    is_first(&own.rosters.now) || is_first(&Roster::first(file, disks))
+}
+
 /// Forms the cluster, unless it exists.
-pub(crate) async fn form_new_cluster(cluster: &Cluster, settings: &Settings) {
+pub(crate) async fn form_new_cluster(cluster: &Cluster, settings: &Settings, mut calls: Calls<'_>) {
     let formation = UnattendedFormation { formation: wire::hash_of(&cluster.name), ..Default::default() };
     let mut waiting = Waiting::begin();
     let mut exists = false;
@@ -77,6 +88,13 @@ pub(crate) async fn form_new_cluster(cluster: &Cluster, settings: &Settings) {
                 );
             }
             return;
+        }
+        if !exists
+            && !is_unfinished
+            && let Some(why) = calls.objection().await
+        {
+            waiting.pause(format!("{why}. Give it its own directory back, or run `synod admin change --replace` for its acceptor, with a current cluster file. To begin anew, stop the other members")).await;
+            continue;
         }
         let step = if exists && !is_unfinished { Ok(None) } else { formation.step(cluster, settings).await };
         match step {

@@ -11,7 +11,7 @@ use synod_link::host;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{ClientId, Cluster};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
@@ -52,7 +52,7 @@ pub(super) async fn find_own_entry(config: &MemberConfig, path: &Path) -> Result
     synod_link::certificate_expiry(&file, ClientId(0).into())?;
     let mut waiting = Waiting::begin();
     loop {
-        let (seed, known) = match timeout(TIMEOUT, settled_list(&file, &others)).await {
+        let (seed, known) = match timeout(TIMEOUT, settled_list(&file, &others, &own_urls)).await {
             Ok(Ok(found)) => found,
             failed => {
                 let why = failed
@@ -101,14 +101,15 @@ fn announced_number(list: &MemberList, name: &str, urls: &[String]) -> Result<u1
     }
 }
 
-/// The address of the first of these members that answers, and its cluster's list.
-async fn settled_list(file: &Cluster, members: &[Entry]) -> Result<(String, Known)> {
+/// The address of the first of these members that answers, and its cluster's list. A cluster that
+/// expects no member at `own_urls` comes last: it may have a dead member's address (S13).
+async fn settled_list(file: &Cluster, members: &[Entry], own_urls: &[String]) -> Result<(String, Known)> {
     // A member of release 0.1.1 doesn't listen at its peer URL.
     let urls = members.iter().map(|member| &member.peer_urls[0]);
     let earlier =
         urls.clone().filter(|url| is_loopback(address(url))).map(|url| legacy::addresses(url)[0].clone());
     let seeds = BTreeSet::from_iter(urls.map(|url| address(url).to_string()).chain(earlier));
-    let asked = Vec::from_iter(seeds.iter().map(|seed| Box::pin(ask(file, seed))));
+    let asked = Vec::from_iter(seeds.iter().map(|seed| Box::pin(ask(file, seed, own_urls))));
     let ((seed, reported), _) = select_ok(asked).await?;
     let registry = Registry::new(file.with_rosters(&reported.rosters, None), 0, Known::default(), 0);
     registry.adopt(&reported);
@@ -116,9 +117,14 @@ async fn settled_list(file: &Cluster, members: &[Entry]) -> Result<(String, Know
     Ok((seed, registry.known()))
 }
 
-async fn ask(file: &Cluster, seed: &str) -> Result<(String, Members)> {
+async fn ask(file: &Cluster, seed: &str, own_urls: &[String]) -> Result<(String, Members)> {
+    let began = Instant::now();
     let reported = synod_link::members_at(file, seed, ClientId(host::random()))
         .await
         .with_context(|| seed.to_string())?;
-    Ok((seed.into(), reported.with_context(|| format!("{seed} is in no cluster yet"))?))
+    let reported = reported.with_context(|| format!("{seed} is in no cluster yet"))?;
+    if MemberList::of(&reported.rosters.now).unwrap_or_default().at(own_urls).all(|own| own.is_admitted) {
+        sleep_until(synod_link::last_call(began)).await;
+    }
+    Ok((seed.into(), reported))
 }

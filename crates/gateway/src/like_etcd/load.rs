@@ -215,7 +215,7 @@ async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>>
         Source::Snapshot(restored) => (restored.database.clone(), None),
         Source::OwnState(old) => (roles.home.path.join(RESCUE_FILE), old.record.known.cluster),
     };
-    let Formed::With(members) = roles.form(replaces).await? else {
+    let Formed::With(members) = roles.form(replaces, None).await? else {
         bail!(
             "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed: stop all \
              members, restore the same snapshot on each, and start them again"
@@ -228,7 +228,7 @@ async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>>
     let mut waiting = Waiting::begin();
     while !is_loaded(&roles.cluster, LearnerId(record.number)).await {
         if has_to_send {
-            has_to_send = !still_starting(send(&roles.cluster, &file)).await?;
+            has_to_send = !still_starting(send(roles.server.own_cluster(), &file)).await?;
         }
         synod_console::still_starting();
         waiting.pause(format!("{} loads the cluster", record.known.list.members[0].name)).await;

@@ -5,21 +5,22 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use synod_daemon::RolePort;
-use synod_link::host;
+use synod_daemon::{Failure, RolePort};
+use synod_link::{Affiliation, host};
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_operator::rpc;
 use synod_protocol::cluster::{Settings, is_loopback};
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, ProposerId};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Profile, ProposerId};
 use tokio::time::sleep;
 
 use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
 use super::home::Home;
+use super::join::how_to_replace;
 use super::plan;
-use crate::composition::{Composition, Waiting, open_port};
+use crate::composition::{Calls, Composition, Waiting, open_port};
 use crate::member_list::MemberList;
 use crate::settings::{address, is_connectable, socket_path};
 
@@ -76,8 +77,15 @@ impl MemberRoles {
             .context("the peer certificates can't be used")?;
         home.save(&security)?;
         synod_daemon::warn_of_settings(&cluster, &settings, &[]);
-        let server =
-            Composition::new(&cluster, &settings, ports, &config.gateway.host_whitelist, config.engine);
+        let affiliation = Affiliation::of_server(&cluster, Some(home.record.known.list.cluster_id));
+        home.record.known.cluster.inspect(|id| affiliation.bind(&Profile::new(*id)));
+        let server = Composition::new(
+            &affiliation.attached_to(&cluster),
+            &settings,
+            ports,
+            &config.gateway.host_whitelist,
+            config.engine,
+        );
         server.roles().admit_hosts_of(everybody);
         let roles = MemberRoles { server, home, security, cluster, settings };
         roles.start_role(AcceptorId);
@@ -92,7 +100,12 @@ impl MemberRoles {
 
     /// Forms the cluster with the other members. Each prepares its own acceptor, so they must agree
     /// on members, token and snapshot. The cluster that it `replaces` stops when it meets this one.
-    pub(super) async fn form(&self, replaces: Option<ClusterId>) -> Result<Formed> {
+    /// With `calls`, it forms no twin of a cluster that calls.
+    pub(super) async fn form(
+        &self,
+        replaces: Option<ClusterId>,
+        mut calls: Option<Calls<'_>>,
+    ) -> Result<Formed> {
         let MemberRoles { cluster, home: Home { record, .. }, .. } = self;
         let own = AcceptorId(record.number);
         let formation = UnattendedFormation {
@@ -111,6 +124,7 @@ impl MemberRoles {
             if let Ok(Formation::Open { .. }) = state {
                 acceptors.acceptors.retain(|id, _| *id == own);
             }
+            let has_begun = state.as_ref().is_ok_and(|state| state.disk().is_some());
             match (state, synod_link::discover_members(&acceptors, client, REPLY_TIMEOUT).await) {
                 (Ok(Formation::Open { .. }), Some(members)) => return Ok(Formed::With(members)),
                 (Ok(state), Some(members))
@@ -119,6 +133,21 @@ impl MemberRoles {
                     return Ok(Formed::Without(members));
                 }
                 _ => {}
+            }
+            if !has_begun
+                && let Some(calls) = &mut calls
+                && let Some(why) = calls.objection().await
+            {
+                let why = format!(
+                    "{why}. Give it its own directory back, or {}. To begin anew, stop the other members first",
+                    how_to_replace(record.own())
+                );
+                if record.is_sole_voter() {
+                    return Err(Failure::data(why).into());
+                }
+                // Another founder may still tell of the cluster.
+                waiting.pause(why).await;
+                continue;
             }
             match formation.step(cluster, &self.settings).await {
                 Err(FormError::Mixed(_)) => {

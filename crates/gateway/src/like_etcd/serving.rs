@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use synod_client::{Client, Consistency, Options};
 use synod_daemon::Failure;
-use synod_link::{check_gateway_credentials, host};
-use synod_protocol::{Cluster, LearnerId, ProposerId};
+use synod_link::{Affiliation, check_gateway_credentials, host};
+use synod_protocol::{Cluster, LearnerId, Profile, ProposerId};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
@@ -22,7 +22,7 @@ use super::join::how_to_replace;
 use super::legacy::FORMING_FILE;
 use super::roles::{Formed, MemberRoles, with_announced};
 use super::{plan, sole_voter};
-use crate::composition::{Waiting, announce, form_new_cluster};
+use crate::composition::{Calls, Waiting, announce, form_new_cluster, listening_time};
 use crate::error::EtcdError;
 use crate::member_list::{Change, Entry, MemberList, Registry, change};
 use crate::server::Server;
@@ -81,7 +81,8 @@ pub(super) async fn serve(
     }
     let roles = MemberRoles::start(config, home).await?;
     let Record { number, known, .. } = roles.home.record.clone();
-    let registry = Arc::new(Registry::new(roles.cluster.clone(), number, known, config.max_learners));
+    let registry =
+        Arc::new(Registry::new(roles.server.own_cluster().clone(), number, known, config.max_learners));
     let member = Member { config, roles: &roles, registry, saved: Mutex::new(roles.home.clone()) };
     let mut ended = roles.server.run(member.run(), stop).await.map(drop);
     // A removed member's roles may end before it has seen the new list.
@@ -102,17 +103,17 @@ struct Member<'a> {
 impl Member<'_> {
     async fn run(&self) -> Result<Infallible> {
         let MemberRoles { server, cluster, home, .. } = self.roles;
-        let mut hellos = server.roles().hellos();
-        let mut listening = sole_voter::listening_time(self.config, &home.record, cluster);
-        if self.registry.known().cluster.is_none() && !home.is_legacy {
-            if !listening.is_zero() {
-                sole_voter::check_new(&mut hellos, &home.record, std::mem::take(&mut listening)).await?;
-            }
-            self.form().await?;
+        let calls = Calls::listen(server);
+        let can_be_dialed = sole_voter::can_be_dialed(self.config);
+        let is_new = self.registry.known().cluster.is_none() && !home.is_legacy;
+        if is_new {
+            self.form(can_be_dialed.then(|| Calls::listen(server))).await?;
         }
+        let is_unattended = home.record.formation != 0 && home.record.source.is_none();
+        let remedy = how_to_replace(home.record.own());
         let serve = async {
-            if !listening.is_zero() {
-                sleep(listening).await;
+            if can_be_dialed && home.record.is_sole_voter() && !is_new {
+                sleep(listening_time(cluster)).await;
                 // A caller's roster is compared with the acceptor's.
                 let _or_damaged = timeout(LEADER_WAIT, self.registry.settled()).await;
             }
@@ -120,7 +121,8 @@ impl Member<'_> {
         };
         tokio::select! {
             biased;
-            () = sole_voter::until_outdated(&mut hellos, &self.registry) => {}
+            () = sole_voter::until_outdated(calls, &self.registry) => {}
+            twin = Calls::listen(server).until_twin(|_| is_unattended, &remedy) => return Err(twin.into()),
             failed = serve => return failed,
         }
         self.update(|record| record.is_outdated = true).await?;
@@ -132,7 +134,12 @@ impl Member<'_> {
         let loaded = async {
             self.roles.server.roles().loaded().await;
             if self.roles.home.path.join(FORMING_FILE).exists() {
-                form_new_cluster(&self.roles.cluster, &self.roles.settings).await;
+                form_new_cluster(
+                    &self.roles.cluster,
+                    &self.roles.settings,
+                    Calls::listen(&self.roles.server),
+                )
+                .await;
                 std::fs::remove_file(self.roles.home.path.join(FORMING_FILE))?;
             }
             Ok(())
@@ -140,8 +147,8 @@ impl Member<'_> {
         tokio::try_join!(biased; self.follow(), loaded, self.serve_clients()).map(|(never, ..)| never)
     }
 
-    async fn form(&self) -> Result<()> {
-        let members = match self.roles.form(None).await? {
+    async fn form(&self, calls: Option<Calls<'_>>) -> Result<()> {
+        let members = match self.roles.form(None, calls).await? {
             Formed::With(members) => members,
             Formed::Without(members) => {
                 let record = &self.roles.home.record;
@@ -161,6 +168,8 @@ impl Member<'_> {
                 members
             }
         };
+        Profile::of(&members)
+            .inspect(|own| Affiliation::of_or_new(self.roles.server.own_cluster()).bind(own));
         self.registry.adopt(&members);
         self.update(|record| record.known = self.registry.known()).await
     }
@@ -257,18 +266,13 @@ impl Member<'_> {
             self.insist(&Change::Admit(own.id)).await;
             info!("this member is admitted, and votes");
         }
-        // All other members may leave while this one runs. Its own learner then leads clients to
-        // the new ones.
-        let mut seeds = Cluster { members: 0, ..cluster.clone() };
-        seeds.learners.append(&mut seeds.observers);
-        let cluster = if cluster.observers.is_empty() { cluster } else { &seeds };
-        let client =
-            Client::connect(cluster.clone(), Options { deadline: REQUEST_TIMEOUT }).leaving_idle_sessions();
+        let client = Client::connect(server.own_cluster().clone(), Options { deadline: REQUEST_TIMEOUT })
+            .leaving_idle_sessions();
         let mut served = Box::pin(self.wait_until_served(&client));
         let is_served = timeout(LEADER_WAIT, &mut served).await.is_ok();
         let ports = plan::ports(&self.config.flags, cluster, &home.path.join(CLIENT_TLS_DIR))?;
         let registry = Some(Arc::clone(&self.registry));
-        let gateway = server.open_gateway(cluster, ports, self.config.gateway.clone(), registry).await?;
+        let gateway = server.open_gateway(ports, self.config.gateway.clone(), registry).await?;
         own.publish(gateway.membership().card());
         self.registry.learn_from([gateway.membership().card().clone()].into_iter());
         let publish = Change::Publish(own);

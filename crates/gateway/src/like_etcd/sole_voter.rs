@@ -1,63 +1,28 @@
 //! A member that takes itself for the only voter may have forgotten that its cluster has grown: its
-//! directory is empty and its flags are those of the first day, or it is a copy from that time.
+//! directory is a copy from before that.
 //!
 //! It would be a quorum of its own, so no other process could stop it (S12). But the other members
 //! keep dialing it. So it listens for them before it leads, and goes on listening afterwards.
 
-use std::time::Duration;
-
-use anyhow::Result;
 use synod_daemon::Failure;
-use synod_protocol::Cluster;
-use synod_protocol::transport::handshake::Hello;
-use tokio::sync::broadcast::Receiver;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::time::timeout;
 
 use super::config::MemberConfig;
 use super::home::Record;
 use super::join::how_to_replace;
+use crate::composition::Calls;
 use crate::member_list::Registry;
 use crate::settings::is_connectable;
 
-/// How long this member listens before it leads: longer than a peer pauses between two attempts.
-pub(super) fn listening_time(config: &MemberConfig, record: &Record, cluster: &Cluster) -> Duration {
-    let can_be_dialed = config.gateway.peer_urls.iter().any(|url| is_connectable(url));
-    if record.is_sole_voter() && can_be_dialed {
-        Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2)
-    } else {
-        Duration::ZERO
-    }
-}
-
-/// The next hello of a process that belongs to a cluster.
-async fn next_member(hellos: &mut Receiver<Hello>) -> Hello {
-    loop {
-        match hellos.recv().await {
-            Ok(hello) if hello.standing.cluster.is_some() => return hello,
-            Ok(_) | Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => std::future::pending().await,
-        }
-    }
-}
-
-/// Fails if a cluster calls within this time at the address at which a new one is to be formed.
-pub(super) async fn check_new(hellos: &mut Receiver<Hello>, record: &Record, time: Duration) -> Result<()> {
-    let Ok(hello) = timeout(time, next_member(hellos)).await else { return Ok(()) };
-    let text = format!(
-        "{} of a running cluster calls this member as one of its own, and this data directory is empty; no second cluster was \
-         formed. Give it its own directory back, or {}. To begin anew, stop the other members first",
-        hello.from,
-        how_to_replace(record.own())
-    );
-    Err(Failure::data(text).into())
+/// Whether others could call this member at its peer URLs, so that listening for them makes sense.
+pub(super) fn can_be_dialed(config: &MemberConfig) -> bool {
+    config.gateway.peer_urls.iter().any(|url| is_connectable(url))
 }
 
 /// Completes when a caller knows a roster that this member has forgotten. A sole voter has voted
 /// for each next roster, and is needed for the one after it.
-pub(super) async fn until_outdated(hellos: &mut Receiver<Hello>, registry: &Registry) {
+pub(super) async fn until_outdated(mut calls: Calls<'_>, registry: &Registry) {
     loop {
-        let hello = next_member(hellos).await;
+        let (hello, _) = calls.next().await;
         let is_forgotten = || {
             let known = registry.known();
             hello.standing.cluster == known.cluster

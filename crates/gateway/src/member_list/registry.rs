@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
-use synod_link::host;
+use synod_link::{Affiliation, host};
 use synod_operator::rpc;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
@@ -184,7 +184,9 @@ impl Registry {
         let cluster = self.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, REPLY_TIMEOUT).await.ok()?;
-        self.adopt(&reported).then_some(reported.rosters)
+        // The record of a directory of release 0.1.1 may not name its cluster yet.
+        let is_own = Affiliation::of(&cluster).is_none_or(|server| server.id() == reported.cluster);
+        (is_own && self.adopt(&reported)).then_some(reported.rosters)
     }
 
     /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own

@@ -359,9 +359,6 @@ impl ClusterPoller {
                 if let Some(members) = synod_link::discover_members(&known, id.into(), POLL_TIMEOUT).await {
                     known = synod_link::locate_members(file, &members.rosters, id, POLL_TIMEOUT).await;
                     let _polled = rosters.unbounded_send(known.clone());
-                } else {
-                    // A restored cluster may have the file's members again.
-                    known = file.clone();
                 }
                 let failure = async {
                     sleep(DISCOVERY_INTERVAL).await;
@@ -480,6 +477,10 @@ impl Polls<'_> {
 
 impl PollHandler for Polls<'_> {
     async fn poll(&self, node: NodeId, connection: &mut Connection) -> Result<(), RpcError> {
+        // It may enter another cluster, which must not get this one's signing keys (S13).
+        if connection.profile().is_none() && self.poller.reports.borrow().last_cluster.is_some() {
+            return Err(RpcError::Closed);
+        }
         loop {
             let (keys, requested) = (self.poller.keys.keys(), self.poller.poll_requested.subscribe());
             self.poll_once(node, connection).await?;

@@ -1,9 +1,9 @@
 //! The files that tell a learner's next start what its state doesn't.
 //!
-//! `members` has the roster in force, so that the learner finds its cluster even if no address of
-//! its cluster file is right any more. `stopped-cleanly` has the slot at which the learner stopped
-//! with everything saved. A learner works without either file, so a failure to write one is only
-//! logged.
+//! `members` has the cluster and its roster in force, so that the learner keeps to that cluster
+//! before its first checkpoint (S13), and finds it even if no address of its cluster file is right
+//! any more. `stopped-cleanly` has the slot at which the learner stopped with everything saved. A
+//! learner works without either file, so a failure to write one is only logged.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,9 +23,10 @@ const STOPPED_CLEANLY: &str = "stopped-cleanly";
 
 pub(crate) struct RestartFiles {
     directory: PathBuf,
-    /// The number of the newest roster that needn't be written. The first one is in every cluster
-    /// file.
+    /// The number of the newest roster that needn't be written.
     roster_number: u64,
+    /// What the file had at the start.
+    found: Option<Members>,
 }
 
 impl RestartFiles {
@@ -37,9 +38,9 @@ impl RestartFiles {
             remove_file(directory, STOPPED_CLEANLY).is_ok() && text == mark_text(learner).as_bytes()
         });
         restart.members = fs::read(directory.join(MEMBERS)).ok().and_then(|bytes| decode(&bytes));
-        let roster_number = restart.members.as_ref().map_or(1, |members| members.rosters.now.number);
+        let found = restart.members.clone();
         learner.resume(restart);
-        RestartFiles { directory: directory.into(), roster_number }
+        RestartFiles { directory: directory.into(), roster_number: 0, found }
     }
 
     /// Writes the members, if they have changed.
@@ -53,6 +54,11 @@ impl RestartFiles {
     #[cold]
     fn write_members(&mut self, members: Members) {
         self.roster_number = members.rosters.now.number;
+        if self.found.as_ref().is_some_and(|found| {
+            found.cluster == members.cluster && found.rosters.now.number >= self.roster_number
+        }) {
+            return;
+        }
         let bytes = [&wire::hash_of(&members).to_le_bytes()[..], &wire::encode_opaque(&members)].concat();
         if let Err(error) = replace_file(&self.directory, MEMBERS, &bytes) {
             warn!(%error, "can't write the file {MEMBERS}: keep the cluster file up to date");

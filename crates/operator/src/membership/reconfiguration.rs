@@ -41,6 +41,7 @@ pub async fn reconfigure(
     {
         return Err(ReconfigurationError::OtherHost(remote.address.clone()));
     }
+    let file = &synod_link::affiliated(file);
     let mut reported_number = None;
     loop {
         let membership = discover(file, rpc_timeout(timeout)).await?;

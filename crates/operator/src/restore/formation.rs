@@ -20,6 +20,7 @@ pub(super) async fn form_if_new(
     old: Option<ClusterId>,
     mut report: impl FnMut(&str),
 ) -> Result<(), LoadError> {
+    let cluster = &synod_link::unaffiliated(cluster);
     let ask = |mut connection: Connection| async move { connection.status().await };
     let poller = StatusPoller::members(cluster, STATUS_TIMEOUT);
     let (replies, members) = tokio::join!(poller.once(ask), membership::discover(cluster, DISCOVERY_TIMEOUT));

@@ -5,7 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use synod_protocol::{ClusterId, HealthReport, NodeId};
+use synod_link::Affiliation;
+use synod_protocol::{Cluster, ClusterId, HealthReport, NodeId, Profile};
+
+/// The members that count as down because another cluster has their addresses (S13), each with the
+/// reason. A proposer or learner that is merely left over from before a restore isn't among them.
+pub(super) fn taken_addresses(cluster: &Cluster, found: &[(NodeId, &Profile)]) -> BTreeMap<NodeId, String> {
+    let own = Affiliation::of_or_new(cluster);
+    let is_stranger = |other: &Profile| {
+        let has_acceptor =
+            found.iter().any(|(node, it)| it.id == other.id && matches!(node, NodeId::Acceptor(_)));
+        own.doubt().is_some()
+            || own.own().is_some_and(|own| has_acceptor || !other.may_be_called(own.name.as_ref()))
+    };
+    let strangers = found.iter().filter(|(_, other)| is_stranger(other));
+    strangers.filter_map(|(node, other)| Some((*node, own.objection_to(other)?))).collect()
+}
 
 /// The cluster that each process names in its hello.
 #[derive(Debug, Default)]

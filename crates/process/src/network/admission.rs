@@ -4,7 +4,7 @@
 //! (`callback.rs`). Its new connection replaces its older one. *Guests*, which are clients and
 //! unlisted observers, may only make requests. Each guest id can have one connection at a time, so
 //! that nobody can end another guest's connection by claiming its id. A refused caller is sent the
-//! reason, but no fact that it didn't send itself: the log here has the rest. Upholds S12.
+//! reason, but no more than anybody can ask for: the log here has the rest. Upholds S12.
 
 use std::time::Duration;
 
@@ -212,8 +212,7 @@ impl Network {
         if is_foreign || (is_unknown && self.is_newer_roster(None, hello.known.0)) {
             // The caller may have joined or moved in a reconfiguration that this process missed, or
             // its cluster may have been recovered from this one.
-            self.membership.suspect_stale();
-            self.wake_by(now);
+            self.look_around(now);
         }
         let greeting = Greeting::Refused(why).into();
         self.commands.push_back(HostCommand::Reply { connection: *connection, greeting });

@@ -1,8 +1,8 @@
 //! Cluster adoption and rollback detection: which cluster a proposer or learner belongs to, and
 //! which acceptors' disks it may trust (S12).
 //!
-//! Proposers and learners store nothing that names their cluster, so they *adopt* one: the cluster
-//! of which a Phase-1 quorum of acceptors, by its own newest roster, claims to be a part. Until
+//! Proposers and learners *adopt* the cluster that they mean (`neighbours.rs`) at each start, once
+//! a Phase-1 quorum of acceptors, by its own newest roster, claims to be a part of it. Until
 //! then they take part in nothing. It is a Phase-1 quorum because they need one for anything they
 //! do, and because two formations of the same acceptors can't both have a majority.
 //!
@@ -44,6 +44,8 @@ pub(super) struct Adoption {
     adopted: Option<ClusterId>,
     /// Until one is adopted: the newest rosters of each cluster, and the acceptors that claim it.
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
+    /// The candidates that mustn't be adopted, because this process doesn't mean them (S13).
+    barred: Vec<ClusterId>,
     /// The journal positions seen of each disk.
     seen: BTreeMap<DiskId, DiskHistory>,
     /// The highest disk positions that the role knew whenever an acceptor was dialed.
@@ -146,11 +148,16 @@ impl Adoption {
         }
     }
 
+    /// Bars the candidates that `may_adopt` refuses, and no others.
+    pub(super) fn restrict(&mut self, may_adopt: impl Fn(ClusterId) -> bool) {
+        self.barred = self.candidates.keys().copied().filter(|id| !may_adopt(*id)).collect();
+    }
+
     /// Adopts this cluster, if the acceptors that claim it are a quorum of its newest roster.
     pub(super) fn try_adopt(&mut self, cluster: ClusterId) -> Verdict {
         let Some((rosters, acceptors)) = self.candidates.get(&cluster) else { return Verdict::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();
-        if !rosters.is_phase1(&voters) {
+        if !rosters.is_phase1(&voters) || self.barred.contains(&cluster) {
             return Verdict::Waiting;
         }
         let rosters = rosters.clone();

@@ -19,7 +19,9 @@ use std::time::Duration;
 use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
-use synod_protocol::{Backoff, ClusterId, DiskPositions, NodeId, Rosters};
+use synod_protocol::{
+    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters,
+};
 use tracing::{error, info, warn};
 
 use super::adoption::EARLY_SESSION;
@@ -151,6 +153,21 @@ impl Network {
         known: DiskPositions,
         reply: Reply,
     ) {
+        let address = self.dials[&to].address.clone();
+        let stranger = self.stranger_at(to, &address);
+        if let Ok(Greeting::Refused(why)) = &reply
+            && (stranger.is_some()
+                || matches!(
+                    why,
+                    HandshakeRefusal::OtherCluster { .. } | HandshakeRefusal::Certificate { .. }
+                ))
+        {
+            // Only its roster tells a successor from a stranger.
+            self.fetch_members(now, to, address);
+            if let Some(why) = stranger {
+                return self.fail(now, to, connection, DialError::Severe(why));
+            }
+        }
         let error = match reply {
             Ok(Greeting::Hello(theirs)) => {
                 // This hello has no cluster id, since `verify_peer` compares the clusters.
@@ -183,6 +200,7 @@ impl Network {
         result: Result<Duration, String>,
     ) {
         let hello_timeout = self.hello_timeout();
+        let is_stranger = self.stranger_at(to, &address).is_some();
         let Some(dial) = self.dials.get_mut(&to) else { return };
         match (&dial.state, result) {
             (State::FetchingRoster { connection, identity, known }, result) if address == dial.address => {
@@ -192,7 +210,7 @@ impl Network {
                     Err(why) => self.fail(now, to, connection, DialError::Ordinary(why)),
                 }
             }
-            (State::Handshaking | State::BackingOff { .. }, Ok(took)) => {
+            (State::Handshaking | State::BackingOff { .. }, Ok(took)) if !is_stranger => {
                 if address != dial.address {
                     dial.next_address = Some(address);
                 }
@@ -214,6 +232,7 @@ impl Network {
         identity: NodeIdentity,
         known: &DiskPositions,
     ) {
+        self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
         let verdict = match (to, identity.cluster) {
             (NodeId::Acceptor(acceptor), _) => self.adoption.verify(acceptor, identity, known),
             (_, Some(theirs)) => return self.open_link(now, to, connection, theirs),
@@ -267,6 +286,14 @@ impl Network {
     /// The cluster is adopted: notifies the role, and then opens the links that waited for that.
     pub(super) fn on_adopted(&mut self, now: Duration, cluster: ClusterId, rosters: Rosters) {
         info!(%cluster, "a quorum of acceptors belongs to this cluster; takes part");
+        if self.neighbours.is_renamed(cluster) {
+            warn!(name = %self.neighbours.name(), "that cluster has another name than this cluster file: correct the file");
+        }
+        if self.neighbours.stored().is_some_and(|stored| stored != cluster) {
+            for client in Vec::from_iter(self.peers.nodes()) {
+                self.disconnect(now, client, "it was told of another cluster");
+            }
+        }
         for client in self.adoption.early_sessions() {
             self.disconnect(now, client, EARLY_SESSION);
         }
@@ -343,5 +370,88 @@ impl Network {
 
     fn dial_of(&mut self, to: NodeId) -> &mut Dial {
         self.dials.get_mut(&to).expect("the hellos to a node end when it is no longer dialed")
+    }
+}
+
+/// Telling this process's cluster from others (S13): see `neighbours.rs`.
+impl Network {
+    pub(crate) fn tie_to_data(&mut self, cluster: ClusterId) {
+        self.neighbours.tie_to_data(cluster);
+    }
+
+    /// A server calls this before the first step, with the cluster of its data if it has any.
+    #[doc(hidden)]
+    pub fn tie_to_server(&mut self, name: ClusterName, cluster: Option<Profile>) {
+        // An acceptor is what its own disk says.
+        let cluster = cluster.filter(|_| !matches!(self.node, NodeId::Acceptor(_)));
+        self.neighbours.tie_to_server(name, cluster.as_ref().map(|cluster| cluster.id));
+        if let Some(cluster) = cluster.filter(|cluster| cluster.rosters.now.is_known()) {
+            self.learn_members(self.started_at, &cluster.members());
+        }
+    }
+
+    /// The cluster that this process has adopted, or to which its data belongs.
+    pub(super) fn own_cluster(&self) -> Option<ClusterId> {
+        self.identity().cluster.or(self.neighbours.stored())
+    }
+
+    pub(super) fn meant_cluster(&self) -> Option<ClusterId> {
+        self.identity().cluster.or_else(|| self.neighbours.meant(&self.file).ok()?)
+    }
+
+    fn stranger_at(&self, node: NodeId, address: &str) -> Option<String> {
+        self.neighbours.stranger_at(self.meant_cluster()?, node, address)
+    }
+
+    /// The members of its current roster, or of its file if it knows no roster.
+    fn layout(&self) -> Layout {
+        let roster = &self.adoption.rosters_of(self.own_cluster()).unwrap_or(self.membership.rosters()).now;
+        if roster.is_known() {
+            Layout::of(roster.nodes().map(|(node, address)| (*node, address.as_str())))
+        } else {
+            Layout::of(self.file.nodes())
+        }
+    }
+
+    pub(super) fn is_current_address(&self, address: &str) -> bool {
+        self.membership.has_reached(address) || self.layout().has(address)
+    }
+
+    /// What follows this process's hello to the address `dialed`, or without one its reply.
+    #[doc(hidden)]
+    pub fn introduction(&self, dialed: Option<&str>) -> Introduction {
+        Introduction {
+            name: self.neighbours.name().clone(),
+            cluster: self.own_cluster(),
+            layout: self.layout(),
+            has_quorum: self.identity().cluster.is_some() && !self.is_isolated(),
+            lists_receiver: dialed.is_some_and(|address| self.is_current_address(address)),
+        }
+    }
+
+    /// The host calls this before it passes on a reply that has an introduction.
+    #[doc(hidden)]
+    pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
+        if let Some(handshake) = self.handshakes.get(connection) {
+            self.neighbours.record(handshake.to, &handshake.address, introduction.profile());
+        }
+    }
+
+    /// Adopts `cluster` if that is due. Otherwise gives up the links that wait at other clusters'
+    /// acceptors, since its own may be at further addresses.
+    pub(super) fn try_adopt(&mut self, now: Duration, cluster: Option<ClusterId>) {
+        self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
+        if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {
+            return self.on_adopted(now, cluster, rosters);
+        }
+        for to in Vec::from_iter(self.dials.keys().copied()) {
+            let dial = &self.dials[&to];
+            if let State::AwaitingAdoption { connection, .. } = dial.state
+                && let Some(why) =
+                    self.stranger_at(to, &dial.address).or_else(|| self.neighbours.meant(&self.file).err())
+            {
+                self.fail(now, to, connection, DialError::Severe(why));
+            }
+        }
     }
 }

@@ -65,6 +65,10 @@ impl Handshakes {
         Handshakes { secret, ..Handshakes::default() }
     }
 
+    pub(super) fn get(&self, connection: ConnectionId) -> Option<&Handshake> {
+        self.pending.get(&connection).map(|pending| &pending.handshake)
+    }
+
     /// Registers a handshake, and returns the id of its connection.
     pub(super) fn start(&mut self, handshake: Handshake, now: Duration, timeout: Duration) -> ConnectionId {
         self.count += 1;

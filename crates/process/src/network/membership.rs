@@ -30,6 +30,8 @@ pub(super) struct Membership {
     other: Option<Arc<Roster>>,
     /// The addresses that earlier rosters gave to members that haven't answered at their new one.
     former_addresses: BTreeMap<NodeId, Vec<String>>,
+    /// Where each member has answered last. The cluster file may know better than the roster.
+    reached: BTreeMap<NodeId, String>,
     /// The number of the newest roster that each acceptor has reported as in force, among the
     /// rosters that leave out this acceptor.
     confirmed_removals: BTreeMap<AcceptorId, u64>,
@@ -48,6 +50,7 @@ impl Membership {
             rosters: Rosters::default(),
             other: None,
             former_addresses: BTreeMap::new(),
+            reached: BTreeMap::new(),
             confirmed_removals: BTreeMap::new(),
             was_member: false,
             last_round_at: now,
@@ -85,6 +88,7 @@ impl Membership {
         for (node, address) in self.rosters.now.nodes() {
             if rosters.now.addresses.get(node) != Some(address) {
                 self.former_addresses.entry(*node).or_default().push(address.clone());
+                self.reached.remove(node);
             }
         }
         self.former_addresses.retain(|node, _| rosters.now.contains(*node));
@@ -120,9 +124,15 @@ impl Membership {
     /// A member has answered at `address`. If that is the roster's, its move is over, and a process
     /// at a former address is a duplicate.
     pub(super) fn on_reached(&mut self, node: NodeId, address: &str) {
+        self.reached.insert(node, address.into());
         if self.rosters.now.addresses.get(&node).is_some_and(|in_force| in_force == address) {
             self.former_addresses.remove(&node);
         }
+    }
+
+    /// Whether a member of the roster in force has answered last at this address.
+    pub(super) fn has_reached(&self, address: &str) -> bool {
+        self.reached.iter().any(|(node, at)| at == address && self.rosters.now.contains(*node))
     }
 
     /// `from` reports that `roster`, which leaves out this acceptor, is in force. Returns the

@@ -1,8 +1,10 @@
 //! The cluster's topology: the nodes' addresses, which node dials which, and which nodes may be on
 //! other hosts, so that connections to them need encryption.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use super::{Cluster, ClusterError, Node};
 use crate::ids::{AcceptorId, DiskId, LearnerId, NodeId};
@@ -62,6 +64,7 @@ impl Cluster {
         }
         let mut cluster = self.clone();
         (cluster.members, cluster.quorums) = (now.number, now.quorums.clone());
+        cluster.quorums.attachment = self.quorums.attachment.clone();
         (cluster.acceptors, cluster.proposers, cluster.learners) = Default::default();
         for (node, address) in addresses {
             match node {
@@ -73,6 +76,27 @@ impl Cluster {
         }
         cluster.observers.retain(|id, _| !cluster.learners.contains_key(id));
         cluster
+    }
+
+    /// What is attached to this value and its clones, if it has this type.
+    #[doc(hidden)]
+    pub fn attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.quorums.attachment.0.clone()?.downcast().ok()
+    }
+
+    /// This cluster with another attachment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_attachment(&self, attachment: Option<Arc<dyn Any + Send + Sync>>) -> Cluster {
+        let mut cluster = self.clone();
+        cluster.quorums.attachment.0 = attachment;
+        cluster
+    }
+
+    /// The addresses of [`Cluster::nodes`], each once.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> BTreeSet<&str> {
+        self.nodes().map(|(_, address)| address).collect()
     }
 
     /// Whether `id` is an observer: every learner that isn't a member is one.

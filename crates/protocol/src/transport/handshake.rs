@@ -2,7 +2,7 @@
 //! who connects to whom, in which cluster, with which limits.
 //!
 //! Upholds S12: a process of another cluster, or with other limits, is refused before any message
-//! is read. A refusal reveals nothing that the caller didn't send itself.
+//! is read. A refusal reveals no more than anybody can ask for.
 //!
 //! A hello carries the version of its sender's roster. A peer with an older version fetches the
 //! newer roster ([`Greeting::AskRosters`]). So a process that has missed any number of
@@ -96,9 +96,10 @@ impl Members {
         let new = self.cluster.filter(|new| *new != old)?;
         self.rosters.now.disks.values().any(|disk| disk.succeeds(old)).then(|| {
             format!(
-                "S12: this process belongs to cluster {old}, which `synod admin recover` has replaced by cluster {new}: nothing was \
-                 changed; keep its old data directory out of service, since a quorum of old members would be a second cluster. To \
-                 take part in the new cluster, start it with an empty data directory"
+                "S13: this process belongs to cluster {old}, which `synod admin recover` or --force-new-cluster has replaced by cluster \
+                 {new}: nothing was changed; keep its old data directory out of service, since a quorum of old members would be a second \
+                 cluster. To take part in the new cluster, start it with an empty data directory. If that was only a rehearsal, stop the \
+                 new cluster, and start the old members again as they are"
             )
         })
     }

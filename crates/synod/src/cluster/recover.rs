@@ -57,6 +57,14 @@ impl Recover {
         options.skipped_revisions = self.bump_revision;
         let rescue = synod_recovery::examine_with(&invocation.cluster, &self.paths, options).await?;
         crate::output::print_report(rescue.report());
+        if let Ok(Some(old)) =
+            tokio::time::timeout(invocation.deadline, rescue.still_serving(&invocation.cluster)).await
+        {
+            eprintln!(
+                "warning: cluster {old} still serves, and needs no recovery. If the recovered cluster runs at an address of one of its \
+                 members, they stop, and their clients move to the recovered one. Rehearse only at other addresses."
+            );
+        }
         if let Some(file) = &self.save {
             let report = rescue.save(file)?;
             eprintln!(

@@ -9,6 +9,9 @@ use super::attached_learner::AttachedLearner;
 use super::leader::LeaderTracker;
 use super::links::Links;
 
+/// Why a process counts as down that may enter any cluster.
+pub(crate) const NO_CLUSTER: &str = "it knows no cluster yet";
+
 /// What the client has seen, and the advice that follows from it.
 #[cold]
 pub(super) fn diagnose(links: &Links, leader: &LeaderTracker, learner: &AttachedLearner) -> Option<String> {
@@ -16,14 +19,16 @@ pub(super) fn diagnose(links: &Links, leader: &LeaderTracker, learner: &Attached
     let timed_out_at = learner.timed_out_at();
     let hangs = |node| timed_out_at.is_some_and(|time| links.was_dialing_before(node, time));
     let is_cut_off = learners().any(hangs) && !learners().any(|node| links.is_up(node));
-    if is_cut_off || learners().all(|node| links.error(node).is_some()) {
+    let is_unformed = learners().any(|node| links.error(node) == Some(NO_CLUSTER))
+        && !learners().any(|node| links.is_up(node));
+    if !is_unformed && (is_cut_off || learners().all(|node| links.error(node).is_some())) {
         return Some(format!(
             "no learner can be reached ({}); see with `synod status` whether they run, and check the network; if the \
              cluster has moved, name its new addresses",
             errors(links, learners())
         ));
     }
-    if links.is_cluster_unknown() {
+    if is_unformed || links.is_cluster_unknown() {
         let seen = "the members that answer know no cluster yet: a new cluster needs `synod admin form` first; \
                     otherwise see with `synod status` whether a quorum of acceptors is up";
         return Some(seen.into());

@@ -1,0 +1,239 @@
+//! A few hosts, each of which runs a member of any cluster, always at the same ports.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use futures::FutureExt;
+use futures::future::{join_all, pending};
+use serde_json::Value;
+use synod_daemon::Setup;
+use synod_gateway::composition::{self, Engine, RolePlan, ServerPlan};
+use synod_gateway::like_etcd::{self, MemberConfig};
+use synod_link::host::{self, Host};
+use synod_operator::certificates;
+use synod_proposer::{Config, Proposer};
+use synod_protocol::cluster::Protection;
+use synod_protocol::role::NothingToPersist;
+use synod_protocol::{Cluster, NodeId};
+use tokio::time::timeout;
+
+use super::super::{Running, request};
+use crate::json::{request_text, strip};
+use crate::seeds::folder;
+
+pub(super) const HOSTS: u16 = 5;
+pub(super) const PRODUCTION: &str = "production";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Kind {
+    Daemons,
+    Servers,
+    LikeEtcd,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Start {
+    /// It forms its cluster, if it is a server.
+    Founder,
+    /// It waits for its operator.
+    Joiner,
+    Forced,
+}
+
+/// How a member is started, as its unit has said since its first day.
+#[derive(Clone, Debug)]
+pub(super) struct Unit {
+    pub(super) name: &'static str,
+    /// Its id, and the host at which its cluster expects it.
+    pub(super) id: u16,
+    /// The hosts in its cluster file or flags.
+    pub(super) hosts: Vec<u16>,
+    pub(super) directory: PathBuf,
+    pub(super) start: Start,
+}
+
+impl Unit {
+    /// A unit with an empty directory.
+    pub(super) fn new(name: &'static str, id: u16, hosts: &[u16], start: Start) -> Unit {
+        let directory = folder().join(format!("{name}-{id}-{:08x}", host::random::<u32>()));
+        Unit { name, id, hosts: hosts.into(), directory, start }
+    }
+}
+
+pub(super) struct Pool {
+    pub(super) kind: Kind,
+    /// All clusters have the same certificates.
+    pub(super) has_tls: bool,
+    hosts: BTreeMap<u16, Host>,
+    running: RefCell<BTreeMap<u16, Running>>,
+}
+
+impl Pool {
+    pub(super) fn new(kind: Kind, has_tls: bool) -> Pool {
+        let hosts = (1..=HOSTS).map(|id| (id, Host::add())).collect();
+        let pool = Pool { kind, has_tls, hosts, running: RefCell::default() };
+        fs::create_dir_all(folder()).unwrap();
+        if has_tls && kind == Kind::LikeEtcd {
+            let mut authority = rcgen::CertificateParams::default();
+            authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            let authority =
+                rcgen::CertifiedIssuer::self_signed(authority, rcgen::KeyPair::generate().unwrap()).unwrap();
+            fs::write(folder().join("ca.crt"), authority.pem()).unwrap();
+            for (id, host) in &pool.hosts {
+                let key = rcgen::KeyPair::generate().unwrap();
+                let peer = rcgen::CertificateParams::new([host.address().to_string()]).unwrap();
+                fs::write(
+                    folder().join(format!("{id}.crt")),
+                    peer.signed_by(&key, &authority).unwrap().pem(),
+                )
+                .unwrap();
+                fs::write(folder().join(format!("{id}.key")), key.serialize_pem()).unwrap();
+            }
+        } else if has_tls {
+            let all = pool.file(PRODUCTION, &Vec::from_iter(1..=HOSTS));
+            certificates::make(&all, &folder().join("keys"), SystemTime::now()).unwrap();
+        }
+        pool
+    }
+
+    pub(super) fn address(&self, host: u16, port: u16) -> String {
+        format!("{}:{port}", self.hosts[&host].address())
+    }
+
+    pub(super) fn peer_url(&self, host: u16) -> String {
+        format!("http{}://{}", if self.has_tls { "s" } else { "" }, self.address(host, 7101))
+    }
+
+    pub(super) fn file(&self, name: &str, hosts: &[u16]) -> Cluster {
+        let mut text = format!("name = '{name}'\n[tuning]\nsegment_bytes = 65536\n");
+        for (table, port) in [("acceptors", 7101), ("proposers", 7201), ("learners", 7301)] {
+            for id in hosts {
+                let address = self.address(*id, if self.kind == Kind::Daemons { port } else { 7101 });
+                text += &format!("[[{table}]]\nid = {id}\naddress = '{address}'\n");
+            }
+        }
+        let protection =
+            if self.has_tls { Protection::Tls(folder().join("keys")) } else { Protection::OwnHost };
+        Cluster { protection, ..Cluster::parse(&text, &[]).unwrap() }
+    }
+
+    /// Whether members have a gateway that the test can call.
+    pub(super) fn has_gateways(&self) -> bool {
+        self.kind == Kind::LikeEtcd || self.kind == Kind::Servers && !self.has_tls
+    }
+
+    pub(super) fn start(&self, unit: &Unit) {
+        self.start_on(unit.id, unit);
+    }
+
+    /// Kills what runs on this host, and starts `unit` there.
+    pub(super) fn start_on(&self, on: u16, unit: &Unit) {
+        self.kill(on);
+        let cluster = self.file(unit.name, &unit.hosts);
+        let [own, here] = [unit.id, on].map(|host| self.file(unit.name, &[host]));
+        let roles = Vec::from_iter(own.nodes().zip(here.nodes()).map(|((node, _), (_, listen))| RolePlan {
+            node,
+            listen: listen.into(),
+            directory: unit.directory.join(node.to_string()),
+        }));
+        let running = Running::start(&self.hosts[&on], |stop| match self.kind {
+            Kind::Daemons => run_daemons(cluster, roles).boxed(),
+            Kind::LikeEtcd => like_etcd::run(self.etcd_flags(unit), stop),
+            Kind::Servers => {
+                let plan = ServerPlan {
+                    cluster,
+                    settings: Default::default(),
+                    roles,
+                    engine: Engine::Memory,
+                    gateway: self.has_gateways().then(|| self.address(on, 2379)),
+                    gateway_settings: Default::default(),
+                    is_new_cluster: unit.start == Start::Founder,
+                };
+                composition::serve(plan, stop)
+            }
+        });
+        self.running.borrow_mut().insert(on, running);
+    }
+
+    fn etcd_flags(&self, Unit { name, id, hosts, directory, start }: &Unit) -> MemberConfig {
+        let all = Vec::from_iter(hosts.iter().map(|id| format!("m{id}={}", self.peer_url(*id))));
+        let mut flags = vec![
+            format!("--name=m{id}"),
+            format!("--data-dir={}", directory.display()),
+            format!("--listen-peer-urls={}", self.peer_url(*id)),
+            format!("--initial-advertise-peer-urls={}", self.peer_url(*id)),
+            format!("--listen-client-urls=http://{}", self.address(*id, 2379)),
+            format!("--initial-cluster={}", all.join(",")),
+            format!("--initial-cluster-token={name}"),
+        ];
+        match start {
+            Start::Founder => {}
+            Start::Joiner => flags.push("--initial-cluster-state=existing".into()),
+            Start::Forced => flags.push("--force-new-cluster".into()),
+        }
+        if self.has_tls {
+            let files = [
+                ("trusted-ca", "ca.crt".into()),
+                ("cert", format!("{id}.crt")),
+                ("key", format!("{id}.key")),
+            ];
+            flags.extend(
+                files.map(|(flag, file)| format!("--peer-{flag}-file={}", folder().join(file).display())),
+            );
+        }
+        MemberConfig::read(&flags, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap()
+    }
+
+    pub(super) fn kill(&self, host: u16) {
+        assert!(!self.hosts[&host].has_panicked(), "host {host} has panicked");
+        self.hosts[&host].crash();
+        self.running.borrow_mut().remove(&host);
+    }
+
+    /// The error with which all that ran on this host has ended by itself.
+    pub(super) fn error(&self, host: u16) -> Option<String> {
+        self.running.borrow().get(&host)?.end.borrow().clone()
+    }
+
+    pub(super) fn log(&self, host: u16) -> String {
+        crate::seeds::log_of(self.hosts[&host].address())
+    }
+}
+
+async fn run_daemons(cluster: Cluster, roles: Vec<RolePlan>) -> anyhow::Result<()> {
+    let run = |RolePlan { node, listen, directory }| {
+        let setup = Setup::embedded(node, cluster.clone(), Default::default(), listen);
+        let service = match node {
+            NodeId::Acceptor(_) => synod_acceptor::daemon::open(setup, &directory),
+            NodeId::Proposer(id) => {
+                Ok(setup.service(Proposer::new(Config::new(id, host::random(), &cluster)), NothingToPersist))
+            }
+            _ => synod_learner::daemon::open(setup, &directory, Engine::Memory),
+        };
+        (
+            node,
+            host::spawn(
+                service
+                    .unwrap()
+                    .serve(pending())
+                    .map(Result::unwrap_err)
+                    .inspect(|why| tracing::error!("has stopped: {why}")),
+            ),
+        )
+    };
+    // A proposer has no data, so it may begin with another cluster.
+    let with_data = roles.into_iter().map(run).filter(|(node, _)| !matches!(node, NodeId::Proposer(_)));
+    Err(join_all(with_data.map(|(_, task)| task)).await.remove(0)?.into())
+}
+
+/// The answer of the gateway at `address`, if the call succeeds within this time.
+pub(super) async fn call(address: &str, time: Duration, call: &str, ask: Value) -> Option<Value> {
+    let path = format!("/v3/{call}");
+    let (status, text) = timeout(time, request(address, &path, "", request_text(call, ask))).await.ok()??;
+    let mut answer = text.parse().ok()?;
+    strip(&mut answer);
+    (status == 200).then_some(answer)
+}
