@@ -95,7 +95,11 @@ async fn s8_s9_killed_acceptors_cost_no_call_and_killing_every_process_loses_not
             daemons.kill(&acceptors[..victims]);
             count_on(&client, &mut count).await;
             daemons.start(&acceptors[..victims]);
-            daemons.local.wait_until_serving(&acceptors, DEADLINE).await.expect("S8: an acceptor stays away");
+            daemons
+                .local
+                .wait_until_serving(&acceptors, DEADLINE)
+                .await
+                .expect("S8: an acceptor stays away, and its log says why");
             count_on(&client, &mut count).await;
         }
         for _ in 0..2 {

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use synod_protocol::command::Record;
+use synod_protocol::command::{Record, Refusal};
 use synod_protocol::message::{Consistency, KeyRange};
-use synod_protocol::txn::{Comparison, Condition, MAX_TXN_OPS, Predicate, Step, Txn};
+use synod_protocol::txn::{Comparison, Condition, Predicate, Step, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::time::Instant;
 
@@ -93,22 +93,28 @@ impl ReadFailure {
 }
 
 impl Attempt {
-    fn into_txn(self) -> Txn {
+    /// Returns whether its conditions have held.
+    async fn commit(self, client: &Client, deadline: Deadline) -> Result<bool, CallError> {
         let unchanged = |(key, modified)| Condition {
             keys: KeyRange::one(key),
             test: Predicate::Modified(Comparison::Equal, modified),
         };
-        let is_kept = |(key, lease): &(Bytes, LeaseId)| matches!(self.written.get(key), Some(Some((_, Some(new)))) if new == *lease);
-        let kept =
-            self.leases.into_iter().filter(is_kept).map(|(key, lease)| Condition::has_lease(key, lease));
-        let mut when = Vec::from_iter(self.read.into_iter().map(unchanged).chain(self.conditions));
-        // These only spare a right, so they never make a transaction too long.
-        when.extend(kept.take(MAX_TXN_OPS.saturating_sub(when.len())));
-        Txn {
-            when,
+        let mut kept = self.leases;
+        kept.retain(|key, lease| self.written.get(key).flatten().is_some_and(|(_, new)| new == Some(*lease)));
+        let mut txn = Txn {
+            when: self.read.into_iter().map(unchanged).chain(self.conditions).collect(),
             then: self.written.into_actions().into_iter().map(Step::Do).collect(),
             otherwise: Vec::new(),
+        };
+        // These conditions spare the right to a lease, but count against a transaction's limits.
+        if !kept.is_empty() {
+            match client.with_deadline(until(deadline.end)).txn(txn.clone()).await {
+                Err(CallError::Failed(Failure::Refused(Refusal::Denied))) => {}
+                ended => return Ok(ended?.value.held),
+            }
+            txn.when.extend(kept.into_iter().map(|(key, lease)| Condition::has_lease(key, lease)));
         }
+        Ok(client.with_deadline(until(deadline.end)).txn(txn).await?.value.held)
     }
 }
 
@@ -250,13 +256,7 @@ impl Client {
                     contended = updated.next().filter(|_| queue_head.is_none()).cloned();
                     // A first attempt doesn't overtake the transactions that have lost before.
                     if !contended.as_ref().is_some_and(|key| queues.is_in_use(key))
-                        && self
-                            .with_deadline(until(deadline.end))
-                            .txn(attempt.into_txn())
-                            .await
-                            .map_err(Error::Call)?
-                            .value
-                            .held
+                        && attempt.commit(self, deadline).await.map_err(Error::Call)?
                     {
                         return output;
                     }

@@ -42,6 +42,15 @@ enum Prefetched {
     Refused(EtcdError, Option<Bytes>),
 }
 
+/// The conditions under which prefetched records may be used.
+#[derive(Default)]
+struct Guards {
+    unchanged: Vec<Condition<Bytes>>,
+    /// These spare the right to a lease that a put keeps. They count against the limits of a
+    /// transaction, so they are added only after a denial.
+    leases: Vec<Condition<Bytes>>,
+}
+
 impl CallContext {
     pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
         validate_txn(&request, self.membership.settings().max_txn_ops)?;
@@ -55,8 +64,13 @@ impl CallContext {
             Box::pin(self.check_read_rights(&request, consistency)).await?;
         }
         let is_serializable = as_reads == Some(Consistency::Stale);
+        let mut was_denied = false;
         for attempt in 0..MAX_ATTEMPTS {
-            let (prefetched, guards) = self.prefetch(&request, is_serializable).await?;
+            let (prefetched, Guards { unchanged: mut guards, mut leases }) =
+                self.prefetch(&request, is_serializable).await?;
+            if was_denied {
+                guards.append(&mut leases);
+            }
             let (mut plan, is_guarded) = (plan(&request, &mut prefetched.into_iter())?, !guards.is_empty());
             if is_guarded {
                 plan = Plan { when: guards, then: vec![Operation::Txn(plan)], otherwise: Vec::new() };
@@ -64,7 +78,13 @@ impl CallContext {
             // In the log, a transaction needs no history, which a compaction may have removed.
             let outcome = match as_reads.filter(|_| attempt == 0 || is_serializable) {
                 Some(consistency) => Box::pin(self.evaluate(&plan, consistency)).await?,
-                None => self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS).await?,
+                None => match self.commit(&plan, attempt >= UNEXPLAINED_REFUSALS).await {
+                    Err(EtcdError::Denied) if !leases.is_empty() => {
+                        was_denied = true;
+                        None
+                    }
+                    outcome => outcome?,
+                },
             };
             let Some(TxnOutcome { succeeded, before, after, steps }) = outcome else { continue };
             let (header, mut responses) =
@@ -149,8 +169,9 @@ impl CallContext {
         &self,
         request: &TxnRequest,
         serializable: bool,
-    ) -> Result<(Vec<Prefetched>, Vec<Condition<Bytes>>), EtcdError> {
-        let (mut prefetched, mut guards) = (Vec::new(), Vec::new());
+    ) -> Result<(Vec<Prefetched>, Guards), EtcdError> {
+        let mut prefetched = Vec::new();
+        let mut guards = Guards::default();
         let (mut reservation, mut changed) = (self.limiter.txn_reservation(), None);
         for operation in operations(request) {
             match operation {
@@ -168,11 +189,11 @@ impl CallContext {
                     let found = self.client.record(put.key.clone(), Consistency::Linearizable).await?;
                     let modified = found.value.record.as_ref().map(|record| record.stamp.modified);
                     let test = Predicate::Modified(Comparison::Equal, modified.unwrap_or_default());
-                    guards.push(Condition { keys: KeyRange::one(put.key.clone()), test });
+                    guards.unchanged.push(Condition { keys: KeyRange::one(put.key.clone()), test });
                     if put.ignore_lease
                         && let Some(lease) = found.value.record.as_ref().and_then(|record| record.lease)
                     {
-                        guards.push(Condition::has_lease(put.key.clone(), lease));
+                        guards.leases.push(Condition::has_lease(put.key.clone(), lease));
                     }
                     let missing = || Prefetched::Refused(EtcdError::KeyNotFound, Some(put.key.clone()));
                     prefetched.push(found.value.record.map_or_else(missing, Prefetched::Current));

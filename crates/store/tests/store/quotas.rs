@@ -10,7 +10,7 @@ use synod_protocol::command::{
 };
 use synod_protocol::message::KeyRange;
 use synod_protocol::rights::{Access, Actor, ROOT, RightsChange};
-use synod_protocol::txn::{Action, Comparison, Predicate, Txn};
+use synod_protocol::txn::{Action, Comparison, Predicate, Step, Txn};
 use synod_protocol::{LeaseId, Slot, wire};
 use synod_store::{ApplyResult, Cursor, MemoryStorage, Snapshot, SnapshotLoader, StateMachine, Storage};
 
@@ -266,7 +266,7 @@ fn a7_from_version_5_on_a_put_keeps_a_shared_lease_but_attaches_no_key_to_it() {
             has("a1").then(put("a2", 1)),
             has("b1").then(put("b1", 1)),
             has("a2").otherwise(put("a2", 1)),
-            Txn::new().then(has("a2")).then(put("a2", 1)),
+            Txn { then: vec![Step::Txn(has("a2"))], ..Txn::new() }.then(put("a2", 1)),
             when(KeyRange::prefix("a"), Comparison::Equal).then(put("a", 1)),
             when(KeyRange::one("a2"), Comparison::Less).then(put("a2", 1)),
         ] {

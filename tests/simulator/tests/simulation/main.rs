@@ -33,7 +33,10 @@ fn s1_to_s12_every_promise_is_kept_whatever_the_seed() {
     println!("{} runs from seed {from}, {} events, {virtual_time:.0?}", summary.runs, summary.events);
     for failure in &summary.failures {
         let violation = failure.violation.as_ref().unwrap();
-        println!("seed {}: {violation} (replay: synod-sim --seed {} --story)", failure.seed, failure.seed);
+        println!(
+            "seed {}: {violation} (replay: scripts/simulate.sh --seed {} --story)",
+            failure.seed, failure.seed
+        );
     }
     assert_eq!(summary.failed, 0, "of {seeds} seeds from {from}");
     assert_eq!(summary.short, 0, "runs that were too short to show much");
