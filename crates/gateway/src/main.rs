@@ -83,6 +83,7 @@ fn main() -> ExitCode {
     let flags = Flags::parse();
     if flags.command.is_none() {
         log::detach();
+        synod_console::log_lines().with_max_level(tracing::Level::WARN).init();
     }
     run_program("synod-gateway", run(flags))
 }

@@ -3,7 +3,7 @@
 //!
 //! This is the state. [`crate::discovery`] finds out who answers where, and checks each connection.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,6 +32,8 @@ struct State {
     is_translated: bool,
     /// Why the file doesn't tell which cluster is meant, if it didn't at the last survey.
     doubt: Option<String>,
+    /// The other cluster that was last logged for each address.
+    logged: BTreeMap<String, ClusterId>,
 }
 
 /// The cluster that a caller means.
@@ -199,6 +201,16 @@ impl Affiliation {
         }
     }
 
+    /// Logs that another cluster has `address`, unless that is logged already.
+    pub(crate) fn log_stranger(&self, address: &str, other: &Profile) {
+        let State { own, logged, .. } = &mut *self.state();
+        if let Some(own) = own
+            && logged.insert(address.into(), other.id) != Some(other.id)
+        {
+            warn!("{address} counts as down, since {}", other.instead_of(own));
+        }
+    }
+
     /// The cluster that is meant, with its newest roster, if these are all sightings.
     pub(crate) fn meant(&self, sightings: &Sightings) -> Result<Option<Profile>, String> {
         self.meant_in(&self.state(), sightings)
@@ -228,8 +240,9 @@ impl Affiliation {
         Ok(Some(next.cloned().unwrap_or(own)))
     }
 
-    /// Chooses a cluster, learns its roster, or moves, as these sightings say.
-    pub(crate) fn conclude(&self, sightings: &Sightings) {
+    /// Chooses a cluster, learns its roster, or moves, as these sightings say. The `silent`
+    /// addresses of the file have neither answered nor refused.
+    pub(crate) fn conclude(&self, sightings: &Sightings, silent: &BTreeSet<&str>) {
         let mut state = self.state();
         let meant = self.meant_in(&state, sightings);
         state.doubt = meant.as_ref().err().cloned();
@@ -240,6 +253,18 @@ impl Affiliation {
                 warn!("moves to cluster {new}, which has taken the place of {own}")
             }
             Some(_) => {}
+            // It has never had other members, so the file was written for another cluster, which
+            // may only be slow.
+            None if new.rosters.now.number == 1
+                && !silent.is_empty()
+                && !sightings.has_most_of(&new, &self.file.addresses()) =>
+            {
+                let silent = Vec::from_iter(silent.iter().copied()).join(", ");
+                state.doubt = Some(format!(
+                    "the cluster file doesn't describe {new}, and no answer has come from {silent}; if that cluster is meant, use its own file"
+                ));
+                return;
+            }
             None => {
                 if !new.may_be_called(Some(&self.name)) {
                     warn!(

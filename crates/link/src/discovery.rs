@@ -59,7 +59,9 @@ pub async fn dial(cluster: &Cluster, hello: &Hello, timeout: Duration) -> Result
             host::spawn(survey.run_unless_recent(began)).await.map_err(io::Error::other)?;
         }
     }
-    affiliation.objection_to(&theirs).map_or(Ok(link), |why| Err(io::Error::other(why).into()))
+    let Some(why) = affiliation.objection_to(&theirs) else { return Ok(link) };
+    affiliation.log_stranger(cluster.address(hello.to).unwrap_or_default(), &theirs);
+    Err(io::Error::other(why).into())
 }
 
 /// One round of asking every known address for its cluster and roster.
@@ -105,12 +107,13 @@ impl Survey {
         let ask = |(node, address): (NodeId, String)| async move {
             let to = (!matches!(node, NodeId::Client(_))).then_some(node);
             let reply = with_timeout(timeout, ask_rosters(cluster, from, to, &address)).await;
-            (node, address, reply.ok().and_then(|(_, profile)| profile))
+            (node, address, reply)
         };
         // No node is known to be at an endpoint, so it stands under a client's id.
         let endpoint = affiliation.endpoint().map(|address| (ClientId(0).into(), address));
         let known = cluster.nodes().chain(affiliation.file().nodes()).chain(endpoint);
         let mut asked = BTreeSet::from_iter(known.map(|(node, address)| (node, address.to_string())));
+        let mut silent = affiliation.file().addresses();
         let mut replies: FuturesUnordered<_> = asked.iter().cloned().map(ask).collect();
         loop {
             if let Ok(Some(meant)) = affiliation.meant(&sightings) {
@@ -135,12 +138,15 @@ impl Survey {
                 Some(end) => timeout_at(end, replies.next()).await.unwrap_or_default(),
                 None => replies.next().await,
             };
-            let Some((node, address, profile)) = reply else { break };
-            if profile.is_some() {
+            let Some((node, address, reply)) = reply else { break };
+            if !matches!(reply, Err(LinkError::NoHello(_))) {
+                silent.remove(address.as_str());
+            }
+            if let Ok((_, profile @ Some(_))) = reply {
                 sightings.record(node, &address, profile);
             }
         }
-        affiliation.conclude(&sightings);
+        affiliation.conclude(&sightings, &silent);
         sightings.profile(affiliation.id()?).filter(|own| own.rosters.now.is_known()).map(Profile::members)
     }
 }

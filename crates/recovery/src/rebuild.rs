@@ -27,7 +27,7 @@ use crate::generations::{ClusterName, Generation, REVISION_BUMP, Stranger};
 use crate::paths;
 use crate::rescue::Rescue;
 use crate::survivors::{Candidate, Earlier, Source, Survivors};
-use crate::votes::{AcceptorVotes, choose, has_quorum};
+use crate::votes::{AcceptorVotes, choose, has_quorum, newest_rosters};
 
 /// A larger backup is loaded into a temporary store on disk, in bytes.
 const MAX_IN_MEMORY_BYTES: Cap<u64> = Cap::size(256 << 20, 1..=2_000);
@@ -171,7 +171,8 @@ fn conclude(
     findings.survivors =
         found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
     findings.skip = skip;
-    Ok(Rescue { generation, findings, backup, checksum, original, skip, successor })
+    let rosters = newest_rosters(&survivors.acceptors);
+    Ok(Rescue { generation, findings, rosters, backup, checksum, original, skip, successor })
 }
 
 /// Loads a state, which uses up its source.

@@ -10,7 +10,7 @@ use synod_client::Client;
 use synod_operator::membership;
 use synod_operator::restore::{self, LoadOptions};
 use synod_protocol::cluster::Settings;
-use synod_protocol::{Cluster, ClusterId, Revision};
+use synod_protocol::{Cluster, ClusterId, Revision, Rosters};
 use tempfile::NamedTempFile;
 
 use crate::error::RecoveryError;
@@ -26,6 +26,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Rescue {
     pub(crate) generation: Generation,
     pub(crate) findings: Findings,
+    /// The old cluster's members, if an acceptor has survived.
+    pub(crate) rosters: Rosters,
     /// The state as a backup that is marked as rescued, and its checksum.
     pub(crate) backup: File,
     pub(crate) checksum: u64,
@@ -97,10 +99,11 @@ impl Rescue {
         })
     }
 
-    /// The old cluster's id, if it still has a quorum and its keys at the addresses of `old`.
+    /// The old cluster's id, if it still has a quorum and its keys. It is looked for at the
+    /// addresses that the survivors name, or else at those of `file`, which may be a rehearsal's.
     #[doc(hidden)]
-    pub async fn still_serving(&self, old: &Cluster) -> Option<ClusterId> {
-        let groups = running::survey(old).await.0;
+    pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
+        let groups = running::survey(&file.with_rosters(&self.rosters, None).with_attachment(None)).await.0;
         let mut healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
         healthy.find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
     }

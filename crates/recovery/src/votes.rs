@@ -105,11 +105,18 @@ pub(crate) fn known_positions(acceptors: &[AcceptorVotes]) -> DiskPositions {
     known
 }
 
+/// The newest rosters that any of these acceptors knows.
+pub(crate) fn newest_rosters(acceptors: &[AcceptorVotes]) -> Rosters {
+    let mut rosters = Rosters::default();
+    acceptors.iter().for_each(|acceptor| _ = rosters.merge(&acceptor.rosters));
+    rosters
+}
+
 /// Whether the acceptors whose disks are whole are a Phase-1 quorum of the newest rosters that any
 /// of them knows, including the next one during a reconfiguration (M5).
 pub(crate) fn has_quorum(acceptors: &[AcceptorVotes]) -> bool {
-    let (mut rosters, known) = (Rosters::default(), known_positions(acceptors));
-    acceptors.iter().for_each(|acceptor| _ = rosters.merge(&acceptor.rosters));
+    let rosters = newest_rosters(acceptors);
+    let known = known_positions(acceptors);
     let whole = acceptors.iter().filter(|acceptor| acceptor.is_whole && !acceptor.is_rolled_back(&known));
     let voters: BTreeSet<Voter> = whole.map(|acceptor| (acceptor.acceptor, acceptor.disk.id)).collect();
     rosters.is_phase1(&Vec::from_iter(voters))

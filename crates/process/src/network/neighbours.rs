@@ -105,6 +105,7 @@ impl Neighbours {
             Tie::OwnData(own) => {
                 id == own
                     || fits_file
+                        && !self.is_renamed(id)
                         && roster
                             .addresses
                             .get(&self.node)

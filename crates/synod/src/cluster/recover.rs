@@ -13,8 +13,8 @@ use synod_recovery::{ExamineOptions, Rescue};
 use crate::exit::Exit;
 use crate::invocation::{Invocation, Source};
 
-const STAY_STOPPED: &str =
-    "The old members must stay stopped: a quorum of them would serve as a second cluster.";
+const STAY_STOPPED: &str = "The old members must stay stopped: a quorum of them would serve as a second cluster. Any that still run \
+     will stop if the new cluster has the address of one of them, also in a rehearsal.";
 
 /// The flags of a recovery.
 #[derive(Debug, Args)]

@@ -491,3 +491,26 @@ fn s13_old_members_stop_at_their_successor_and_have_a_way_back() {
         world.recover(false).await;
     });
 }
+
+#[test]
+fn s13_a_pause_sends_no_new_client_to_a_drill_and_a_rehearsal_finds_production() {
+    for_several_seeds(1, async || {
+        let mut world = World::new(Kind::Servers, true, &[1, 2, 3]).await;
+        world.start_stranger(1).await;
+        world.pool.set_paused(&[2, 3], true);
+        let new = Caller::of(world.file());
+        for _ in 0..5 {
+            assert!(!new.is_served_by(PRODUCTION).await);
+        }
+        world.pool.set_paused(&[2, 3], false);
+        until("the new client", async || new.is_served_by(PRODUCTION).await).await;
+
+        world.stop_stranger().await;
+        let drill = world.pool.file(PRODUCTION, &[1]);
+        let rescue =
+            synod_recovery::examine(&drill, &[world.members[&1].directory.clone()], false).await.unwrap();
+        assert!(rescue.still_serving(&drill).await.is_some(), "S13: a rehearsal gets no warning");
+        world.pool.kill(2);
+        assert_eq!(rescue.still_serving(&drill).await, None);
+    });
+}

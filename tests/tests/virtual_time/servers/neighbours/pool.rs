@@ -187,6 +187,10 @@ impl Pool {
         MemberConfig::read(&flags, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap()
     }
 
+    pub(super) fn set_paused(&self, hosts: &[u16], is_paused: bool) {
+        hosts.iter().for_each(|host| self.hosts[host].set_paused(is_paused));
+    }
+
     pub(super) fn kill(&self, host: u16) {
         assert!(!self.hosts[&host].has_panicked(), "host {host} has panicked");
         self.hosts[&host].crash();
