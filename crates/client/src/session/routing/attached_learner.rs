@@ -11,14 +11,12 @@ use std::time::Duration;
 use synod_protocol::command::SessionId;
 use synod_protocol::{Backoff, LearnerId, NodeId};
 
-use super::links::{Availability, Links};
+use super::links::{Availability, LONGEST_DIAL, Links};
 
 /// How long the client waits for a silent learner. It doubles with each timeout in a row.
 const MIN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The limit of that doubling.
 const MAX_TIMEOUT: Duration = Duration::from_millis(2_400);
-/// What a dial takes between continents, with TLS.
-const LONGEST_DIAL: Duration = Duration::from_millis(1_500);
 /// A learner may answer some requests and starve others. It is trusted once it has served for this
 /// long, which is more than it takes to notice that.
 const PROBATION: Duration = Duration::from_secs(6);
@@ -110,7 +108,7 @@ impl AttachedLearner {
         let is_candidate = |learner: &LearnerId| {
             !self.abandoned.contains(learner)
                 && (links.availability(*learner, now) != Availability::Unavailable
-                    || links.is_dialing(*learner))
+                    || links.is_dialing(*learner) && !links.has_dialed_for(*learner, LONGEST_DIAL, now))
         };
         if !self.abandoned.is_empty() && !self.learners.iter().any(is_candidate) {
             self.abandoned.clear();
@@ -224,6 +222,17 @@ mod tests {
         };
         assert_eq!(next_after_two_timeouts(MIN_TIMEOUT), Some(LearnerId(1)));
         assert_eq!(next_after_two_timeouts(5 * MIN_TIMEOUT / 2), None, "a far learner gets its time");
+    }
+
+    #[test]
+    fn a_client_without_a_connection_returns_once_all_other_dials_are_overdue() {
+        let mut learner = AttachedLearner::new([1, 2].map(LearnerId).into(), 0);
+        let mut links = Links::new(&Tuning::default());
+        learner.abandon(&links, Duration::ZERO);
+        links.on_dial(LearnerId(2).into(), Duration::ZERO);
+        assert_eq!(learner.next_to_dial(&links, MIN_TIMEOUT), None);
+        assert_eq!(links.next_change(MIN_TIMEOUT), Some(LONGEST_DIAL));
+        assert_eq!(learner.next_to_dial(&links, LONGEST_DIAL), Some(LearnerId(1)));
     }
 
     #[test]

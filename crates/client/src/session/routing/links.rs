@@ -16,6 +16,8 @@ const PROPOSER_HEAD_START: Duration = Duration::from_millis(150);
 /// The same for learners. It is shorter, because the client can use whichever learner connects
 /// first.
 const LEARNER_HEAD_START: Duration = Duration::from_millis(5);
+/// What a dial takes between continents, with TLS.
+pub(super) const LONGEST_DIAL: Duration = Duration::from_millis(1_500);
 
 fn head_start(node: NodeId) -> Duration {
     match node {
@@ -126,11 +128,14 @@ impl Links {
         }
     }
 
-    /// When the result of [`Links::availability`] next changes without an event.
+    /// When [`Links::availability`] next changes without an event, or a learner's dial is overdue.
     pub(super) fn next_change(&self, now: Duration) -> Option<Duration> {
         let times = self.links.iter().filter_map(|link| match link.state {
             State::Backoff { until } => Some(until),
-            State::Dialing { since } => Some(since + head_start(link.node)),
+            State::Dialing { since } if now < since + head_start(link.node) => {
+                Some(since + head_start(link.node))
+            }
+            State::Dialing { since } => matches!(link.node, NodeId::Learner(_)).then(|| since + LONGEST_DIAL),
             State::Idle | State::Up => None,
         });
         times.filter(|time| *time > now).min()
