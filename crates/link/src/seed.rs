@@ -93,7 +93,7 @@ async fn with_settings(
     let hello = Hello::new(from, to, &cluster);
     let mut link =
         match exchange_hellos(&cluster, &Hello { limits: UNKNOWN_LIMITS, ..hello.clone() }, timeout).await {
-            // An earlier release doesn't send its settings, but it shows whether it has the defaults.
+            // An earlier release doesn't send its settings, but shows whether it has the defaults.
             Err(LinkError::Refused(HandshakeRefusal::Limits { .. })) => {
                 return exchange_hellos(&cluster, &hello, timeout).await.map(|_| cluster);
             }

@@ -150,16 +150,25 @@ fn a_client_with_an_outdated_file_learns_the_members_before_it_needs_them() {
     for_seeds(async || {
         let mut daemons = Daemons::formed("outdated-client", (1, 1, 1)).await;
         let file = daemons.cluster.clone();
+        let earlier = Client::connect(file.clone(), Options { deadline: DEADLINE });
+        earlier.put("first", "").await.unwrap();
+        earlier.close().await.unwrap();
         let replace = vec![(AcceptorId(1), Some(daemons.start_new(AcceptorId(2))))];
         let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(LearnerId(2))];
         daemons.change(&Edit { replace, add, ..Edit::default() }).await;
         daemons.ended(AcceptorId(1)).await;
-        let client = Client::connect(file, Options { deadline: DEADLINE });
-        client.put("before", "").await.unwrap();
+        // The second one knows which cluster it means, so it has no other reason to ask around.
+        let clients = [file, earlier.cluster().clone()]
+            .map(|file| Client::connect(file, Options { deadline: DEADLINE }));
+        for client in &clients {
+            client.put("before", "").await.unwrap();
+        }
         tokio::time::sleep(Duration::from_secs(1)).await;
         daemons.kill(ProposerId(1));
         daemons.kill(LearnerId(1));
-        client.put("after", "").await.expect("the client knows the new members");
+        for client in &clients {
+            client.put("after", "").await.expect("the client knows the new members");
+        }
     });
 }
 

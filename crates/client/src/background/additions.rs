@@ -222,7 +222,7 @@ impl Combiner {
         (combined, total.map(|total| self.put_if(unchanged, total, lease, deadline)))
     }
 
-    /// Queues a put of `count`, on the condition that the key passes `test`, and has `lease` if any.
+    /// Queues a put of `count`, provided that the key passes `test`, and has `lease` if any.
     fn put_if(
         &self,
         test: Predicate<Bytes>,

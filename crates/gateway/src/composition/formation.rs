@@ -11,10 +11,8 @@ use synod_protocol::{Cluster, Profile, Roster, Slot, wire};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::twin::Calls;
+use super::twin::{Calls, REPLY_TIMEOUT};
 
-/// How long a process may take to reply.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a wait lasts before it is logged, and the time between two such lines.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -18,7 +18,9 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout_at};
 
 use super::Composition;
-use super::formation::REPLY_TIMEOUT;
+
+/// How long a process may take to reply.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longer than a peer pauses between two attempts to connect.
 pub(crate) fn listening_time(cluster: &Cluster) -> Duration {

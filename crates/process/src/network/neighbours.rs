@@ -117,9 +117,18 @@ impl Neighbours {
                     .acceptors
                     .iter()
                     .all(|(id, address)| self.sightings.has_tried((*id).into(), address));
+                let acceptors = file.acceptors.values().map(String::as_str).collect();
+                let is_meant = match self.meant(file) {
+                    Ok(Some(meant)) => {
+                        meant == id && (has_tried_all || self.sightings.has_most_of(cluster, &acceptors))
+                    }
+                    // Whoever has told of its members has left the file's addresses since.
+                    Ok(None) => !self.sightings.are_mixed() && !self.is_renamed(id),
+                    Err(_) => false,
+                };
                 // A learner catches up before it becomes a member. A proposer can wait for that.
                 let is_needed = roster.contains(self.node) || matches!(self.node, NodeId::Learner(_));
-                has_tried_all && is_needed && self.meant(file) == Ok(Some(id))
+                is_meant && is_needed
             }
         }
     }

@@ -96,8 +96,8 @@ impl Members {
         let new = self.cluster.filter(|new| *new != old)?;
         self.rosters.now.disks.values().any(|disk| disk.succeeds(old)).then(|| {
             format!(
-                "S13: this process belongs to cluster {old}, which `synod admin recover` or --force-new-cluster has replaced by cluster \
-                 {new}: nothing was changed; keep its old data directory out of service, since a quorum of old members would be a second \
+                "S13: this process belongs to cluster {old}, which `synod admin recover` has replaced by cluster {new}, or else \
+                 --force-new-cluster: nothing was changed; keep its old data directory out of service, since a quorum of old members would be a second \
                  cluster. To take part in the new cluster, start it with an empty data directory. If that was only a rehearsal, stop the \
                  new cluster, and start the old members again as they are"
             )

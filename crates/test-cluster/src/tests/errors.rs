@@ -174,7 +174,11 @@ async fn cluster_in(state: &str) -> Result<VirtualCluster, Error> {
             membership::reconfigure(cluster.config(), &edit, LONG, |_| {}).await.unwrap();
             [1, 2].into_iter().for_each(|id| cluster.stop(LearnerId(id)));
         }
-        "loading" => operator.restore_lease(LEASE, 60_000, 1).await?,
+        "loading" => {
+            operator.restore_lease(LEASE, 60_000, 1).await?;
+            // A stale read may go to the other learner.
+            sleep(DEADLINE).await;
+        }
         "full" => operator.limit_total_bytes(1).await?,
         "no-quorum" => {
             sleep(DEADLINE).await;
