@@ -5,6 +5,7 @@
 //! `Effects::release` adds them to messages. Upholds S1, S2, S4, S6 (held prefix), S11, S12 and M2.
 
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
+use synod_protocol::membership::redundancy::CAUGHT_UP_SLOTS;
 use synod_protocol::membership::roster::RosterVersion;
 use synod_protocol::message::{
     Accept, Accepted, AcceptorStatus, FormStep, Promise, Status, ToAcceptor, ToClient, ToLearner, ToProposer,
@@ -407,15 +408,6 @@ impl Role for Acceptor {
     type Timer = Timer;
 
     fn on_start(&mut self, effects: &mut Out) {
-        if self.durable.cluster().is_none() {
-            let id = self.config.id;
-            warn!(
-                formation = ?self.durable.head().formation,
-                "its disk isn't part of any cluster, so it doesn't vote; a server with --new-cluster or etcd's flags \
-                 gets there by itself; otherwise form a new cluster with `synod admin form`; if the \
-                 cluster is formed already: is the disk mounted? If the old one is lost, let this disk in with `synod admin change --replace {id}`, or --add"
-            );
-        }
         self.halt_if_removed(effects);
         if let Err(why) = disk_positions::check_own_record(self.durable.head()) {
             effects.halt(why);
@@ -532,6 +524,21 @@ impl Role for Acceptor {
             disk: self.durable.head().formation.disk(),
             position: self.durable.head().position,
         }
+    }
+
+    fn votes_for(&self) -> Option<Result<NodeId, &'static str>> {
+        let head = self.durable.head();
+        Some(if !head.rosters.now.is_member((self.config.id, head.disk().id)) {
+            Err("its disk isn't a member")
+        } else if self.free_space.is_disk_full() {
+            Err("its disk is full")
+        } else if self.leader_silent {
+            Err("it hears no leader")
+        } else if head.highest > head.held.plus(CAUGHT_UP_SLOTS) {
+            Err("it is catching up")
+        } else {
+            Ok(head.promised.proposer.into())
+        })
     }
 
     fn rosters(&self) -> &Rosters {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use synod_daemon::{Failure, Service, Setup};
 use synod_journal::Options;
-use synod_protocol::AcceptorId;
+use synod_protocol::{AcceptorId, advice};
 
 use crate::acceptor::Acceptor;
 use crate::config::Config;
@@ -22,6 +22,15 @@ pub fn open(setup: Setup, data_dir: &Path) -> Result<Service, Failure> {
         VoteLog::open(disk, options.clone(), config.id, config.limits.digest(), config.cache_bytes)
     })?;
     tracing::info!(promised = %durable.head().promised, held = %durable.head().held, highest = %durable.head().highest, "recovered");
+    if durable.cluster().is_none() {
+        let text = format!(
+            "its disk isn't part of any cluster, so it doesn't vote; a server with --new-cluster or etcd's flags \
+             gets there by itself; otherwise form a new cluster with `synod admin form`; if the cluster is formed already: \
+             is the disk mounted? If the old one is lost, let this disk in with `synod admin change --replace {}`, or --add",
+            config.id
+        );
+        tracing::warn!(formation = ?durable.head().formation, "{}", advice::fitted(&text, &setup.cluster.name));
+    }
     let mut acceptor = Acceptor::new(config, durable);
     vote_log.update_acceptor(&mut acceptor).map_err(Failure::fatal)?;
     Ok(setup.at_cluster_version(vote_log.cluster_version()).service(acceptor, vote_log))

@@ -220,7 +220,7 @@ impl Background {
             let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
             // Whatever a failed cleanup leaves behind is removed when its lease expires.
             let _failed = runtime.block_on(send());
-            runtime.shutdown_background();
+            host::shut_down(runtime);
         };
         std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, run)));
         time.saturating_sub(started_at.elapsed())

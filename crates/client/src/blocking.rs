@@ -91,7 +91,7 @@ impl RuntimeThread {
                 }
             });
             // This sends the last cleanups, but doesn't wait for a slow name server.
-            runtime.shutdown_background();
+            synod_link::host::shut_down(runtime);
         });
         Arc::new(RuntimeThread { handle, running: Some((stop, thread.expect("a thread starts"))) })
     }

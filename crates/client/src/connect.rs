@@ -93,9 +93,15 @@ impl Endpoints {
         let addresses = BTreeSet::from_iter(self.addresses.iter().map(String::as_str));
         let mut sightings = Sightings::default();
         let mut found = BTreeMap::new();
+        let mut silent = addresses.clone();
+        let mut answers = 0;
+        let mut is_misfit = false;
         let mut seeds = Vec::from_iter(self.addresses.iter().map(|_| Seed::Silent));
         while let Ok(Some((index, reply))) = timeout_at(end, asked.next()).await {
-            seeds[index] = match reply {
+            if !matches!(reply, Err(LinkError::NoHello(_))) {
+                silent.remove(self.addresses[index].as_str());
+            }
+            match reply {
                 Ok(Some(cluster)) => {
                     let own = Affiliation::of_or_new(&cluster).own().expect("a seed names its cluster");
                     sightings.record(ClientId(0).into(), &self.addresses[index], Some(own.clone()));
@@ -103,16 +109,37 @@ impl Endpoints {
                         return Ok(cluster);
                     }
                     found.insert(own.id, cluster);
-                    end = end.min(last_call(began));
-                    continue;
+                    answers += 1;
+                    // With its first members, it has never been at the other addresses.
+                    is_misfit |= own.rosters.now.number == 1
+                        && own.addresses().contains(self.addresses[index].as_str());
                 }
-                Ok(None) => Seed::Unformed,
+                Ok(None) => seeds[index] = Seed::Unformed,
                 Err(LinkError::Keys(error)) => return Err(ConnectError::Invalid(error.to_string())),
-                Err(error) => Seed::Failed(error),
-            };
+                Err(error) => seeds[index] = Seed::Failed(error),
+            }
+            // The cluster that is meant may only be slow, as long as it could have most addresses.
+            if answers >= silent.len().max(1) {
+                end = end.min(last_call(began));
+            } else if answers > 0 && !is_misfit {
+                end = end.min(last_call(began).max(began + self.timeout * 3 / 4));
+            }
             asked.extend((found.is_empty() && !seeds[index].is_final()).then(|| ask(index, RETRY_PAUSE)));
         }
         let chosen = sightings.choose(None, &addresses, |_| true).map_err(ConnectError::Mismatch)?;
+        if let Some(own) = chosen
+            && answers < silent.len()
+            && !sightings.has_most_of(own, &addresses)
+        {
+            let why = format!(
+                "few of the endpoints lead to {own}, and no answer has come from {}; if that cluster is meant, name only its members",
+                Vec::from_iter(silent).join(", ")
+            );
+            if is_misfit {
+                return Err(ConnectError::Unreachable(why));
+            }
+            tracing::warn!("{why}");
+        }
         if let Some(cluster) = chosen.and_then(|own| found.remove(&own.id)) {
             return Ok(cluster);
         }

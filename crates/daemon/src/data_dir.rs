@@ -8,6 +8,7 @@
 pub(crate) mod cluster_version;
 pub(crate) mod open;
 pub(crate) mod placement;
+pub(crate) mod starts;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

@@ -21,21 +21,22 @@ use bytes::Bytes;
 use synod_link::host;
 use synod_link::{Affiliation, Outbox};
 use synod_process::{HostCommand, HostEvent, Maintenance, Process, StepOutput};
-use synod_protocol::message::{Message, ToClient};
+use synod_protocol::message::{Message, Status, ToClient};
 use synod_protocol::role::{Effects, Role};
 use synod_protocol::trace::events::{Health, TraceMessage, TraceReply};
 use synod_protocol::trace::summary::Summarize;
 use synod_protocol::wire::{self, Payload};
 use synod_protocol::{
-    ClientId, Cluster, ClusterVersion, Control, HealthReport, NodeId, Placement, PlacementEdits, Profile,
-    VersionReport,
+    ClientId, Cluster, ClusterVersion, Control, HealthReport, Introduction, NodeId, Placement,
+    PlacementEdits, Profile, Starts, VersionReport,
 };
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Duration, Instant, sleep_until};
 use tracing::{info, warn};
 
+use crate::condition::{Examiner, RoleReport};
 use crate::data_dir::DataDir;
-use crate::data_dir::{cluster_version, placement};
+use crate::data_dir::{cluster_version, placement, starts};
 use crate::failure::Failure;
 use crate::flight_recorder::FlightRecorder;
 use crate::health::HealthMonitor;
@@ -81,6 +82,9 @@ pub(crate) struct EventLoop<R: Role, D> {
     /// The edits of the placement that the data directory has.
     recorded_edits: PlacementEdits,
     monitor: HealthMonitor,
+    examiner: Examiner,
+    /// The starts from its directory, if it is a server's acceptor.
+    starts: Starts,
     watchdog: Watchdog,
     /// The cluster of this role's server, if it runs in one that has data.
     server: Option<Arc<Affiliation>>,
@@ -121,6 +125,8 @@ where
             version_retry_at: None,
             recorded_edits: PlacementEdits::default(),
             monitor: HealthMonitor::default(),
+            examiner: Examiner::default(),
+            starts: Starts::default(),
             watchdog: Watchdog::default(),
         }
     }
@@ -131,6 +137,10 @@ where
 
     /// Sets the data directory that the loop monitors, and in which it records the cluster version.
     pub(crate) fn set_data_dir(&mut self, data: Option<DataDir>) {
+        if let (Some(data), Some(_), NodeId::Acceptor(_)) = (&data, &self.server, self.process.network.node) {
+            // A full disk must not prevent the start. Without starts, peers are only stricter.
+            self.starts = starts::add(&data.directory()).unwrap_or_default();
+        }
         self.data = data;
     }
 
@@ -300,6 +310,7 @@ where
                 Input::Greeted(connection, from, greeting, other) => {
                     if let Some(introduction) = other.introduction() {
                         self.process.network.on_introduction(connection, introduction);
+                        self.examiner.on_introduction(now, introduction);
                     }
                     self.transport.on_greeted(connection, from, greeting, other)
                 }
@@ -383,7 +394,10 @@ where
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
                 self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));
             }
-            self.transport.execute(order, |dialed| self.process.network.introduction(dialed));
+            self.transport.execute(order, |dialed| Introduction {
+                starts: self.starts.clone(),
+                ..self.process.network.introduction(dialed)
+            });
         }
         if let Some(controls) = self.process.controls() {
             controls.iter().for_each(|(to, control)| self.send_control(*to, control));
@@ -432,6 +446,8 @@ where
             }
             Chore::ReportHealth((node, _), _credit) => {
                 let mut report = HealthReport::default();
+                report.troubles = self.examine(now)?.troubles;
+                report.claimed_by = self.examiner.claimed_by(now, &self.process.network);
                 report.are_edits_durable = self.keep_placement();
                 report.symptoms = self.monitor.symptoms(now, &self.process.network);
                 report.sync_us = self.monitor.slowest_sync().map(|took| took.as_micros() as u64);
@@ -447,6 +463,7 @@ where
                     synced,
                     self.watchdog.take_probe(),
                 );
+                self.examiner.check_vote(now, &self.process.role, &self.process.network);
                 self.monitor.log_changes(now, &self.process.network);
                 self.keep_placement();
                 if self.monitor.is_suspicious() {
@@ -455,6 +472,7 @@ where
             }
             // The HTTP client may have left.
             Chore::Scrape(reply) => drop(reply.send(self.metrics_snapshot()?)),
+            Chore::Examine(reply) => drop(reply.send(self.examine(now)?)),
             Chore::TryRead(probe) => {
                 if let Some((client, request)) = self.readiness.on_probe(now, probe) {
                     self.read_as(client, &request)?;
@@ -509,8 +527,14 @@ where
         }
     }
 
-    /// Collects the metrics. The role is asked for its status with a message, as by any client.
-    fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Failure> {
+    fn examine(&mut self, now: Duration) -> Result<RoleReport, Failure> {
+        let status = self.status()?;
+        let is_read_only = self.data.as_ref().is_some_and(DataDir::is_read_only);
+        Ok(self.examiner.report(now, &self.process.role, &self.process.network, status, is_read_only))
+    }
+
+    /// Asks the role for its status with a message, as any client does.
+    fn status(&mut self) -> Result<Status, Failure> {
         let (own, mut effects) = (self.process.network.node, Effects::default());
         let request = as_received(&Message::ask_status(own, 0));
         self.process
@@ -526,6 +550,12 @@ where
             Message::Client(ToClient::Status { status, .. }) => Some(status),
             _ => None,
         });
+        Ok(status.expect("every role answers this at once"))
+    }
+
+    fn metrics_snapshot(&mut self) -> Result<MetricsSnapshot, Failure> {
+        let status = self.status()?;
+        let own = self.process.network.node;
         let (network, cluster) = (&self.process.network, self.process.network.cluster());
         let peers =
             cluster.nodes().filter(|(node, _)| cluster.dials(own, *node) || cluster.dials(*node, own));
@@ -543,7 +573,7 @@ where
             symptoms: self.monitor.symptoms(self.recorder.start().elapsed(), network),
             node: own,
             cluster: cluster.clone(),
-            status: status.expect("every role answers this at once"),
+            status,
             spare_disks: self.process.role.spare_disks(),
             history_truncations: self.process.role.history_truncations(),
             counts: self.recorder.counts().clone(),

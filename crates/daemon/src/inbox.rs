@@ -63,7 +63,9 @@ pub(crate) enum Chore {
     ReportControls(Peer, OwnedSemaphorePermit),
     /// The watchdog measures how promptly the loop runs.
     Tick(Tick),
-    /// An HTTP probe or scrape needs a snapshot of the metrics.
+    /// A probe asks for the role's condition.
+    Examine(oneshot::Sender<crate::condition::RoleReport>),
+    /// A scrape needs a snapshot of the metrics.
     Scrape(oneshot::Sender<MetricsSnapshot>),
     /// A readiness probe asks whether a linearizable read succeeds.
     TryRead(oneshot::Sender<crate::readiness::Readiness>),

@@ -27,6 +27,7 @@
 //! [`synod_process`] decides which peers to dial and to admit, and when; this crate does the I/O.
 
 mod compat;
+mod condition;
 mod config;
 mod data_dir;
 mod embedded;
@@ -50,6 +51,8 @@ mod shutdown;
 mod transport;
 
 pub use compat::*;
+#[doc(hidden)]
+pub use condition::{Condition, RoleReport};
 #[doc(hidden)]
 pub use config::tuning_overrides;
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};

@@ -1,4 +1,4 @@
-//! The daemon's Prometheus metrics and its readiness.
+//! The daemon's Prometheus metrics.
 //!
 //! Nothing is counted for them alone: the numbers come from the flight recorder, the role's status,
 //! and the operating system.
@@ -17,11 +17,7 @@ use synod_protocol::{Ballot, Cluster, ClusterVersion, NodeId, Site, Slot, Sympto
 
 use crate::data_dir::used_bytes;
 
-/// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
-/// little.
-const MAX_LAG_SLOTS: u64 = 1_000;
-
-/// The event loop's state at one moment, as plain data for a probe or a scrape.
+/// The event loop's state at one moment, as plain data for a scrape.
 #[derive(Clone, Debug)]
 pub(crate) struct MetricsSnapshot {
     pub(crate) node: NodeId,
@@ -65,34 +61,6 @@ pub(crate) struct PeerStatus {
     pub(crate) is_up: bool,
     /// The keepalive round-trip time, once it is measured.
     pub(crate) round_trip: Option<Duration>,
-}
-
-impl MetricsSnapshot {
-    /// Why this process isn't ready, as far as its status shows. A learner must also serve a read.
-    pub(crate) fn not_ready(&self) -> Option<&'static str> {
-        if self.health.is_read_only {
-            return Some("its disk is read-only");
-        }
-        let acceptors =
-            self.peers.iter().filter(|peer| peer.is_up && matches!(peer.node, NodeId::Acceptor(_))).count();
-        match &self.status {
-            Status::Acceptor(status) if !is_open(&status.formation) => {
-                Some("it isn't open: `synod status` says what to do")
-            }
-            Status::Acceptor(status) if status.full => Some("its disk is full"),
-            Status::Proposer(_) | Status::Learner(_) if acceptors < self.cluster.quorums.phase1() => {
-                Some("it reaches no quorum of acceptors")
-            }
-            Status::Learner(status) if status.in_doubt => Some(
-                "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
-            ),
-            Status::Learner(status) if status.transfer.is_some() => Some("it is fetching the state"),
-            Status::Learner(status) if status.known.0 > status.applied.0 + MAX_LAG_SLOTS => {
-                Some("it is catching up")
-            }
-            Status::Acceptor(_) | Status::Proposer(_) | Status::Learner(_) => None,
-        }
-    }
 }
 
 fn is_open(formation: &Formation) -> bool {

@@ -1,4 +1,4 @@
-//! The readiness and the metrics of a whole process: of a daemon's role, or of all in a server.
+//! The condition and the metrics of a whole process: of a daemon's role, or of all in a server.
 //!
 //! A server labels each role's metrics with `node`, and reports a role that is stuck rather than
 //! wait for it.
@@ -8,17 +8,20 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use synod_console::MetricsPage;
-use synod_protocol::NodeId;
+use synod_protocol::{NodeId, ProposerId, TroubleKind};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, timeout};
 
+use crate::condition::{Condition, RoleReport};
 use crate::data_dir::open::disk_waits;
 use crate::inbox::{Chore, InboxHandle};
-use crate::metrics::{self, MetricsSnapshot};
+use crate::metrics;
 use crate::readiness::{NO_READ, READ_TIMEOUT};
 
 /// How long a server waits for one role's event loop.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The words with which a learner halts that the others have outvoted.
+const DIVERGED: &str = "S7: this learner's state differs";
 
 type GatewayMetrics = Box<dyn Fn() -> BoxFuture<'static, MetricsPage> + Send + Sync>;
 
@@ -55,23 +58,68 @@ impl Probes {
         self.gateway.get_or_init(|| metrics);
     }
 
-    /// Fails with the reason of each role that isn't ready.
+    /// The proposer that runs here, if any.
+    pub fn proposer(&self) -> Option<ProposerId> {
+        self.roles
+            .iter()
+            .find_map(|role| if let NodeId::Proposer(id) = role.node() { Some(id) } else { None })
+    }
+
+    /// What `node` says of itself, if it runs here and answers.
+    pub async fn report_of(&self, node: NodeId) -> Option<RoleReport> {
+        self.ask(self.roles.iter().find(|role| role.node() == node)?, Chore::Examine).await.ok()
+    }
+
+    /// The condition of all roles.
+    pub async fn condition(&self) -> Condition {
+        let reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
+        let mut condition = Condition::default();
+        for (role, report) in self.roles.iter().zip(reports) {
+            if report.as_ref().is_err_and(|why| why.contains(DIVERGED)) {
+                condition.add(role.node(), Err(TroubleKind::Corrupt.because("its state was wrong")));
+            }
+            condition.add(role.node(), report.map_err(|why| TroubleKind::NotReady.because(why)));
+        }
+        condition
+    }
+
+    /// Fails with the reason of each role that isn't ready. A learner must also serve a read.
     pub async fn readiness(&self) -> Result<(), String> {
-        let all = join_all(self.roles.iter().map(|role| self.readiness_of(role))).await;
-        let reasons = Vec::from_iter(all.into_iter().filter_map(Result::err));
+        let counts = |_, kind| match kind {
+            TroubleKind::NotReady | TroubleKind::Corrupt => true,
+            // A deployment may start its proposers only once its acceptors are ready.
+            TroubleKind::Unreliable => self.is_server,
+            TroubleKind::NoSpace => false,
+        };
+        let mut condition = self.condition().await;
+        if condition.reasons(counts).is_empty() {
+            for learner in self.roles.iter().filter(|role| matches!(role.node(), NodeId::Learner(_))) {
+                let read = timeout(READ_TIMEOUT, self.ask(learner, Chore::TryRead)).await;
+                if let Err(why) = read.ok().and_then(Result::ok).unwrap_or(Err(NO_READ)) {
+                    condition.add(learner.node(), Err(TroubleKind::NotReady.because(why)));
+                }
+            }
+        }
+        let reasons = condition.reasons(counts);
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 
     /// The text of `/metrics`. Only a daemon fails, if its role doesn't run.
     pub async fn metrics(&self) -> Result<String, String> {
         let gateway = OptionFuture::from(self.gateway.get().map(|metrics| metrics()));
-        let (snapshots, gateway) =
-            tokio::join!(join_all(self.roles.iter().map(|role| self.snapshot(role))), gateway);
+        let snapshots = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Scrape)));
+        let (snapshots, condition, gateway) = tokio::join!(snapshots, self.condition(), gateway);
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
+        page.gauge(
+            "synod_healthy",
+            "Whether the cluster can rely on all roles of this process, and they raise no alarm",
+        )
+        .value(condition.is_healthy().into());
         for (role, snapshot) in self.roles.iter().zip(snapshots) {
             if !self.is_server {
-                page.merge(metrics::render(&snapshot?), None);
+                let snapshot = snapshot.map_err(|why| format!("{} isn't ready: {why}", role.node()))?;
+                page.merge(metrics::render(&snapshot), None);
                 continue;
             }
             let mut part = snapshot.as_ref().map(metrics::render).unwrap_or_default();
@@ -83,31 +131,19 @@ impl Probes {
         Ok(page.encode())
     }
 
-    async fn snapshot(&self, role: &InboxHandle) -> Result<MetricsSnapshot, String> {
-        let node = role.node();
-        if let Some(why) = disk_waits().get(&node) {
+    /// Runs a chore in the role's event loop. Fails with why that doesn't answer.
+    async fn ask<T>(&self, role: &InboxHandle, chore: fn(oneshot::Sender<T>) -> Chore) -> Result<T, String> {
+        if let Some(why) = disk_waits().get(&role.node()) {
             return Err(why.to_string());
         }
         if let Some(why) = role.why_closed() {
-            return Err(format!("{node} isn't ready: {why}"));
+            return Err(why);
         }
         let (sender, receiver) = oneshot::channel();
-        role.chore(Chore::Scrape(sender));
+        role.chore(chore(sender));
         let reply = timeout(if self.is_server { ROLE_TIMEOUT } else { Duration::MAX }, receiver).await;
-        let reply = reply.map_err(|_| format!("{node} isn't ready: it is busy, or stuck on its disk"))?;
-        reply.map_err(|_| format!("{node} isn't ready: it loads its data, or ends"))
-    }
-
-    async fn readiness_of(&self, role: &InboxHandle) -> Result<(), String> {
-        let mut why = self.snapshot(role).await?.not_ready();
-        if why.is_none() && matches!(role.node(), NodeId::Learner(_)) {
-            let (sender, receiver) = oneshot::channel();
-            role.chore(Chore::TryRead(sender));
-            why = match timeout(READ_TIMEOUT, receiver).await {
-                Ok(Ok(readiness)) => readiness.err(),
-                Ok(Err(_)) | Err(_) => Some(NO_READ),
-            };
-        }
-        why.map_or(Ok(()), |why| Err(format!("{} isn't ready: {why}", role.node())))
+        Ok(reply
+            .map_err(|_| "it is busy, or stuck on its disk")?
+            .map_err(|_| "it loads its data, or ends")?)
     }
 }

@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io, thread};
 
 use futures::future::join_all;
+use synod_journal::directory::replace_file;
 use synod_link::{Affiliation, Listener as Port, LocalPort, host};
 use synod_protocol::cluster::Settings;
 use synod_protocol::transport::handshake::Hello;
-use synod_protocol::{Cluster, DISPLACED, Introduction, NodeId};
+use synod_protocol::{Cluster, DISPLACED, Introduction, NodeId, advice};
 use tokio::sync::{Mutex, Notify, broadcast, mpsc};
 use tokio::time::{Duration, timeout};
 use tracing::{Instrument, error, info};
@@ -35,6 +36,8 @@ use crate::transport::reception::Reception;
 /// The file that says why its cluster has stopped an acceptor (S12). A daemon stays down then, but
 /// a server goes on, and its next start may come while no peer that knows the reason is up.
 const VERDICT_FILE: &str = "stopped-for-good";
+/// The rule by which a removed role halts.
+const REMOVED: &str = "M10: ";
 /// The stack of a role's thread: that of a daemon's main thread.
 const STACK_BYTES: usize = 8 << 20;
 /// Time between two notifications of the service manager, while roles load.
@@ -183,8 +186,13 @@ impl RoleSet {
         };
         let inbox = inbox.clone();
         let report_failure = self.report_failure.clone();
+        let name = self.cluster.name.clone();
         let end = move |result: Result<(), Failure>| {
-            let Err(failure) = result else { return inbox.set_route(Route::Closed("it has stopped".into())) };
+            let Err(mut failure) = result else {
+                return inbox.set_route(Route::Closed("it has stopped".into()));
+            };
+            let (Failure::Configuration(text) | Failure::Data(text) | Failure::Fatal(text)) = &mut failure;
+            text.truncate(advice::fitted(text, &name).len());
             error!("has stopped: {failure}");
             let why = format!("it has stopped: {failure}");
             inbox.set_route(Route::Closed(why));
@@ -207,8 +215,9 @@ impl RoleSet {
         }
     }
 
-    /// Waits until the server must end: a role has failed, or none is left. Cancel-safe.
-    pub async fn failed(&self) -> Failure {
+    /// Waits until the server must end: a role has failed, one that `is_vital` has unusable data,
+    /// or none is left. Cancel-safe.
+    pub async fn failed(&self, is_vital: fn(NodeId) -> bool) -> Failure {
         let mut failures = self.failures.lock().await;
         loop {
             let (node, failure) = failures.recv().await.expect("this holds a sender");
@@ -221,7 +230,9 @@ impl RoleSet {
             }
             let is_last =
                 self.slots.values().all(|slot| slot.inbox.why_closed().is_some()) && failures.is_empty();
-            if is_last || !matches!(failure, Failure::Data(_)) {
+            let stops_alone =
+                matches!(&failure, Failure::Data(why) if !is_vital(node) || why.contains(REMOVED));
+            if is_last || !stops_alone {
                 return failure;
             }
         }
@@ -257,10 +268,10 @@ impl RoleSet {
 }
 
 fn record_verdict(directory: &Path, why: String) -> Failure {
-    let file = directory.join(VERDICT_FILE);
-    let sync = |path: &Path| File::open(path)?.sync_all();
     // The directory of a removed acceptor may be gone already.
-    let _ = fs::write(&file, &why).and_then(|()| sync(&file)).and_then(|()| sync(directory));
+    let _ = replace_file(directory, VERDICT_FILE, why.as_bytes())
+        // A full disk may still take an empty file.
+        .or_else(|_| File::create(directory.join(VERDICT_FILE))?.sync_all());
     verdict(directory, why)
 }
 
@@ -286,7 +297,7 @@ fn spawn_thread(
         end(runtime.map_err(Failure::fatal).and_then(|runtime| {
             // The loop is a task for the sake of its batching; see `event_loop`.
             let result = runtime.block_on(runtime.spawn(run));
-            runtime.shutdown_background();
+            host::shut_down(runtime);
             result.map_err(Failure::fatal)?
         }));
     };

@@ -254,8 +254,7 @@ impl Setup {
             // without a system call. See `event_loop`.
             tokio::spawn(running).await.unwrap_or_else(|error| Err(Failure::fatal(error)))
         });
-        // Don't wait for a pending handshake.
-        runtime.shutdown_background();
+        synod_link::host::shut_down(runtime);
         result
     }
 

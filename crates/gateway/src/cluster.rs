@@ -1,13 +1,15 @@
 //! etcd's Cluster service.
 //!
-//! A cluster that was started with etcd's flags has a [member list](crate::member_list), which
+//! A cluster that was started with etcd's flags has a [member list](synod_member::member_list), which
 //! these calls change. In any other, the members are the gateways, and the router refuses changes:
 //! reconfiguration is done with `synod admin change`.
 
 use std::time::Duration;
 
 use futures::future::try_join3;
+use synod_client::Consistency;
 use synod_link::host;
+use synod_member::member_list::{Change, change, checked_urls, reach_moved};
 use tokio::time::timeout;
 
 use crate::api::etcdserverpb::{
@@ -17,7 +19,7 @@ use crate::api::etcdserverpb::{
 };
 use crate::context::CallContext;
 use crate::error::EtcdError;
-use crate::member_list::{Change, change, checked_urls};
+use crate::membership::for_clients;
 use crate::settings::REQUEST_TIMEOUT;
 
 /// How long a serializable MemberList waits for a newer list than this member has.
@@ -73,7 +75,20 @@ impl CallContext {
         &self,
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, EtcdError> {
-        let update = Change::Update { id: request.id, peer_urls: checked_urls(&request.peer_ur_ls)? };
+        let peer_urls = checked_urls(&request.peer_ur_ls)?;
+        // Without this member there may be no quorum to ask for the caller's rights.
+        if let Some(registry) = self.membership.registry()
+            && self
+                .admin_client
+                .with_deadline(REFRESH_TIMEOUT)
+                .record("", Consistency::Linearizable)
+                .await
+                .is_err()
+            && self.rights_with(Consistency::Stale).await?.1
+        {
+            reach_moved(registry, request.id, &peer_urls).await;
+        }
+        let update = Change::Update { id: request.id, peer_urls };
         let (header, members) = self.change_members(update).await?;
         Ok(MemberUpdateResponse { header, members })
     }
@@ -96,6 +111,6 @@ impl CallContext {
         // A member that removes itself can't read afterwards.
         let revision = self.current_revision().await?;
         let list = change(registry, &wanted).await?;
-        Ok((self.header(revision), list.for_clients()))
+        Ok((self.header(revision), for_clients(list)))
     }
 }

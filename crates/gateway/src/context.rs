@@ -157,8 +157,12 @@ impl CallContext {
 
     /// The users and roles that the caller may see, and whether it may see all of them.
     pub(crate) async fn rights(&self) -> Result<(Rights, bool), EtcdError> {
+        self.rights_with(Consistency::Linearizable).await
+    }
+
+    pub(crate) async fn rights_with(&self, consistency: Consistency) -> Result<(Rights, bool), EtcdError> {
         let _job = self.limiter.begin_job().await;
-        let rights = self.client.rights().await?;
+        let rights = self.client.rights_with(consistency).await?;
         let is_auth_disabled = !rights.login && !matches!(self.actor, Actor::User(_));
         let user = rights.users.get(self.user());
         let is_root = is_auth_disabled || user.is_some_and(|user| user.roles.contains(ROOT));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use synod_client::rights::RightsError;
 use synod_client::{CallError, Failure, RecipeError};
 use synod_console::eprintln;
+use synod_member::member_list::ChangeError;
 use synod_protocol::command::Refusal;
 use tonic::{Code, Status};
 
@@ -92,6 +93,19 @@ impl EtcdError {
     /// The text that the client gets.
     pub(crate) fn message(&self) -> String {
         Status::from(self.clone()).message().into()
+    }
+}
+
+impl From<ChangeError> for EtcdError {
+    fn from(error: ChangeError) -> EtcdError {
+        let code = match error {
+            ChangeError::Invalid(_) => Code::InvalidArgument,
+            ChangeError::NotFound => Code::NotFound,
+            ChangeError::Precondition(_) => Code::FailedPrecondition,
+            ChangeError::Unhealthy => Code::Unavailable,
+            ChangeError::TimedOut => return EtcdError::TimedOut,
+        };
+        EtcdError::new(code, &error.to_string())
     }
 }
 

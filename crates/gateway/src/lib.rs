@@ -8,11 +8,11 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | a whole server: `synod-server`, and a member in etcd's place | `composition`, `like_etcd` |
+//! | the gateway's part in a server, and in a member in etcd's place | `composition`, `like_etcd` |
 //! | ports, HTTP, JSON, routing | `server` |
 //! | etcd's services | `kv`, `watch`, `lease`, `lock`, `election`, `auth`, `cluster`, `maintenance` |
 //! | one call | `grpc`, `context`, `metrics`, `list_keeper` |
-//! | state that calls share | `authentication`, `membership`, `member_list`, `limits`, `shared_watch`, `count_cache`, `origin` |
+//! | state that calls share | `authentication`, `membership`, `limits`, `shared_watch`, `count_cache`, `origin` |
 //! | etcd's vocabulary | [`api`], `convert`, `error`, `version`, [`settings`] |
 
 pub mod api;
@@ -38,7 +38,6 @@ mod limits;
 mod list_keeper;
 mod lock;
 mod maintenance;
-mod member_list;
 mod membership;
 mod metrics;
 mod origin;

@@ -1,41 +1,49 @@
-//! A server in etcd's place: it takes etcd's flags, and treats its data directory as etcd would.
-//!
-//! | the directory has | the member |
-//! |---|---|
-//! | nothing | forms a cluster with those of `--initial-cluster`, or joins a running one |
-//! | a state of Synod's | goes on with it; with `--force-new-cluster`, alone |
-//! | what `etcdutl snapshot restore` has made | loads it into a new cluster |
-//! | what etcd has served from | refuses to start |
+//! The program in etcd's place: a [member](synod_member::like_etcd), with the ports for clients
+//! that etcd's flags name.
 
-mod certificates;
-mod compaction;
-mod config;
-mod directory;
-mod etcd_member;
-mod files;
-mod flags;
-mod home;
-mod join;
-mod legacy;
-mod load;
-mod plan;
-mod roles;
-mod serving;
-mod sole_voter;
+mod ports;
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use synod_console::{eprintln, log, println};
+use synod_link::check_gateway_credentials;
+use synod_member::gateway::{Beside, ClientPorts, Gateway};
+use synod_member::like_etcd::certificates::{self, CLIENT_TLS_DIR};
+use synod_member::like_etcd::flags::{Flags, SUPPORTED};
+use synod_member::like_etcd::{self as member, Removed};
+use synod_protocol::Cluster;
+use tokio::sync::Mutex;
 
-use crate::composition::{Stop, run_program, stop_request};
+use crate::composition::{self, Stop, run_program, stop_request};
+use crate::server::starting::StartingProbes;
+use crate::settings::Settings;
 use crate::version::VERSION;
-pub use config::MemberConfig;
-use directory::DataDirectory;
-use flags::SUPPORTED;
-use home::{Home, Record};
+
+/// The configuration of a member and its gateway.
+#[derive(Debug)]
+pub struct MemberConfig {
+    member: member::MemberConfig,
+    gateway: Settings,
+}
+
+impl MemberConfig {
+    /// Reads etcd's arguments and the environment.
+    ///
+    /// # Errors
+    /// If one is wrong, or can't be obeyed and mustn't be ignored.
+    pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
+        let member = member::MemberConfig::read(arguments, variables)?;
+        let ports = ports::ports(&member.flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
+        if ports.iter().any(|port| port.cluster.gateway_tls.is_some()) {
+            certificates::for_clients(&member.flags)?;
+        }
+        Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member })
+    }
+}
 
 /// The arguments for etcd, if the first argument is `--like-etcd` or this program is named `etcd`.
 pub fn etcd_arguments(mut arguments: impl Iterator<Item = String>) -> Option<Vec<String>> {
@@ -63,10 +71,10 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
         let config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
-        config.begin_logging(&variables)?;
+        config.member.begin_logging(&variables)?;
         match run(config, stop_request(false)?).await {
             // As with etcd, that is no failure, so its units don't restart the member.
-            Err(error) if error.is::<serving::Removed>() => {
+            Err(error) if error.is::<Removed>() => {
                 eprintln!("{name}: {error}");
                 Ok(())
             }
@@ -80,48 +88,49 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
 /// # Errors
 /// If it can't start or go on, or has been removed.
 pub fn run(config: MemberConfig, stop: Stop) -> BoxFuture<'static, Result<()>> {
-    Box::pin(async move { run_member(&config, stop).await })
-}
-
-async fn run_member(config: &MemberConfig, mut stop: Stop) -> Result<()> {
-    let directory = DataDirectory::lock(config)?;
-    if Box::pin(load::load_if_asked(config, &directory, &mut stop)).await?.is_none() {
-        return Ok(());
-    }
-    let result = async {
-        let home = tokio::select! {
-            biased;
-            () = &mut stop => return Ok(()),
-            home = Box::pin(open_home(config, &directory)) => home?,
-        };
-        Box::pin(serving::serve(config, home, stop)).await
+    let ports = FlagPorts {
+        flags: config.member.flags.clone(),
+        settings: config.gateway,
+        starting: Mutex::default(),
     };
-    let result = result.await;
-    directory.remove_unused_home();
-    result
+    member::run(config.member, Box::new(ports), stop)
 }
 
-/// The member's state. Flags say who the members are only until a cluster is formed.
-async fn open_home(config: &MemberConfig, directory: &DataDirectory) -> Result<Home> {
-    let found = directory.home(config)?;
-    if let Some(home) = &found {
-        let is_same = || {
-            Record::of_flags(config).is_ok_and(|new| {
-                new.formation == home.record.formation && new.value_bytes == home.record.value_bytes
-            })
-        };
-        if home.record.known.cluster.is_some()
-            || home.is_legacy
-            || is_same() && !(config.joins && home.record.is_unlisted)
-        {
-            return Ok(home.clone());
-        }
-        directory.set_aside(&home.path, "unformed")?;
+struct FlagPorts {
+    flags: Flags,
+    settings: Settings,
+    /// The directory of the certificates, and what answers at the metrics URLs until all are open.
+    starting: Mutex<(PathBuf, StartingProbes)>,
+}
+
+impl ClientPorts for FlagPorts {
+    fn on_starting<'a>(&'a self, home: &'a Path, why: &'static str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (keys, probes) = &mut *self.starting.lock().await;
+            *keys = home.join(CLIENT_TLS_DIR);
+            let ports = ports::ports(&self.flags, &Cluster::example((1, 1, 1), ""), keys)?;
+            if let Some(port) = ports.iter().find(|port| port.cluster.gateway_tls.is_some()) {
+                certificates::install_for_clients(&self.flags, keys)?;
+                check_gateway_credentials(&port.cluster)
+                    .context("the certificates for clients can't be used")?;
+            }
+            probes.close().await;
+            for port in ports.into_iter().filter(|port| port.only_health) {
+                let context = format!("cannot listen for probes at {}", port.address);
+                probes.listen(port, why).await.context(context)?;
+            }
+            Ok(())
+        })
     }
-    let path = directory.member();
-    let record =
-        if config.joins { join::find_own_entry(config, &path).await? } else { Record::of_flags(config)? };
-    Home::create(path, record)
+
+    fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
+        Box::pin(async move {
+            let (keys, probes) = &mut *self.starting.lock().await;
+            let ports = ports::ports(&self.flags, &beside.cluster, keys)?;
+            probes.close().await;
+            composition::open(ports, &self.settings, beside).await
+        })
+    }
 }
 
 #[cfg(test)]

@@ -1,45 +1,92 @@
 //! etcd's Maintenance service.
 //!
-//! Most of it has nothing to do here: there are no alarms, since the cluster resumes by itself once
-//! a full disk has free space, and nothing is ever defragmented.
+//! Alarms are [derived](crate::membership::condition), so there is nothing to disarm, and nothing
+//! is ever defragmented.
 
 mod bbolt;
 mod move_leader;
 pub(crate) mod snapshot;
 
+use std::time::Duration;
+
 use futures::FutureExt;
-use futures::future::try_join;
+use futures::future::{join, try_join};
 use synod_client::{At, CallError, Consistency, Failure, KeyRange, Refusal, Slot};
+use tokio::time::timeout;
 use tonic::Status;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::api::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest,
-    HashKvResponse, HashRequest, HashResponse, StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, StatusRequest, StatusResponse,
 };
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, parse_enum, parse_revision, to_i64};
 use crate::error::EtcdError;
+use crate::membership::condition::Condition;
 use crate::version::{CLUSTER_VERSION, VERSION};
+
+/// How long a read may take while learners have diverged.
+const DIVERGED_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl CallContext {
     pub(crate) async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
         let action = parse_enum("action", request.action)?;
-        match action {
-            AlarmAction::Get => self.check_login(Consistency::Linearizable).await?,
-            AlarmAction::Activate | AlarmAction::Deactivate => _ = self.check_root().await?,
-        }
-        parse_enum::<AlarmType>("alarm", request.alarm)?;
+        let checked = async {
+            match action {
+                AlarmAction::Get => self.check_login(Consistency::Linearizable).await?,
+                AlarmAction::Activate | AlarmAction::Deactivate => _ = self.check_root().await?,
+            }
+            self.membership.poller().refresh_unless_busy().await;
+            self.current_revision().await
+        };
+        let revision = self.unless_all_diverged(checked).await?;
+        let wanted = parse_enum::<AlarmType>("alarm", request.alarm)?;
         if action == AlarmAction::Activate {
             return Err(EtcdError::Other(Status::unimplemented(
-                "there are no alarms: nothing has to be disarmed here",
+                "alarms can't be raised here: they begin and end with their causes",
             )));
         }
-        Ok(AlarmResponse { header: self.header(self.current_revision().await?), alarms: Vec::new() })
+        let mut alarms = Condition::of(&self.membership).await.alarms;
+        alarms.retain(|alarm| wanted == *alarm || wanted == AlarmType::None && action == AlarmAction::Get);
+        let member_id = self.membership.member_id();
+        Ok(AlarmResponse {
+            header: self.header(revision.unwrap_or_else(|| self.membership.poller().high_water().get())),
+            alarms: alarms.into_iter().map(|alarm| AlarmMember { member_id, alarm: alarm.into() }).collect(),
+        })
+    }
+
+    /// The result of `reads`, or `None` if they wait during a CORRUPT alarm: perhaps no learner
+    /// answers then. The caller may only tell what `/health` tells everybody.
+    async fn unless_all_diverged<T>(
+        &self,
+        reads: impl Future<Output = Result<T, EtcdError>>,
+    ) -> Result<Option<T>, EtcdError> {
+        if Condition::of_cluster(&self.membership).is_corrupt() {
+            return timeout(DIVERGED_TIMEOUT, reads).await.ok().transpose();
+        }
+        reads.await.map(Some)
     }
 
     pub(crate) async fn status(&self, StatusRequest {}: StatusRequest) -> Result<StatusResponse, EtcdError> {
+        let (status, condition) =
+            join(self.unless_all_diverged(self.status_of_cluster()), Condition::of(&self.membership)).await;
+        let mut status = status?.unwrap_or_else(|| StatusResponse {
+            header: self.header(self.membership.poller().high_water().get()),
+            version: VERSION.into(),
+            db_size: to_i64(self.membership.poller().bytes()),
+            ..StatusResponse::default()
+        });
+        let id = self.membership.member_id();
+        status.errors.extend(
+            condition.alarms.iter().map(|alarm| format!("memberID:{id} alarm:{} ", alarm.as_str_name())),
+        );
+        status.errors.extend(condition.defects);
+        Ok(status)
+    }
+
+    async fn status_of_cluster(&self) -> Result<StatusResponse, EtcdError> {
         // The empty key is the only one that a loading cluster answers.
         let other_key = self.admin_client.record("\0", Consistency::Stale).map(Ok);
         let (At { value: revision, slot: Slot(slot) }, other_key) =

@@ -1,12 +1,14 @@
 //! The membership as etcd's clients see it: the members are the gateways.
 //!
-//! Clients connect to the members' addresses. All gateways are equal; the first that serves is
-//! reported as the leader, since backup tools work only beside one. Synod's own processes aren't
-//! members here: `synod admin` reconfigures them. The [`poller`] discovers the other gateways.
+//! Clients connect to the members' addresses. The one beside the leading proposer is reported as
+//! the leader, or else the first that serves, since backup tools work only beside one. Synod's own
+//! processes aren't members here: `synod admin` reconfigures them. The [`poller`] discovers the
+//! other gateways.
 //!
-//! A cluster that was started with etcd's flags has a [replicated list](crate::member_list)
+//! A cluster that was started with etcd's flags has a [replicated list](synod_member::member_list)
 //! instead.
 
+pub(crate) mod condition;
 mod high_water;
 pub(crate) mod poller;
 pub(crate) mod signing_keys;
@@ -14,17 +16,19 @@ pub(crate) mod signing_keys;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
-use synod_protocol::Cluster;
+use synod_daemon::Probes;
+use synod_member::member_list::{Entry, MemberList, Registry, stable_id};
 use synod_protocol::cluster::Protection;
+use synod_protocol::{Cluster, ProposerId};
 use tokio::net::{UdpSocket, lookup_host};
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::time::timeout;
 
 use crate::api::etcdserverpb::Member;
 use crate::limits::Limiters;
-use crate::member_list::{MemberList, Registry};
-use crate::membership::poller::{Card, ClusterPoller};
+use crate::membership::poller::{Card, ClusterPoller, POLL_INTERVAL};
 use crate::settings::{REQUEST_TIMEOUT, Settings, address, is_connectable, socket_path};
 
 /// This gateway's identity and configuration, and what it knows of the others. All threads share
@@ -42,6 +46,8 @@ pub(crate) struct Membership {
     limiters: Arc<Limiters>,
     /// This gateway's entry in the member list.
     card: Member,
+    /// The roles of the server, if this gateway is part of one.
+    probes: Option<Probes>,
     registry: Option<Arc<Registry>>,
 }
 
@@ -65,8 +71,28 @@ pub(crate) async fn discover_etcd_cluster_id(cluster: &Cluster) -> u64 {
     list.map_or_else(|| etcd_cluster_id(cluster), |list| list.cluster_id)
 }
 
-fn stable_id(cluster: &Cluster, text: &str) -> u64 {
-    xxh3_64(format!("{}/{text}", cluster.name).as_bytes()).max(1)
+/// What a gateway's card says of its member.
+pub(crate) fn entry_of(card: Member) -> Entry {
+    Entry {
+        id: card.id,
+        name: card.name,
+        peer_urls: card.peer_ur_ls,
+        client_urls: card.client_ur_ls,
+        ..Entry::default()
+    }
+}
+
+/// The members in etcd's order, which is that of their ids.
+pub(crate) fn for_clients(list: MemberList) -> Vec<Member> {
+    let mut all = Vec::from_iter(list.members.into_iter().map(|member| Member {
+        id: member.id,
+        name: member.name,
+        peer_ur_ls: member.peer_urls,
+        client_ur_ls: member.client_urls,
+        is_learner: member.is_learner,
+    }));
+    all.sort_by_key(|member| member.id);
+    all
 }
 
 fn member(cluster: &Cluster, client_ur_ls: Vec<String>) -> Member {
@@ -117,6 +143,7 @@ impl Membership {
         scheme: &str,
         bound: SocketAddr,
         settings: Settings,
+        probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
     ) -> Membership {
         let mut urls = settings.advertise_client_urls.clone();
@@ -145,6 +172,7 @@ impl Membership {
             poller: ClusterPoller::new(),
             limiters: Limiters::new(&cluster.tuning),
             card,
+            probes,
             registry,
         }
     }
@@ -177,6 +205,10 @@ impl Membership {
         &self.limiters
     }
 
+    pub(crate) fn probes(&self) -> Option<&Probes> {
+        self.probes.as_ref()
+    }
+
     pub(crate) fn registry(&self) -> Option<&Registry> {
         self.registry.as_deref()
     }
@@ -199,15 +231,31 @@ impl Membership {
     /// Polls the cluster, and publishes this gateway's card, until the future is dropped.
     pub(crate) async fn run_poller(&self) {
         let card = synod_operator::gateway_card(&self.card.encode_to_vec(), synod_console::RELEASE);
-        self.poller.run(&self.cluster, &card).await;
+        let proposer = self.probes().and_then(Probes::proposer);
+        tokio::join!(biased; self.poller.run(&self.cluster, &card, proposer), self.follow_list());
+    }
+
+    /// Tells the poller of each new roster, and completes a list that isn't replicated.
+    async fn follow_list(&self) {
+        let Some(registry) = self.registry() else { return };
+        let mut known = registry.subscribe();
+        let mut roster = known.borrow().roster;
+        loop {
+            let patience = if known.borrow().is_replicated { Duration::MAX } else { POLL_INTERVAL };
+            if timeout(patience, known.wait_for(|known| known.roster != roster)).await.is_ok() {
+                roster = known.borrow().roster;
+                self.poller.on_roster_changed();
+            }
+            registry.learn_from(self.running().map(entry_of));
+        }
     }
 
     /// The gateways of the cluster file and the running ones, sorted by their URLs; or the
     /// replicated list.
     pub(crate) fn all(&self) -> Vec<Member> {
         if let Some(registry) = &self.registry {
-            registry.learn_from(self.running());
-            return registry.list().for_clients();
+            registry.learn_from(self.running().map(entry_of));
+            return for_clients(registry.list());
         }
         let listed = self.cluster.gateways.iter().filter(|listed| is_connectable(listed));
         let listed = listed
@@ -227,9 +275,23 @@ impl Membership {
         serving.filter(|member| votes(member.id)).collect()
     }
 
-    /// The id of the member that is reported as the leader: among the serving gateways, the one
-    /// that MoveLeader has named, or else the first.
+    /// The proposers that run beside a gateway, each with that member's id.
+    pub(crate) fn proposers(&self) -> BTreeMap<ProposerId, u64> {
+        if let Some(registry) = self.registry() {
+            let members = registry.list().members.into_iter().filter(Entry::has_id);
+            return members.map(|member| (ProposerId(member.number), member.id)).collect();
+        }
+        let cards = self.poller.cards().into_iter();
+        let others = cards.filter_map(|card| Some((card.proposer?, Member::decode(card.bytes).ok()?.id)));
+        others.chain(self.probes().and_then(Probes::proposer).map(|own| (own, self.member_id))).collect()
+    }
+
+    /// The id of the member whose proposer leads. If that has no gateway: among the serving ones,
+    /// the one that MoveLeader has named, or else the first.
     pub(crate) fn leader(&self) -> u64 {
+        if let Some(id) = self.proposers().get(&self.poller.leading_proposer()) {
+            return *id;
+        }
         let named = self.poller.named_leader();
         let first =
             self.serving().into_iter().min_by_key(|it| (Some(it.id) != named, it.client_ur_ls.clone()));

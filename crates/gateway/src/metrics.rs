@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use synod_console::MetricsPage;
-use synod_daemon::Probes;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -32,15 +31,13 @@ pub(crate) struct Exporter {
     started: Instant,
     /// Locked during a poll, so that any number of scrapes cause one poll at a time.
     processes: Mutex<Processes>,
-    /// Those of the server, if this gateway is part of one.
-    probes: Option<Probes>,
 }
 
 impl Exporter {
-    pub(crate) fn new(membership: Arc<Membership>, probes: Option<Probes>) -> Arc<Exporter> {
+    pub(crate) fn new(membership: Arc<Membership>) -> Arc<Exporter> {
         let processes = Mutex::new(Processes::new(membership.cluster().clone()));
-        let exporter = Arc::new(Exporter { membership, started: Instant::now(), processes, probes });
-        if let Some(probes) = &exporter.probes {
+        let exporter = Arc::new(Exporter { membership, started: Instant::now(), processes });
+        if let Some(probes) = exporter.membership.probes() {
             let weak = Arc::downgrade(&exporter);
             probes.include_gateway(Box::new(move || {
                 let page = OptionFuture::from(weak.upgrade().map(|it| async move { it.page().await }));
@@ -50,13 +47,9 @@ impl Exporter {
         exporter
     }
 
-    pub(crate) fn probes(&self) -> Option<&Probes> {
-        self.probes.as_ref()
-    }
-
     /// The text of `/metrics`.
     pub(crate) async fn render(&self) -> String {
-        if let Some(probes) = &self.probes {
+        if let Some(probes) = self.membership.probes() {
             return probes.metrics().await.expect("a server reports the roles that don't answer");
         }
         let mut page = MetricsPage::default();

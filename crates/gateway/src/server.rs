@@ -16,6 +16,7 @@ mod json;
 mod origin;
 mod port;
 mod router;
+pub(crate) mod starting;
 mod write_buffer;
 
 use std::convert::Infallible;
@@ -30,6 +31,7 @@ use synod_client::Options;
 use synod_console::{eprintln, file_limit};
 use synod_daemon::Probes;
 use synod_link::host;
+use synod_member::member_list::Registry;
 use synod_protocol::Cluster;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
@@ -37,11 +39,9 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::authentication::Logins;
-use crate::member_list::Registry;
 use crate::membership::{Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
-pub(crate) use crate::server::port::bind_tcp;
 use crate::server::port::{Port, Socket};
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
@@ -152,9 +152,10 @@ impl Server {
             settings.advertise_client_urls.push(address.clone());
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
-        let membership =
-            Arc::new(Membership::new(cluster, scheme(&port.cluster), bound, settings, registry).await);
-        let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership), probes));
+        let membership = Arc::new(
+            Membership::new(cluster, scheme(&port.cluster), bound, settings, probes, registry).await,
+        );
+        let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership)));
         let (poller, workers, threads) = Default::default();
         let open = listeners.iter().filter(|(_, port)| !port.only_health);
         let has_tls = open.clone().any(|(_, port)| scheme(&port.cluster) == "https");

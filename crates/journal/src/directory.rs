@@ -8,7 +8,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -89,12 +89,34 @@ pub fn lock_file(directory: &Path) -> Result<File, Error> {
 /// # Errors
 /// The operating system's error. The file then has its old content or the new one.
 pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let unfinished = directory.join(format!("{name}.new"));
-    let mut file = File::create(&unfinished)?;
+    replace(&directory.join(name), content, Readers::All)
+}
+
+/// Who may read a file.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Readers {
+    /// Only its owner.
+    Owner = 0o600,
+    /// Whomever the umask allows.
+    All = 0o666,
+}
+
+/// Like [`replace_file`], for a path.
+///
+/// # Errors
+/// The same.
+#[doc(hidden)]
+pub fn replace(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> {
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(".new");
+    // A leftover may have wider permissions. If it stays, the next call fails.
+    let _ = fs::remove_file(&unfinished);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(&unfinished)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(unfinished, directory.join(name))?;
-    File::open(directory)?.sync_all()
+    fs::rename(unfinished, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
 }
 
 /// Removes a file from a directory, durably.

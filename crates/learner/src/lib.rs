@@ -576,6 +576,10 @@ impl<S: Storage> Role for Learner<S> {
         self.stall().map(|stall| StallReport::new(stall.name(), stall.to_string()))
     }
 
+    fn is_out_of_quota(&self) -> bool {
+        self.state.machine.authorizer().is_out_of_quota()
+    }
+
     fn history_truncations(&self) -> u64 {
         self.history.truncations()
     }

@@ -234,7 +234,15 @@ impl Affiliation {
             // From here, its announced addresses may always have led to another cluster.
             Origin::Endpoint(address) if sightings.is_at(own.id, address) => successor,
             Origin::File | Origin::Endpoint(_) => {
-                successor.or_else(|| sightings.replacement_of(&own, &addresses))
+                // It may have moved to a rehearsal with another name, which is over.
+                let as_in_file = Profile { name: Some(self.name.clone()), ..own.clone() };
+                let is_renamed = !own.may_be_called(Some(&self.name));
+                let original = sightings.replacement_of(&as_in_file, &self.file.addresses());
+                successor.or_else(|| sightings.replacement_of(&own, &addresses)).or(if is_renamed {
+                    original
+                } else {
+                    None
+                })
             }
         };
         Ok(Some(next.cloned().unwrap_or(own)))
@@ -270,6 +278,11 @@ impl Affiliation {
                     warn!(
                         "the cluster file is for {}, but its addresses are those of {new}, which is used: correct the file",
                         self.name
+                    );
+                }
+                if !silent.is_empty() && !sightings.has_most_of(&new, &self.file.addresses()) {
+                    warn!(
+                        "uses {new}, which has few of the cluster file's addresses, since others don't answer: correct the file"
                     );
                 }
                 state.is_translated =

@@ -166,6 +166,13 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     if is_virtual() { Host::current().spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 
+/// Ends a runtime before its process exits. The TLS library may abort if a handshake outlasts its
+/// exit handlers, so this waits a moment for blocking work, but not for a terminal or a stuck disk.
+#[doc(hidden)]
+pub fn shut_down(runtime: tokio::runtime::Runtime) {
+    runtime.shutdown_timeout(Duration::from_millis(250));
+}
+
 /// Like `rand::random`. Secrets aren't drawn here, since a seed would give them away.
 pub fn random<T>() -> T
 where

@@ -17,8 +17,8 @@ use synod_link::host;
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::{
-    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Roster, disk_for_load,
-    is_for_load,
+    AcceptorId, Ballot, Cluster, ClusterId, ClusterVersion, Control, DiskId, NodeId, Predecessors, Roster,
+    disk_for_load, is_for_load,
 };
 
 pub use crate::membership::AcceptorList;
@@ -211,7 +211,8 @@ pub async fn form_successor(
     timeout: Duration,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
-    form_on_disks(cluster, settings, |_, _| serving_disk(old), timeout, report).await
+    form_on_disks(cluster, settings, |_, _| serving_disk(old), &Predecessors::default(), timeout, report)
+        .await
 }
 
 /// The id of a disk in a cluster that serves at once, and replaces `old`.
@@ -235,10 +236,11 @@ pub(crate) async fn form_for_load(
     cluster: &Cluster,
     settings: &Settings,
     old: Option<ClusterId>,
+    earlier: &Predecessors,
     report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
     let disk = |formation, acceptor| load_disk(cluster, old, formation, acceptor);
-    form_on_disks(cluster, settings, disk, STARTUP_TIMEOUT, report).await
+    form_on_disks(cluster, settings, disk, earlier, STARTUP_TIMEOUT, report).await
 }
 
 /// Forms the cluster. `disk` gives an acceptor's disk its id in a formation.
@@ -246,6 +248,7 @@ async fn form_on_disks(
     cluster: &Cluster,
     settings: &Settings,
     disk: impl Fn(u128, NodeId) -> DiskId,
+    earlier: &Predecessors,
     timeout: Duration,
     mut report: impl FnMut(AcceptorId, &str),
 ) -> Result<Formed, FormError> {
@@ -271,7 +274,8 @@ async fn form_on_disks(
                 let step = |acceptor| FormStep::Prepare { formation, disk: disk(formation, acceptor) };
                 send_step(cluster, step, empty, &mut report).await?;
             }
-            Plan::Open { formation, first, prepared } => {
+            Plan::Open { formation, mut first, prepared } => {
+                first.set_predecessors(earlier);
                 // If an acceptor is open or has data, the cluster already has its cluster version.
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, &mut report).await?;

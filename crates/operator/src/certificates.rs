@@ -7,9 +7,9 @@
 mod no_crypto;
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +20,7 @@ use rcgen::KeyPair;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose,
 };
+use synod_journal::directory::{Readers, replace};
 use synod_link::{CA_FILE, GATEWAY, certified_name, holder, inspect, user_holder};
 use synod_protocol::cluster::Protection;
 use synod_protocol::{ClientId, Cluster};
@@ -276,14 +277,5 @@ fn params(names: Vec<String>, now: SystemTime, valid: Duration) -> Result<Certif
 
 /// Atomically replaces a file with one that only its owner may read.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    let partial = path.with_extension("new");
-    // A leftover temporary file may have wider permissions.
-    match fs::remove_file(&partial) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(partial, path)
+    replace(path, text.as_bytes(), Readers::Owner)
 }

@@ -20,7 +20,9 @@ pub enum MoveError {
     #[error("there is no proposer {0}; nothing was changed; `synod admin members` lists the members")]
     NoMember(ProposerId),
     /// The cluster has one proposer.
-    #[error("{0} is the only proposer; nothing was changed; add another with `synod admin change --add`")]
+    #[error(
+        "{0} is the only proposer; nothing was changed; add another with `synod admin change --add` (with etcd's flags, `etcdctl member add`)"
+    )]
     Alone(ProposerId),
     /// No proposer said that it leads.
     #[error("no proposer has led for {0:?}; see `synod status`")]

@@ -23,7 +23,7 @@ use synod_link::host;
 use synod_protocol::cluster::{Limits, Settings};
 use synod_protocol::command::Refusal;
 use synod_protocol::rights::{Rights, RightsChange, Secret};
-use synod_protocol::{ClusterId, Lineage, Revision};
+use synod_protocol::{ClusterId, Lineage, Predecessors, Revision};
 use synod_store::history::Replay;
 
 use crate::backup::{ReadError, Reader, Verified};
@@ -32,6 +32,8 @@ pub use crate::compat::restore_aliases::*;
 use crate::waiter::STALL_TIMEOUT;
 #[doc(hidden)]
 pub use first_copy::FirstCopy;
+#[doc(hidden)]
+pub use formation::claimants;
 #[doc(hidden)]
 pub use lineage::RECOVERY_SKIP;
 pub(crate) use lineage::how_to_finish;
@@ -137,6 +139,9 @@ pub struct LoadOptions {
     pub is_recovery: bool,
     /// The cluster that a recovery replaces, if the backup doesn't name it.
     pub replaces: Option<ClusterId>,
+    /// The clusters that had led to that one.
+    #[doc(hidden)]
+    pub predecessors: Predecessors,
 }
 
 /// The result of [`load`].
@@ -235,7 +240,8 @@ pub async fn load(
         // Only a recovery stops the old members: a restored cluster may be a copy of one that goes
         // on.
         let old = options.replaces.or(origin.cluster_id).filter(|_| wanted.is_recovery);
-        formation::form_if_new(client.cluster(), settings, &wanted, old, &mut report).await?;
+        formation::form_if_new(client.cluster(), settings, &wanted, old, &options.predecessors, &mut report)
+            .await?;
     }
     let mut progress = Progress::begin(client, report).await;
     let content = Content { rights: &rights, leases: &leases };

@@ -199,6 +199,15 @@ impl Connection {
         self.control(&Control::AskHealth, extract).await.map(Some)
     }
 
+    /// Tells the process of further addresses of members, and waits until it has them.
+    #[doc(hidden)]
+    pub async fn expect_at(&mut self, places: &[(NodeId, String)]) -> Result<(), RpcError> {
+        for (node, address) in places {
+            self.push_control(&Control::AlsoAt(*node, address.clone()));
+        }
+        self.status().await.map(drop)
+    }
+
     /// Requests the control messages of the process's trace. Returns `None` if its release is too
     /// old to record them.
     pub(crate) async fn control_trace(

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot, advice};
 use tokio::time::{Instant, sleep};
 
 pub use crate::compat::status_aliases::*;
@@ -213,7 +213,7 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         process.trouble = belonging.problem(node).or(health.disk_problem());
         process.health = Some(health);
         if let Some(sign) = signs.get(&process.id) {
-            process.trouble = Some(sign.clone());
+            process.trouble = Some(advice::fitted(sign, &cluster.name).into());
         }
         if let Some(address) = namesake {
             let id = &process.id;
@@ -351,6 +351,7 @@ fn assess_members(
     if let Some(leader) = &leader {
         acceptors.discount(&cluster.quorums, &voters, unreached, &leader.proposer);
     }
+    acceptors.waiting.iter_mut().for_each(|text| text.truncate(advice::fitted(text, &cluster.name).len()));
     let floor = open.iter().map(|(_, status)| status.floor).max().unwrap_or(Slot::ZERO);
     let holders: Vec<_> = statuses()
         .filter_map(|(node, status)| {

@@ -25,7 +25,7 @@ pub enum UpgradeError {
     /// Some members can't take part.
     #[error(
         "the upgrade needs every member, and waits for {0}; nothing was changed; run this release on each of them, or \
-         remove those that are gone with `synod admin change --remove`, then run this again"
+         remove those that are gone with `synod admin change --remove` (with etcd's flags, `etcdctl member remove`), then run this again"
     )]
     Blocked(String),
     /// The cluster took no write before the upgrade.

@@ -224,6 +224,8 @@ impl<R: Role> Process<R> {
             self.network.on_transfer(now, from);
         } else if let Control::Placement(edits) = &control {
             self.network.on_placement(from, edits);
+        } else if let (Control::AlsoAt(node, address), NodeId::Client(_)) = (&control, from) {
+            self.network.on_also_at(*node, address);
         } else if let Err(violation) = self.role.on_control(from, control, batch) {
             self.network.on_violation(now, connection, &violation);
         }

@@ -145,6 +145,9 @@ pub enum Control {
     /// A daemon tells its clients that a reconfiguration has put these members in force.
     #[doc(hidden)]
     Members(Box<Members>),
+    /// An operator says that this member may be at this address, which no quorum can record yet.
+    #[doc(hidden)]
+    AlsoAt(NodeId, String),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -178,6 +181,7 @@ impl Control {
             Control::Stall(_) => "the apply loop is stalled",
             Control::TxnCosts(..) => "costs of transactions",
             Control::Members(_) => "the members have changed",
+            Control::AlsoAt(..) => "a member has moved",
             Control::Placement(_) => "sites and priorities",
             Control::Relay(_, HandoverNote::Candidate(_)) => "handover: a proposer could lead",
             Control::Relay(_, HandoverNote::Withdraw) => "handover: a proposer withdraws",

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use crate::ids::{ClusterId, NodeId};
 use crate::membership::placement::{Placement, PlacementEdits};
 
 /// A daemon's health in the last few seconds, and the placement that it knows.
@@ -20,6 +20,41 @@ pub struct HealthReport {
     pub edits: PlacementEdits,
     /// Whether its data directory has those edits.
     pub are_edits_durable: bool,
+    /// Why the cluster can't rely on its role. Releases before 0.1.3 don't say.
+    #[doc(hidden)]
+    pub troubles: Vec<Trouble>,
+    /// The cluster that has a quorum, and has lately dialed it as one of its members.
+    #[doc(hidden)]
+    pub claimed_by: Option<ClusterId>,
+}
+
+/// A reason why a role isn't healthy. Probes, alarms and `synod status` all show these.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Trouble {
+    /// What follows from it.
+    pub kind: TroubleKind,
+    /// The reason as a phrase for people.
+    pub reason: String,
+}
+
+/// What follows from a [`Trouble`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum TroubleKind {
+    /// The role can't do its work.
+    NotReady,
+    /// It answers, but wouldn't make up for the loss of a peer.
+    Unreliable,
+    /// The size quota refuses writes: etcd's alarm NOSPACE.
+    NoSpace,
+    /// The states of learners differ: etcd's alarm CORRUPT.
+    Corrupt,
+}
+
+impl TroubleKind {
+    /// A trouble of this kind.
+    pub fn because(self, reason: impl Into<String>) -> Trouble {
+        Trouble { kind: self, reason: reason.into() }
+    }
 }
 
 /// Something that a daemon finds slow or broken.

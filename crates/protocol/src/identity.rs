@@ -68,6 +68,30 @@ pub struct Introduction {
     pub has_quorum: bool,
     /// From a caller: whether it has dialed an address of its current roster.
     pub lists_receiver: bool,
+    /// From a server's acceptor: the starts that its directory has seen.
+    pub starts: Starts,
+}
+
+/// Random ids of the latest starts from one data directory, the running one last; empty if they
+/// aren't recorded. Copies of a directory have one disk id, but differ in these (S12).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Starts(pub Vec<u64>);
+
+impl Starts {
+    /// How many are kept.
+    const KEPT: usize = 16;
+
+    /// Adds a start.
+    pub fn push(&mut self, id: u64) {
+        self.0.push(id);
+        self.0.drain(..self.0.len().saturating_sub(Starts::KEPT));
+    }
+
+    /// Whether the last start of `other` may have written to this directory.
+    pub fn may_continue(&self, other: &Starts) -> bool {
+        let reaches_back = self.0.len() < Starts::KEPT || self.0.iter().any(|id| other.0.contains(id));
+        self.0.is_empty() || !reaches_back || other.0.last().is_none_or(|last| self.0.contains(last))
+    }
 }
 
 impl Introduction {

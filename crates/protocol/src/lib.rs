@@ -21,6 +21,8 @@
 //! make sure that nothing is sent before it is on disk ([`role::Effects`]). It contains neither the
 //! roles' logic nor sockets.
 
+#[doc(hidden)]
+pub mod advice;
 mod attachment;
 mod backoff;
 pub mod cluster;
@@ -65,7 +67,11 @@ pub use handover::Handicap;
 pub use handover::{Fitness, HandoverNote, MoveReply, Pace};
 pub use health::{HealthReport, Symptom};
 #[doc(hidden)]
-pub use identity::{ClusterName, DISPLACED, Introduction, Layout, Profile, Relation, Sightings, relation};
+pub use health::{Trouble, TroubleKind};
+#[doc(hidden)]
+pub use identity::{
+    ClusterName, DISPLACED, Introduction, Layout, Profile, Relation, Sightings, Starts, relation,
+};
 pub use ids::{
     AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, LeaseId, NodeId, ProposerId, Revision, Slot,
     SlotRange,
@@ -75,6 +81,8 @@ pub use lineage::{Lineage, Stage};
 pub use lineage::{disk_for_load, is_for_load, is_formed_for_load};
 pub use membership::disk_positions::{DiskPosition, DiskPositions};
 pub use membership::placement::{Location, Placement, PlacementEdits, Site};
+#[doc(hidden)]
+pub use membership::predecessors::Predecessors;
 pub use membership::roster::{Roster, Rosters, Voter};
 #[doc(hidden)]
 pub use printable::{is_unprintable, printable};

@@ -3,5 +3,6 @@
 
 pub mod disk_positions;
 pub(crate) mod placement;
+pub(crate) mod predecessors;
 pub mod redundancy;
 pub mod roster;

@@ -116,6 +116,19 @@ pub trait Role {
         0
     }
 
+    /// For an acceptor, the leader that gets its votes at this moment, or why none does. It is only
+    /// for display.
+    #[doc(hidden)]
+    fn votes_for(&self) -> Option<Result<NodeId, &'static str>> {
+        None
+    }
+
+    /// Whether the size quota has refused a write that still wouldn't fit. It is only for display.
+    #[doc(hidden)]
+    fn is_out_of_quota(&self) -> bool {
+        false
+    }
+
     /// Messages are about to be handled. `now_us` returns the microseconds since 1970. This time is
     /// only for display: no behaviour of a role may depend on it.
     fn on_clock(&mut self, _now_us: &dyn Fn() -> u64) {}

@@ -15,7 +15,8 @@ use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
 use synod_protocol::{
-    AcceptorId, ClusterId, Lineage, Location, NodeId, PlacementEdits, Revision, Slot, Value, wire,
+    AcceptorId, ClusterId, Lineage, Location, NodeId, PlacementEdits, Predecessors, Revision, Slot, Value,
+    wire,
 };
 
 use crate::error::RecoveryError;
@@ -387,6 +388,21 @@ pub(crate) fn report_path(backup: &Path) -> PathBuf {
 /// The first line of that file.
 pub(crate) fn saved_heading(checksum: u64) -> String {
     line("backup", format!("checksum {checksum:016x}"))
+}
+
+/// Its second line, if the old cluster was itself recovered.
+pub(crate) fn saved_predecessors(all: &Predecessors) -> String {
+    if all.is_empty() { String::new() } else { line("follows", all) }
+}
+
+/// Reads that line.
+pub(crate) fn read_predecessors(backup: &Path, checksum: u64) -> Option<Predecessors> {
+    let text = std::fs::read_to_string(report_path(backup)).ok()?;
+    text.strip_prefix(&saved_heading(checksum))?
+        .lines()
+        .next()?
+        .strip_prefix("follows ")
+        .map(Predecessors::parse)
 }
 
 /// The old cluster and the lines about the result, if a recovery has saved this backup.

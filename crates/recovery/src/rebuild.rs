@@ -12,7 +12,7 @@ use synod_operator::backup::{self, Reader, Target, Unpacked};
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{BatchHeader, Call, Command, Operation, SessionId, commands};
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::{ClusterVersion, Revision, Slot, Value};
+use synod_protocol::{ClusterVersion, Revision, Slot, Value, is_for_load};
 use synod_store::history::Replay;
 use synod_store::{
     ArchiveLoader, AssumedSessions, BackupReader, BackupWriter, Cursor, MemoryStorage, SnapshotLoader,
@@ -172,7 +172,12 @@ fn conclude(
         found + &findings::list_unused(&survivors) + &String::from_iter(strangers) + &findings.survivors;
     findings.skip = skip;
     let rosters = newest_rosters(&survivors.acceptors);
-    Ok(Rescue { generation, findings, rosters, backup, checksum, original, skip, successor })
+    let saved = survivors.predecessors.iter().find(|(cluster, _)| Some(*cluster) == origin.cluster_id);
+    let mut predecessors = saved.map_or_else(|| rosters.now.predecessors(), |(_, all)| all.clone());
+    if let Some(disk) = rosters.now.disks.values().find(|disk| is_for_load(**disk)) {
+        predecessors.push(*disk);
+    }
+    Ok(Rescue { generation, findings, rosters, predecessors, backup, checksum, original, skip, successor })
 }
 
 /// Loads a state, which uses up its source.

@@ -10,7 +10,7 @@ use synod_client::Client;
 use synod_operator::membership;
 use synod_operator::restore::{self, LoadOptions};
 use synod_protocol::cluster::Settings;
-use synod_protocol::{Cluster, ClusterId, Revision, Rosters};
+use synod_protocol::{Cluster, ClusterId, Predecessors, Revision, Rosters, Slot};
 use tempfile::NamedTempFile;
 
 use crate::error::RecoveryError;
@@ -28,6 +28,8 @@ pub struct Rescue {
     pub(crate) findings: Findings,
     /// The old cluster's members, if an acceptor has survived.
     pub(crate) rosters: Rosters,
+    /// The clusters that had led to the old one.
+    pub(crate) predecessors: Predecessors,
     /// The state as a backup that is marked as rescued, and its checksum.
     pub(crate) backup: File,
     pub(crate) checksum: u64,
@@ -44,6 +46,18 @@ impl Rescue {
     /// The report for the operator.
     pub fn report(&self) -> String {
         self.findings.text(false)
+    }
+
+    /// The clusters that had led to the old one.
+    #[doc(hidden)]
+    pub fn predecessors(&self) -> &Predecessors {
+        &self.predecessors
+    }
+
+    /// The last slot that the result has.
+    #[doc(hidden)]
+    pub fn last_slot(&self) -> Slot {
+        self.findings.last.slot
     }
 
     /// Checks that [`Rescue::save`] could write to `path`, before the survivors are read.
@@ -71,7 +85,9 @@ impl Rescue {
         self.check_successor()?;
         let report = findings::report_path(path);
         self.backup.rewind().map_err(RecoveryError::Scratch)?;
-        let text = findings::saved_heading(self.checksum) + &self.findings.text(true);
+        let text = findings::saved_heading(self.checksum)
+            + &findings::saved_predecessors(&self.predecessors)
+            + &self.findings.text(true);
         // The report comes first, so that no backup lacks it.
         create(&report, text.as_bytes()).map_err(|error| RecoveryError::File(report.clone(), error))?;
         if let Err(error) = create(path, &self.backup) {
@@ -101,11 +117,15 @@ impl Rescue {
 
     /// The old cluster's id, if it still has a quorum and its keys. It is looked for at the
     /// addresses that the survivors name, or else at those of `file`, which may be a rehearsal's.
+    /// There, its calls give it away too.
     #[doc(hidden)]
     pub async fn still_serving(&self, file: &Cluster) -> Option<ClusterId> {
         let groups = running::survey(&file.with_rosters(&self.rosters, None).with_attachment(None)).await.0;
-        let mut healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
-        healthy.find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
+        let healthy = groups.iter().filter(|group| group.is_healthy()).filter_map(|group| group.cluster);
+        let claimants = if self.rosters.now.is_known() { Vec::new() } else { restore::claimants(file).await };
+        healthy
+            .chain(claimants)
+            .find(|id| self.generation.cluster.is_some_and(|old| old.matches((*id).into())))
     }
 
     /// Checks that no process of the new cluster runs with old data. Changes nothing.
@@ -139,6 +159,7 @@ impl Rescue {
         let mut options = LoadOptions::default();
         options.settings = Some(settings.clone());
         options.is_recovery = true;
+        options.predecessors = self.predecessors;
         options.replaces = self.generation.cluster.map(ClusterName::replaced_id);
         options.restore.skipped_revisions = self.skip;
         let loaded =

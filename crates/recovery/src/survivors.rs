@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use synod_engine::DiskStorage;
 use synod_operator::archive::KeylessState;
 use synod_protocol::cluster::Limits;
-use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, PlacementEdits, Slot};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, PlacementEdits, Predecessors, Slot};
 use synod_store::history::Replay;
 use synod_store::{SnapshotOrigin, StateMachine};
 use tempfile::TempDir;
@@ -150,6 +150,8 @@ pub(crate) struct Survivors {
     pub(crate) stopped: BTreeSet<NodeId>,
     /// The sites and priorities that operators have set on the old cluster.
     pub(crate) placement: PlacementEdits,
+    /// For the cluster of each saved recovery, those that had led to it.
+    pub(crate) predecessors: Vec<(ClusterId, Predecessors)>,
     /// The survivors of other clusters.
     pub(crate) strangers: Vec<Stranger>,
     /// The processes of the new cluster, if it is formed.
@@ -182,6 +184,7 @@ impl Survivors {
             archives: Vec::new(),
             stopped: BTreeSet::new(),
             placement: PlacementEdits::default(),
+            predecessors: Vec::new(),
             strangers: Vec::new(),
             new_members: Vec::new(),
             passed_over: Vec::new(),

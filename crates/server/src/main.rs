@@ -18,6 +18,7 @@ use synod_gateway::composition::{
 };
 use synod_gateway::like_etcd;
 use synod_gateway::settings::Settings;
+use synod_journal::directory::{Readers, replace};
 use synod_protocol::cluster::tables;
 use synod_protocol::{ClientId, Cluster, NodeId};
 use tracing::{info, warn};
@@ -137,10 +138,7 @@ impl Flags {
             for gateway in gateways.iter().filter(|gateway| !gateway.contains("://")) {
                 composition::check_port(gateway, "--gateway").await?;
             }
-            let new = file.with_extension("new");
-            let written = std::fs::write(&new, text).and_then(|()| File::open(&new)?.sync_all());
-            written
-                .and_then(|()| std::fs::rename(&new, &file))
+            replace(&file, text.as_bytes(), Readers::All)
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
         info!("serves a cluster of one host, whose file is {}", file.display());

@@ -146,6 +146,17 @@ impl Authorizer {
         self.quota.as_ref().map(Quota::usage)
     }
 
+    /// Whether the quota has refused a write that still wouldn't fit.
+    #[doc(hidden)]
+    pub fn is_out_of_quota(&self) -> bool {
+        self.quota.as_ref().is_some_and(Quota::is_refusing)
+    }
+
+    /// The quota has refused a write that would have led to this usage.
+    pub(crate) fn note_refusal(&mut self, wanted_bytes: u64) {
+        self.quota.iter_mut().for_each(|quota| quota.note_refusal(wanted_bytes));
+    }
+
     /// The size quota, if one is set.
     #[inline]
     pub(crate) fn quota(&self) -> Option<&Quota> {

@@ -5,6 +5,7 @@
 //! counts the bytes itself, but only while a quota is set. Keys that existed before the quota are
 //! counted incrementally, in key order; [`crate::command`] drives that scan.
 
+use std::hash::{Hash, Hasher};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -19,6 +20,23 @@ pub(crate) struct Quota {
     used_bytes: u64,
     /// The first key that the initial scan has not counted. `None` once the scan is complete.
     scan_from: Option<Bytes>,
+    #[serde(skip)]
+    refused: RefusedBytes,
+}
+
+/// What the latest refused write would have added, until there is room for it. It only raises an
+/// alarm, so it is no part of the replicated state: all values are equal.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+struct RefusedBytes(u64);
+
+impl PartialEq for RefusedBytes {
+    fn eq(&self, _: &RefusedBytes) -> bool {
+        true
+    }
+}
+
+impl Hash for RefusedBytes {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Quota {
@@ -26,7 +44,9 @@ impl Quota {
     pub(crate) fn new(max_bytes: u64, previous: Option<Quota>) -> Quota {
         match previous {
             Some(previous) => Quota { max_bytes, ..previous },
-            None => Quota { max_bytes, used_bytes: 0, scan_from: Some(Bytes::new()) },
+            None => {
+                Quota { max_bytes, used_bytes: 0, scan_from: Some(Bytes::new()), refused: RefusedBytes(0) }
+            }
         }
     }
 
@@ -41,6 +61,27 @@ impl Quota {
 
     pub(crate) fn is_exceeded(&self) -> bool {
         self.used_bytes > self.max_bytes
+    }
+
+    /// A write was refused that would have led to this usage.
+    pub(crate) fn note_refusal(&mut self, wanted_bytes: u64) {
+        let added = wanted_bytes.saturating_sub(self.used_bytes);
+        // No delete would make room for a larger one, so its alarm would never end.
+        if added <= self.max_bytes {
+            self.refused = RefusedBytes(added);
+        }
+    }
+
+    /// Whether the usage is beyond the quota, or would be with the latest refused write.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.used_bytes.saturating_add(self.refused.0) > self.max_bytes
+    }
+
+    /// Forgets a refusal for which there is room, so that later growth doesn't bring it back.
+    pub(crate) fn forget_past_refusal(&mut self) {
+        if !self.is_refusing() {
+            self.refused = RefusedBytes(0);
+        }
     }
 
     /// Whether the initial scan still has keys to count.

@@ -191,8 +191,7 @@ pub(crate) fn run() -> ExitCode {
         invocation.close().await;
         exit
     });
-    // A thread may still be blocked reading the terminal.
-    runtime.shutdown_background();
+    synod_link::host::shut_down(runtime);
     ended.into()
 }
 

@@ -5,6 +5,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use serde_json::json;
 use synod_client::{CallError, Failure, Refusal};
 use synod_engine::checkpoint_files::{CheckpointFiles, Options};
 use synod_engine::{CheckpointStep, CheckpointWriter};
@@ -13,6 +14,8 @@ use synod_protocol::command::{AdminCommand, BatchBuilder, Call, Command, Operati
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::{AcceptorId, ClientId, ClusterVersion, LearnerId, NodeId, wire};
 use synod_tests::{DEADLINE, Daemons, command};
+
+use crate::gateway::program::Gateway;
 
 const L1: LearnerId = LearnerId(1);
 const L2: LearnerId = LearnerId(2);
@@ -206,6 +209,16 @@ async fn s7_of_two_learners_that_differ_neither_serves_until_the_operator_decide
     daemons.start(L2);
     wait_for_learners(&daemons, 2, "; serves no client").await;
     expect(&daemons, &["admin", "divergence"], 1, &["  planted\n    l1: absent\n    l2: modified"]);
+    expect(&daemons, &["status", "--check"], 1, &["suspects divergence"]);
+    let gateway = Gateway::start(&daemons.file);
+    for call in ["maintenance/alarm", "maintenance/status"] {
+        daemons
+            .wait_for("the alarm", async |_| {
+                gateway.ask(call, json!({})).await.to_string().contains("CORRUPT").then_some(())
+            })
+            .await;
+    }
+    drop(gateway);
 
     // The wrong one doesn't serve even after a restart, and alone.
     daemons.kill(L1);

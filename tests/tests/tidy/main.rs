@@ -38,25 +38,26 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("learner", &["protocol", "journal", "store", "engine", "daemon", "console"]),
     ("client", &["protocol", "link"]),
     // The store defines the format of backups, for `synod backup` and `synod restore`.
-    ("operator", &["protocol", "link", "store", "client"]),
+    ("operator", &["protocol", "journal", "link", "store", "client"]),
     // Recovery reads the files of acceptors and learners with their own code.
     ("recovery", &["protocol", "journal", "store", "engine", "acceptor", "client", "operator"]),
     ("synod", &["protocol", "link", "operator", "recovery", "client", "console"]),
     // The three roles in the daemons' event loop, inside a user's test.
     ("test-cluster", &["protocol", "console", "store", "acceptor", "proposer", "learner", "daemon", "client", "operator"]),
     // These form clusters or ask processes how they are, as the `synod` command does.
-    ("supervisor", &["protocol", "client", "operator", "checker", "console"]),
+    ("supervisor", &["protocol", "journal", "client", "operator", "checker", "console"]),
     // The supervisor's library starts the clusters that are measured.
     ("bench", &["protocol", "client", "operator", "supervisor", "console"]),
-    // The journal says what an error of the system means. With `--like-etcd` it runs all roles.
+    ("gateway", &["protocol", "link", "client", "operator", "console", "daemon", "member"]),
+    // A server runs all roles.
     (
-        "gateway",
+        "member",
         &[
             "protocol", "journal", "link", "client", "operator", "console", "daemon", "acceptor",
             "proposer", "learner", "recovery",
         ],
     ),
-    ("server", &["protocol", "link", "console", "daemon", "operator", "gateway"]),
+    ("server", &["protocol", "journal", "link", "console", "daemon", "operator", "gateway"]),
     // The roles, moved by hand; a running cluster; and one that it starts.
     (
         "view",

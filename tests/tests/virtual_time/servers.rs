@@ -1,11 +1,16 @@
 //! Whole servers on virtual hosts: from a cluster file, and in etcd's place.
 
 mod churn;
+mod condition;
+mod dead_ends;
 mod earlier;
 mod etcds;
 mod from_file;
 mod member_calls;
+mod mishaps;
 mod neighbours;
+#[path = "../../src/restored.rs"]
+mod restored;
 
 use std::time::Duration;
 

@@ -86,6 +86,7 @@ async fn i14_a_connection_is_not_read_beyond_its_budget() {
         transport.on_greeted(connection, Some(address), greeting.into(), caller.into());
         let greeting = Greeting::Hello(Hello::new(A1, CLIENT, &net.cluster)).into();
         transport.execute(HostCommand::Welcome { connection, greeting }, |_| synod_protocol::Introduction {
+            starts: Default::default(),
             name: synod_protocol::ClusterName::new("", None),
             cluster: None,
             layout: synod_protocol::Layout::of(std::iter::empty()),

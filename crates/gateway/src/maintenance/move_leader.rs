@@ -1,6 +1,6 @@
-//! etcd's MoveLeader. Its target is a gateway, whereas proposers lead. So it does two things: it
-//! hands the lead to a proposer on the target's host, and it makes the target the member that all
-//! gateways report as the leader.
+//! etcd's MoveLeader. Its target is a gateway, whereas proposers lead. So it hands the lead to the
+//! proposer of the target's server. For a separate gateway it takes one on the same host, and makes
+//! the target the member that all gateways report as the leader.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,18 +31,23 @@ impl CallContext {
             return Ok(MoveLeaderResponse::default());
         }
         let Some(target) = membership.serving().into_iter().find(|member| member.id == id) else {
-            return Err(EtcdError::new(Code::FailedPrecondition, "bad leader transferee"));
+            return Err(bad_target());
         };
         let unavailable =
             |error: &dyn std::error::Error| EtcdError::Other(tonic::Status::unavailable(error.to_string()));
         let cluster = current_cluster(membership.cluster()).await;
         let leader = synod_operator::current_leader(&cluster).await;
-        let near = match membership.registry() {
-            Some(registry) => {
-                Vec::from_iter(registry.list().by_id(id).map(|member| ProposerId(member.number)))
-            }
-            None => proposers_at(&cluster, &target.client_ur_ls).await,
-        };
+        let members = membership.proposers();
+        let mut near = Vec::from_iter(
+            members.iter().filter(|(_, member)| **member == id).map(|(proposer, _)| *proposer),
+        );
+        if near.is_empty() {
+            near = proposers_at(&cluster, &target.client_ur_ls).await;
+            near.retain(|proposer| !members.contains_key(proposer));
+        }
+        if near.is_empty() && leader.is_some_and(|leader| members.contains_key(&leader)) {
+            return Err(bad_target());
+        }
         if let Some(to) = near.into_iter().find(|proposer| Some(*proposer) != leader) {
             synod_operator::move_leader(&cluster, Some(to), TIMEOUT)
                 .await
@@ -53,6 +58,10 @@ impl CallContext {
         membership.poller().refresh().await;
         Ok(MoveLeaderResponse::default())
     }
+}
+
+fn bad_target() -> EtcdError {
+    EtcdError::new(Code::FailedPrecondition, "bad leader transferee")
 }
 
 async fn resolve(address: &str) -> BTreeSet<IpAddr> {

@@ -25,7 +25,8 @@ use synod_operator::rpc::{Connection, RpcError};
 use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
-    ClientId, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, Revision, Stage,
+    Ballot, ClientId, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision,
+    Stage, Trouble, TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -36,7 +37,7 @@ use crate::membership::signing_keys::{KeyRing, is_keyless};
 use crate::util::{lock, unix_seconds};
 
 /// Time between two polls of a process.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a reply may take, and how long it stays valid.
 const POLL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Consecutive failed probes after which the leader counts as gone. A single one can fail because
@@ -63,6 +64,9 @@ struct Heartbeat {
     /// Tells apart gateways that are one member, since they advertise one URL.
     #[prost(uint64, tag = "998")]
     instance: u64,
+    /// The proposer of its server.
+    #[prost(uint32, optional, tag = "997")]
+    proposer: Option<u32>,
 }
 
 /// The recent card of a gateway.
@@ -73,6 +77,8 @@ pub(crate) struct Card {
     pub(crate) is_serving: bool,
     /// The gateway's random number; 0 for earlier releases.
     pub(crate) instance: u64,
+    /// The proposer of its server.
+    pub(crate) proposer: Option<ProposerId>,
 }
 
 /// What the learners have reported.
@@ -86,6 +92,8 @@ struct LearnerReports {
     bytes: u64,
     /// The cluster of each connected learner.
     clusters: BTreeMap<NodeId, ClusterId>,
+    /// The troubles of each connected learner.
+    troubles: BTreeMap<NodeId, Vec<Trouble>>,
     /// The cluster that has replied last.
     last_cluster: Option<ClusterId>,
     /// Whether a learner has told its stage.
@@ -145,6 +153,8 @@ pub(crate) struct ClusterPoller {
     keys: KeyRing,
     /// The highest round of a leader's ballot that this cluster has reported.
     round: watch::Sender<u64>,
+    /// The highest such ballot.
+    ballot: Mutex<Ballot>,
     term: AtomicU64,
     /// See [`Lineage::base_round`].
     base_term: AtomicU64,
@@ -173,6 +183,7 @@ impl ClusterPoller {
             epoch,
             keys,
             round,
+            ballot: Mutex::new(Ballot::NONE),
             term,
             base_term: AtomicU64::new(0),
             is_unsettled: AtomicBool::new(true),
@@ -315,11 +326,26 @@ impl ClusterPoller {
     /// The recent cards of all gateways.
     pub(crate) fn cards(&self) -> Vec<Card> {
         let card = |(bytes, (since, _)): (&Bytes, &(Instant, Instant))| {
-            let Heartbeat { probes, instance } = Heartbeat::decode(bytes.clone()).ok()?;
+            let Heartbeat { probes, instance, proposer } = Heartbeat::decode(bytes.clone()).ok()?;
             let is_serving = probes.is_none_or(|probes| probes > 0 && since.elapsed() < HEARTBEAT_TIMEOUT);
-            Some(Card { bytes: bytes.clone(), is_serving, instance })
+            Some(Card {
+                bytes: bytes.clone(),
+                is_serving,
+                instance,
+                proposer: proposer.map(|id| ProposerId(id as u16)),
+            })
         };
         self.reports.borrow().cards.iter().filter_map(card).collect()
+    }
+
+    /// The proposer that leads, or has led last.
+    pub(crate) fn leading_proposer(&self) -> ProposerId {
+        lock(&self.ballot).proposer
+    }
+
+    /// Whether a learner has reported a trouble of this kind at its last poll.
+    pub(crate) fn has_trouble(&self, kind: TroubleKind) -> bool {
+        self.reports.borrow().troubles.values().flatten().any(|trouble| trouble.kind == kind)
     }
 
     /// The member that etcd's MoveLeader has named last.
@@ -348,9 +374,9 @@ impl ClusterPoller {
 
     /// Polls until the future is dropped. `member` is this gateway's card, without the heartbeat
     /// and the keys.
-    pub(crate) async fn run(&self, file: &Cluster, member: &[u8]) {
+    pub(crate) async fn run(&self, file: &Cluster, member: &[u8], proposer: Option<ProposerId>) {
         let (connected, node_failed) = Default::default();
-        let polls = Polls { poller: self, member, connected, node_failed };
+        let polls = Polls { poller: self, member, proposer, connected, node_failed };
         let (rosters, clusters) = futures::channel::mpsc::unbounded();
         let discover = async {
             let (mut known, _polled) = (file.clone(), rosters.unbounded_send(file.clone()));
@@ -414,8 +440,11 @@ impl ClusterPoller {
         }
     }
 
-    /// A process has reported a leader's ballot with this round.
-    fn on_round(&self, round: u64) {
+    /// A process has reported a leader's ballot.
+    fn on_leader(&self, ballot: Ballot) {
+        let mut highest = lock(&self.ballot);
+        *highest = ballot.max(*highest);
+        let round = ballot.round;
         // As a restarted member of etcd does, a gateway begins with a term that may be old.
         let _is_known = self.term.compare_exchange(NO_TERM, round + 1, Ordering::Relaxed, Ordering::Relaxed);
         let is_new = self.round.send_if_modified(|known| std::mem::replace(known, round.max(*known)) < round);
@@ -427,6 +456,7 @@ impl ClusterPoller {
 struct Polls<'a> {
     poller: &'a ClusterPoller,
     member: &'a [u8],
+    proposer: Option<ProposerId>,
     /// The processes whose last poll has succeeded, each with whether it leads.
     connected: Mutex<BTreeMap<NodeId, bool>>,
     node_failed: Notify,
@@ -438,6 +468,7 @@ impl Polls<'_> {
         let heartbeat = Heartbeat {
             probes: Some(poller.successful_probes.load(Ordering::Relaxed)),
             instance: poller.instance,
+            proposer: self.proposer.map(|id| id.0.into()),
         };
         let card = poller.keys.card(&[self.member, &heartbeat.encode_to_vec()].concat());
         let (status, cards) = connection.status_and_cards(&card).await?;
@@ -459,15 +490,17 @@ impl Polls<'_> {
                     // Another cluster counts its rounds anew.
                     if reports.last_cluster.replace(id).is_some_and(|last| last != id) {
                         poller.round.send_replace(0);
+                        *lock(&poller.ballot) = Ballot::NONE;
                         reports.edits = PlacementEdits::default();
                     }
                 }
                 health.iter().for_each(|health| _ = reports.edits.merge(&health.edits));
-                poller.on_round(learner.leader.round);
+                reports.troubles.insert(node, health.map(|health| health.troubles).unwrap_or_default());
+                poller.on_leader(learner.leader);
             }),
             Status::Proposer(proposer) if leads => {
                 poller.leader_seen_at.send_replace(Instant::now());
-                poller.on_round(proposer.ballot.round);
+                poller.on_leader(proposer.ballot);
             }
             Status::Proposer(_) | Status::Acceptor(_) => {}
         }
@@ -502,6 +535,7 @@ impl PollHandler for Polls<'_> {
             self.poller.poll_requested.send_replace(());
         }
         self.poller.reports.send_if_modified(|reports| {
+            reports.troubles.remove(&node);
             let was_connected = reports.clusters.remove(&node).is_some();
             self.poller.epoch.fetch_add(was_connected.into(), Ordering::Relaxed);
             false

@@ -12,6 +12,7 @@ use crate::api::grpc::health::v1::health_check_response::ServingStatus;
 use crate::api::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use crate::context::CallContext;
 use crate::error::EtcdError;
+use crate::membership::condition::Condition;
 use crate::metrics::Exporter;
 use crate::server::http::text_response;
 use crate::version::{CLUSTER_VERSION, VERSION};
@@ -22,6 +23,11 @@ const CHECKS: [&str; 4] = ["linearizable_read", "serializable_read", "data_corru
 
 /// The check that a server adds: whether all its roles are ready.
 const ROLES: &str = "roles";
+
+/// The checks of `/health` beside its read: etcd's alarms, and whether the cluster can rely on this
+/// member.
+const ALARMS: [&str; 2] = ["NOSPACE", "CORRUPT"];
+const VOTE: &str = "vote";
 
 /// Responds to a probe or a scrape. Returns `None` for any other path.
 pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> Option<Response<Body>> {
@@ -46,9 +52,9 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
             let response = text_response(StatusCode::OK, MetricsPage::CONTENT_TYPE, page);
             return Some(reservation.attach_to_first_frame(response));
         }
-        "/health" if has_param("serializable=true") => Vec::new(),
-        "/health" => vec![CHECKS[0]],
-        "/readyz" => CHECKS.into_iter().chain(exporter.probes().map(|_| ROLES)).collect(),
+        "/health" if has_param("serializable=true") => ALARMS.into(),
+        "/health" => ALARMS.into_iter().chain([VOTE, CHECKS[0]]).collect(),
+        "/readyz" => CHECKS.into_iter().chain(ctx.membership.probes().map(|_| ROLES)).collect(),
         "/livez" | "/livez/serializable_read" => vec![CHECKS[1]],
         path => {
             vec![path.strip_prefix("/readyz/").filter(|check| CHECKS.contains(check) || *check == ROLES)?]
@@ -59,7 +65,17 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
     if !checks.contains(&CHECKS[0]) || !checks.contains(&CHECKS[3]) && ctx.membership.is_learner() {
         checks.retain(|check| *check != ROLES || uri.path() != "/readyz");
     }
-    let failures = join_all(checks.iter().map(|check| failure(ctx, exporter, check))).await;
+    // A liveness probe must not wait for a role that is stuck.
+    let is_liveness = uri.path().starts_with("/livez") || has_param("serializable=true");
+    let condition = if is_liveness {
+        Condition::of_cluster(&ctx.membership)
+    } else {
+        Condition::of(&ctx.membership).await
+    };
+    if uri.path() == "/health" && checks.iter().any(|check| known_failure(&condition, check).is_some()) {
+        checks.retain(|check| *check != CHECKS[0]);
+    }
+    let failures = join_all(checks.iter().map(|check| failure(ctx, &condition, check))).await;
     let reason = failures.iter().find_map(Option::as_deref);
     let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     if uri.path() == "/health" {
@@ -79,7 +95,7 @@ pub(crate) async fn probe(ctx: &CallContext, exporter: &Exporter, uri: &Uri) -> 
 }
 
 /// Why this check fails, if it does.
-async fn failure(ctx: &CallContext, exporter: &Exporter, check: &str) -> Option<String> {
+async fn failure(ctx: &CallContext, condition: &Condition, check: &str) -> Option<String> {
     match check {
         "linearizable_read" => ctx
             .membership
@@ -89,8 +105,21 @@ async fn failure(ctx: &CallContext, exporter: &Exporter, check: &str) -> Option<
             .err()
             .map(|error| error.message()),
         "non_learner" => ctx.membership.is_learner().then(|| "not supported for learner".into()),
-        ROLES => exporter.probes()?.readiness().await.err(),
-        _ => None,
+        ROLES => ctx.membership.probes()?.readiness().await.err(),
+        _ => known_failure(condition, check),
+    }
+}
+
+/// Why this check fails, if the condition says so. The texts are etcd's.
+fn known_failure(condition: &Condition, check: &str) -> Option<String> {
+    match check {
+        VOTE => (!condition.defects.is_empty()).then(|| condition.defects.join("; ")),
+        "data_corruption" => condition.is_corrupt().then(|| "alarm activated: CORRUPT".into()),
+        _ => condition
+            .alarms
+            .iter()
+            .any(|alarm| alarm.as_str_name() == check)
+            .then(|| format!("ALARM {check}")),
     }
 }
 

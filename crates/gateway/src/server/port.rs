@@ -1,19 +1,17 @@
 //! A socket on which the gateway listens: at a TCP address, on every interface, or at a file.
 
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use synod_console::file_limit;
-use synod_link::{Listener, MemorySocket, host};
-use tokio::net::{TcpSocket, UnixListener};
+use synod_link::{Listener, MemorySocket};
+use synod_member::port::bind_tcp;
+use tokio::net::UnixListener;
 
 use crate::settings::socket_path;
-
-/// Connections that the kernel queues until they are accepted.
-const BACKLOG: u32 = 1_024;
 
 /// A listening socket.
 #[derive(Debug)]
@@ -70,30 +68,6 @@ impl Port {
             Port::Unix(listener, _) => listener.accept().await?.0.into_std().map(Socket::Unix),
         }
     }
-}
-
-/// Listens at `HOST:PORT`, or with `:PORT` on every interface.
-pub(crate) async fn bind_tcp(address: &str) -> io::Result<Listener> {
-    let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
-        return Listener::bind(address).await;
-    };
-    let dual_stack =
-        if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
-    match dual_stack {
-        Err(no_ipv6) if no_ipv6.kind() != ErrorKind::AddrInUse => {
-            Listener::bind(&format!("0.0.0.0:{port}")).await
-        }
-        bound => bound,
-    }
-}
-
-/// One socket for IPv4 and IPv6, whatever the system's default is.
-fn bind_dual_stack(port: u16) -> io::Result<Listener> {
-    let socket = TcpSocket::new_v6()?;
-    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
-    socket.set_reuseaddr(true)?;
-    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
-    Listener::from_listener(socket.listen(BACKLOG)?)
 }
 
 impl Drop for Port {

@@ -6,7 +6,7 @@
 
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{FormStep, Formation};
-use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId};
+use synod_protocol::{AcceptorId, Cluster, ClusterId, NodeId, Predecessors};
 
 use super::{FormError, Plan, load_disk, plan, send_step, serving_disk, set_version};
 
@@ -23,6 +23,8 @@ pub struct UnattendedFormation {
     pub is_for_load: bool,
     /// The cluster whose members stop when they meet the new one.
     pub replaces: Option<ClusterId>,
+    /// Further such clusters.
+    pub predecessors: Predecessors,
 }
 
 impl UnattendedFormation {
@@ -57,6 +59,7 @@ impl UnattendedFormation {
                 if states.values().all(|state| matches!(state, Formation::Prepared { .. })) {
                     set_version(cluster, settings.initial_cluster_version, report).await?;
                 }
+                first.set_predecessors(&self.predecessors);
                 if let Some(text) = &self.annotation {
                     first.annotate(text.clone(), []);
                 }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use synod_link::host;
 use synod_protocol::cluster::{Protection, is_loopback};
 use synod_protocol::message::{FormStep, Formation, ReconfigProgress, ReconfigReply, ReconfigRequest};
-use synod_protocol::{AcceptorId, Cluster, ClusterVersion, DiskId, NodeId, ProposerId, Roster, Rosters};
+use synod_protocol::{
+    AcceptorId, Cluster, ClusterVersion, DiskId, LearnerId, NodeId, ProposerId, Roster, Rosters,
+};
 use tokio::time::{Instant, sleep};
 
 use super::edit::{self, AcceptorList, Edit, next_roster};
@@ -46,6 +48,7 @@ pub async fn reconfigure(
     loop {
         let membership = discover(file, rpc_timeout(timeout)).await?;
         let now = &membership.rosters.now;
+        keep_member_list(now, edit)?;
         refuse_older_releases(&membership, edit, timeout).await?;
         let disks = join_acceptors(&membership, edit, timeout, &mut report).await?;
         let next = next_roster(now, edit, &disks)?;
@@ -72,6 +75,28 @@ pub async fn reconfigure(
             return Ok((rosters, true));
         }
     }
+}
+
+/// A cluster with etcd's flags has a member list, which no edit changes. So an edit may only remove
+/// roles that aren't in the list, as an earlier release could add them.
+fn keep_member_list(roster: &Roster, edit: &Edit) -> Result<(), edit::EditError> {
+    let list: serde_json::Value = roster.annotation().and_then(|text| text.parse().ok()).unwrap_or_default();
+    let Some(members) = list["members"].as_array() else { return Ok(()) };
+    let is_listed = |node: &NodeId| match *node {
+        NodeId::Acceptor(AcceptorId(id))
+        | NodeId::Proposer(ProposerId(id))
+        | NodeId::Learner(LearnerId(id)) => members.iter().any(|member| member["number"] == id),
+        NodeId::Client(_) => false,
+    };
+    let only_removes =
+        edit.replace.is_empty() && edit.add.is_empty() && edit.moved.is_none() && edit.quorums.is_none();
+    if only_removes && !edit.remove.iter().any(is_listed) {
+        return Ok(());
+    }
+    Err(edit::EditError::Fault(
+        "this cluster runs with etcd's flags, and its member list wouldn't show that change: use `etcdctl member add`, \
+         `remove` or `update`",
+    ))
 }
 
 /// The timeout for one reply, short enough that a silent process leaves time to try others.

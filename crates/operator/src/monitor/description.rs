@@ -1,5 +1,6 @@
 //! Describes one process's state: a short label for its lane, and a longer explanation.
 
+use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::message::{
     AcceptorStatus, Formation, LearnerStatus, PhaseName, ProposerStatus, SnapshotProgress, Status,
 };
@@ -120,6 +121,13 @@ fn acceptor(
     status: &AcceptorStatus,
 ) -> Description {
     let waits = |command: String, why: &str| {
+        if samples.cluster.name == LIKE_ETCD {
+            return Description::new(
+                "doesn't vote",
+                [why.into(), "Its member's log says what to do.".into()],
+            )
+            .notable();
+        }
         Description::new(
             format!("waits for `{command}`"),
             [why.to_string(), format!("Run `synod {command}`.")],

@@ -5,6 +5,7 @@
 //! process that reduces it.
 
 use synod_protocol::NodeId;
+use synod_protocol::advice;
 use synod_protocol::message::Status;
 
 use super::dashboard::{Severity, Verdict};
@@ -70,6 +71,7 @@ fn broken(samples: &Samples, status: &ClusterStatus, now: u64) -> Option<Verdict
     }
     if open == 0 && unformed > 0 {
         let reason = format!("{unformed} of {count} acceptors wait for `synod admin form`.");
+        let reason = advice::fitted(&reason, &samples.cluster.name).into();
         return bad("Not formed yet.", reason);
     }
     if !status.acceptors.quorum {

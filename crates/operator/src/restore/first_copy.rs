@@ -33,7 +33,15 @@ impl std::fmt::Debug for FirstCopy {
 impl FirstCopy {
     /// Forms the cluster, unless it is formed, so that it serves nothing before the copy has ended.
     pub async fn form(cluster: &Cluster, settings: &Settings, report: fn(&str)) -> Result<(), LoadError> {
-        formation::form_if_new(cluster, settings, &Lineage::new(0, Revision(1)), None, report).await
+        formation::form_if_new(
+            cluster,
+            settings,
+            &Lineage::new(0, Revision(1)),
+            None,
+            &Default::default(),
+            report,
+        )
+        .await
     }
 
     /// Begins the copy of the state with this lineage.

@@ -1,9 +1,12 @@
 //! Forms the cluster of a restore, unless it is formed. Such a cluster is loading from its first
 //! moment, so it never serves an empty store.
 
+use std::time::Duration;
+
 use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
-use synod_protocol::{Cluster, ClusterId, Lineage, Revision, Slot};
+use synod_protocol::{Cluster, ClusterId, Lineage, Predecessors, Revision, Slot};
+use tokio::time::sleep;
 
 use super::LoadError;
 use crate::bootstrap::{form_for_load, form_successor};
@@ -18,6 +21,7 @@ pub(super) async fn form_if_new(
     settings: &Settings,
     lineage: &Lineage,
     old: Option<ClusterId>,
+    earlier: &Predecessors,
     mut report: impl FnMut(&str),
 ) -> Result<(), LoadError> {
     let cluster = &synod_link::unaffiliated(cluster);
@@ -55,6 +59,14 @@ pub(super) async fn form_if_new(
     if (is_open || members.is_ok() || !learners.is_empty()) && !is_empty && !is_interrupted {
         return Ok(());
     }
+    if let Some(old) = old
+        && claimants(cluster).await.contains(&old)
+    {
+        report(&format!(
+            "warning: cluster {old} still serves, and has a member at these addresses. Its members are about to stop, and its \
+             clients to move to this cluster; their logs name the way back. Rehearse only at other addresses"
+        ));
+    }
     // Every step reports every acceptor's state, also if it hasn't changed.
     let mut reported = std::collections::BTreeSet::new();
     let step = |acceptor, line: &str| {
@@ -66,7 +78,24 @@ pub(super) async fn form_if_new(
     if lineage.loaded_revision() == Revision::ZERO {
         form_successor(cluster, settings, old, bootstrap::STARTUP_TIMEOUT, step).await?;
     } else {
-        form_for_load(cluster, settings, old, step).await?;
+        form_for_load(cluster, settings, old, earlier, step).await?;
     }
     Ok(())
+}
+
+/// The clusters that serve, and dial an empty acceptor of `cluster` as one of their own (S13).
+pub async fn claimants(cluster: &Cluster) -> Vec<ClusterId> {
+    let cluster = &synod_link::unaffiliated(cluster);
+    let ask = |mut connection: Connection| async move {
+        if connection.cluster().is_some() {
+            return Ok(None);
+        }
+        // One that has just started is dialed only after a backoff.
+        let age = Duration::from_micros(connection.counters().await?.now_us);
+        sleep(Duration::from_millis(cluster.tuning.reconnect_max_ms * 3 / 2).saturating_sub(age)).await;
+        connection.health().await
+    };
+    let replies =
+        StatusPoller::new(cluster, cluster.acceptors.keys().copied(), STATUS_TIMEOUT).once(ask).await;
+    replies.into_iter().filter_map(|(_, reply)| reply.ok()??.claimed_by).collect()
 }

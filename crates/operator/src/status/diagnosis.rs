@@ -44,6 +44,9 @@ pub struct Diagnosis {
     pub slow: Vec<Finding>,
     /// The slowest recent sync of each process, in microseconds.
     pub recent_sync_us: BTreeMap<String, u64>,
+    /// Why processes call themselves unhealthy, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unhealthy: BTreeMap<String, String>,
 }
 
 /// The acceptors that the sender of `report` doesn't reach in time.
@@ -109,7 +112,10 @@ impl Diagnosis {
         };
         let sites = SiteTolerance::new(cluster, &placement, &usable);
         let sites = sites.map(|sites| sites.with_links((cluster, &placement), usable, reaches));
-        Diagnosis { sites, slow, recent_sync_us: syncs.collect() }
+        let unhealthy = reports
+            .iter()
+            .filter_map(|(node, it)| Some((node.to_string(), it.troubles.first()?.reason.clone())));
+        Diagnosis { sites, slow, recent_sync_us: syncs.collect(), unhealthy: unhealthy.collect() }
     }
 
     /// The start of the line `disks`. It names a disk only if that is slow.

@@ -1,5 +1,6 @@
 //! The status of a cluster, as text.
 
+use synod_protocol::advice;
 use synod_protocol::message::SizeQuota;
 
 use super::diagnosis::Diagnosis;
@@ -40,7 +41,7 @@ impl ClusterStatus {
         if let Some(next_roster) = self.heir {
             writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
         }
-        writeln!(f, "acceptors  {}", self.acceptors.verdict())?;
+        writeln!(f, "acceptors  {}", advice::fitted(&self.acceptors.verdict(), &self.name))?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
         writeln!(f, "may lose   {}", self.spare_disks())?;
         if let Some(total) = self.total {

@@ -11,7 +11,7 @@ use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
-use super::{ClusterStatus, State, status_of_members};
+use super::{ClusterStatus, Process, State, status_of_members};
 use crate::membership;
 use crate::poller::StatusPoller;
 use crate::restore::how_to_finish;
@@ -241,6 +241,39 @@ impl Display for Versions {
     }
 }
 
+impl Overview {
+    /// Why the cluster doesn't serve, or a member isn't healthy. Observers don't count.
+    #[doc(hidden)]
+    pub fn defects(&self, file: &Cluster) -> Vec<String> {
+        let ClusterStatus { leader, acceptors, processes, .. } = &self.status;
+        let mut defects = Vec::from_iter(leader.is_none().then(|| "no leader answers".into()));
+        defects.extend(self.loading.as_ref().map(|_| "the cluster is being loaded".into()));
+        defects.extend(acceptors.waiting.iter().cloned());
+        for Process { id, trouble, state, .. } in processes {
+            let is_observer = match state {
+                Some(State::Learner { observer, .. }) => *observer,
+                _ => file.observers().any(|(node, _)| node.to_string() == *id),
+            };
+            // All that an earlier release says.
+            let shown = match state {
+                Some(State::Acceptor { full: true, .. } | State::Learner { full: true, .. }) => {
+                    Some("its disk is full")
+                }
+                Some(State::Learner { in_doubt: true, .. }) => Some("it suspects divergence"),
+                Some(State::Learner { transfer, .. }) => transfer.as_deref(),
+                _ => None,
+            };
+            if !is_observer
+                && let Some(why) =
+                    trouble.as_ref().or(self.diagnosis.unhealthy.get(id)).map(String::as_str).or(shown)
+            {
+                defects.push(format!("{id}: {why}"));
+            }
+        }
+        defects
+    }
+}
+
 impl Display for Overview {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mut states = self.status.processes.iter().filter_map(|process| process.state.as_ref());
@@ -255,10 +288,18 @@ impl Display for Overview {
                 "loading    a backup is being restored, so the cluster serves no client: {keys} keys so far\n           if that has broken off: {advice}\n"
             )
         });
+        // Without a leader, all of them would only repeat that.
+        let mut unhealthy = String::new();
+        if self.status.leader.is_some() && !self.diagnosis.unhealthy.is_empty() {
+            unhealthy = format!(
+                "unhealthy  {}\n",
+                group_by_text(&self.diagnosis.unhealthy, |names, why| format!("{names}: {why}"))
+            );
+        }
         self.status.write_with(
             f,
             &self.diagnosis,
-            &format_args!("{}{warning}{stalls}{loading}", self.versions),
+            &format_args!("{}{unhealthy}{warning}{stalls}{loading}", self.versions),
         )
     }
 }

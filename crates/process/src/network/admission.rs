@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
-use synod_protocol::NodeId;
 use synod_protocol::cluster::Protection;
 use synod_protocol::fair_scheduling::CallerId;
 use synod_protocol::transport::handshake::{
     self, CallbackRequest, DialAttempt, Greeting, HandshakeRefusal, Hello, SocketAddr,
 };
+use synod_protocol::{NodeId, advice};
 use tracing::{debug, warn};
 
 use super::callback::{Caller, DueCallback, Verification};
@@ -197,6 +197,8 @@ impl Network {
         let Caller { connection, address, hello, .. } = caller;
         if let Some(total) = self.complaints.refused.record(now) {
             let ours = self.hello(hello.from);
+            let why = why.to_string();
+            let why = advice::fitted(&why, &self.file.name);
             warn!(
                 caller = %hello.from, %address, wants = %hello.to, here = %ours.from, theirs = %describe(hello), ours = %describe(&ours), %why, total,
                 "refused a caller"

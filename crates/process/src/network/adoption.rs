@@ -16,10 +16,13 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::transport::handshake::{Members, NodeIdentity};
-use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Rosters, Voter};
+use synod_protocol::{AcceptorId, ClusterId, DiskId, DiskPositions, NodeId, Rosters, Starts, Voter};
 
 /// Why an early client is disconnected.
 pub(super) const EARLY_SESSION: &str = "it names a session, and wasn't told of which cluster this process is";
+
+/// How many rolled-back copies of one disk are told apart.
+const MAX_COPIES: usize = 64;
 
 /// What follows from an acceptor's hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +49,8 @@ pub(super) struct Adoption {
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
     /// The candidates that mustn't be adopted, because this process doesn't mean them (S13).
     barred: Vec<ClusterId>,
+    /// What each acceptor has said of its directory with its latest hello.
+    starts: BTreeMap<NodeId, Starts>,
     /// The journal positions seen of each disk.
     seen: BTreeMap<DiskId, DiskHistory>,
     /// The highest disk positions that the role knew whenever an acceptor was dialed.
@@ -54,13 +59,13 @@ pub(super) struct Adoption {
     early_clients: BTreeMap<NodeId, bool>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct DiskHistory {
     /// The highest position reported.
     highest: u64,
-    /// The position that the disk was rolled back to. The disk stays refused: new records don't
-    /// bring back the votes that it forgot.
-    rolled_back_to: Option<u64>,
+    /// Each copy that was rolled back, with its position then. It stays refused: new records don't
+    /// bring back the votes that it forgot. Only the directory that has never left them may return.
+    rolled_back: Vec<(Starts, u64)>,
 }
 
 impl Adoption {
@@ -114,6 +119,11 @@ impl Adoption {
         self.positions.clone()
     }
 
+    /// The next hello of `node` comes from a directory with these starts.
+    pub(super) fn expect_starts(&mut self, node: NodeId, starts: Starts) {
+        self.starts.insert(node, starts);
+    }
+
     /// Verifies the hello of `acceptor`. `known` is from [`Adoption::positions_before_dial`].
     pub(super) fn verify(
         &mut self,
@@ -126,10 +136,16 @@ impl Adoption {
             let seen = self.seen.entry(disk).or_default();
             seen.highest =
                 known.all().filter(|at| at.id == disk).map(|at| at.position).fold(seen.highest, u64::max);
-            if position < seen.highest {
-                seen.rolled_back_to.get_or_insert(position);
+            let starts = self.starts.remove(&acceptor.into()).unwrap_or_default();
+            let earlier =
+                seen.rolled_back.iter().find(|(copy, _)| starts.may_continue(copy)).map(|(_, to)| *to);
+            let is_behind = position < seen.highest;
+            if earlier.is_none() && is_behind {
+                // Without starts, the entry stands for all copies, and so is the last one (I14).
+                let copy = if seen.rolled_back.len() < MAX_COPIES { starts } else { Starts::default() };
+                seen.rolled_back.push((copy, position));
             }
-            if let Some(to) = seen.rolled_back_to {
+            if let Some(to) = earlier.or(is_behind.then_some(position)) {
                 return Verdict::RolledBack { disk, from: seen.highest, to };
             }
             seen.highest = position;
@@ -253,6 +269,24 @@ mod tests {
         other.positions_before_dial(Some(&known));
         let back = Verdict::RolledBack { disk: DiskId(1), from: 300, to: 299 };
         assert_eq!(other.on_hello(AcceptorId(1), reported(Some(7), 1, 299)), back);
+    }
+
+    #[test]
+    fn s12_only_the_directory_that_was_never_rolled_back_may_return() {
+        let mut adoption = Adoption::default();
+        let mut is_refused = |starts: &[u64], position| {
+            adoption.expect_starts(AcceptorId(1).into(), Starts(starts.into()));
+            let identity = NodeIdentity { cluster: Some(ClusterId(7)), disk: Some(DiskId(1)), position };
+            matches!(
+                adoption.verify(AcceptorId(1), identity, &DiskPositions::default()),
+                Verdict::RolledBack { .. }
+            )
+        };
+        assert!(!is_refused(&[1], 50) && is_refused(&[1, 2], 10) && is_refused(&[1, 3], 20));
+        for copy in [&[1, 2][..], &[1, 2, 4], &[1, 3, 5], &[], &Vec::from_iter(100..116)] {
+            assert!(is_refused(copy, 99), "S12: a copy has outgrown its rollback: {copy:?}");
+        }
+        assert!(!is_refused(&[1, 6], 50) && is_refused(&[1, 2, 7], 99));
     }
 
     #[test]

@@ -20,7 +20,8 @@ use synod_protocol::transport::handshake::{
     self, Greeting, HandshakeRefusal, Hello, NodeIdentity, StopOrder,
 };
 use synod_protocol::{
-    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters,
+    Backoff, ClusterId, ClusterName, DiskPositions, Introduction, Layout, NodeId, Profile, Rosters, Starts,
+    advice,
 };
 use tracing::{error, info, warn};
 
@@ -120,6 +121,11 @@ impl Network {
         self.wake_by(now);
     }
 
+    /// See [`Control::AlsoAt`](synod_protocol::Control::AlsoAt).
+    pub(crate) fn on_also_at(&mut self, node: NodeId, address: &str) {
+        self.membership.expect_at(node, address);
+    }
+
     /// Dials the nodes whose backoff is over.
     pub(super) fn dial_due_peers(&mut self, now: Duration, positions: Option<&DiskPositions>) {
         for to in self.dials.keys().copied().collect::<Vec<_>>() {
@@ -139,6 +145,7 @@ impl Network {
         let preferred = dial.next_address.take().unwrap_or_else(|| dial.address.clone());
         let address = addresses.remove(addresses.iter().position(|known| *known == preferred).unwrap_or(0));
         (dial.state, dial.address) = (State::Handshaking, address.clone());
+        self.adoption.expect_starts(to, Starts::default());
         let (hello, known) = (self.outbound_hello(to), self.adoption.positions_before_dial(positions));
         self.greet(now, to, address, Greeting::Hello(hello), Purpose::Link(known));
         addresses.into_iter().for_each(|other| self.fetch_members(now, to, other));
@@ -346,14 +353,19 @@ impl Network {
     fn fail(&mut self, now: Duration, to: NodeId, connection: ConnectionId, error: DialError) {
         self.close(connection);
         self.back_off(now, to);
-        let Dial { address, logged_error, .. } = self.dial_of(to);
+        self.log_failure(to, error);
+    }
+
+    fn log_failure(&mut self, to: NodeId, error: DialError) {
         let (DialError::Ordinary(why) | DialError::Severe(why)) = &error;
-        if logged_error.as_ref() != Some(why) {
+        let why = advice::fitted(why, &self.file.name);
+        let Dial { address, logged_error, .. } = self.dial_of(to);
+        if logged_error.as_deref() != Some(why) {
             match error {
                 DialError::Ordinary(_) => warn!(peer = %to, %address, %why, "not connected; tries again"),
                 DialError::Severe(_) => error!(peer = %to, %address, %why, "not connected; tries again"),
             }
-            *logged_error = Some(why.clone());
+            *logged_error = Some(why.into());
         }
     }
 
@@ -426,6 +438,7 @@ impl Network {
             layout: self.layout(),
             has_quorum: self.identity().cluster.is_some() && !self.is_isolated(),
             lists_receiver: dialed.is_some_and(|address| self.is_current_address(address)),
+            starts: Starts::default(),
         }
     }
 
@@ -434,11 +447,14 @@ impl Network {
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
             self.neighbours.record(handshake.to, &handshake.address, introduction.profile());
+            if matches!(handshake.purpose, Purpose::Link(_)) {
+                self.adoption.expect_starts(handshake.to, introduction.starts.clone());
+            }
         }
     }
 
     /// Adopts `cluster` if that is due. Otherwise gives up the links that wait at other clusters'
-    /// acceptors, since its own may be at further addresses.
+    /// acceptors, if its own may be at further addresses.
     pub(super) fn try_adopt(&mut self, now: Duration, cluster: Option<ClusterId>) {
         self.adoption.restrict(|id| self.neighbours.may_adopt(&self.file, id));
         if let Some(Verdict::Adopted(cluster, rosters)) = cluster.map(|id| self.adoption.try_adopt(id)) {
@@ -450,7 +466,11 @@ impl Network {
                 && let Some(why) =
                     self.stranger_at(to, &dial.address).or_else(|| self.neighbours.meant(&self.file).err())
             {
-                self.fail(now, to, connection, DialError::Severe(why));
+                if self.membership.addresses(&self.file, to).len() > 1 {
+                    self.fail(now, to, connection, DialError::Severe(why));
+                } else {
+                    self.log_failure(to, DialError::Severe(why));
+                }
             }
         }
     }

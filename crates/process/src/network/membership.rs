@@ -30,6 +30,8 @@ pub(super) struct Membership {
     other: Option<Arc<Roster>>,
     /// The addresses that earlier rosters gave to members that haven't answered at their new one.
     former_addresses: BTreeMap<NodeId, Vec<String>>,
+    /// Where an operator has said that a member is, until it answers at its roster's address.
+    expected: BTreeMap<NodeId, String>,
     /// Where each member has answered last. The cluster file may know better than the roster.
     reached: BTreeMap<NodeId, String>,
     /// The number of the newest roster that each acceptor has reported as in force, among the
@@ -50,6 +52,7 @@ impl Membership {
             rosters: Rosters::default(),
             other: None,
             former_addresses: BTreeMap::new(),
+            expected: BTreeMap::new(),
             reached: BTreeMap::new(),
             confirmed_removals: BTreeMap::new(),
             was_member: false,
@@ -110,7 +113,12 @@ impl Membership {
     /// the file's after a move, the roster's during a move or after all hosts got new addresses.
     pub(super) fn addresses(&self, file: &Cluster, node: NodeId) -> Vec<String> {
         let in_force = self.rosters.now.addresses.get(&node).map(String::as_str);
-        let current = [file.address(node), self.cluster.address(node), in_force];
+        let current = [
+            file.address(node),
+            self.cluster.address(node),
+            in_force,
+            self.expected.get(&node).map(String::as_str),
+        ];
         let former = self.former_addresses.get(&node).into_iter().flatten().map(String::as_str);
         let mut addresses = Vec::new();
         for address in current.into_iter().flatten().chain(former) {
@@ -127,6 +135,14 @@ impl Membership {
         self.reached.insert(node, address.into());
         if self.rosters.now.addresses.get(&node).is_some_and(|in_force| in_force == address) {
             self.former_addresses.remove(&node);
+            self.expected.remove(&node);
+        }
+    }
+
+    /// Adds an address of a member.
+    pub(super) fn expect_at(&mut self, node: NodeId, address: &str) {
+        if self.cluster.address(node).is_some() {
+            self.expected.insert(node, address.into());
         }
     }
 

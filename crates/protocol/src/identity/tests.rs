@@ -123,6 +123,7 @@ fn s13_a_caller_leaves_its_cluster_only_for_its_name_at_most_of_its_addresses() 
 fn the_largest_introduction_fits_behind_a_hello_and_other_releases_read_past_it() {
     let file = Cluster::example((99, 99, 99), "");
     let introduction = Introduction {
+        starts: Starts(vec![u64::MAX; Starts::KEPT]),
         name: ClusterName::new(&"\u{10ffff}".repeat(5_000), Some(1)),
         cluster: Some(ClusterId(1)),
         layout: Layout::of(file.nodes()),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::predecessors::Predecessors;
 use crate::codec;
 use crate::ids::{AcceptorId, Ballot, ClientId, ClusterId, DiskId, LearnerId, NodeId, ProposerId};
 use crate::limits::Limits;
@@ -41,6 +42,7 @@ pub struct Roster {
 #[doc(hidden)]
 impl Roster {
     const ANNOTATION: NodeId = NodeId::Client(ClientId(0));
+    const ANCESTRY: NodeId = NodeId::Client(ClientId(u64::MAX));
 
     /// Every acceptor, proposer and learner, with its address.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &String)> {
@@ -57,9 +59,19 @@ impl Roster {
         self.contains(ClientId(acceptor.0.into())) && !self.disks.contains_key(&acceptor)
     }
 
+    /// The clusters from which recoveries have led to this one, beside the one that its disks name.
+    pub fn predecessors(&self) -> Predecessors {
+        self.addresses.get(&Roster::ANCESTRY).map(|text| Predecessors::parse(text)).unwrap_or_default()
+    }
+
+    /// Records them in a first roster, if there are any.
+    pub fn set_predecessors(&mut self, all: &Predecessors) {
+        self.addresses.extend((!all.is_empty()).then(|| (Roster::ANCESTRY, all.to_string())));
+    }
+
     /// Replaces the annotation.
     pub fn annotate(&mut self, text: String, announced: impl IntoIterator<Item = AcceptorId>) {
-        self.addresses.retain(|node, _| !matches!(node, NodeId::Client(_)));
+        self.addresses.retain(|node, _| !matches!(node, NodeId::Client(_)) || *node == Roster::ANCESTRY);
         self.addresses.extend(announced.into_iter().map(|id| (ClientId(id.0.into()).into(), String::new())));
         self.addresses.insert(Roster::ANNOTATION, text);
     }

@@ -94,7 +94,8 @@ impl Members {
     /// If `synod admin recover` made this cluster from `old`: why a member of `old` must stop.
     pub fn supersedes(&self, old: ClusterId) -> Option<String> {
         let new = self.cluster.filter(|new| *new != old)?;
-        self.rosters.now.disks.values().any(|disk| disk.succeeds(old)).then(|| {
+        let roster = &self.rosters.now;
+        (roster.disks.values().any(|disk| disk.succeeds(old)) || roster.predecessors().contains(old)).then(|| {
             format!(
                 "S13: this process belongs to cluster {old}, which `synod admin recover` has replaced by cluster {new}, or else \
                  --force-new-cluster: nothing was changed; keep its old data directory out of service, since a quorum of old members would be a second \

@@ -53,6 +53,7 @@ impl<S: Storage> ApplyContext<'_, S> {
     ) -> Result<(), Refusal> {
         let Some(quota) = self.authorizer.quota().cloned() else { return Ok(()) };
         let (mut quota, mut has_puts) = (self.continue_scan(quota, PUT_SCAN_BATCH), false);
+        quota.forget_past_refusal();
         for (key, value) in puts {
             let mut before = 0;
             let _all = self.scan(&KeyRange::one(Bytes::copy_from_slice(key)).borrowed(), &mut |_, record| {
@@ -65,6 +66,7 @@ impl<S: Storage> ApplyContext<'_, S> {
         }
         while has_puts && quota.is_exceeded() {
             if !self.storage.may_release_quota() {
+                Arc::make_mut(self.authorizer).note_refusal(quota.used_bytes());
                 return Err(Refusal::FULL);
             }
             let before = self.used_bytes();

@@ -2,12 +2,11 @@
 //! atomic write.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use synod_console::{cluster, local_cluster, println};
+use synod_journal::directory::{Readers, replace};
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
@@ -61,18 +60,11 @@ fn replace_addresses<'a>(text: &str, pairs: impl Iterator<Item = (&'a str, Strin
     pieces.collect::<Vec<_>>().join("\"")
 }
 
-/// Writes the cluster file of a data directory atomically: to a temporary file, which is synced and
-/// renamed.
+/// Writes the cluster file of a data directory atomically.
 pub(crate) fn write_cluster_file(text: &str, data_dir: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(data_dir).with_context(|| format!("cannot make {}", data_dir.display()))?;
     let file = data_dir.join(local_cluster::FILE);
-    let write = || {
-        let path = file.with_extension("new");
-        let mut new = File::create(&path)?;
-        new.write_all(text.as_bytes())?;
-        new.sync_all()?;
-        std::fs::rename(path, &file)
-    };
-    write().with_context(|| format!("cannot write {}", file.display()))?;
+    replace(&file, text.as_bytes(), Readers::All)
+        .with_context(|| format!("cannot write {}", file.display()))?;
     Ok(file)
 }

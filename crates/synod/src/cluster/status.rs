@@ -1,6 +1,7 @@
 //! `synod status`: prints the state and the fault tolerance of the cluster.
 
 use clap::Args;
+use synod_console::eprintln;
 
 use crate::exit::Exit;
 use crate::invocation::Invocation;
@@ -12,6 +13,9 @@ pub(crate) struct Status {
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
     output: Format,
+    /// Exit with an error unless the cluster serves and every member is healthy
+    #[arg(long)]
+    check: bool,
 }
 
 impl Status {
@@ -19,11 +23,14 @@ impl Status {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let overview = synod_operator::overview(&invocation.cluster).await;
         self.output.report(&overview)?;
+        let defects = if self.check { overview.defects(&invocation.cluster) } else { Vec::new() };
+        defects.iter().for_each(|defect| eprintln!("synod: not healthy: {defect}"));
         let status = overview.status;
         Ok(match status {
             _ if status.mismatch => Exit::Usage,
-            _ if status.acceptors.quorum => Exit::Ok,
-            _ => Exit::NoQuorum,
+            _ if !status.acceptors.quorum => Exit::NoQuorum,
+            _ if !defects.is_empty() => Exit::Failed,
+            _ => Exit::Ok,
         })
     }
 }

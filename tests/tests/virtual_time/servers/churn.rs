@@ -2,26 +2,23 @@
 //! repeat, while hosts crash and links are cut. A disk is wiped as soon as its removal is
 //! confirmed.
 //!
-//! Meanwhile a client counts up, and reads each number back at any member. In the end every member
-//! must be ready, list the same members, and have every acknowledged write.
+//! Meanwhile a client counts up, and reads each number back at any member. Then come
+//! [mishaps](super::mishaps). In the end every member must be ready, list the same members, and
+//! have every acknowledged write.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use synod_link::host;
 use tokio::time::sleep;
 
 use super::etcds::{CALL_TIMEOUT, Etcd, by_url, error_of, found, hosts};
+use super::mishaps::{self, below};
 use super::until;
 use crate::seeds::for_several_seeds;
 
 const HOSTS: usize = 5;
-
-fn below(end: usize) -> usize {
-    host::random::<u32>() as usize % end
-}
 
 async fn pause(max_ms: usize) {
     sleep(Duration::from_millis(below(max_ms) as u64)).await;
@@ -196,9 +193,18 @@ fn members_come_and_go_among_crashes_and_cuts() {
         };
         let ((), mut acknowledged) = tokio::join!(biased; changes, world.load());
         acknowledged.push("k".into());
-        let members = Vec::from_iter(world.members.take().into_iter().map(|index| &world.all[index]));
+        let mut members = Vec::from_iter(world.members.take().into_iter().map(|index| &world.all[index]));
         for member in &members {
             member.ready().await;
+        }
+        for spare in
+            world.all.iter().filter(|it| !it.is_started()).take(3_usize.saturating_sub(members.len()))
+        {
+            members[0].bring_in(spare).await;
+            members.push(spare);
+        }
+        for _ in 0..=below(2) {
+            mishaps::befall(mishaps::ALL[below(mishaps::ALL.len())], &members).await;
         }
         for member in &members {
             member.put("last", "write").await;

@@ -1,6 +1,6 @@
 //! Hosts whose servers are started with etcd's flags, and called as etcd's tools would.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,20 +8,23 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use synod_gateway::like_etcd::{self, MemberConfig};
 use synod_link::host::Host;
+use synod_protocol::Cluster;
 use tokio::time::timeout;
 
 use super::{Running, page, request, until};
 use crate::json::{request_text, strip};
-use crate::seeds::folder;
+use crate::seeds::{folder, log_of};
 
 /// How long kubeadm waits for one call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a gateway takes for any answer.
 const PATIENT: Duration = Duration::from_secs(30);
+pub(super) const SEGMENT_BYTES: u64 = 65_536;
 
 pub(super) struct Etcd {
     pub(super) name: String,
     pub(super) host: Host,
+    pub(super) segment_bytes: Cell<u64>,
     /// The flags of the last start, beyond its name and addresses.
     flags: RefCell<String>,
     running: RefCell<Option<Running>>,
@@ -31,6 +34,7 @@ pub(super) fn hosts<const N: usize>() -> [Etcd; N] {
     std::array::from_fn(|index| Etcd {
         name: format!("m{}", index + 1),
         host: Host::add(),
+        segment_bytes: SEGMENT_BYTES.into(),
         flags: RefCell::default(),
         running: RefCell::default(),
     })
@@ -73,6 +77,12 @@ impl Etcd {
         self.restart("");
     }
 
+    /// Gives its next starts the flags of a founder among these members, or of one that joins them.
+    pub(super) fn set_cluster(&self, members: &[&Etcd], state: &str) {
+        self.flags
+            .replace(format!("{} --initial-cluster-state {state}", initial_cluster(members.iter().copied())));
+    }
+
     /// Kills it if it runs, and starts it with these further flags.
     pub(super) fn restart(&self, more: &str) {
         self.kill();
@@ -85,7 +95,8 @@ impl Etcd {
         );
         let mut arguments = Vec::from_iter(line.split_whitespace().map(String::from));
         arguments.push(self.directory().to_str().unwrap().into());
-        let variables = BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), "65536".into())]);
+        let variables =
+            BTreeMap::from([("SYNOD_SEGMENT_BYTES".into(), self.segment_bytes.get().to_string())]);
         let config = MemberConfig::read(&arguments, &variables).unwrap();
         let running = Running::start(&self.host, |stop| like_etcd::run(config, stop));
         self.running.replace(Some(running));
@@ -122,6 +133,38 @@ impl Etcd {
             page(&self.address(), "/readyz").await.0 == 200
         })
         .await;
+    }
+
+    pub(super) async fn is_healthy(&self) -> bool {
+        page(&self.address(), "/health").await.0 == 200
+    }
+
+    pub(super) fn log(&self) -> String {
+        log_of(self.host.address())
+    }
+
+    /// The cluster file that it keeps for the `synod` command.
+    pub(super) fn file(&self) -> Cluster {
+        Cluster::read(self.directory().join("member/cluster.toml")).unwrap()
+    }
+
+    pub(super) fn acceptor_directory(&self) -> PathBuf {
+        let record: Value =
+            std::fs::read_to_string(self.directory().join("member/member.json")).unwrap().parse().unwrap();
+        self.directory().join(format!("member/a{}", record["number"]))
+    }
+
+    /// Repeats a change of the members until it succeeds.
+    pub(super) async fn insist(&self, call: &str, ask: Value) {
+        until(call, async || self.change(call, ask.clone()).await.is_empty()).await;
+    }
+
+    /// Adds a voter with an empty directory, and waits until that is ready.
+    pub(super) async fn bring_in(&self, new: &Etcd) {
+        new.wipe();
+        self.insist("add", json!({"peerURLs": [new.peer_url()]})).await;
+        new.join([self]);
+        new.ready().await;
     }
 
     /// The answer, or `Null` if none comes in this time.

@@ -187,11 +187,9 @@ fn a_dead_member_stays_listed_until_it_is_replaced() {
         first.join([second, third]);
         assert!(first.ended().await.contains("etcdctl member remove"), "a voter has lost its disk");
         first.start_new(&all, "");
-        until("its keys", async || first.get("a").await == "kept").await;
-        assert!(page(&first.address(), "/readyz").await.1.contains("a1 isn't ready"));
+        assert!(first.ended().await.contains("etcdctl member remove"), "and with the flags of a founder");
         let id = second.id_of(first).await;
         assert_eq!(second.change("remove", id.clone()).await, "");
-        assert!(first.ended().await.contains(REMOVED));
         assert_eq!(third.change("add", entry(first, false)).await, "");
         first.wipe();
         first.join([second, third]);

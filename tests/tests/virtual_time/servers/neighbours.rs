@@ -502,6 +502,9 @@ fn s13_a_pause_sends_no_new_client_to_a_drill_and_a_rehearsal_finds_production()
         for _ in 0..5 {
             assert!(!new.is_served_by(PRODUCTION).await);
         }
+        let file = world.file();
+        let endpoints = Endpoints::new(file.addresses()).protection(file.protection.clone());
+        assert!(endpoints.discover().await.is_err(), "S13: one endpoint of three decides");
         world.pool.set_paused(&[2, 3], false);
         until("the new client", async || new.is_served_by(PRODUCTION).await).await;
 

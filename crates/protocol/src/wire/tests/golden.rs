@@ -148,6 +148,8 @@ fn controls() -> Vec<Control> {
             placement: crate::Placement::default().with(&edits),
             edits,
             are_edits_durable: true,
+            troubles: vec![crate::TroubleKind::NoSpace.because("r")],
+            claimed_by: Some(ClusterId(7)),
         })),
         Control::Relay(
             p2,
@@ -192,6 +194,7 @@ fn controls() -> Vec<Control> {
         Control::LinkProbe(7, Bytes::from_static(b"k")),
         Control::LinkProbed(7, 1),
         Control::Members(Box::new(Members { cluster: Some(ClusterId(7)), rosters: Default::default() })),
+        Control::AlsoAt(p2.into(), "h:1".into()),
     ]
 }
 

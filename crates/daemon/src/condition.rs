@@ -1,0 +1,159 @@
+//! The condition of a role, and of a whole process. Probes, etcd's Status and alarms, metrics and
+//! `synod status` are views of it.
+//!
+//! The rule: if every member calls itself healthy, the cluster survives the loss of any one. So an
+//! acceptor is healthy only while a leader gets its votes, however well its server answers.
+
+use std::time::Duration;
+
+use synod_process::Network;
+use synod_protocol::TroubleKind::{Corrupt, NoSpace, NotReady, Unreliable};
+use synod_protocol::message::{Formation, Status};
+use synod_protocol::role::Role;
+use synod_protocol::{ClusterId, Introduction, NodeId, Rosters, Trouble, TroubleKind};
+
+/// How many chosen slots a ready learner may have left to apply. Under load, every learner lags a
+/// little.
+const MAX_LAG_SLOTS: u64 = 1_000;
+/// How long an acceptor may be without a leader, or behind: an election is no trouble.
+const MIN_GRACE: Duration = Duration::from_secs(3);
+const GRACE_ELECTION_TIMEOUTS: u64 = 8;
+
+/// What a role says of itself.
+#[derive(Clone, Debug)]
+pub struct RoleReport {
+    /// Its status.
+    pub status: Status,
+    /// The members that it knows.
+    pub rosters: Rosters,
+    pub(crate) troubles: Vec<Trouble>,
+}
+
+/// Examines one role. Times are durations since its start.
+#[derive(Debug, Default)]
+pub(crate) struct Examiner {
+    /// When a leader was last seen to get its votes.
+    counted_at: Option<Duration>,
+    /// The cluster that has last dialed it as a member while having a quorum, and when.
+    claim: Option<(ClusterId, Duration)>,
+}
+
+impl Examiner {
+    pub(crate) fn on_introduction(&mut self, now: Duration, caller: &Introduction) {
+        if caller.has_quorum && caller.lists_receiver {
+            self.claim = caller.cluster.map(|cluster| (cluster, now));
+        }
+    }
+
+    /// That cluster, if it keeps dialing.
+    pub(crate) fn claimed_by(&self, now: Duration, network: &Network) -> Option<ClusterId> {
+        let (cluster, at) = self.claim?;
+        (now < at + Duration::from_millis(3 * network.cluster().tuning.reconnect_max_ms)).then_some(cluster)
+    }
+
+    /// Why this acceptor's vote doesn't count, if that has lasted. Call it at each tick too.
+    pub(crate) fn check_vote(
+        &mut self,
+        now: Duration,
+        role: &impl Role,
+        network: &Network,
+    ) -> Option<&'static str> {
+        let why = match role.votes_for()? {
+            Ok(leader) if network.is_connected(leader) => {
+                self.counted_at = Some(now);
+                return None;
+            }
+            Ok(_) => "it hears no leader",
+            Err(why) => why,
+        };
+        let elections =
+            Duration::from_millis(GRACE_ELECTION_TIMEOUTS * network.cluster().tuning.election_timeout_ms);
+        self.counted_at.is_none_or(|at| now > at + MIN_GRACE.max(elections)).then_some(why)
+    }
+
+    /// The report of a role with this status.
+    pub(crate) fn report(
+        &mut self,
+        now: Duration,
+        role: &impl Role,
+        network: &Network,
+        status: Status,
+        is_read_only: bool,
+    ) -> RoleReport {
+        let vote = self.check_vote(now, role, network);
+        let quorums = &network.cluster().quorums;
+        let reached = quorums.acceptors().filter(|id| network.is_connected((*id).into())).count();
+        let own = match &status {
+            Status::Learner(status) if status.in_doubt => Some(Corrupt.because(
+                "it suspects divergence: its state differs from a peer's; `synod admin divergence` says what to do",
+            )),
+            _ if is_read_only => Some(NotReady.because("its disk is read-only")),
+            Status::Acceptor(status) if !matches!(status.formation, Formation::Open { .. }) => {
+                Some(NotReady.because("it isn't open: `synod status` says what to do"))
+            }
+            Status::Acceptor(status) if status.full => Some(NotReady.because("its disk is full")),
+            Status::Acceptor(_) => vote.map(|why| Unreliable.because(format!("its vote doesn't count, since {why}"))),
+            _ if reached < quorums.phase1() => Some(NotReady.because("it reaches no quorum of acceptors")),
+            Status::Learner(status) if status.transfer.is_some() => Some(NotReady.because("it is fetching the state")),
+            Status::Learner(status) if status.known > status.applied.plus(MAX_LAG_SLOTS) => {
+                Some(NotReady.because("it is catching up"))
+            }
+            Status::Learner(status) if status.full => Some(Unreliable.because("its disk has no room for checkpoints")),
+            Status::Proposer(_) | Status::Learner(_) => None,
+        };
+        let quota = role
+            .is_out_of_quota()
+            .then(|| NoSpace.because("the size quota refuses writes: delete keys, or raise it"));
+        RoleReport {
+            status,
+            rosters: role.rosters().clone(),
+            troubles: own.into_iter().chain(quota).collect(),
+        }
+    }
+}
+
+/// The troubles of a process's roles.
+#[derive(Clone, Debug, Default)]
+pub struct Condition {
+    troubles: Vec<(NodeId, Trouble)>,
+    /// The newest members that a role knows.
+    rosters: Rosters,
+}
+
+impl Condition {
+    /// Adds a role's report, or why it gives none.
+    pub(crate) fn add(&mut self, node: NodeId, report: Result<RoleReport, Trouble>) {
+        match report {
+            Ok(report) => {
+                self.rosters.merge(&report.rosters);
+                self.troubles.extend(report.troubles.into_iter().map(|trouble| (node, trouble)));
+            }
+            Err(trouble) => self.troubles.push((node, trouble)),
+        }
+    }
+
+    /// Whether a role has a trouble of this kind.
+    pub fn has(&self, kind: TroubleKind) -> bool {
+        self.troubles.iter().any(|(_, trouble)| trouble.kind == kind)
+    }
+
+    /// A line for each trouble that `counts`.
+    pub(crate) fn reasons(&self, counts: impl Fn(NodeId, TroubleKind) -> bool) -> Vec<String> {
+        let counted = self.troubles.iter().filter(|(node, trouble)| counts(*node, trouble.kind));
+        counted.map(|(node, trouble)| format!("{node} isn't ready: {}", trouble.reason)).collect()
+    }
+
+    /// Why the cluster can't rely on this server, apart from alarms. It relies on no role that
+    /// waits to be admitted, or was removed.
+    pub fn defects(&self) -> Vec<String> {
+        let roster = &self.rosters.now;
+        self.reasons(|node, kind| {
+            matches!(kind, NotReady | Unreliable) && (!roster.is_known() || roster.contains(node))
+        })
+    }
+
+    /// Whether it has neither a defect nor an alarm.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.defects().is_empty() && !self.has(NoSpace) && !self.has(Corrupt)
+    }
+}

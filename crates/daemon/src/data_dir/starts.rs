@@ -1,0 +1,23 @@
+//! The file that lists the latest [starts](Starts) of a server's acceptor.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use synod_journal::directory::replace_file;
+use synod_link::host;
+use synod_protocol::Starts;
+
+const FILE: &str = "starts";
+
+/// Adds a start, durably. Returns all of them.
+pub(crate) fn add(directory: &Path) -> io::Result<Starts> {
+    let text = match std::fs::read_to_string(directory.join(FILE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        read => read?,
+    };
+    let mut starts =
+        Starts(text.lines().map(str::parse).collect::<Result<_, _>>().map_err(io::Error::other)?);
+    starts.push(host::random());
+    let lines = String::from_iter(starts.0.iter().map(|id| format!("{id}\n")));
+    replace_file(directory, FILE, lines.as_bytes()).map(|()| starts)
+}

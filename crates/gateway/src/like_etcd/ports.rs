@@ -1,0 +1,132 @@
+//! Derives the gateway's ports and settings from etcd's flags.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use synod_member::like_etcd::flags::{Flags, items};
+use synod_member::like_etcd::plan::{is_https, listen_address, name, peer_urls, port};
+use synod_operator::text::excerpt;
+use synod_protocol::Cluster;
+use synod_protocol::cluster::{Protection, is_loopback};
+
+use crate::server::ListenConfig;
+use crate::settings::{Settings, interval, socket_path};
+
+/// The gateway's ports. As in etcd, each URL's scheme says whether it uses the certificates in
+/// `keys`.
+pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<ListenConfig>> {
+    let is_allowed = flags.is_on("insecure");
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
+    for (flag, default) in [
+        ("listen-client-urls", "http://localhost:2379"),
+        ("listen-client-http-urls", ""),
+        ("listen-metrics-urls", ""),
+    ] {
+        for raw_url in flags.urls(flag, default)? {
+            let (address, only_health) = (listen_address(&raw_url), flag == "listen-metrics-urls");
+            // One socket serves a URL that is listed twice.
+            if port(&address) != "0" && !seen.insert((flag, address.clone(), is_https(&raw_url))) {
+                continue;
+            }
+            let is_local = is_loopback(&address) || socket_path(&address).is_some();
+            ensure!(
+                is_https(&raw_url) || is_local || only_health || is_allowed,
+                "--{flag}: others could reach {raw_url}, and nothing is encrypted: listen at 127.0.0.1, or with https; \
+                 if you trust everybody on that network, add --insecure (SYNOD_INSECURE=true)"
+            );
+            let (protection, gateway_tls) = (Protection::Insecure, is_https(&raw_url).then(|| keys.into()));
+            ports.push(ListenConfig {
+                address,
+                cluster: Cluster { protection, gateway_tls, ..cluster.clone() },
+                only_health,
+            });
+        }
+    }
+    let is_encrypted = ports.iter().any(|port| port.cluster.gateway_tls.is_some() && !port.only_health);
+    for flag in [
+        "cert-file",
+        "key-file",
+        "trusted-ca-file",
+        "client-cert-auth",
+        "auto-tls",
+        "client-crl-file",
+        "client-cert-allowed-hostname",
+    ] {
+        ensure!(
+            is_encrypted || !flags.is_on(flag),
+            "--{flag} protects nothing without https:// in --listen-client-urls"
+        );
+    }
+    Ok(ports)
+}
+
+pub(super) fn settings(flags: &Flags) -> Result<Settings> {
+    let (defaults, flag) = (Settings::default(), "watch-progress-notify-interval");
+    let notify_interval =
+        flags.get(flag).or(flags.get(&format!("experimental-{flag}"))).map(interval).transpose();
+    let notify_interval = notify_interval.map_err(|error| anyhow!("--{flag}: {error}"))?;
+    Ok(Settings {
+        name: Some(name(flags).into()),
+        advertise_client_urls: flags.urls("advertise-client-urls", "")?,
+        peer_urls: peer_urls(flags)?,
+        host_whitelist: flags.list("host-whitelist"),
+        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(defaults.max_txn_ops),
+        auth_token_ttl: token_ttl(flags)?.unwrap_or(defaults.auth_token_ttl),
+        watch_progress_notify_interval: notify_interval.unwrap_or(defaults.watch_progress_notify_interval),
+    })
+}
+
+/// Seconds for which a token lasts. Clients don't look into tokens, so `jwt` only sets that.
+fn token_ttl(flags: &Flags) -> Result<Option<u64>> {
+    let mut options = items(flags.get("auth-token").unwrap_or("simple"));
+    match options.next().unwrap_or_default() {
+        "simple" => {
+            Ok(flags.number("auth-token-ttl")?.filter(|seconds| *seconds > 0).map(|seconds| seconds as u64))
+        }
+        "jwt" => {
+            let ttl = options.find_map(|option| option.strip_prefix("ttl=")).map(interval).transpose();
+            Ok(ttl.map_err(|error| anyhow!("--auth-token: {error}"))?.map(|ttl| ttl.as_secs().max(1)))
+        }
+        other => bail!("--auth-token is `simple` or `jwt,...`, not {:?}", excerpt(other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(line: &str) -> Flags {
+        Flags::read(&Vec::from_iter(line.split(' ').map(String::from)), std::iter::empty()).unwrap().0
+    }
+
+    #[test]
+    fn each_address_gets_one_port_unless_it_is_refused() {
+        let of = |line| ports(&read(line), &Cluster::example((1, 1, 1), ""), Path::new("keys"));
+        let twice =
+            of("--listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 --client-cert-auth=false");
+        assert_eq!(Vec::from_iter(twice.unwrap().into_iter().map(|port| port.address)), ["127.0.0.1:22379"]);
+        for (line, words) in [
+            ("--listen-client-urls https://localhost:1,http://0.0.0.0:2379", "others could reach"),
+            ("--listen-client-urls tcp://127.0.0.1:2379", "isn't like http://"),
+            ("--client-crl-file x", "protects nothing"),
+            ("--client-cert-auth", "protects nothing"),
+        ] {
+            assert!(of(line).unwrap_err().to_string().contains(words), "{line}");
+        }
+    }
+
+    #[test]
+    fn times_are_read_as_by_etcd() {
+        let of = |line: &str| settings(&read(line)).ok();
+        assert_eq!(of("--auth-token-ttl=2").unwrap().auth_token_ttl, 2);
+        assert_eq!(of("--auth-token-ttl 0").unwrap().auth_token_ttl, 300);
+        assert_eq!(of("--auth-token jwt,priv-key=k,ttl=10m").unwrap().auth_token_ttl, 600);
+        let ms = |time| {
+            let settings = of(&format!("--experimental-watch-progress-notify-interval={time}"));
+            Some(settings?.watch_progress_notify_interval.as_millis())
+        };
+        assert_eq!(["1m0.5s", "1ms", "0", "2000000000"].map(ms), [60_500, 100, 600_000, 2_000].map(Some));
+        assert_eq!(["s", "1m5", "-1s", "1d", "1..s"].map(ms), [None; 5]);
+    }
+}

@@ -1,0 +1,26 @@
+//! A member's life cycle: what its start means, how its cluster is formed, which roles run in its
+//! process, and who the other members are. Only the gateway and the server use this crate, so
+//! nothing in it is promised.
+//!
+//! | module | job |
+//! |---|---|
+//! | `from_file`, `like_etcd` | a server with a cluster file, and one with etcd's flags |
+//! | `composition` | what they share: the roles in one process, the guard against twins, the end |
+//! | `gateway` | what they need of the ports for clients, which the gateway supplies |
+//! | `member_list` | the replicated member list, and its changes as reconfigurations |
+//! | `port`, `syntax` | listening sockets; URLs and durations as etcd writes them |
+
+#[doc(hidden)]
+pub mod composition;
+#[doc(hidden)]
+pub mod from_file;
+#[doc(hidden)]
+pub mod gateway;
+#[doc(hidden)]
+pub mod like_etcd;
+#[doc(hidden)]
+pub mod member_list;
+#[doc(hidden)]
+pub mod port;
+#[doc(hidden)]
+pub mod syntax;

@@ -1,0 +1,274 @@
+//! etcd's flags for TLS, as the directories of certificates that links read.
+//!
+//! The operator's certificates stay where they are: a directory only refers to them, so they are
+//! reloaded when they change. A flag that can't be obeyed is refused.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, bail, ensure};
+use sha2::{Digest, Sha256};
+use synod_link::{CA_FILE, ExternalCertificates, GATEWAY};
+use synod_operator::certificates;
+use synod_operator::text::excerpt;
+use synod_protocol::Cluster;
+use synod_protocol::cluster::{Protection, is_loopback};
+
+use super::files::write_private;
+use super::flags::Flags;
+use super::plan::is_https;
+use crate::member_list::MemberList;
+use crate::syntax::address;
+
+/// The directories of the certificates, beside the cluster file.
+pub const CLIENT_TLS_DIR: &str = "client-tls";
+pub(super) const PEER_TLS_DIR: &str = "peer-tls";
+/// The PKCS #8 prefix before the 32 bytes of an Ed25519 private key (RFC 8410, 7).
+const ED25519_KEY: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+/// The flags that say which peers are let in.
+const PEER_FLAGS: [&str; 9] = [
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-trusted-ca-file",
+    "peer-client-cert-auth",
+    "peer-client-cert-file",
+    "peer-client-key-file",
+    "peer-crl-file",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+];
+
+/// How the members protect their connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum PeerSecurity {
+    /// No TLS, and so no other hosts.
+    OwnHost,
+    Insecure,
+    /// TLS with a random authority, so nobody else can connect.
+    Private,
+    /// TLS with an authority that follows from this token. Like etcd's `--peer-auto-tls`, that
+    /// encrypts but doesn't authenticate.
+    FromToken(String),
+    External(Box<ExternalCertificates>),
+}
+
+impl PeerSecurity {
+    /// What the flags ask of the member with this number.
+    pub(super) fn of(flags: &Flags, list: &MemberList, number: u16) -> Result<PeerSecurity> {
+        let is_alone = list.is_sole_voter(number);
+        let own = list.by_number(number);
+        // The addresses that release 0.1.1 has given its roles are in no certificate.
+        let is_separate = own.is_some_and(|own| own.separate.is_some());
+        if let (Some(identity), Some(authority), false) =
+            (identity(flags, "peer-")?, path(flags, "peer-trusted-ca-file")?, is_separate)
+        {
+            return Ok(PeerSecurity::External(Box::new(ExternalCertificates {
+                identity,
+                client_identity: self::identity(flags, "peer-client-")?,
+                authority: Some(authority),
+                revoked: path(flags, "peer-crl-file")?,
+                allowed_common_names: flags.list("peer-cert-allowed-cn"),
+                allowed_hosts: flags.list("peer-cert-allowed-hostname"),
+                ..algorithms(flags)?
+            })));
+        }
+        if let Some(flag) = PEER_FLAGS.iter().find(|flag| flags.is_on(flag)) {
+            ensure!(
+                is_alone || !is_separate,
+                "a member that release 0.1.1 has made can't use etcd's peer certificates: leave --{flag} out"
+            );
+            ensure!(
+                is_alone,
+                "--{flag} needs all of --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            );
+            return Ok(PeerSecurity::Private);
+        }
+        let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
+        if flags.is_on("peer-auto-tls")
+            || flags.urls("listen-peer-urls", &own_urls)?.iter().any(|url| is_https(url))
+        {
+            if list.members.len() == 1 {
+                return Ok(PeerSecurity::Private);
+            }
+            ensure!(
+                !algorithms(flags)?.refuses_tls13,
+                "peers without certificates of yours use TLS 1.3: leave --tls-max-version out"
+            );
+            ensure!(
+                flags.is_on("peer-auto-tls") || remote_url(list, number).is_none(),
+                "peers with https:// need --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or --peer-auto-tls"
+            );
+            return Ok(PeerSecurity::FromToken(
+                flags.get("initial-cluster-token").unwrap_or_default().into(),
+            ));
+        }
+        if flags.is_on("insecure") && !is_separate {
+            return Ok(PeerSecurity::Insecure);
+        }
+        match remote_url(list, number) {
+            Some(url) if !is_alone => bail!(
+                "the member at {url} is on another host, and nothing is encrypted: use https:// and peer certificates; if you \
+                 trust everybody on that network, set SYNOD_INSECURE=true"
+            ),
+            Some(_) | None => Ok(PeerSecurity::OwnHost),
+        }
+    }
+
+    pub(super) fn protection(&self, home: &Path) -> Protection {
+        match self {
+            PeerSecurity::OwnHost => Protection::OwnHost,
+            PeerSecurity::Insecure => Protection::Insecure,
+            PeerSecurity::Private | PeerSecurity::FromToken(_) | PeerSecurity::External(_) => {
+                Protection::Tls(home.join(PEER_TLS_DIR))
+            }
+        }
+    }
+
+    /// Fills the directory of a cluster with this protection. Generated certificates are renewed.
+    pub(super) fn install(&self, cluster: &Cluster) -> Result<()> {
+        let Protection::Tls(directory) = &cluster.protection else { return Ok(()) };
+        if let PeerSecurity::External(external) = self {
+            return refer_to(external, directory);
+        }
+        remove(&directory.join(ExternalCertificates::FILE))?;
+        if let PeerSecurity::FromToken(token) = self {
+            let key =
+                rcgen::KeyPair::try_from([ED25519_KEY, &Sha256::digest(token)[..]].concat())?.serialize_pem();
+            let file = directory.join(certificates::AUTHORITY_KEY);
+            if fs::read_to_string(&file).ok().as_ref() != Some(&key) {
+                remove(&directory.join(CA_FILE))?;
+                write_private(&file, &key)?;
+            }
+        }
+        certificates::make(cluster, directory, SystemTime::now())?;
+        Ok(())
+    }
+}
+
+/// The URL of a voter, or of the member with this number, that may be on another host.
+fn remote_url(list: &MemberList, number: u16) -> Option<&String> {
+    let members = list.voters().chain(list.by_number(number)).filter(|member| member.separate.is_none());
+    members.filter_map(|member| member.peer_urls.first()).find(|url| !is_loopback(address(url)))
+}
+
+/// The certificates for etcd's clients. With `--auto-tls`, their identity is left empty.
+pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
+    let identity = identity(flags, "")?;
+    ensure!(
+        identity.is_some() || flags.is_on("auto-tls"),
+        "https:// needs --cert-file and --key-file, or --auto-tls"
+    );
+    let authority = path(flags, "trusted-ca-file")?;
+    for flag in ["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"] {
+        ensure!(authority.is_some() || !flags.is_on(flag), "--{flag} needs --trusted-ca-file");
+    }
+    Ok(ExternalCertificates {
+        identity: identity.unwrap_or_default(),
+        authority,
+        revoked: path(flags, "client-crl-file")?,
+        allowed_hosts: flags.list("client-cert-allowed-hostname"),
+        ..algorithms(flags)?
+    })
+}
+
+/// Fills the directory that the gateway reads.
+pub fn install_for_clients(flags: &Flags, directory: &Path) -> Result<()> {
+    let mut external = for_clients(flags)?;
+    if external.identity[0].as_os_str().is_empty() {
+        let made = rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()])?;
+        let file = directory.join(format!("{GATEWAY}.pem"));
+        write_private(&file, &(made.cert.pem() + &made.signing_key.serialize_pem()))?;
+        external.identity = [file.clone(), file];
+    }
+    refer_to(&external, directory)
+}
+
+fn refer_to(external: &ExternalCertificates, directory: &Path) -> Result<()> {
+    let text = external.text().context("the paths of certificates must be UTF-8")?;
+    write_private(&directory.join(ExternalCertificates::FILE), &text)
+}
+
+/// The file that a flag names. It must be readable.
+fn path(flags: &Flags, flag: &str) -> Result<Option<PathBuf>> {
+    let check = |path| {
+        File::open(path).and_then(|_| std::path::absolute(path)).with_context(|| format!("--{flag} {path}"))
+    };
+    flags.get(flag).map(check).transpose()
+}
+
+fn identity(flags: &Flags, prefix: &str) -> Result<Option<[PathBuf; 2]>> {
+    let certificate = path(flags, &format!("{prefix}cert-file"))?;
+    Ok(certificate.zip(path(flags, &format!("{prefix}key-file"))?).map(Into::into))
+}
+
+/// The versions of TLS and the cipher suites, for clients and peers alike.
+fn algorithms(flags: &Flags) -> Result<ExternalCertificates> {
+    let version = |flag| match flags.get(flag) {
+        known @ (None | Some("TLS1.2" | "TLS1.3")) => Ok(known),
+        Some(other) => bail!("--{flag} is TLS1.2 or TLS1.3, not {:?}", excerpt(other)),
+    };
+    let cipher_suites = flags.list("cipher-suites");
+    if let Some(unknown) = cipher_suites.iter().find(|name| !ExternalCertificates::is_cipher_suite(name)) {
+        bail!("--cipher-suites: there is no {:?}", excerpt(unknown));
+    }
+    Ok(ExternalCertificates {
+        cipher_suites,
+        refuses_tls12: version("tls-min-version")? == Some("TLS1.3"),
+        refuses_tls13: version("tls-max-version")? == Some("TLS1.2"),
+        ..ExternalCertificates::default()
+    })
+}
+
+fn remove(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::flags::tests::read;
+    use super::super::plan::first_members;
+    use super::*;
+
+    #[test]
+    fn what_clients_certificates_lack_is_named() {
+        for (line, words) in [
+            ("--listen-client-urls https://localhost:1", "--auto-tls"),
+            ("--cert-file /none --key-file /none", "--cert-file /none"),
+            ("--auto-tls --client-cert-auth", "--trusted-ca-file"),
+            ("--auto-tls --client-crl-file /dev/null", "--trusted-ca-file"),
+            ("--auto-tls --tls-min-version 1.3", "TLS1.3"),
+            (
+                "--auto-tls --cipher-suites TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_NONE",
+                "TLS_NONE",
+            ),
+        ] {
+            assert!(for_clients(&read(line).unwrap().0).unwrap_err().to_string().contains(words), "{line}");
+        }
+    }
+
+    #[test]
+    fn no_flag_for_peers_is_ignored() {
+        let security = |line: &str| {
+            let (flags, _) = read(line).unwrap();
+            let (list, number) = first_members(&flags).unwrap();
+            PeerSecurity::of(&flags, &list, number).map_err(|error| error.to_string())
+        };
+        let two = |scheme| format!("--name a --initial-cluster a={scheme}://one:1,b={scheme}://two:1");
+        for flag in PEER_FLAGS {
+            assert_eq!(security(&format!("--{flag} /dev/null")), Ok(PeerSecurity::Private));
+            assert!(
+                security(&format!("{} --peer-auto-tls --{flag} /dev/null", two("https")))
+                    .unwrap_err()
+                    .contains(flag)
+            );
+        }
+        assert!(security(&two("http")).unwrap_err().contains("SYNOD_INSECURE"));
+        assert!(security(&two("https")).unwrap_err().contains("--peer-auto-tls"));
+        assert_eq!(security(&format!("{} --insecure", two("http"))), Ok(PeerSecurity::Insecure));
+    }
+}

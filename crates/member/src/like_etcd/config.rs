@@ -1,0 +1,92 @@
+//! All that a member's flags and variables say, checked before anything is started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use anyhow::{Result, anyhow};
+use clap::ValueEnum;
+use synod_daemon::{Failure, LogFormat};
+use synod_protocol::cluster::Override;
+use tracing::warn;
+
+use super::compaction::AutoCompaction;
+use super::flags::Flags;
+use super::plan;
+use crate::composition::Engine;
+
+/// The configuration of a member.
+#[derive(Debug)]
+pub struct MemberConfig {
+    pub flags: Flags,
+    /// The names of the flags that are ignored.
+    unused: Vec<String>,
+    pub(super) data_dir: PathBuf,
+    /// Whether a member without data joins a running cluster.
+    pub(super) joins: bool,
+    /// The URLs at which the flags say that the others reach it.
+    pub(super) peer_urls: Vec<String>,
+    /// The tuning of `SYNOD_*` variables.
+    pub(super) overrides: Vec<Override>,
+    pub(super) engine: Engine,
+    pub(super) max_learners: usize,
+    /// The size quota, or 0 for none.
+    pub(super) quota_bytes: u64,
+    pub(super) compaction: Option<AutoCompaction>,
+}
+
+impl MemberConfig {
+    /// Reads etcd's arguments and the environment.
+    ///
+    /// # Errors
+    /// If one is wrong, or can't be obeyed and mustn't be ignored.
+    pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
+        let (flags, unused) = Flags::read(arguments, variables.clone().into_iter())?;
+        let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
+        let (overrides, _unknown) =
+            synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
+        let data_dir =
+            flags.get("data-dir").map_or_else(|| format!("{}.etcd", plan::name(&flags)), Into::into);
+        Ok(MemberConfig {
+            data_dir: std::path::absolute(data_dir)?,
+            joins: plan::joins(&flags)?,
+            peer_urls: plan::peer_urls(&flags)?,
+            overrides,
+            engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Memory),
+            max_learners: flags
+                .number("max-learners")?
+                .or(flags.number("experimental-max-learners")?)
+                .unwrap_or(1),
+            quota_bytes: plan::quota_bytes(&flags)?,
+            compaction: AutoCompaction::of(&flags)?,
+            flags,
+            unused,
+        })
+    }
+
+    /// Starts the log of the process.
+    pub fn begin_logging(&self, variables: &BTreeMap<String, String>) -> Result<()> {
+        // Synod's own level `debug` has lines for each message, which etcd's users don't expect.
+        let level = match self.flags.get("log-level") {
+            Some("warn") => "warn",
+            Some("error" | "panic" | "fatal") => "error",
+            Some(_) | None => "info",
+        };
+        let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(LogFormat::Text);
+        synod_daemon::begin_server(variables.get("SYNOD_LOG").map_or(level, String::as_str), format)?;
+        if !self.unused.is_empty() {
+            warn!("ignoring unsupported flags: {:?}", self.unused);
+        }
+        Ok(())
+    }
+
+    pub(super) fn forces_new_cluster(&self) -> bool {
+        self.flags.is_on("force-new-cluster")
+    }
+}
+
+fn choice<T: ValueEnum>(variables: &BTreeMap<String, String>, name: &str) -> Result<Option<T>> {
+    variables
+        .get(name)
+        .map(|text| T::from_str(text, false).map_err(|why| anyhow!("{name}: {why}")))
+        .transpose()
+}

@@ -1,0 +1,158 @@
+//! The data directory as a whole. No state in it is ever deleted.
+//!
+//! | name | content |
+//! |---|---|
+//! | `member` | this member's [home](super::home), or what etcd's tools have put there |
+//! | `member.loading` | the next home, until its cluster is loaded |
+//! | `member.etcd`, `member.replaced`, ... | what was set aside; later ones have a number too |
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use synod_console::local_cluster;
+use synod_operator::membership::parse_node;
+use synod_protocol::Cluster;
+use synod_protocol::advice::LIKE_ETCD;
+use tracing::info;
+
+use super::certificates::{CLIENT_TLS_DIR, PEER_TLS_DIR};
+use super::config::MemberConfig;
+use super::decision::{Content, Found, Loading};
+use super::etcd_member::RestoredMember;
+use super::files::{make_directory, rename};
+use super::home::{CLUSTER_FILE, GUARD_FILE, Home, RECORD_FILE, Record, without_record};
+use super::legacy::{self, FORMING_FILE};
+
+/// What a home has beside its roles' directories. The cluster file comes last, as it marks a home
+/// of release 0.1.1.
+const OWN_FILES: [&str; 7] =
+    [CLIENT_TLS_DIR, PEER_TLS_DIR, "logs", "timeline.jsonl", FORMING_FILE, RECORD_FILE, CLUSTER_FILE];
+
+/// The result of a recovery, until it is loaded.
+pub(super) const RESCUE_FILE: &str = "recovered";
+
+/// A data directory that no other member uses.
+pub(super) struct DataDirectory {
+    path: PathBuf,
+    _lock: File,
+}
+
+/// The names of the roles' directories in `path`.
+fn roles_in(path: &Path) -> Vec<String> {
+    let names =
+        fs::read_dir(path).into_iter().flatten().flatten().filter_map(|it| it.file_name().into_string().ok());
+    names.filter(|name| parse_node(name).is_ok()).collect()
+}
+
+impl DataDirectory {
+    pub(super) fn lock(config: &MemberConfig) -> Result<DataDirectory> {
+        let path = config.data_dir.clone();
+        make_directory(&path)?;
+        let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
+        let _lock =
+            lock.with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+        let file = Cluster::read(path.join(CLUSTER_FILE));
+        let is_foreign = match file {
+            Ok(cluster) => cluster.name != LIKE_ETCD,
+            Err(_) => !roles_in(&path).is_empty() && !path.join(CLUSTER_FILE).exists(),
+        };
+        ensure!(
+            !is_foreign,
+            "{} has the data of a server that runs from a cluster file; nothing was changed: start it without etcd's flags, or \
+             choose another --data-dir",
+            path.display()
+        );
+        Ok(DataDirectory { path, _lock })
+    }
+
+    pub(super) fn member(&self) -> PathBuf {
+        self.path.join("member")
+    }
+
+    pub(super) fn loading(&self) -> PathBuf {
+        self.path.join("member.loading")
+    }
+
+    fn is_legacy(&self) -> bool {
+        self.path.join(CLUSTER_FILE).exists()
+    }
+
+    /// What it holds. This changes nothing.
+    pub(super) fn observe(&self, config: &MemberConfig) -> Found {
+        let content = match RestoredMember::read(&self.member(), config.flags.get("wal-dir")) {
+            Ok(Some(restored)) => Content::Restored(restored),
+            Ok(None) => self.own_content(config).unwrap_or_else(Content::Unreadable),
+            Err(why) => Content::UsedByEtcd(why),
+        };
+        let loading = match Record::read(&self.loading()) {
+            Ok(Some(record)) => Loading::Begun(Home::new(self.loading(), record).into()),
+            Ok(None) if self.loading().exists() => Loading::WithoutRecord,
+            Ok(None) => Loading::Nothing,
+            Err(why) => Loading::Unreadable(why),
+        };
+        Found { content, loading }
+    }
+
+    fn own_content(&self, config: &MemberConfig) -> Result<Content> {
+        let member = self.member();
+        Ok(match Record::read(&member)? {
+            Some(record) if record.known.cluster.is_none() && self.is_legacy() => Content::HidesLegacy,
+            Some(record) => Content::Home(Home::new(member, record).into()),
+            None if !roles_in(&member).is_empty() => Content::Unreadable(
+                without_record(format!("{} has data, but no {RECORD_FILE}", member.display())).into(),
+            ),
+            None if self.is_legacy() => Content::Home(legacy::open(config, &self.path)?.into()),
+            None => Content::Nothing,
+        })
+    }
+
+    /// Removes a home in which no role has run, so that a refused start leaves nothing behind.
+    pub(super) fn remove_if_unused(&self, home: &Path) {
+        if roles_in(home).is_empty() {
+            for file in OWN_FILES.map(|name| home.join(name)) {
+                let _may_be_absent = fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file));
+            }
+            let _unless_it_is_etcds = fs::remove_file(home.join(GUARD_FILE));
+            let _unless_it_has_more = fs::remove_dir(home);
+        }
+    }
+
+    fn unused_name(&self, label: &str) -> PathBuf {
+        let numbered = (2_u64..).map(|number| format!("member.{label}.{number}"));
+        let mut paths =
+            [format!("member.{label}")].into_iter().chain(numbered).map(|name| self.path.join(name));
+        paths.find(|path| path.symlink_metadata().is_err()).expect("the numbers don't end")
+    }
+
+    pub(super) fn set_aside(&self, directory: &Path, label: &str) -> Result<()> {
+        let to = self.unused_name(label);
+        info!("renames {} to {}", directory.display(), to.display());
+        rename(directory, &to)
+    }
+
+    /// Lets the loaded home take the place of all else. It may be interrupted and repeated.
+    pub(super) fn install_loaded(&self) -> Result<()> {
+        // Only a forced start has it.
+        let _ = fs::remove_file(self.loading().join(RESCUE_FILE));
+        let member = self.member();
+        let is_etcds = member.join(GUARD_FILE).is_dir();
+        // etcd's files may have been copied into a home.
+        let mixed =
+            [(&self.path, self.is_legacy()), (&member, is_etcds && member.join(CLUSTER_FILE).exists())];
+        for (home, _) in mixed.into_iter().filter(|(_, has_state)| *has_state) {
+            let aside = self.unused_name("replaced");
+            info!("moves the state in {} to {}", home.display(), aside.display());
+            make_directory(&aside)?;
+            for name in roles_in(home).iter().map(String::as_str).chain(OWN_FILES) {
+                if home.join(name).exists() {
+                    rename(&home.join(name), &aside.join(name))?;
+                }
+            }
+        }
+        if member.exists() {
+            self.set_aside(&member, if is_etcds { "etcd" } else { "replaced" })?;
+        }
+        rename(&self.loading(), &member)
+    }
+}

@@ -1,0 +1,266 @@
+//! A member's own directory: its record, the cluster file that follows from it, and its roles'
+//! data.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+use synod_daemon::Failure;
+use synod_protocol::advice::LIKE_ETCD;
+use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::{Cluster, NodeId, Predecessors, Slot, wire};
+
+use super::certificates::{PEER_TLS_DIR, PeerSecurity};
+use super::config::MemberConfig;
+use super::files::write_private;
+use super::plan;
+use crate::member_list::{Entry, Known, MemberList};
+
+pub(super) const RECORD_FILE: &str = "member.json";
+pub(super) const CLUSTER_FILE: &str = "cluster.toml";
+/// The version of the record's format.
+const FORMAT: u32 = 1;
+/// The file in `member` at which etcd refuses to start, since it needs a directory of this name.
+pub(super) const GUARD_FILE: &str = "snap";
+const GUARD_TEXT: &str =
+    "This data directory is Synod's. This file keeps etcd from starting here with an empty store.\n";
+
+/// What a member remembers beside its roles' data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    format: u32,
+    /// The member's number in the list.
+    pub(super) number: u16,
+    pub(super) known: Known,
+    /// The cluster's largest value.
+    pub(super) value_bytes: u64,
+    /// The hash of all on which the first members must agree.
+    pub(super) formation: u64,
+    /// Identifies what the cluster is loaded from, if it is.
+    pub(super) source: Option<String>,
+    /// The clusters whose members stop at the one that is being loaded.
+    #[serde(skip_serializing_if = "Predecessors::is_empty")]
+    pub(super) predecessors: Predecessors,
+    #[serde(flatten)]
+    pub(super) stage: Stage,
+    /// A slot that it may have served before its own disks had it.
+    pub(super) served: Slot,
+    /// Whether the last start had `--force-new-cluster`, which counts only once.
+    pub(super) was_forced: bool,
+    /// The last `--quota-backend-bytes` that needs no further command.
+    pub(super) quota_bytes: u64,
+}
+
+/// The last turn that a member's life has taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StageFields", into = "StageFields")]
+pub(super) enum Stage {
+    #[default]
+    Begun,
+    /// Its cluster has all of the source.
+    Loaded,
+    /// It was to be a founder, and has found the others in a cluster without its disk.
+    LeftOut,
+    /// It has turned out to be a copy from before the cluster has grown.
+    Outdated,
+    Removed,
+}
+
+/// How format 1 spells a [`Stage`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct StageFields {
+    is_loaded: bool,
+    is_unlisted: bool,
+    is_outdated: bool,
+    is_removed: bool,
+}
+
+impl From<StageFields> for Stage {
+    fn from(fields: StageFields) -> Stage {
+        match fields {
+            StageFields { is_removed: true, .. } => Stage::Removed,
+            StageFields { is_outdated: true, .. } => Stage::Outdated,
+            StageFields { is_unlisted: true, .. } => Stage::LeftOut,
+            StageFields { is_loaded: true, .. } => Stage::Loaded,
+            StageFields { .. } => Stage::Begun,
+        }
+    }
+}
+
+impl From<Stage> for StageFields {
+    fn from(stage: Stage) -> StageFields {
+        StageFields {
+            is_loaded: stage == Stage::Loaded,
+            is_unlisted: stage == Stage::LeftOut,
+            is_outdated: stage == Stage::Outdated,
+            is_removed: stage == Stage::Removed,
+        }
+    }
+}
+
+/// The refusal of a directory whose record is lost. `what` says how.
+pub(super) fn without_record(what: String) -> Failure {
+    Failure::data(format!(
+        "{what}; nothing was changed. Check the mount first, and put that file back if you can. If the other members serve, run \
+         `etcdctl member remove` and `etcdctl member add` for this one, and start it with an empty data directory. If they are \
+         gone for good, `synod admin recover --save` reads this directory"
+    ))
+}
+
+impl Record {
+    /// The record of a member of a cluster that exists. That keeps its quota.
+    pub(super) fn in_cluster(config: &MemberConfig, number: u16, known: Known, value_bytes: u64) -> Record {
+        Record {
+            format: FORMAT,
+            number,
+            known,
+            value_bytes,
+            quota_bytes: config.quota_bytes,
+            ..Record::default()
+        }
+    }
+
+    /// The record of a member of a new cluster. `content` is the hash of its first state.
+    pub(super) fn of_founder(
+        config: &MemberConfig,
+        (list, number): (MemberList, u16),
+        content: u128,
+    ) -> Result<Record> {
+        Ok(Record {
+            format: FORMAT,
+            number,
+            value_bytes: plan::value_bytes(&config.flags)?,
+            formation: wire::hash_of(&(list.annotation(), content)) as u64,
+            known: Known { list, ..Known::default() },
+            was_forced: config.forces_new_cluster(),
+            ..Record::default()
+        })
+    }
+
+    /// The record of a member of the empty cluster that the flags describe.
+    pub(super) fn of_flags(config: &MemberConfig) -> Result<Record> {
+        Record::of_founder(config, plan::first_members(&config.flags)?, 0)
+    }
+
+    /// Reads the record in a directory, if it has one.
+    pub(super) fn read(directory: &Path) -> Result<Option<Record>> {
+        let path = directory.join(RECORD_FILE);
+        let text = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let damaged = || without_record(format!("{} is damaged", path.display()));
+        let record: Record = serde_json::from_slice(&text).with_context(damaged)?;
+        ensure!(record.format <= FORMAT, "{} is of a newer release: start that one", path.display());
+        record.known.list.by_number(record.number).with_context(damaged)?;
+        Ok(Some(record))
+    }
+
+    pub(super) fn own(&self) -> &Entry {
+        self.known.list.by_number(self.number).expect("a record's list has its member")
+    }
+
+    pub(super) fn is_sole_voter(&self) -> bool {
+        self.known.list.is_sole_voter(self.number)
+    }
+}
+
+/// A member's directory, with its record.
+#[derive(Clone, Debug)]
+pub(super) struct Home {
+    pub(super) path: PathBuf,
+    pub(super) record: Record,
+    /// Whether release 0.1.1 has made it.
+    pub(super) is_legacy: bool,
+    /// Where programs on this host reach a sole voter, whose advertised URL needn't work.
+    pub(super) local_address: Option<String>,
+}
+
+impl Home {
+    pub(super) fn new(path: PathBuf, record: Record) -> Home {
+        Home { path, record, is_legacy: false, local_address: None }
+    }
+
+    pub(super) fn create(path: PathBuf, record: Record) -> Result<Home> {
+        keep_etcd_out(&path)?;
+        let home = Home::new(path, record);
+        home.save_record()?;
+        Ok(home)
+    }
+
+    pub(super) fn directory_of(&self, node: NodeId) -> PathBuf {
+        self.path.join(node.to_string())
+    }
+
+    /// Whether its cluster is known to exist.
+    pub(super) fn is_formed(&self) -> bool {
+        self.record.known.cluster.is_some() || self.is_legacy
+    }
+
+    pub(super) fn save_record(&self) -> Result<()> {
+        // An earlier release has spelled it differently, and the disk may be full.
+        if Record::read(&self.path).is_ok_and(|saved| saved.as_ref() == Some(&self.record)) {
+            return Ok(());
+        }
+        write_private(&self.path.join(RECORD_FILE), &serde_json::to_string_pretty(&self.record)?)
+    }
+
+    /// Writes the record, and the cluster file for the `synod` command.
+    pub(super) fn save(&self, security: &PeerSecurity) -> Result<()> {
+        self.save_record()?;
+        write_private(&self.path.join(CLUSTER_FILE), &self.cluster_text(security)?)
+    }
+
+    /// The cluster of the voters. Until it is admitted, this member is an observer.
+    pub(super) fn cluster(
+        &self,
+        config: &MemberConfig,
+        security: &PeerSecurity,
+    ) -> Result<(Cluster, Settings)> {
+        let text = self.cluster_text(security)?;
+        let cluster = Cluster::parse(&text, &config.overrides)?;
+        let mut settings = Settings::parse_with(&text, &config.overrides)?;
+        if let Some(compaction) = config.compaction
+            && !self.is_legacy
+        {
+            settings.history_s = compaction.history_s();
+        }
+        Ok((Cluster { protection: security.protection(&self.path), ..cluster }, settings))
+    }
+
+    fn cluster_text(&self, security: &PeerSecurity) -> Result<String> {
+        let Record { known, value_bytes, .. } = &self.record;
+        let mut text = format!("name = {LIKE_ETCD:?}\nmembers = {}\n", known.roster.max(1));
+        if let Protection::Tls(_) = security.protection(&self.path) {
+            writeln!(text, "tls = {PEER_TLS_DIR:?}")?;
+        }
+        writeln!(text, "[limits]\nvalue_bytes = {value_bytes}")?;
+        let local = if self.record.is_sole_voter() { self.local_address.as_ref() } else { None };
+        let mut table = |name: &str, member: &Entry, address: &String| {
+            writeln!(text, "[[{name}]]\nid = {}\naddress = {:?}", member.number, local.unwrap_or(address))
+        };
+        for member in known.list.voters() {
+            for (name, (_, address)) in ["acceptors", "proposers", "learners"].into_iter().zip(member.roles())
+            {
+                table(name, member, &address)?;
+            }
+        }
+        let own = self.record.own();
+        if !own.is_admitted {
+            table("observers", own, &own.roles()[2].1)?;
+        }
+        Ok(text)
+    }
+}
+
+/// Makes a directory that etcd refuses as its `member`.
+pub(super) fn keep_etcd_out(member: &Path) -> Result<()> {
+    // A script may have made etcd's directories in advance.
+    let _unless_it_has_files = fs::remove_dir(member.join(GUARD_FILE));
+    write_private(&member.join(GUARD_FILE), GUARD_TEXT)
+}

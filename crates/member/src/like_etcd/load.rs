@@ -1,0 +1,289 @@
+//! Loads a new cluster before the member serves: from a snapshot that `etcdutl` has restored, or
+//! with `--force-new-cluster` from the member's own state, as `synod admin recover` does.
+//!
+//! The roles run in a directory beside `member`, without a gateway. The members form a cluster only
+//! if their snapshots have the same content, and the first of them loads it. Then each lets the new
+//! directory take the old one's place. Up to there nothing else is changed, and a restart resumes.
+
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use synod_client::{Client, Options};
+use synod_daemon::Failure;
+use synod_journal::directory::LOCK;
+use synod_link::host;
+use synod_operator::backup::Reader;
+use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
+use synod_operator::rpc;
+use synod_protocol::{Cluster, ClusterId, DiskId, LearnerId, ProposerId, Stage, wire};
+use synod_recovery::Rescue;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::certificates::PeerSecurity;
+use super::config::MemberConfig;
+use super::decision::OWN_STATE;
+use super::directory::RESCUE_FILE;
+use super::etcd_member::RestoredMember;
+use super::files::make_directory;
+use super::home::{self, Home, Record};
+use super::plan::{self, DEFAULT_PEER_URL};
+use super::roles::{Formed, MemberRoles, is_vital};
+use crate::composition::Waiting;
+use crate::member_list::{Entry, MemberList};
+
+/// How long the member's own learner may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between two notifications of the service manager.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the new cluster is loaded from.
+pub(super) enum Source {
+    Snapshot(RestoredMember),
+    OwnState(Box<Home>),
+}
+
+impl Source {
+    fn fingerprint(&self) -> String {
+        match self {
+            Source::Snapshot(restored) => restored.fingerprint.clone(),
+            Source::OwnState(_) => OWN_STATE.into(),
+        }
+    }
+
+    /// Makes the new home at `path`.
+    async fn prepare(&self, config: &MemberConfig, path: PathBuf) -> Result<Home> {
+        let mut record = match self {
+            Source::Snapshot(restored) => {
+                let database = restored.database.clone();
+                let value_bytes = plan::value_bytes(&config.flags)?;
+                let content = host::spawn_blocking(move || content_hash(&database, value_bytes)).await?;
+                let content = content.map_err(|why| {
+                    Failure::data(format!("{}: {why:#}; nothing was changed", restored.database.display()))
+                })?;
+                Record::of_founder(config, restored_members(config, restored)?, content)?
+            }
+            Source::OwnState(old) => recover(config, old, &path).await?,
+        };
+        record.source = Some(self.fingerprint());
+        Home::create(path, record)
+    }
+}
+
+/// Loads `source` into a home at `path`, which it may have `begun`. Returns `None` after `stop`.
+pub(super) async fn run(
+    config: &MemberConfig,
+    source: Source,
+    path: PathBuf,
+    begun: Option<Box<Home>>,
+    mut stop: impl Future<Output = ()> + Unpin,
+) -> Result<Option<()>> {
+    let home = match begun {
+        Some(home) => *home,
+        None => tokio::select! {
+            biased;
+            () = &mut stop => return Ok(None),
+            home = still_starting(source.prepare(config, path)) => home?,
+        },
+    };
+    let roles = MemberRoles::start(config, home).await?;
+    let ended = roles.server.run(is_vital, load(&roles, &source), stop).await;
+    let MemberRoles { server, mut home, .. } = roles;
+    let Some(cluster) = server.finish(ended).await? else { return Ok(None) };
+    wait_until_closed(&home).await;
+    home.record.known.cluster = cluster;
+    home.record.stage = home::Stage::Loaded;
+    home.save_record().map(Some)
+}
+
+async fn wait_until_closed(home: &Home) {
+    for (node, _) in home.record.own().roles() {
+        wait_until_unlocked(&home.directory_of(node)).await;
+    }
+}
+
+/// A role's background threads hold its directory for a moment after it has stopped.
+async fn wait_until_unlocked(directory: &Path) {
+    let is_locked =
+        |path: &Path| File::open(path).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)));
+    let mut waiting = Waiting::begin();
+    while is_locked(directory) || is_locked(&directory.join(LOCK)) {
+        synod_console::still_starting();
+        waiting.pause(format!("{} is still being written", directory.display())).await;
+    }
+}
+
+/// As in etcd, the restore has said who the members are. Only if it has named none do the flags.
+fn restored_members(config: &MemberConfig, restored: &RestoredMember) -> Result<(MemberList, u16)> {
+    let mut members = restored.members.clone();
+    if config.forces_new_cluster() {
+        members.retain(|member| member.id == restored.member_id);
+    } else if matches!(&members[..], [only] if only.name == "default" && only.peer_urls == [DEFAULT_PEER_URL])
+        && plan::listed_members(&config.flags)?.len() > 1
+        && !config.joins
+    {
+        return plan::first_members(&config.flags);
+    }
+    plan::founders(restored.cluster_id, members, restored.member_id)
+}
+
+/// The hash of keys, leases, users and revision. The files of two members differ in other ways.
+fn content_hash(database: &Path, value_bytes: u64) -> Result<u128> {
+    let mut reader = Reader::open(database)?;
+    let mut hash = 0;
+    while let Some(records) = reader.records()? {
+        hash = records.iter().fold(hash, |hash, record| wire::hash_of(&(hash, record)));
+    }
+    hash = wire::hash_of(&(hash, reader.leases(), reader.rights()));
+    let verified = reader.finish()?;
+    if verified.longest_value > value_bytes {
+        bail!(
+            "it has a value of {} bytes, and the limit is {value_bytes}: --max-request-bytes raises that up to 4 MiB",
+            verified.longest_value
+        );
+    }
+    Ok(wire::hash_of(&(hash, verified.summary.revision)))
+}
+
+/// Saves the state of `old`, with its acceptor's later votes, in `path`. Returns the record of a
+/// cluster that has only this member.
+async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Record> {
+    wait_until_closed(old).await;
+    let own = old.record.own();
+    let (file, _) = old.cluster(config, &PeerSecurity::OwnHost)?;
+    let (acceptors, proposers, learners) = Default::default();
+    let nobody = Cluster { acceptors, proposers, learners, observers: BTreeMap::new(), ..file };
+    let paths = Vec::from_iter(
+        own.roles().map(|(node, _)| old.directory_of(node)).into_iter().filter(|it| it.exists()),
+    );
+    let rescue = host::spawn_blocking(move || examine(&nobody, &paths))
+        .await?
+        .context("--force-new-cluster has changed nothing")?;
+    warn!("--force-new-cluster drops the other members, which must stay stopped:\n{}", rescue.report());
+    if old.record.served > rescue.last_slot() {
+        error!(
+            "--force-new-cluster leaves a gap: this member has served slots {} to {} before its disks had them, and their writes are \
+             missing. If another member's directory has survived, stop this one, and force the new cluster there",
+            rescue.last_slot().next(),
+            old.record.served
+        );
+    }
+    let mut predecessors = rescue.predecessors().clone();
+    // The new disk names the old cluster too, but may be replaced one day.
+    old.record.known.cluster.inspect(|old| predecessors.push(DiskId::succeeding(*old, 0)));
+    make_directory(path)?;
+    rescue.save(&path.join(RESCUE_FILE))?;
+    let members = vec![Entry { is_learner: false, is_admitted: true, separate: None, ..own.clone() }];
+    let mut record =
+        Record::of_founder(config, (MemberList { members, ..old.record.known.list }, own.number), 0)?;
+    record.predecessors = predecessors;
+    record.value_bytes = old.record.value_bytes;
+    record.quota_bytes = old.record.quota_bytes;
+    Ok(record)
+}
+
+/// A recovery blocks, and can't move between threads. So it gets a thread and a runtime of its own.
+fn examine(cluster: &Cluster, paths: &[PathBuf]) -> Result<Rescue> {
+    let work = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(runtime.block_on(synod_recovery::examine(cluster, paths, false))?)
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).expect("a panic ends the process")
+}
+
+/// Forms the cluster, and waits until this member's learner has all of its state.
+async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>> {
+    let (file, replaces) = match source {
+        Source::Snapshot(restored) => (restored.database.clone(), None),
+        Source::OwnState(old) => (roles.home.path.join(RESCUE_FILE), old.record.known.cluster),
+    };
+    let Formed::With(members) = roles.form(replaces, None).await? else {
+        bail!(
+            "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed: stop all \
+             members, restore the same snapshot on each, and start them again. To join them instead, run `etcdctl member add`, and \
+             start with an empty data directory"
+        );
+    };
+    roles.start_role(LearnerId);
+    roles.start_role(ProposerId);
+    let record = &roles.home.record;
+    let mut has_to_send = record.known.list.members[0].number == record.number;
+    let mut waiting = Waiting::begin();
+    while !is_loaded(&roles.cluster, LearnerId(record.number)).await {
+        if has_to_send {
+            has_to_send = !still_starting(send(roles.server.own_cluster(), &file)).await?;
+        }
+        synod_console::still_starting();
+        waiting.pause(format!("{} loads the cluster", record.known.list.members[0].name)).await;
+    }
+    Ok(members.cluster)
+}
+
+async fn is_loaded(cluster: &Cluster, learner: LearnerId) -> bool {
+    let freshness = async { rpc::connect(cluster, learner.into(), REPLY_TIMEOUT).await?.freshness().await };
+    freshness.await.ok().flatten().is_some_and(|it| it.stage == Some(Stage::Serving))
+}
+
+/// Restores the file. Returns false if the cluster doesn't answer.
+async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
+    let client = Client::connect(cluster.clone(), Options::default());
+    // The reader warns of a WAL, which is known to be empty.
+    let report = |line: &str| {
+        if !line.contains("WAL") {
+            info!("{line}");
+        }
+    };
+    match restore::load(&client, &cluster.limits, File::open(file)?, LoadOptions::default(), report).await {
+        Ok(_) | Err(LoadError::WrittenSince(_)) => Ok(true),
+        Err(LoadError::Restore(RestoreError::NoAnswer(_))) => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("cannot load {}", file.display())),
+    }
+}
+
+/// Asks the service manager to wait for `work`.
+async fn still_starting<T>(work: impl Future<Output = T>) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        synod_console::still_starting();
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = sleep(NOTIFY_INTERVAL) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_name_the_members_only_if_the_restore_has_named_none() {
+        let line = "--name a --initial-advertise-peer-urls http://one:1 --initial-cluster a=http://one:1,b=http://two:1";
+        let arguments = Vec::from_iter(line.split(' ').map(String::from));
+        let config = MemberConfig::read(&arguments, &BTreeMap::new()).unwrap();
+        for (name, url, is_alone) in [
+            ("default", DEFAULT_PEER_URL, false),
+            ("a", DEFAULT_PEER_URL, true),
+            ("default", "http://one:1", true),
+        ] {
+            let restored = RestoredMember {
+                database: PathBuf::new(),
+                fingerprint: String::new(),
+                cluster_id: 7,
+                member_id: 8,
+                members: vec![Entry {
+                    id: 8,
+                    name: name.into(),
+                    peer_urls: vec![url.into()],
+                    ..Entry::default()
+                }],
+            };
+            let (list, own) = restored_members(&config, &restored).unwrap();
+            assert_eq!(list.is_sole_voter(own), is_alone, "the members after a restore as {name}={url}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What a member's own roles have. Its gateway may answer from any learner, and its learner from
+//! memory, so a member can serve what `--force-new-cluster` wouldn't find on its disks.
+
+use std::time::Duration;
+
+use synod_daemon::Probes;
+use synod_protocol::message::{AcceptorStatus, LearnerStatus, Status};
+use synod_protocol::{AcceptorId, LearnerId, Slot, TroubleKind};
+use tokio::time::sleep;
+
+/// How far an acceptor that keeps up may be behind its quorum.
+const USUAL_LAG: Duration = Duration::from_millis(100);
+
+/// The roles of the member with this number.
+pub(super) struct OwnRoles<'a> {
+    pub(super) probes: &'a Probes,
+    pub(super) number: u16,
+}
+
+impl OwnRoles<'_> {
+    pub(super) async fn acceptor(&self) -> Option<AcceptorStatus> {
+        let report = self.probes.report_of(AcceptorId(self.number).into()).await?;
+        if let Status::Acceptor(status) = report.status { Some(status) } else { None }
+    }
+
+    pub(super) async fn learner(&self) -> Option<LearnerStatus> {
+        let report = self.probes.report_of(LearnerId(self.number).into()).await?;
+        if let Status::Learner(status) = report.status { Some(status) } else { None }
+    }
+
+    /// Why a voter isn't ready that has found its cluster at `slot`: it is unhealthy, or its disks
+    /// lack slots up to there.
+    pub(super) async fn why_unready(&self, slot: Slot) -> Option<String> {
+        let condition = self.probes.condition().await;
+        if let Some(defect) = condition.defects().into_iter().next() {
+            return Some(defect);
+        }
+        if condition.has(TroubleKind::Corrupt) {
+            return Some("its state differs from a peer's: see `synod admin divergence`".into());
+        }
+        let has_all = self.learner().await.zip(self.acceptor().await).is_some_and(|(learner, acceptor)| {
+            learner.synced >= slot || acceptor.held >= slot && acceptor.floor <= learner.synced.next()
+        });
+        (!has_all).then(|| format!("its disks catch up with slot {slot}"))
+    }
+
+    /// The last chosen slot, if neither disk shows that it exists. A recovery reports any other gap
+    /// by itself.
+    pub(super) async fn unrecorded(&self) -> Option<Slot> {
+        let learner = self.learner().await?;
+        let is_shown = |acceptor: Option<AcceptorStatus>| {
+            learner.synced >= learner.known || acceptor.is_some_and(|it| it.highest >= learner.known)
+        };
+        if is_shown(self.acceptor().await) {
+            return None;
+        }
+        sleep(USUAL_LAG).await;
+        (!is_shown(self.acceptor().await)).then_some(learner.known)
+    }
+}

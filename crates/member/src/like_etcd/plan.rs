@@ -1,0 +1,168 @@
+//! Derives the first members, their addresses and their limits from etcd's flags.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use synod_operator::text::excerpt;
+use synod_protocol::wire;
+
+use super::flags::{Flags, items};
+use crate::member_list::{Entry, MemberList};
+use crate::syntax::{address, host, is_connectable, socket_path, url};
+
+/// etcd's default request size, and the largest that a cluster supports.
+const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
+/// etcd's default peer URL.
+pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+
+pub fn is_https(url: &str) -> bool {
+    url.starts_with("https://") || url.starts_with("unixs://")
+}
+
+pub fn port(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+pub fn name(flags: &Flags) -> &str {
+    flags.get("name").unwrap_or("default")
+}
+
+/// The URLs at which the others reach this member.
+pub fn peer_urls(flags: &Flags) -> Result<Vec<String>> {
+    let listed = listed_members(flags)?.into_iter().find(|member| member.name == name(flags));
+    let default =
+        listed.map_or_else(|| flags.urls("listen-peer-urls", DEFAULT_PEER_URL), |own| Ok(own.peer_urls))?;
+    flags.urls("initial-advertise-peer-urls", &default.join(","))
+}
+
+/// The members of `--initial-cluster`, in its order, without numbers.
+pub(super) fn listed_members(flags: &Flags) -> Result<Vec<Entry>> {
+    let mut members: Vec<Entry> = Vec::new();
+    for member in items(flags.get("initial-cluster").unwrap_or_default()) {
+        let malformed =
+            || anyhow!("--initial-cluster: {:?} isn't like name=http://127.0.0.1:2380", excerpt(member));
+        let (name, raw_url) = member.split_once('=').ok_or_else(malformed)?;
+        let url = url(raw_url).map_err(|_| malformed())?;
+        match members.iter_mut().find(|known| known.name == name) {
+            Some(known) => known.peer_urls.push(url),
+            None => members.push(Entry { name: name.into(), peer_urls: vec![url], ..Entry::default() }),
+        }
+    }
+    Ok(members)
+}
+
+/// The members of a new cluster, and this one's number. As in etcd, their ids and the cluster's
+/// follow from the peer URLs and the token.
+pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
+    let mut members = listed_members(flags)?;
+    if members.is_empty() {
+        members.push(Entry { name: name(flags).into(), peer_urls: peer_urls(flags)?, ..Entry::default() });
+    }
+    let token = flags.get("initial-cluster-token").unwrap_or("etcd-cluster");
+    for member in &mut members {
+        member.id = wire::hash_of(&(token, BTreeSet::from_iter(&member.peer_urls))) as u64;
+    }
+    let own = members.iter().find(|member| member.name == name(flags)).map(|own| own.id);
+    let own =
+        own.with_context(|| format!("--initial-cluster has no member called {:?}", excerpt(name(flags))))?;
+    let cluster_id = wire::hash_of(&BTreeSet::from_iter(members.iter().map(|member| member.id))) as u64;
+    founders(cluster_id, members, own)
+}
+
+/// Checks and numbers the members of a new cluster. Returns the number of the one with the id
+/// `own`.
+pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Result<(MemberList, u16)> {
+    // Each member may list the others in another order.
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut addresses = BTreeSet::new();
+    if members.len() > 1 {
+        for url in members.iter().flat_map(|member| &member.peer_urls) {
+            ensure!(
+                socket_path(url).is_none() && is_connectable(url),
+                "--initial-cluster: several members need peer URLs at which the others find them, like \
+                 http://127.0.0.1:2380, not {url}"
+            );
+            ensure!(addresses.insert(address(url)), "--initial-cluster has {url} twice");
+        }
+    }
+    let list = MemberList::of_founders(cluster_id, members);
+    let number = list.by_id(own).context("this member isn't one of its cluster")?.number;
+    Ok((list, number))
+}
+
+/// Whether a member without data joins a running cluster.
+pub(super) fn joins(flags: &Flags) -> Result<bool> {
+    match flags.get("initial-cluster-state").unwrap_or("new") {
+        "new" => Ok(false),
+        "existing" => Ok(true),
+        other => bail!("--initial-cluster-state is `new` or `existing`, not {:?}", excerpt(other)),
+    }
+}
+
+/// The largest value of a new cluster.
+pub(super) fn value_bytes(flags: &Flags) -> Result<u64> {
+    Ok((flags.number("max-request-bytes")?.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1))
+}
+
+/// The size quota, or 0 for none.
+pub(super) fn quota_bytes(flags: &Flags) -> Result<u64> {
+    let flag = "quota-backend-bytes";
+    if flags.get(flag).is_some_and(|text| text.parse().is_ok_and(|bytes: i64| bytes < 0)) {
+        return Ok(0);
+    }
+    Ok(flags.number(flag)?.unwrap_or(0) as u64)
+}
+
+/// The address that means the same interfaces as this URL does in etcd.
+pub fn listen_address(raw_url: &str) -> String {
+    match host(raw_url) {
+        _ if socket_path(raw_url).is_some() => raw_url.into(),
+        "localhost" => format!("127.0.0.1:{}", port(raw_url)),
+        any if any.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) => format!(":{}", port(raw_url)),
+        _ => address(raw_url).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::flags::tests::read;
+    use super::*;
+
+    fn plan(line: &str) -> Result<(MemberList, u16)> {
+        first_members(&read(line)?.0)
+    }
+
+    #[test]
+    fn etcds_flags_make_a_cluster() {
+        let line = "--name m2 --initial-cluster m1=http://localhost:2380,m2=http://etcd2:22380 \
+                    --listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 \
+                    -force-new-cluster --client-cert-auth=false";
+        let (list, number) = plan(line).unwrap();
+        assert_eq!((number, list.members.len()), (2, 2));
+        assert_eq!(list.members[1].roles().map(|(_, address)| address), ["etcd2:22380"; 3]);
+    }
+
+    #[test]
+    fn members_agree_on_their_cluster_and_a_token_makes_another() {
+        let start = |line: String| plan(&line).unwrap();
+        let (a, b, c) = ("a=http://127.0.0.1:1", "b=http://127.0.0.2:1", "c=http://127.0.0.3:1");
+        let (list, number) = start(format!("--name b --initial-cluster {a},{b},{c},"));
+        assert_eq!((number, list.members.len()), (2, 3));
+        assert_eq!(start(format!("--name c --initial-cluster {b},,{c},{a}")), (list.clone(), 3));
+        let (other, _) = start(format!("--name b --initial-cluster {a},{b},{c} --initial-cluster-token t"));
+        assert!(other.cluster_id != list.cluster_id && other.members[0].id != list.members[0].id);
+    }
+
+    #[test]
+    fn unsupported_configurations_are_refused() {
+        for (line, words) in [
+            ("--name a --initial-cluster a=http://localhost:1,b=http://localhost:1", "twice"),
+            ("--name a --initial-cluster b=http://127.0.0.1:2380", "no member called"),
+            ("--listen-peer-urls ,", "names no URL"),
+            ("--name a --initial-cluster a=unix://a:1,b=unix://b:2", "several members need"),
+        ] {
+            assert!(plan(line).unwrap_err().to_string().contains(words), "{line}");
+        }
+    }
+}

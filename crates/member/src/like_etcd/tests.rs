@@ -1,0 +1,206 @@
+//! A crash after each file operation of a start. The directory is copied at each, and a start from
+//! every copy must end as the undisturbed one does.
+
+#[path = "../../../../tests/src/restored.rs"]
+mod restored;
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use synod_client::{Client, Options};
+use synod_link::host::{self, Host};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::gateway::{Beside, Gateway};
+use crate::member_list::{Change, Entry, change};
+
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released");
+
+thread_local! {
+    /// The directory that is copied, and its copies.
+    static IMAGES: RefCell<Vec<PathBuf>> = const { RefCell::new(Vec::new()) };
+}
+
+fn copy(from: &Path, to: &Path) {
+    let _may_be_absent = fs::remove_dir_all(to);
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+/// Unoptimized, a whole server needs a larger stack than a test has.
+fn in_virtual_time(test: impl AsyncFnOnce() + Send + 'static) {
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(async {
+            host::virtualize(1);
+            test().await;
+        });
+    };
+    std::thread::Builder::new().stack_size(16 << 20).spawn(run).unwrap().join().unwrap();
+}
+
+fn take_image() {
+    IMAGES.with_borrow_mut(|images| {
+        if let Some(directory) = images.first().filter(|it| it.exists()) {
+            let image = directory.with_extension(images.len().to_string());
+            copy(directory, &image);
+            images.push(image);
+        }
+    });
+}
+
+/// Hands the server to the test, in place of a gateway.
+struct Ports(mpsc::UnboundedSender<Beside>);
+
+impl ClientPorts for Ports {
+    fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
+        let own = beside.registry.as_ref().unwrap().own().unwrap();
+        self.0.send(beside).unwrap();
+        Box::pin(async { Ok(Box::new(own) as _) })
+    }
+}
+
+impl Gateway for Entry {
+    fn serve(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(std::future::pending())
+    }
+    fn card(&self) -> Entry {
+        self.clone()
+    }
+    fn invitation(&self) -> String {
+        String::new()
+    }
+    fn has_leader(&self) -> bool {
+        true
+    }
+    fn is_leader(&self) -> bool {
+        false
+    }
+    fn drain(self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+}
+
+struct Machine {
+    host: Host,
+    directory: PathBuf,
+}
+
+impl Machine {
+    fn new(name: &str) -> Machine {
+        let folder =
+            std::env::current_exe().unwrap().with_file_name(format!("member-{name}-{}", std::process::id()));
+        fs::create_dir_all(&folder).unwrap();
+        Machine { host: Host::add(), directory: folder.join("like-etcd") }
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}:2380", self.host.address())
+    }
+
+    async fn crash(&self) {
+        self.host.crash();
+        sleep(Duration::from_millis(10)).await;
+    }
+
+    async fn start(&self, flags: &str) -> Beside {
+        let line = format!("--name m --listen-peer-urls {} {flags} --data-dir", self.url());
+        let arguments =
+            Vec::from_iter(line.split_whitespace().chain(self.directory.to_str()).map(String::from));
+        let config =
+            MemberConfig::read(&arguments, &[("SYNOD_SEGMENT_BYTES".into(), "65536".into())].into()).unwrap();
+        let (ports, mut opened) = mpsc::unbounded_channel();
+        let member = self.host.spawn(run(config, Box::new(Ports(ports)), Box::pin(std::future::pending())));
+        match timeout(Duration::from_secs(60), opened.recv()).await.expect("it never serves") {
+            Some(beside) => beside,
+            None => panic!("it doesn't start: {:?}", member.await),
+        }
+    }
+
+    /// Starts from every image. Each must lead to so many members, and have `key` if there is one.
+    async fn survives_each_crash(&self, flags: &str, members: usize, key: Option<&'static str>) {
+        files::AFTER_EACH.set(take_image);
+        IMAGES.set(vec![self.directory.clone()]);
+        self.start(flags).await;
+        let images = IMAGES.take();
+        assert!(images.len() > 4, "{images:?}");
+        for image in &images[1..] {
+            self.crash().await;
+            copy(image, &self.directory);
+            let Beside { cluster, registry, .. } = self.start(flags).await;
+            assert_eq!(registry.unwrap().list().members.len(), members, "{image:?}");
+            let client = Client::connect(cluster, Options::default());
+            let found = client.get(key.unwrap_or("none")).await.unwrap();
+            assert_eq!(found.value.is_some(), key.is_some(), "a crash has lost the keys: {image:?}");
+            client.close().await.unwrap();
+        }
+        self.crash().await;
+    }
+
+    fn restore(&self) {
+        restored::restore(
+            &Path::new(RELEASED).join("b6911c5c/backup"),
+            &self.directory,
+            &[("m".into(), self.url())],
+            0,
+        );
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            fs::remove_dir_all(self.directory.parent().unwrap()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_formation_and_a_restore_over_it_survive_a_crash_after_each_file_operation() {
+    in_virtual_time(async || {
+        let machine = Machine::new("restored");
+        machine.survives_each_crash("", 1, None).await;
+        machine.restore();
+        machine.survives_each_crash("", 1, Some("key/1")).await;
+    });
+}
+
+#[test]
+fn a_restore_over_the_first_layout_survives_a_crash_after_each_file_operation() {
+    in_virtual_time(async || {
+        let machine = Machine::new("legacy");
+        let mut tar = Command::new("tar");
+        tar.arg("xJf").arg(format!("{RELEASED}/84b3bae0/like-etcd.tar.xz"));
+        assert!(tar.current_dir(machine.directory.parent().unwrap()).status().unwrap().success());
+        machine.restore();
+        machine.survives_each_crash("", 1, Some("key/1")).await;
+    });
+}
+
+#[test]
+fn a_join_and_a_forced_start_survive_a_crash_after_each_file_operation() {
+    in_virtual_time(async || {
+        let [first, second] = ["forced", "joined"].map(Machine::new);
+        let Beside { cluster, registry, .. } = first.start("").await;
+        let client = Client::connect(cluster, Options::default());
+        client.put("a", "kept").await.unwrap();
+        client.close().await.unwrap();
+        // A learner has no votes that a copy could lack.
+        change(&registry.unwrap(), &Change::Add { id: 2, peer_urls: vec![second.url()], is_learner: true })
+            .await
+            .unwrap();
+        let flags = format!(
+            "--name n --initial-cluster m={},n={} --initial-cluster-state existing",
+            first.url(),
+            second.url()
+        );
+        second.survives_each_crash(&flags, 2, Some("a")).await;
+        first.crash().await;
+        first.survives_each_crash("--force-new-cluster", 1, Some("a")).await;
+    });
+}

@@ -1,0 +1,281 @@
+//! The list itself, and what each of etcd's calls makes of it. The errors have etcd's
+//! texts, because kubeadm branches on them.
+
+use serde::{Deserialize, Serialize};
+use synod_protocol::cluster::port_of;
+use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId, ProposerId, Roster};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::syntax::{address, is_connectable, socket_path, url};
+
+/// Maximum size of the list as JSON, so that a roster fits a greeting: some 150 members.
+const MAX_BYTES: usize = 32 << 10;
+
+/// One member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    /// Its id for etcd's clients.
+    pub id: u64,
+    /// The id of its acceptor, proposer and learner. No later member gets it.
+    pub number: u16,
+    pub name: String,
+    /// At least one. The others dial the first.
+    pub peer_urls: Vec<String>,
+    /// Empty until it has started.
+    pub client_urls: Vec<String>,
+    /// Whether it is what etcd calls a learner, and waits for MemberPromote.
+    pub is_learner: bool,
+    pub is_admitted: bool,
+    /// The addresses of its roles, if release 0.1.1 has given each its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub separate: Option<[String; 3]>,
+    /// The size quota that its flags name, 0 for none. Releases before 0.1.3 drop it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota_bytes: Option<u64>,
+}
+
+impl Entry {
+    /// Its acceptor, proposer and learner, with their addresses.
+    pub(crate) fn roles(&self) -> [(NodeId, String); 3] {
+        let shared = || std::array::from_fn(|_| self.peer_urls.first().map_or("", |url| address(url)).into());
+        let [acceptor, proposer, learner] = self.separate.clone().unwrap_or_else(shared);
+        let number = self.number;
+        [
+            (AcceptorId(number).into(), acceptor),
+            (ProposerId(number).into(), proposer),
+            (LearnerId(number).into(), learner),
+        ]
+    }
+
+    /// Whether its id is final. A member of release 0.1.1 derives it from its client URL.
+    pub fn has_id(&self) -> bool {
+        self.separate.is_none() || !self.client_urls.is_empty()
+    }
+
+    /// Takes what the member says of itself.
+    pub(crate) fn publish(&mut self, card: &Entry) {
+        if !self.has_id() {
+            self.id = card.id;
+        }
+        self.name.clone_from(&card.name);
+        self.client_urls.clone_from(&card.client_urls);
+    }
+}
+
+/// A change of the list. Members are named by their ids.
+#[derive(Clone, Debug)]
+pub enum Change {
+    Add {
+        id: u64,
+        peer_urls: Vec<String>,
+        is_learner: bool,
+    },
+    Remove(u64),
+    Update {
+        id: u64,
+        peer_urls: Vec<String>,
+    },
+    /// Admits a learner.
+    Promote(u64),
+    /// Admits a member that was added as a voter.
+    Admit(u64),
+    /// A member has started, and says this of itself. A sole voter also says where it is.
+    Publish(Entry),
+}
+
+/// The members, in the order of their numbers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberList {
+    /// The cluster's id for etcd's clients.
+    pub cluster_id: u64,
+    /// The highest number that a member has ever had.
+    pub last_number: u16,
+    pub members: Vec<Entry>,
+}
+
+/// Why a change isn't confirmed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The request is malformed.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// It names no member.
+    #[error("member not found")]
+    NotFound,
+    /// It doesn't fit the members.
+    #[error("{0}")]
+    Precondition(String),
+    /// It would leave no working quorum.
+    #[error("unhealthy cluster")]
+    Unhealthy,
+    /// It may still take effect.
+    #[error("request timed out")]
+    TimedOut,
+}
+
+pub(super) fn precondition(text: &str) -> ChangeError {
+    ChangeError::Precondition(text.into())
+}
+
+fn invalid_urls() -> ChangeError {
+    ChangeError::Invalid("given member URLs are invalid")
+}
+
+/// The id of the gateway with this name where no list gives it one; with an empty name, that of
+/// its cluster.
+pub fn stable_id(cluster: &Cluster, name: &str) -> u64 {
+    xxh3_64(format!("{}/{name}", cluster.name).as_bytes()).max(1)
+}
+
+/// The peer URLs of a call, normalized and sorted as by etcd.
+pub fn checked_urls(urls: &[String]) -> Result<Vec<String>, ChangeError> {
+    // etcd takes no path, not even a last slash.
+    let check =
+        |text: &String| url(text).ok().filter(|url| !text.ends_with('/') && port_of(address(url)).is_ok());
+    let urls: Option<Vec<String>> = urls.iter().map(check).collect();
+    let mut urls = urls.filter(|urls| !urls.is_empty()).ok_or_else(invalid_urls)?;
+    urls.sort();
+    Ok(urls)
+}
+
+impl MemberList {
+    /// The list of a new cluster, whose members all vote.
+    pub(crate) fn of_founders(cluster_id: u64, members: Vec<Entry>) -> MemberList {
+        let numbered =
+            members.into_iter().zip(1..).map(|(it, number)| Entry { number, is_admitted: true, ..it });
+        let members = Vec::from_iter(numbered);
+        MemberList { cluster_id, last_number: members.len() as u16, members }
+    }
+
+    /// The list in this roster, if it has one.
+    pub fn of(roster: &Roster) -> Option<MemberList> {
+        serde_json::from_str(roster.annotation()?).ok()
+    }
+
+    /// The text of the roster's annotation.
+    pub(crate) fn annotation(&self) -> String {
+        serde_json::to_string(self).expect("it has only numbers and texts")
+    }
+
+    pub fn by_id(&self, id: u64) -> Option<&Entry> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub fn by_number(&self, number: u16) -> Option<&Entry> {
+        self.members.iter().find(|member| member.number == number)
+    }
+
+    pub(crate) fn by_number_mut(&mut self, number: u16) -> Option<&mut Entry> {
+        self.members.iter_mut().find(|member| member.number == number)
+    }
+
+    /// The members that have the address of one of these URLs.
+    pub(crate) fn at(&self, urls: &[String]) -> impl Iterator<Item = &Entry> {
+        let plain = |url: &String| address(url).to_lowercase().replacen("localhost:", "127.0.0.1:", 1);
+        let wanted = Vec::from_iter(urls.iter().map(plain));
+        self.members
+            .iter()
+            .filter(move |member| member.peer_urls.iter().any(|url| wanted.contains(&plain(url))))
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Entry> {
+        self.members.iter().filter(|member| member.is_admitted)
+    }
+
+    /// Whether no other member than this one votes.
+    pub(crate) fn is_sole_voter(&self, number: u16) -> bool {
+        self.voters().all(|member| member.number == number)
+    }
+
+    /// Whether this list shows the effect of `change`.
+    pub(super) fn shows(&self, change: &Change) -> bool {
+        match change {
+            Change::Add { id, .. } => self.by_id(*id).is_some(),
+            Change::Remove(id) => self.by_id(*id).is_none(),
+            Change::Promote(id) | Change::Admit(id) => {
+                self.by_id(*id).is_some_and(|member| member.is_admitted)
+            }
+            Change::Update { .. } | Change::Publish(_) => false,
+        }
+    }
+
+    /// The list after `change`.
+    pub(super) fn after(&self, change: &Change, max_learners: usize) -> Result<MemberList, ChangeError> {
+        let mut next = self.clone();
+        let not_found = || ChangeError::NotFound;
+        let index = |id: &u64| self.members.iter().position(|member| member.id == *id).ok_or_else(not_found);
+        let check_unused = |id: &u64, urls: &[String]| {
+            if self.at(urls).any(|member| member.id != *id) {
+                return Err(precondition("Peer URLs already exists"));
+            }
+            let mut others = self.members.iter().filter(|member| member.id != *id).flat_map(Entry::roles);
+            match others.find(|(_, taken)| taken == address(&urls[0])) {
+                Some((node, taken)) => Err(precondition(&format!(
+                    "release 0.1.1 has given {taken} to {node}: choose another port"
+                ))),
+                None => Ok(()),
+            }
+        };
+        match change {
+            Change::Add { id, peer_urls, is_learner } => {
+                check_unused(id, peer_urls)?;
+                if *is_learner
+                    && self.members.iter().filter(|member| member.is_learner).count() >= max_learners
+                {
+                    return Err(precondition("too many learner members in cluster"));
+                }
+                next.last_number = self.last_number.checked_add(1).ok_or_else(|| {
+                    precondition("this cluster has had 65,535 members: restore a snapshot into a new one")
+                })?;
+                next.members.push(Entry {
+                    id: *id,
+                    number: next.last_number,
+                    peer_urls: peer_urls.clone(),
+                    is_learner: *is_learner,
+                    ..Entry::default()
+                });
+            }
+            Change::Remove(id) => {
+                next.members.remove(index(id)?);
+                if next.voters().next().is_none() {
+                    return Err(precondition("re-configuration failed due to not enough started members"));
+                }
+            }
+            Change::Update { id, peer_urls } => {
+                let member = &mut next.members[index(id)?];
+                check_unused(id, peer_urls)?;
+                if member.is_admitted
+                    && (socket_path(&peer_urls[0]).is_some() || !is_connectable(&peer_urls[0]))
+                {
+                    return Err(invalid_urls());
+                }
+                member.peer_urls.clone_from(peer_urls);
+                member.separate = None;
+            }
+            Change::Promote(id) | Change::Admit(id) => {
+                let member = &mut next.members[index(id)?];
+                if matches!(change, Change::Promote(_)) && !member.is_learner {
+                    return Err(precondition("can only promote a learner member"));
+                }
+                member.is_learner = false;
+                member.is_admitted = true;
+            }
+            Change::Publish(own) => {
+                let member = next.by_number_mut(own.number).ok_or_else(not_found)?;
+                member.id = own.id;
+                member.quota_bytes = own.quota_bytes;
+                member.name.clone_from(&own.name);
+                member.client_urls.clone_from(&own.client_urls);
+                if self.is_sole_voter(own.number) {
+                    member.peer_urls.clone_from(&own.peer_urls);
+                    member.separate.clone_from(&own.separate);
+                }
+            }
+        }
+        if next.annotation().len() > MAX_BYTES {
+            return Err(ChangeError::Invalid("request is too large"));
+        }
+        Ok(next)
+    }
+}

@@ -1,0 +1,215 @@
+//! Puts a change of the list in force, as one reconfiguration.
+//!
+//! It reads the settled roster, works out the next one, asks the leader for it, and begins again,
+//! until the roster shows the change. So it may be cancelled anywhere, and a change that has lost
+//! against another is judged anew on the other's result.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use synod_link::host;
+use synod_operator::rpc;
+use synod_protocol::cluster::{Protection, is_loopback};
+use synod_protocol::message::{FormStep, Formation, ReconfigReply, ReconfigRequest, Status};
+use synod_protocol::quorum::QuorumSystem;
+use synod_protocol::{AcceptorId, ClusterVersion, DiskId, NodeId, Roster, Rosters, Slot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::list::{Change, ChangeError, Entry, MemberList, precondition};
+use super::registry::{REPLY_TIMEOUT, Registry, is_quorum, pause_since};
+
+/// How long a call to the cluster may take. etcd gives up after 7 seconds too.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// The chosen slots that a member may have left to apply, and still count as caught up.
+const MAX_LAG_SLOTS: u64 = 1_000;
+/// How long the leader may fail to reach a new acceptor. Other changes wait meanwhile.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn not_in_sync() -> ChangeError {
+    precondition("can only promote a learner member which is in sync with leader")
+}
+
+/// Returns the settled list with this change. After a timeout, the change may still take effect.
+pub async fn change(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
+    timeout(REQUEST_TIMEOUT, put_in_force(registry, change)).await.unwrap_or(Err(ChangeError::TimedOut))
+}
+
+/// Lets all roles reach the member `id`, if it runs at these URLs and not where the list says. The
+/// quorum that must record its move may need its vote.
+pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
+    let list = registry.list();
+    let Some(listed) = list.by_id(id) else { return };
+    let places = Entry { peer_urls: peer_urls.into(), separate: None, ..listed.clone() }.roles();
+    if list.at(peer_urls).next().is_some()
+        || !registry.answers_at(&places[0].1).await
+        || registry.answers_at(&listed.roles()[0].1).await
+    {
+        return;
+    }
+    registry.expect_at(&places);
+    let places = &places;
+    let tell = |(node, address): (NodeId, String)| async move {
+        rpc::connect(&registry.with_node(node, &address), node, REPLY_TIMEOUT).await?.expect_at(places).await
+    };
+    // Those that can't be told learn it from the next roster.
+    join_all(registry.addresses().into_iter().map(tell)).await;
+}
+
+async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
+    let began = Instant::now();
+    let mut request: Option<ReconfigRequest> = None;
+    loop {
+        if !registry.known().is_replicated {
+            check_version(registry).await?;
+        }
+        let rosters = registry.settled().await;
+        let replicated = MemberList::of(&rosters.now);
+        let list = replicated.clone().unwrap_or_else(|| registry.list());
+        if request.is_some() && list.shows(change) {
+            return Ok(list);
+        }
+        let next = list.after(change, registry.max_learners())?;
+        if replicated.as_ref() == Some(&next) {
+            return Ok(next);
+        }
+        let current = match request.take().filter(|request| request.heir.number == rosters.now.number + 1) {
+            Some(current) => current,
+            // The joint step waits for a quorum, so no member has to answer that is down.
+            None => ReconfigRequest {
+                heir: next_roster(registry, &rosters, &list, &next).await?,
+                without: rosters.acceptors(),
+            },
+        };
+        match ask_leader(registry, request.insert(current)).await {
+            Some(ReconfigReply::UnderWay(progress))
+                if !progress.silent.is_empty() && began.elapsed() > SILENCE_TIMEOUT =>
+            {
+                return Err(not_in_sync());
+            }
+            Some(ReconfigReply::Refused { why }) => return Err(precondition(&why)),
+            Some(_) | None => sleep(pause_since(began)).await,
+        }
+    }
+}
+
+/// Release 0.1.1 knows no member list, and a cluster may go back to it below version 4.
+async fn check_version(registry: &Registry) -> Result<(), ChangeError> {
+    let own = AcceptorId(registry.number()).into();
+    let report = async { rpc::connect(registry.file(), own, REPLY_TIMEOUT).await?.versions().await };
+    if report.await.ok().flatten().and_then(|report| report.known) >= Some(ClusterVersion::V4) {
+        return Ok(());
+    }
+    Err(precondition("members change from cluster version 4 on: `synod admin upgrade` raises it"))
+}
+
+/// The roster that has the list `next` in place of `list`.
+async fn next_roster(
+    registry: &Registry,
+    rosters: &Rosters,
+    list: &MemberList,
+    next: &MemberList,
+) -> Result<Roster, ChangeError> {
+    let now = &*rosters.now;
+    let mut roster = Roster { number: now.number + 1, ..now.clone() };
+    for gone in list.voters().filter(|member| next.by_number(member.number).is_none()) {
+        roster.disks.remove(&AcceptorId(gone.number));
+        gone.roles().iter().for_each(|(node, _)| drop(roster.addresses.remove(node)));
+    }
+    let mut moved = None;
+    for member in next.voters() {
+        let is_sole = next.is_sole_voter(member.number);
+        match list.by_number(member.number).filter(|before| before.is_admitted) {
+            None => {
+                roster.disks.insert(AcceptorId(member.number), join(registry, rosters, member).await?);
+                roster.addresses.extend(member.roles());
+            }
+            Some(before) if before.roles() != member.roles() || is_sole => {
+                let [(acceptor, address), ..] = member.roles();
+                if !is_sole && registry.file().protection == Protection::OwnHost && !is_loopback(&address) {
+                    return Err(precondition(
+                        "members without TLS need SYNOD_INSECURE=true to reach another host",
+                    ));
+                }
+                roster.addresses.extend(member.roles().into_iter().filter(|(node, _)| now.contains(*node)));
+                moved = Some(acceptor);
+            }
+            Some(_) => {}
+        }
+    }
+    let announced = next.members.iter().filter(|member| !member.is_admitted);
+    roster.annotate(next.annotation(), announced.map(|member| AcceptorId(member.number)));
+    if roster.disks.len() != now.disks.len() {
+        let quorums = QuorumSystem::majority(roster.disks.keys().copied());
+        roster.quorums = quorums.map_err(|error| precondition(&error.to_string()))?;
+        check_quorum(registry, &roster, None).await?;
+    } else if moved.is_some() && roster.quorums.failures_survived() > 0 {
+        check_quorum(registry, &roster, moved).await?;
+    }
+    Ok(roster)
+}
+
+/// Lets an announced member's acceptor join, if its learner has caught up. Returns its disk.
+async fn join(registry: &Registry, rosters: &Rosters, member: &Entry) -> Result<DiskId, ChangeError> {
+    let [(acceptor, address), _, (learner, _)] = member.roles();
+    let status = rpc::status(&registry.with_node(learner, &address), learner, REPLY_TIMEOUT).await;
+    let Ok(Status::Learner(status)) = status else { return Err(not_in_sync()) };
+    let is_behind = status.known.0 > status.applied.0 + MAX_LAG_SLOTS
+        || status.applied == Slot::ZERO && status.known > Slot::ZERO;
+    if member.name.is_empty() || is_behind || status.transfer.is_some() {
+        return Err(not_in_sync());
+    }
+    let cluster = registry.known().cluster.expect("a settled roster has a cluster");
+    let step = FormStep::Join { disk: DiskId(host::random()), cluster, rosters: rosters.in_force().into() };
+    match rpc::form(&registry.with_node(acceptor, &address), AcceptorId(member.number), step, REPLY_TIMEOUT)
+        .await
+    {
+        // A learner that hears no leader may have missed the roster that its acceptor has just got.
+        Ok((Formation::Open { disk, .. }, None)) if !status.leader.is_none() => Ok(disk),
+        Ok(_) | Err(_) => Err(not_in_sync()),
+    }
+}
+
+/// Refuses a roster of which no quorum answers at its addresses, where the `moved` one may not be
+/// yet.
+async fn check_quorum(
+    registry: &Registry,
+    roster: &Roster,
+    moved: Option<NodeId>,
+) -> Result<(), ChangeError> {
+    let mut places = Vec::from_iter(roster.nodes().map(|(node, address)| (*node, address.clone())));
+    places.retain(|(node, _)| matches!(node, NodeId::Acceptor(_)));
+    let ask = |(node, address): (NodeId, String)| async move {
+        if Some(node) == moved && !registry.answers_at(&address).await {
+            return None;
+        }
+        registry.ask(node, &address).await.map(|_| node)
+    };
+    let mut replies: FuturesUnordered<_> = places.into_iter().map(ask).collect();
+    let mut answered = BTreeSet::new();
+    while let Some(reply) = replies.next().await {
+        answered.extend(reply);
+        if is_quorum(roster, |acceptor| answered.contains(&acceptor)) {
+            return Ok(());
+        }
+    }
+    Err(ChangeError::Unhealthy)
+}
+
+/// Sends the request to all proposers, so that a dead one costs no time. Returns a leader's reply.
+async fn ask_leader(registry: &Registry, request: &ReconfigRequest) -> Option<ReconfigReply> {
+    let ask = |(node, address): (NodeId, String)| async move {
+        let NodeId::Proposer(proposer) = node else { return None };
+        rpc::reconfigure(&registry.with_node(node, &address), proposer, request.clone(), REPLY_TIMEOUT)
+            .await
+            .ok()
+    };
+    let mut replies: FuturesUnordered<_> = registry.addresses().into_iter().map(ask).collect();
+    while let Some(reply) = replies.next().await {
+        if !matches!(reply, None | Some(ReconfigReply::NotLeading { .. })) {
+            return reply;
+        }
+    }
+    None
+}

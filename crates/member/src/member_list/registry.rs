@@ -1,0 +1,289 @@
+//! What one member knows of the list, and how it learns more.
+//!
+//! A roster in force is a fact, so a newer one is adopted from whoever reports it. But a change is
+//! confirmed to a caller only once it is *settled*: a quorum of its acceptors has recorded it. Only
+//! then is a removed member's disk not needed (M10), and does every later read find the change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use synod_client::Client;
+use synod_link::{Affiliation, host};
+use synod_operator::rpc;
+use synod_protocol::message::{PhaseName, Status};
+use synod_protocol::transport::handshake::Members;
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::list::{Entry, MemberList};
+
+/// How long one process may take to reply.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The pause before a request is repeated. It grows with the time for which it has been in vain.
+pub(super) fn pause_since(began: Instant) -> Duration {
+    (began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_millis(200))
+}
+
+/// What a member keeps of the list across restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Known {
+    /// Absent until the cluster is formed.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The number of the newest roster that was seen.
+    pub roster: u64,
+    /// Whether the list is that roster's. Below cluster version 4, it is only this member's.
+    pub is_replicated: bool,
+    pub(crate) list: MemberList,
+}
+
+/// One member's view of the list. All threads share it.
+#[derive(Debug)]
+pub struct Registry {
+    /// Says how to connect.
+    file: Cluster,
+    /// This member's number.
+    number: u16,
+    max_learners: usize,
+    known: watch::Sender<Known>,
+    /// Where the members may be. One that has been moved runs at its former address for a while.
+    addresses: Mutex<BTreeSet<(NodeId, String)>>,
+    /// Counts the calls of [`Registry::catch_up`].
+    requests: AtomicU64,
+    /// How many of them the last read has served. It is locked during a read.
+    served: tokio::sync::Mutex<u64>,
+    /// The number of the newest roster that was found settled.
+    settled: AtomicU64,
+}
+
+impl Registry {
+    pub(crate) fn new(file: Cluster, number: u16, known: Known, max_learners: usize) -> Registry {
+        let addresses = Mutex::new(file.nodes().map(|(node, address)| (node, address.into())).collect());
+        let (requests, served, settled) = Default::default();
+        Registry {
+            file,
+            number,
+            max_learners,
+            known: watch::Sender::new(known),
+            addresses,
+            requests,
+            served,
+            settled,
+        }
+    }
+
+    pub(super) fn max_learners(&self) -> usize {
+        self.max_learners
+    }
+
+    pub(super) fn file(&self) -> &Cluster {
+        &self.file
+    }
+
+    pub(super) fn number(&self) -> u16 {
+        self.number
+    }
+
+    pub(crate) fn known(&self) -> Known {
+        self.known.borrow().clone()
+    }
+
+    pub fn subscribe(&self) -> watch::Receiver<Known> {
+        self.known.subscribe()
+    }
+
+    pub fn list(&self) -> MemberList {
+        self.known.borrow().list.clone()
+    }
+
+    /// This member's entry, unless it was removed.
+    pub fn own(&self) -> Option<Entry> {
+        self.known.borrow().list.by_number(self.number).cloned()
+    }
+
+    /// Completes a list that isn't replicated with what running gateways say of themselves.
+    pub fn learn_from(&self, cards: impl Iterator<Item = Entry>) {
+        self.known.send_if_modified(|known| {
+            if known.is_replicated {
+                return false;
+            }
+            let before = known.list.clone();
+            for card in cards {
+                let named = known.list.members.iter().find(|member| member.name == card.name);
+                let number = named.or(known.list.at(&card.peer_urls).next()).map(|member| member.number);
+                if let Some(member) = number.and_then(|number| known.list.by_number_mut(number)) {
+                    member.publish(&card);
+                    member.id = card.id;
+                }
+            }
+            known.list != before
+        });
+    }
+
+    /// Takes a report of this member's cluster, or of any if it has none yet. Returns whether it is
+    /// one.
+    pub(crate) fn adopt(&self, reported: &Members) -> bool {
+        let roster = &reported.rosters.now;
+        let own = self.known.borrow().cluster;
+        if !roster.is_known() || reported.cluster.is_none() || own.is_some() && own != reported.cluster {
+            return false;
+        }
+        self.known.send_if_modified(|known| {
+            if roster.number >= known.roster {
+                let mut addresses = self.lock_addresses();
+                // Whoever has an address answers there, so a former one mustn't be another
+                // member's.
+                let list = MemberList::of(roster).unwrap_or_default();
+                addresses.retain(|(node, address)| {
+                    let is_own = |member: &Entry| member.roles().iter().any(|(role, _)| role == node);
+                    roster.contains(*node) && list.at(std::slice::from_ref(address)).all(is_own)
+                });
+                addresses.extend(roster.nodes().map(|(node, address)| (*node, address.clone())));
+            }
+            if roster.number <= known.roster {
+                return false;
+            }
+            known.cluster = reported.cluster;
+            known.roster = roster.number;
+            if let Some(list) = MemberList::of(roster) {
+                known.list = list;
+                known.is_replicated = true;
+            }
+            true
+        });
+        true
+    }
+
+    /// The cluster file with `node` at this address.
+    pub(super) fn with_node(&self, node: NodeId, address: &str) -> Cluster {
+        let mut cluster = self.file.clone();
+        match node {
+            NodeId::Acceptor(id) => cluster.acceptors.insert(id, address.into()),
+            NodeId::Proposer(id) => cluster.proposers.insert(id, address.into()),
+            NodeId::Learner(id) => cluster.learners.insert(id, address.into()),
+            NodeId::Client(_) => None,
+        };
+        cluster
+    }
+
+    /// The members, each at every address at which it may be.
+    pub(super) fn addresses(&self) -> BTreeSet<(NodeId, String)> {
+        self.lock_addresses().clone()
+    }
+
+    fn lock_addresses(&self) -> MutexGuard<'_, BTreeSet<(NodeId, String)>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds addresses at which members may be.
+    pub(super) fn expect_at(&self, places: &[(NodeId, String)]) {
+        self.lock_addresses().extend(places.iter().cloned());
+    }
+
+    /// Whether the network leads to this cluster at `address`. Unlike [`Registry::ask`], it takes no
+    /// shortcut to this process's own roles.
+    pub(crate) async fn answers_at(&self, address: &str) -> bool {
+        let reply =
+            timeout(REPLY_TIMEOUT, synod_link::members_at(&self.file, address, ClientId(host::random())))
+                .await;
+        matches!(reply, Ok(Ok(Some(members))) if members.cluster == self.known.borrow().cluster)
+    }
+
+    /// The roster that a process of this cluster reports.
+    pub(super) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
+        let cluster = self.with_node(node, address);
+        let from = ClientId(host::random()).into();
+        let reported = synod_link::fetch_members(&cluster, from, node, REPLY_TIMEOUT).await.ok()?;
+        // The record of a directory of release 0.1.1 may not name its cluster yet.
+        let is_own = Affiliation::of(&cluster).is_none_or(|server| server.id() == reported.cluster);
+        (is_own && self.adopt(&reported)).then_some(reported.rosters)
+    }
+
+    /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own
+    /// roles come first, since all others that it knows may have left.
+    pub(crate) async fn refresh(&self) {
+        let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
+        let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
+        let is_open = self.ask(acceptor, address(acceptor)).await.is_some();
+        if !is_open || self.own().is_none_or(|own| !own.is_admitted) {
+            self.ask(learner, address(learner)).await;
+            let _or_timed_out = timeout(REPLY_TIMEOUT, self.settled()).await;
+        }
+    }
+
+    /// Whether a proposer says that it leads.
+    pub(crate) async fn has_leader(&self) -> bool {
+        let leads = |(node, address): (NodeId, String)| async move {
+            let status = rpc::status(&self.with_node(node, &address), node, REPLY_TIMEOUT).await;
+            matches!(status, Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading)
+        };
+        let mut proposers = self.addresses();
+        proposers.retain(|(node, _)| matches!(node, NodeId::Proposer(_)));
+        let replies: FuturesUnordered<_> = proposers.into_iter().map(leads).collect();
+        replies.any(std::future::ready).await
+    }
+
+    /// Whether a quorum read finds no change that was confirmed, and that this member lacks. That
+    /// spares [`Registry::catch_up`] with its new connections.
+    pub async fn is_current(&self, client: &Client) -> bool {
+        let is_replicated = self.known.borrow().is_replicated;
+        let is_settled = |number: u64| number.max(self.known.borrow().roster) == self.settled.load(SeqCst);
+        is_replicated && client.roster_number().await.is_ok_and(is_settled)
+    }
+
+    /// Learns every change that was confirmed before this call. Calls that wait share the next
+    /// read.
+    pub async fn catch_up(&self) {
+        let request = self.requests.fetch_add(1, SeqCst);
+        let mut served = self.served.lock().await;
+        if *served <= request {
+            let requests = self.requests.load(SeqCst);
+            self.settled().await;
+            *served = requests;
+        }
+    }
+
+    /// Waits until a quorum of the newest roster's acceptors reports it.
+    pub(crate) async fn settled(&self) -> Rosters {
+        let began = Instant::now();
+        let ask = |(node, address): (NodeId, String), pause: Option<Duration>| async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            let reply = self.ask(node, &address).await;
+            ((node, address), reply)
+        };
+        let mut asked = BTreeSet::new();
+        let mut replies = FuturesUnordered::new();
+        let mut recorded = BTreeMap::new();
+        loop {
+            let acceptors =
+                self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)));
+            replies
+                .extend(acceptors.filter(|place| asked.insert(place.clone())).map(|place| ask(place, None)));
+            let (place, reply) = replies.next().await.expect("a roster has an acceptor");
+            if let Some(rosters) = reply {
+                let number = rosters.now.number;
+                recorded.insert(place.0, number);
+                let is_newest = number >= self.known.borrow().roster;
+                if is_newest && is_quorum(&rosters.now, |acceptor| recorded.get(&acceptor) == Some(&number)) {
+                    self.settled.fetch_max(number, SeqCst);
+                    return rosters;
+                }
+            }
+            replies.push(ask(place, Some(pause_since(began))));
+        }
+    }
+}
+
+/// Whether the acceptors that count are a quorum of both phases.
+pub(super) fn is_quorum(roster: &Roster, counts: impl Fn(NodeId) -> bool) -> bool {
+    let quorums = &roster.quorums;
+    quorums.acceptors().filter(|id| counts((*id).into())).count() >= quorums.phase1().max(quorums.phase2())
+}

@@ -1,0 +1,34 @@
+//! Listening sockets, for peers and for clients.
+
+use std::io::{self, ErrorKind};
+use std::net::Ipv6Addr;
+
+use synod_link::{Listener, host};
+use tokio::net::TcpSocket;
+
+/// Connections that the kernel queues until they are accepted.
+const BACKLOG: u32 = 1_024;
+
+/// Listens at `HOST:PORT`, or with `:PORT` on every interface.
+pub async fn bind_tcp(address: &str) -> io::Result<Listener> {
+    let Some(port) = address.strip_prefix(':').and_then(|port| port.parse().ok()) else {
+        return Listener::bind(address).await;
+    };
+    let dual_stack =
+        if host::is_virtual() { Err(ErrorKind::Unsupported.into()) } else { bind_dual_stack(port) };
+    match dual_stack {
+        Err(no_ipv6) if no_ipv6.kind() != ErrorKind::AddrInUse => {
+            Listener::bind(&format!("0.0.0.0:{port}")).await
+        }
+        bound => bound,
+    }
+}
+
+/// One socket for IPv4 and IPv6, whatever the system's default is.
+fn bind_dual_stack(port: u16) -> io::Result<Listener> {
+    let socket = TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    Listener::from_listener(socket.listen(BACKLOG)?)
+}

@@ -1,0 +1,61 @@
+//! URLs and durations, as etcd's flags write them.
+
+use std::time::Duration;
+
+use hyper::Uri;
+pub(crate) use synod_console::host_check::host;
+use synod_operator::text::excerpt;
+
+/// Parses a duration in Go's syntax, or nanoseconds as in etcd's config file. As in etcd, 0 means
+/// ten minutes, and the minimum is 0.1 s.
+///
+/// # Errors
+/// If the text is in neither form.
+pub fn interval(text: &str) -> Result<Duration, String> {
+    let is_number = |character: char| character.is_ascii_digit() || character == '.';
+    let (mut rest, mut ns) = (text, 0.0);
+    while !rest.is_empty() {
+        let (number, after) =
+            rest.split_at(rest.find(|character| !is_number(character)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
+        let units = [("ns", 1.0), ("us", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
+        match (number.parse::<f64>(), units.iter().find(|(name, _)| *name == unit || number == text)) {
+            (Ok(number), Some((_, unit_ns))) => (rest, ns) = (after, ns + number * unit_ns),
+            _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
+        }
+    }
+    Ok(Duration::from_nanos(if ns == 0.0 { 600e9 } else { ns.max(1e8) } as u64))
+}
+
+/// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`
+/// stay as they are.
+///
+/// # Errors
+/// If it lacks one of the three, or has more.
+pub fn url(text: &str) -> Result<String, String> {
+    if socket_path(text.trim()).is_some() {
+        return Ok(text.trim().into());
+    }
+    let uri = text.trim().parse::<Uri>().unwrap_or_default();
+    match (uri.scheme_str(), uri.host(), uri.port_u16(), uri.path()) {
+        (Some(scheme @ ("http" | "https")), Some(host), Some(port), "/") => {
+            Ok(format!("{scheme}://{}:{port}", if host.is_empty() { "0.0.0.0" } else { host }))
+        }
+        _ => Err(format!("{text:?} isn't like http://127.0.0.1:2379", text = excerpt(text))),
+    }
+}
+
+/// The file that a `unix://` or `unixs://` URL names.
+pub fn socket_path(url: &str) -> Option<&str> {
+    url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
+}
+
+/// A URL without its scheme.
+pub fn address(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
+}
+
+/// Whether a client can connect to this URL: its host is no wildcard, and its port isn't 0.
+pub fn is_connectable(url: &str) -> bool {
+    !host(url).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified()) && !url.ends_with(":0")
+}

@@ -1,0 +1,117 @@
+//! What members say of themselves: probes, Status, alarms, the leader, and `synod status`.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use synod_operator::{current_leader, overview};
+use tokio::time::sleep;
+
+use super::etcds::{Etcd, error_of, found, hosts};
+use super::{page, until};
+use crate::for_seeds;
+
+async fn status(member: &Etcd) -> Value {
+    member.call("maintenance/status", json!({})).await
+}
+
+async fn defects(member: &Etcd) -> String {
+    overview(&member.file()).await.defects(&member.file()).join("\n")
+}
+
+pub(super) async fn leader(all: &[Etcd]) -> &Etcd {
+    &all[usize::from(current_leader(&all[0].file()).await.unwrap().0) - 1]
+}
+
+#[test]
+fn the_leader_is_the_member_whose_proposer_leads_and_its_loss_leaves_the_others_healthy() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        for _ in 0..2 {
+            let leader = leader(&all).await;
+            let id = leader.id_of(leader).await["ID"].take();
+            for member in &all {
+                assert_eq!(status(member).await["leader"], id, "another member is called the leader");
+            }
+            leader.host.isolate();
+            for other in all.iter().filter(|it| it.name != leader.name).cycle().take(30) {
+                assert!(other.is_healthy().await, "an election makes {} unhealthy", other.name);
+                sleep(Duration::from_millis(50)).await;
+            }
+            leader.host.mend_routes();
+            leader.restart("");
+            leader.ready().await;
+        }
+    });
+}
+
+#[test]
+fn a_member_that_no_leader_reaches_is_alive_but_not_healthy() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        assert_eq!(defects(&all[0]).await, "");
+        let leader = leader(&all).await;
+        let member = all.iter().find(|it| it.name != leader.name).unwrap();
+        member.host.change_route(&leader.host, |route| route.is_cut = true);
+        sleep(Duration::from_secs(5)).await;
+        for path in ["/health", "/readyz"] {
+            let (code, text) = page(&member.address(), path).await;
+            assert!(code == 503 && text.contains("hears no leader"), "it is healthy without a vote: {text}");
+        }
+        assert!(status(member).await["errors"].to_string().contains("hears no leader"));
+        assert!(page(&member.address(), "/metrics").await.1.contains("synod_healthy 0"));
+        assert!(defects(leader).await.contains("hears no leader"));
+        for path in ["/livez", "/health?serializable=true"] {
+            assert_eq!(page(&member.address(), path).await.0, 200);
+        }
+        member.host.mend_routes();
+        until("its health", async || member.is_healthy().await).await;
+    });
+}
+
+#[test]
+fn nospace_lasts_until_the_refused_write_would_fit() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [first, second] = &all;
+        found(&all, "--quota-backend-bytes 1000").await;
+        let alarms = async || second.call("maintenance/alarm", json!({})).await["alarms"].to_string();
+        let value = "x".repeat(600);
+        first.put("a", &value).await;
+        assert_eq!(alarms().await, "null");
+        assert!(
+            error_of(&first.call("kv/put", json!({"key": "b", "value": value})).await)
+                .contains("space exceeded")
+        );
+        first.put("small", "").await;
+        assert!(alarms().await.contains("NOSPACE"), "no alarm");
+        assert!(status(second).await["errors"].to_string().contains("alarm:NOSPACE"));
+        assert!(page(&second.address(), "/health").await.1.contains("ALARM NOSPACE"));
+        for path in ["/health?exclude=NOSPACE", "/readyz", "/livez"] {
+            assert_eq!(page(&second.address(), path).await.0, 200, "{path}");
+        }
+        let disarm = json!({"action": "DEACTIVATE", "alarm": "NOSPACE"});
+        assert_eq!(error_of(&second.call("maintenance/alarm", disarm).await), "");
+        first.call("kv/deleterange", json!({"key": "a"})).await;
+        first.put("b", &value).await;
+        until("its end", async || alarms().await == "null" && second.is_healthy().await).await;
+    });
+}
+
+#[test]
+fn a_founder_is_alive_while_it_waits() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let probes = all[0].address().replace("2379", "2381");
+        all[0].start_new(&all, &format!("--listen-metrics-urls http://{probes}"));
+        sleep(Duration::from_secs(1)).await;
+        for (path, code) in
+            [("/livez", 200), ("/health?serializable=true", 200), ("/health", 503), ("/readyz", 503)]
+        {
+            assert_eq!(page(&probes, path).await.0, code, "{path}");
+        }
+        all[1].start_new(&all, "");
+        until("readiness", async || page(&probes, "/readyz").await.0 == 200).await;
+    });
+}

@@ -1,0 +1,162 @@
+//! Whatever an operator has done to members with etcd's flags, there is a way on, and they name it.
+
+use std::time::Duration;
+
+use serde_json::json;
+use synod_operator::membership::{Edit, reconfigure};
+use synod_protocol::LearnerId;
+use tokio::time::sleep;
+
+use super::condition::leader;
+use super::etcds::{error_of, found, hosts};
+use super::mishaps::{LOST_VOTE, copy, damage, restore};
+use super::until;
+use crate::for_seeds;
+
+const FORCE: &str = "--force-new-cluster";
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_restore_that_lacks_a_host_names_it_and_can_be_forced() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all[..1], "").await;
+        all[0].put("a", "kept").await;
+        restore(&all.each_ref()).await;
+        all[..2].iter().for_each(|member| member.restart(""));
+        let missing = format!("these don't: m3 at {}", all[2].peer_url());
+        until("its advice", async || all[0].log().contains(&missing) && all[0].log().contains(FORCE)).await;
+        all[0].restart(FORCE);
+        all[0].ready().await;
+        assert!(all[1].ended().await.contains("etcdctl member add"));
+        all[0].bring_in(&all[1]).await;
+        assert_eq!(all[1].get("a").await, "kept");
+    });
+}
+
+#[test]
+fn a_mistyped_move_of_one_of_two_is_corrected_at_either_member() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [first, second] = &all;
+        found(&all, "").await;
+        let id = first.id_of(second).await["ID"].take();
+        for (round, called) in [first, second, first].into_iter().enumerate() {
+            let [wrong, right] =
+                [3_000, 4_000].map(|port| second.peer_url().replace("2380", &(port + round).to_string()));
+            first.insist("update", json!({"ID": id, "peerURLs": [wrong]})).await;
+            sleep(2 * SECOND).await;
+            second.restart(&format!("--listen-peer-urls {right} --initial-advertise-peer-urls {right}"));
+            if round == 2 {
+                first.restart("");
+            }
+            until("its advice", async || second.log().contains(&format!("--peer-urls {right}"))).await;
+            called.insist("update", json!({"ID": id, "peerURLs": [right]})).await;
+            second.ready().await;
+            first.ready().await;
+        }
+    });
+}
+
+#[test]
+fn a_damaged_member_that_is_needed_advises_no_replacement_and_can_be_forced() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [first, second] = &all;
+        found(&all, "").await;
+        first.put("a", "kept").await;
+        // First as one of two, and then alone.
+        for _ in 0..2 {
+            sleep(12 * SECOND).await;
+            first.kill();
+            damage(first);
+            first.restart("");
+            let error = first.ended().await;
+            assert!(error.contains(FORCE) && !error.contains("member remove"), "{error}");
+            second.kill();
+            first.restart(FORCE);
+            first.ready().await;
+            assert_eq!(first.get("a").await, "kept");
+        }
+    });
+}
+
+#[test]
+fn the_directory_of_another_cluster_is_refused() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        found(&all[..3], "").await;
+        found(&all[3..], "").await;
+        all[2..].iter().for_each(|member| member.kill());
+        copy(&all[3].directory(), &all[2].directory());
+        all[2].restart("");
+        assert!(all[2].ended().await.contains(LOST_VOTE));
+    });
+}
+
+#[test]
+fn a_forced_start_reports_what_the_member_has_served_and_its_disks_lack() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        let leader = leader(&all).await;
+        let member = all.iter().find(|it| it.name != leader.name).unwrap();
+        member.host.change_route(&leader.host, |route| route.is_cut = true);
+        member.put("a", "served").await;
+        sleep(2 * SECOND).await;
+        all.iter().for_each(|member| member.kill());
+        member.restart(FORCE);
+        member.ready().await;
+        assert!(member.get("a").await == "served" || member.log().contains("leaves a gap"), "a silent loss");
+    });
+}
+
+#[test]
+fn the_quota_that_all_members_name_is_in_force() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        let [old, new] = &all;
+        found(&all[..1], "--quota-backend-bytes 1000").await;
+        old.insist("add", json!({"peerURLs": [new.peer_url()]})).await;
+        new.set_cluster(&all.each_ref(), "existing");
+        new.restart("--quota-backend-bytes 9000");
+        new.ready().await;
+        until("a warning", async || new.log().contains("the quota in force is 1000")).await;
+        new.insist("remove", new.id_of(old).await).await;
+        let large = json!({"key": "a", "value": "x".repeat(2_000)});
+        until("the new quota", async || error_of(&new.call("kv/put", large.clone()).await).is_empty()).await;
+    });
+}
+
+#[test]
+fn no_change_bypasses_the_member_list() {
+    for_seeds(async || {
+        let all = hosts::<2>();
+        found(&all, "").await;
+        let edit = Edit { remove: vec![LearnerId(2).into()], ..Edit::default() };
+        let refusal = reconfigure(&all[0].file(), &edit, 20 * SECOND, |_| {}).await.unwrap_err();
+        assert!(refusal.to_string().contains("etcdctl member"), "{refusal}");
+    });
+}
+
+#[test]
+fn s13_dropped_members_stop_however_many_forced_starts_they_have_missed() {
+    for_seeds(async || {
+        let all = hosts::<4>();
+        let first = &all[0];
+        found(&all[..3], "").await;
+        first.put("a", "1").await;
+        for _ in 0..2 {
+            all.iter().for_each(|member| member.kill());
+            first.restart(FORCE);
+            first.ready().await;
+            first.restart("");
+            first.ready().await;
+            first.bring_in(&all[3]).await;
+        }
+        all[1..3].iter().for_each(|member| member.restart(""));
+        for member in &all[1..3] {
+            assert!(member.ended().await.contains("S13"));
+        }
+    });
+}
