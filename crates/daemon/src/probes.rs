@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use synod_console::MetricsPage;
-use synod_protocol::{NodeId, ProposerId, TroubleKind};
-use tokio::sync::oneshot;
+use synod_protocol::{NodeId, ProposerId, Trouble, TroubleKind};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Duration, Instant, timeout};
 
 use crate::condition::{Condition, RoleReport};
@@ -32,6 +32,8 @@ pub struct Probes {
     is_server: bool,
     started: Instant,
     gateway: Arc<OnceLock<GatewayMetrics>>,
+    /// A trouble of a role that only its server can see.
+    noticed: watch::Sender<Option<(NodeId, Trouble)>>,
 }
 
 impl fmt::Debug for Probes {
@@ -46,7 +48,13 @@ impl Probes {
     }
 
     pub(crate) fn of_server(roles: Arc<[InboxHandle]>) -> Probes {
-        Probes { roles, is_server: true, started: Instant::now(), gateway: Arc::default() }
+        Probes {
+            roles,
+            is_server: true,
+            started: Instant::now(),
+            gateway: Arc::default(),
+            noticed: watch::Sender::new(None),
+        }
     }
 
     pub(crate) fn is_server(&self) -> bool {
@@ -70,10 +78,18 @@ impl Probes {
         self.ask(self.roles.iter().find(|role| role.node() == node)?, Chore::Examine).await.ok()
     }
 
+    /// Sets or clears the trouble that the server has noticed of `node`.
+    pub fn set_noticed(&self, node: NodeId, trouble: Option<Trouble>) {
+        self.noticed.send_replace(trouble.map(|trouble| (node, trouble)));
+    }
+
     /// The condition of all roles.
     pub async fn condition(&self) -> Condition {
         let reports = join_all(self.roles.iter().map(|role| self.ask(role, Chore::Examine))).await;
         let mut condition = Condition::default();
+        if let Some((node, trouble)) = self.noticed.borrow().clone() {
+            condition.add(node, Err(trouble));
+        }
         for (role, report) in self.roles.iter().zip(reports) {
             if report.as_ref().is_err_and(|why| why.contains(DIVERGED)) {
                 condition.add(role.node(), Err(TroubleKind::Corrupt.because("its state was wrong")));

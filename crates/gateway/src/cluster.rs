@@ -1,6 +1,6 @@
 //! etcd's Cluster service.
 //!
-//! A cluster that was started with etcd's flags has a [member list](synod_member::member_list), which
+//! A cluster with etcd's flags has a [member list](synod_member::member_list), which
 //! these calls change. In any other, the members are the gateways, and the router refuses changes:
 //! reconfiguration is done with `synod admin change`.
 

@@ -142,6 +142,9 @@ pub struct LoadOptions {
     /// The clusters that had led to that one.
     #[doc(hidden)]
     pub predecessors: Predecessors,
+    /// The same from a recovery's report, which count only for the backup with this checksum.
+    #[doc(hidden)]
+    pub reported_predecessors: Option<(u64, Predecessors)>,
 }
 
 /// The result of [`load`].
@@ -240,8 +243,11 @@ pub async fn load(
         // Only a recovery stops the old members: a restored cluster may be a copy of one that goes
         // on.
         let old = options.replaces.or(origin.cluster_id).filter(|_| wanted.is_recovery);
-        formation::form_if_new(client.cluster(), settings, &wanted, old, &options.predecessors, &mut report)
-            .await?;
+        let earlier = match &options.reported_predecessors {
+            Some((checksum, reported)) if *checksum == wanted.checksum && wanted.is_recovery => reported,
+            Some(_) | None => &options.predecessors,
+        };
+        formation::form_if_new(client.cluster(), settings, &wanted, old, earlier, &mut report).await?;
     }
     let mut progress = Progress::begin(client, report).await;
     let content = Content { rights: &rights, leases: &leases };

@@ -395,14 +395,12 @@ pub(crate) fn saved_predecessors(all: &Predecessors) -> String {
     if all.is_empty() { String::new() } else { line("follows", all) }
 }
 
-/// Reads that line.
-pub(crate) fn read_predecessors(backup: &Path, checksum: u64) -> Option<Predecessors> {
+/// The checksum in the report beside a backup, and the clusters of that line.
+pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
     let text = std::fs::read_to_string(report_path(backup)).ok()?;
-    text.strip_prefix(&saved_heading(checksum))?
-        .lines()
-        .next()?
-        .strip_prefix("follows ")
-        .map(Predecessors::parse)
+    let mut lines = text.lines();
+    let checksum = u64::from_str_radix(lines.next()?.rsplit(' ').next()?, 16).ok()?;
+    Some((checksum, Predecessors::parse(lines.next()?.strip_prefix("follows ")?)))
 }
 
 /// The old cluster and the lines about the result, if a recovery has saved this backup.

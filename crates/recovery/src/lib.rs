@@ -35,6 +35,8 @@ use synod_protocol::Cluster;
 pub use ancestry::{Ancestry, compare_states};
 pub use base::{Base, choose_base};
 pub use error::RecoveryError;
+#[doc(hidden)]
+pub use findings::read_predecessors;
 pub use generations::REVISION_BUMP;
 pub use journal::read_journal;
 pub use rescue::Rescue;

@@ -287,8 +287,11 @@ fn read_backup(survivors: &mut Survivors, path: &Path, name: &str) -> Outcome {
         });
         return Ok(Ok(()));
     }
-    let saved = findings::read_predecessors(path, state.generation.checksums[0]);
-    survivors.predecessors.extend(cluster.flatten().zip(saved));
+    if let Some((checksum, saved)) = findings::read_predecessors(path)
+        && checksum == state.generation.checksums[0]
+    {
+        survivors.predecessors.extend(cluster.flatten().map(|cluster| (cluster, saved)));
+    }
     let earlier = earlier.or(state.origin.is_rescued.then_some(Earlier { text: None, certain: Slot::ZERO }));
     let is_identified = state.generation.cluster.is_some();
     survivors.states.push(Candidate { time_us: written_us(path), is_identified, earlier, ..state });

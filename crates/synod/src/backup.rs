@@ -201,6 +201,7 @@ impl Restore {
         let ((file, replay), name) = (open_at(&self.file, self.at)?, name(&self.file, "standard input"));
         let mut wanted = LoadOptions::default();
         wanted.settings = invocation.file.is_some().then(|| invocation.settings.clone());
+        wanted.reported_predecessors = synod_recovery::read_predecessors(&self.file);
         wanted.restore = RestoreOptions {
             replay,
             without_leases: self.without_leases,

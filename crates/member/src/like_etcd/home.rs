@@ -108,7 +108,7 @@ pub(super) fn without_record(what: String) -> Failure {
     Failure::data(format!(
         "{what}; nothing was changed. Check the mount first, and put that file back if you can. If the other members serve, run \
          `etcdctl member remove` and `etcdctl member add` for this one, and start it with an empty data directory. If they are \
-         gone for good, `synod admin recover --save` reads this directory"
+         gone for good, `synod --cluster DIR/member/cluster.toml admin recover --save FILE DIR/member` reads it"
     ))
 }
 

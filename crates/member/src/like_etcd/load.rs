@@ -202,9 +202,9 @@ async fn load(roles: &MemberRoles, source: &Source) -> Result<Option<ClusterId>>
     };
     let Formed::With(members) = roles.form(replaces, None).await? else {
         bail!(
-            "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed: stop all \
-             members, restore the same snapshot on each, and start them again. To join them instead, run `etcdctl member add`, and \
-             start with an empty data directory"
+            "this member has a restored snapshot, but others run a cluster that was formed without it; nothing was changed. To join \
+             them, run `etcdctl member add`, and start with an empty data directory. To give up all that they have instead, stop all \
+             members, restore the same snapshot on each, and start them again"
         );
     };
     roles.start_role(LearnerId);

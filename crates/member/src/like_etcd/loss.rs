@@ -50,7 +50,7 @@ pub(super) fn is_empty(own: &Entry) -> String {
 /// The error of the member `own`, with exit code 3.
 pub(super) fn lost_vote(why: &str, own: &Entry, others: Others) -> Error {
     const FORCE: &str = "start the member that has the newest data with --force-new-cluster, which takes a rolled-back or damaged \
-                         directory too; or give all directories to `synod admin recover --save`";
+                         directory too; or give all directories to `synod --cluster DIR/member/cluster.toml admin recover --save FILE`";
     let replace = how_to_replace(own);
     let otherwise = match others {
         Others::Serve => format!("The other members serve, so if that is lost, {replace}"),

@@ -11,7 +11,7 @@ use synod_client::{Client, Consistency, Options};
 use synod_daemon::Failure;
 use synod_link::{Affiliation, host};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Cluster, DISPLACED, LearnerId, Profile, ProposerId, Slot};
+use synod_protocol::{Cluster, DISPLACED, LearnerId, Profile, ProposerId, Slot, TroubleKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -132,7 +132,13 @@ impl Member<'_> {
     async fn explain(&self, error: Error) -> Error {
         let Some(Failure::Data(why)) = error.downcast_ref() else { return error };
         let home = self.saved.lock().await.clone();
-        if error.is::<LostVote>() || why.starts_with(DISPLACED) || home.record.stage == Stage::Outdated {
+        if why.starts_with(DISPLACED) {
+            return Failure::data(format!(
+                "{why}. A start with an empty directory needs `etcdctl member add` first"
+            ))
+            .into();
+        }
+        if error.is::<LostVote>() || home.record.stage == Stage::Outdated {
             return error;
         }
         // A removed member's roles may end before it has seen the new list.
@@ -159,6 +165,24 @@ impl Member<'_> {
             None => loss::is_empty(own),
         };
         Err(Failure::data(why).into())
+    }
+
+    /// A voter that isn't at its listed URL votes only over connections from before, and only for
+    /// peers that remember where it was. So the cluster can't rely on it.
+    async fn check_address(&self) {
+        let Some(own) = self.registry.own() else { return };
+        let [(acceptor, listed), ..] = own.roles();
+        let is_elsewhere = own.separate.is_none()
+            && !self.config.peer_urls.contains(&own.peer_urls[0])
+            && !self.registry.list().is_sole_voter(own.number)
+            && !self.registry.answers_at(&listed).await;
+        let trouble = is_elsewhere.then(|| {
+            TroubleKind::Unreliable.because(format!(
+                "it doesn't answer at its listed URL {}: restart it there, or correct that with `etcdctl member update`",
+                own.peer_urls[0]
+            ))
+        });
+        self.own_roles.probes.set_noticed(acceptor, trouble);
     }
 
     async fn serve(&self) -> Result<Infallible> {
@@ -273,6 +297,7 @@ impl Member<'_> {
                 warn!("cannot record the members, and keeps trying: {error:#}");
             }
             is_saved = saved.is_ok();
+            self.check_address().await;
             if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
             }
@@ -387,7 +412,7 @@ impl Member<'_> {
         }
     }
 
-    /// Waits until there is a leader, a read succeeds, and the cluster can rely on this member. Sets
+    /// Waits for a leader and a read, and until the cluster can rely on this member. Sets
     /// a quota that has changed.
     async fn wait_until_served(&self, client: &Client) {
         let mut waiting = Waiting::begin();

@@ -42,7 +42,8 @@ pub(super) async fn until_outdated(mut calls: Calls<'_>, registry: &Registry) {
 pub(super) fn outdated(record: &Record) -> anyhow::Error {
     let text = format!(
         "S12: this data directory is from before its cluster has grown, and would be a second cluster. Check its mount, and give the member its newest \
-         directory back, or {}. If all other members are gone for good, --force-new-cluster goes on from this one",
+         directory back, or {}. If all other members are gone for good, --force-new-cluster goes on from this one; if the last start \
+         had that flag too, start once without it",
         how_to_replace(record.own())
     );
     Failure::data(text).into()

@@ -186,7 +186,7 @@ impl Registry {
         self.lock_addresses().extend(places.iter().cloned());
     }
 
-    /// Whether the network leads to this cluster at `address`. Unlike [`Registry::ask`], it takes no
+    /// Whether this cluster answers at `address`. Unlike [`Registry::ask`], it takes no
     /// shortcut to this process's own roles.
     pub(crate) async fn answers_at(&self, address: &str) -> bool {
         let reply =

@@ -115,3 +115,19 @@ fn a_founder_is_alive_while_it_waits() {
         until("readiness", async || page(&probes, "/readyz").await.0 == 200).await;
     });
 }
+
+#[test]
+fn a_member_that_is_not_at_its_listed_url_is_not_healthy() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        let id = all[0].id_of(&all[1]).await["ID"].take();
+        for (port, is_healthy) in [("2390", false), ("2380", true)] {
+            all[0]
+                .insist("update", json!({"ID": id, "peerURLs": [all[1].peer_url().replace("2380", port)]}))
+                .await;
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(all[1].is_healthy().await, is_healthy);
+        }
+    });
+}

@@ -123,6 +123,10 @@ impl Etcd {
         self.running.borrow().as_ref()?.end.borrow().clone()
     }
 
+    pub(super) async fn terminate(&self) {
+        self.running.take().unwrap().terminate().await;
+    }
+
     pub(super) async fn ended(&self) -> String {
         self.running.take().unwrap().ended().await
     }

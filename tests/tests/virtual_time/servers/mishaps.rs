@@ -84,6 +84,11 @@ async fn believe(members: &[&Etcd]) -> bool {
         "all were healthy, but {} was needed: {answer}",
         members[index].name
     );
+    // A start waits for space in real time.
+    let faults = members[index].acceptor_directory().with_extension("harsh");
+    if faults.exists() {
+        fs::write(faults, "").unwrap();
+    }
     members[index].restart("");
     members[index].ready().await;
     true
@@ -135,10 +140,29 @@ async fn swap_directory(mishap: Mishap, members: &[&Etcd]) {
     }
 }
 
+/// It may go on voting, in the space of its old segments.
 async fn fill_disk(members: &[&Etcd]) {
+    let faults = members[0].acceptor_directory().with_extension("harsh");
+    fs::write(&faults, "").unwrap();
+    members[0].restart("");
+    members[0].ready().await;
+    fs::write(&faults, "full").unwrap();
+    for _ in 0..below(20) {
+        members[1].put("probe", &"x".repeat(20_000)).await;
+    }
+    believe(members).await;
+    fs::write(&faults, "").unwrap();
+    // Names that aren't synced must be gone before the directory is opened without the hook.
+    members[0].terminate().await;
+    fs::remove_file(faults).unwrap();
+    members[0].restart("");
+}
+
+async fn start_on_full_disk(members: &[&Etcd]) {
     let victim = members[0];
     let faults = victim.acceptor_directory().with_extension("harsh");
-    victim.kill();
+    sleep(3 * SECOND).await;
+    victim.terminate().await;
     fs::write(&faults, "full").unwrap();
     // Otherwise it would go on voting, in the space of its old segments.
     victim.segment_bytes.set(16 * SEGMENT_BYTES);
@@ -151,7 +175,7 @@ async fn fill_disk(members: &[&Etcd]) {
     );
     assert_eq!(page(&victim.address(), "/livez").await.0, 200);
     fs::remove_file(faults).unwrap();
-    victim.segment_bytes.set(SEGMENT_BYTES);
+    until("its health", async || victim.is_healthy().await).await;
 }
 
 /// Plays a mishap and its remedy. Afterwards the same hosts are members, with the same keys.
@@ -208,7 +232,11 @@ fn a_member_with_a_wrong_directory_exits() {
 
 #[test]
 fn a_member_with_a_full_disk_is_not_healthy() {
-    play(&[Full]);
+    for_several_seeds(1, async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        start_on_full_disk(&all.each_ref()).await;
+    });
 }
 
 #[test]
