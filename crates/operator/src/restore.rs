@@ -245,7 +245,14 @@ pub async fn load(
         let old = options.replaces.or(origin.cluster_id).filter(|_| wanted.is_recovery);
         let earlier = match &options.reported_predecessors {
             Some((checksum, reported)) if *checksum == wanted.checksum && wanted.is_recovery => reported,
-            Some(_) | None => &options.predecessors,
+            Some(_) | None => {
+                if origin.is_rescued && !options.is_recovery {
+                    report(
+                        "warning: this file's .report isn't beside it, so members that an earlier recovery has dropped won't stop by themselves",
+                    );
+                }
+                &options.predecessors
+            }
         };
         formation::form_if_new(client.cluster(), settings, &wanted, old, earlier, &mut report).await?;
     }

@@ -400,7 +400,7 @@ pub fn read_predecessors(backup: &Path) -> Option<(u64, Predecessors)> {
     let text = std::fs::read_to_string(report_path(backup)).ok()?;
     let mut lines = text.lines();
     let checksum = u64::from_str_radix(lines.next()?.rsplit(' ').next()?, 16).ok()?;
-    Some((checksum, Predecessors::parse(lines.next()?.strip_prefix("follows ")?)))
+    Some((checksum, Predecessors::parse(lines.next()?.strip_prefix("follows ").unwrap_or_default())))
 }
 
 /// The old cluster and the lines about the result, if a recovery has saved this backup.

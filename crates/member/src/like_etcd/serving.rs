@@ -168,17 +168,24 @@ impl Member<'_> {
     }
 
     /// A voter that isn't at its listed URL votes only over connections from before, and only for
-    /// peers that remember where it was. So the cluster can't rely on it.
-    async fn check_address(&self) {
+    /// peers that remember where it was. So the cluster can't rely on it. `confirmed` is the
+    /// address at which it has found itself.
+    async fn check_address(&self, confirmed: &mut String) {
         let Some(own) = self.registry.own() else { return };
         let [(acceptor, listed), ..] = own.roles();
-        let is_elsewhere = own.separate.is_none()
-            && !self.config.peer_urls.contains(&own.peer_urls[0])
-            && !self.registry.list().is_sole_voter(own.number)
-            && !self.registry.answers_at(&listed).await;
+        let mut is_elsewhere =
+            own.separate.is_none() && *confirmed != listed && !self.registry.list().is_sole_voter(own.number);
+        if is_elsewhere && self.registry.answers_at(&listed).await {
+            *confirmed = listed;
+            is_elsewhere = false;
+        }
+        // Behind a NAT, only the others may reach the URL that it advertises.
+        if is_elsewhere && self.config.peer_urls.contains(&own.peer_urls[0]) {
+            is_elsewhere = self.registry.is_missed(acceptor).await;
+        }
         let trouble = is_elsewhere.then(|| {
             TroubleKind::Unreliable.because(format!(
-                "it doesn't answer at its listed URL {}: restart it there, or correct that with `etcdctl member update`",
+                "it doesn't answer at its listed URL {}: restart it with --listen-peer-urls for that, or run `etcdctl member update`",
                 own.peer_urls[0]
             ))
         });
@@ -265,6 +272,7 @@ impl Member<'_> {
         let mut roster = changes.borrow().roster;
         let mut installed = (self.roles.security.clone(), Instant::now());
         let mut is_saved = true;
+        let mut confirmed = String::new();
         loop {
             let known = changes.borrow_and_update().clone();
             let number = self.roles.home.record.number;
@@ -297,7 +305,7 @@ impl Member<'_> {
                 warn!("cannot record the members, and keeps trying: {error:#}");
             }
             is_saved = saved.is_ok();
-            self.check_address().await;
+            self.check_address(&mut confirmed).await;
             if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
             }

@@ -17,7 +17,7 @@ use synod_link::{Affiliation, host};
 use synod_operator::rpc;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters, Symptom};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -227,6 +227,18 @@ impl Registry {
         proposers.retain(|(node, _)| matches!(node, NodeId::Proposer(_)));
         let replies: FuturesUnordered<_> = proposers.into_iter().map(leads).collect();
         replies.any(std::future::ready).await
+    }
+
+    /// Whether a proposer says that it doesn't reach `acceptor`.
+    pub(crate) async fn is_missed(&self, acceptor: NodeId) -> bool {
+        let misses = |(node, address): (NodeId, String)| async move {
+            let report = async {
+                rpc::connect(&self.with_node(node, &address), node, REPLY_TIMEOUT).await?.health().await
+            };
+            matches!(report.await, Ok(Some(report)) if report.symptoms.contains(&Symptom::Unreachable(acceptor)))
+        };
+        let proposers = self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)));
+        FuturesUnordered::from_iter(proposers.map(misses)).any(std::future::ready).await
     }
 
     /// Whether a quorum read finds no change that was confirmed, and that this member lacks. That

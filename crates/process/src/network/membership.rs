@@ -113,15 +113,11 @@ impl Membership {
     /// the file's after a move, the roster's during a move or after all hosts got new addresses.
     pub(super) fn addresses(&self, file: &Cluster, node: NodeId) -> Vec<String> {
         let in_force = self.rosters.now.addresses.get(&node).map(String::as_str);
-        let current = [
-            file.address(node),
-            self.cluster.address(node),
-            in_force,
-            self.expected.get(&node).map(String::as_str),
-        ];
+        let current = [file.address(node), self.cluster.address(node), in_force];
+        let expected = self.expected.get(&node).map(String::as_str);
         let former = self.former_addresses.get(&node).into_iter().flatten().map(String::as_str);
         let mut addresses = Vec::new();
-        for address in current.into_iter().flatten().chain(former) {
+        for address in current.into_iter().flatten().chain(expected).chain(former) {
             if !addresses.iter().any(|known| known == address) {
                 addresses.push(address.to_string());
             }

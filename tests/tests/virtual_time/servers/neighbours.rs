@@ -385,6 +385,11 @@ impl World {
         self.members.keys().for_each(|host| self.pool.kill(*host));
         let mut new = self.members[&survivor].clone();
         if self.pool.kind == Kind::LikeEtcd {
+            if self.who != PRODUCTION {
+                // The flag counts again only after a start without it.
+                self.pool.start(&new);
+                sleep(BRIEF).await;
+            }
             self.pool.start(&Unit { start: Start::Forced, ..new.clone() });
         } else {
             let rescue = synod_recovery::examine(&self.file(), &[new.directory], false).await.unwrap();
