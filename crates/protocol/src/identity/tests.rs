@@ -117,6 +117,12 @@ fn s13_a_caller_leaves_its_cluster_only_for_its_name_at_most_of_its_addresses() 
             "S13: {scene:?}"
         );
     }
+    // Its hosts have got new addresses, and another cluster the old ones.
+    let mut renumbered = sightings(&[(2, "a", "123", "123")]);
+    for (host, address) in [("1", "4"), ("2", "5")] {
+        roles(host).into_iter().for_each(|node| renumbered.record(node, address, Some(own.clone())));
+    }
+    assert_eq!(renumbered.replacement_of(&own, &own.addresses()), None, "S13: it still serves");
 }
 
 #[test]
