@@ -102,6 +102,8 @@ fn a_forced_start_reports_what_the_member_has_served_and_its_disks_lack() {
         let leader = leader(&all).await;
         let member = all.iter().find(|it| it.name != leader.name).unwrap();
         member.host.change_route(&leader.host, |route| route.is_cut = true);
+        leader.host.change_route(&member.host, |route| route.is_cut = true);
+        sleep(3 * SECOND).await;
         member.put("a", "served").await;
         sleep(2 * SECOND).await;
         all.iter().for_each(|member| member.kill());
