@@ -41,7 +41,12 @@ fn in_virtual_time(test: impl AsyncFnOnce() + Send + 'static) {
             test().await;
         });
     };
-    std::thread::Builder::new().stack_size(16 << 20).spawn(run).unwrap().join().unwrap();
+    std::thread::Builder::new()
+        .stack_size(16 << 20)
+        .spawn(run)
+        .unwrap()
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
 fn take_image() {

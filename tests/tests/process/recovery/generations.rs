@@ -54,7 +54,9 @@ async fn a_loading_cluster_shows_nothing_and_either_command_finishes_it_with_the
         says(&synod(&daemons, "backup half.backup", 1).await, &["isn't complete"]);
         says(&synod(&daemons, "admin limit", 0).await, &["of 30 bytes"]);
         let status = Gateway::start(&daemons.file).ask("maintenance/status", json!({})).await;
-        assert_eq!(status["errors"], json!([Refusal::Restoring.to_string()]), "{status}");
+        let errors = status["errors"].as_array().unwrap();
+        assert_eq!((errors.len(), &errors[0]), (2, &json!(Refusal::Restoring.to_string())), "{status}");
+        assert!(errors[1].to_string().contains("alarm:NOSPACE"), "{status}");
 
         synod(&daemons, "admin limit --total-bytes off", 0).await;
         synod(&daemons, "restore monday.backup", 0).await;
