@@ -140,7 +140,7 @@ impl Condition {
     /// A line for each trouble that `counts`.
     pub(crate) fn reasons(&self, counts: impl Fn(NodeId, TroubleKind) -> bool) -> Vec<String> {
         let counted = self.troubles.iter().filter(|(node, trouble)| counts(*node, trouble.kind));
-        counted.map(|(node, trouble)| format!("{node} isn't ready: {}", trouble.reason)).collect()
+        counted.map(|(node, trouble)| describe(*node, &trouble.reason)).collect()
     }
 
     /// Why the cluster can't rely on this server, apart from alarms. It relies on no role that
@@ -152,8 +152,17 @@ impl Condition {
         })
     }
 
-    /// Whether it has neither a defect nor an alarm.
-    pub(crate) fn is_healthy(&self) -> bool {
-        self.defects().is_empty() && !self.has(NoSpace) && !self.has(Corrupt)
+    /// Whether `node` has no trouble at all.
+    pub(crate) fn is_healthy(&self, node: NodeId) -> bool {
+        self.troubles.iter().all(|(troubled, _)| *troubled != node)
+    }
+}
+
+/// A reason as a sentence that names its role once.
+pub(crate) fn describe(node: NodeId, reason: &str) -> String {
+    if reason.starts_with(&node.to_string()) {
+        reason.into()
+    } else {
+        format!("{node} isn't ready: {reason}")
     }
 }

@@ -12,7 +12,7 @@ use synod_protocol::{NodeId, ProposerId, Trouble, TroubleKind};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Duration, Instant, timeout};
 
-use crate::condition::{Condition, RoleReport};
+use crate::condition::{Condition, RoleReport, describe};
 use crate::data_dir::open::disk_waits;
 use crate::inbox::{Chore, InboxHandle};
 use crate::metrics;
@@ -127,20 +127,20 @@ impl Probes {
         let (snapshots, condition, gateway) = tokio::join!(snapshots, self.condition(), gateway);
         let mut page = MetricsPage::default();
         page.process(self.started.elapsed());
-        page.gauge(
-            "synod_healthy",
-            "Whether the cluster can rely on all roles of this process, and they raise no alarm",
-        )
-        .value(condition.is_healthy().into());
         for (role, snapshot) in self.roles.iter().zip(snapshots) {
             if !self.is_server {
-                let snapshot = snapshot.map_err(|why| format!("{} isn't ready: {why}", role.node()))?;
+                let snapshot = snapshot.map_err(|why| describe(role.node(), &why))?;
                 page.merge(metrics::render(&snapshot), None);
                 continue;
             }
             let mut part = snapshot.as_ref().map(metrics::render).unwrap_or_default();
             part.gauge("synod_role_up", "Whether this role of a server runs and answers")
                 .value(snapshot.is_ok().into());
+            part.gauge(
+                "synod_healthy",
+                "Whether the cluster can rely on this role of a server, and it raises no alarm",
+            )
+            .value(condition.is_healthy(role.node()).into());
             page.merge(part, Some(&role.node().to_string()));
         }
         page.merge(gateway.unwrap_or_default(), None);

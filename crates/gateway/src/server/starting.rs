@@ -97,11 +97,9 @@ fn respond(uri: &Uri, why: &str) -> Response<Body> {
         "readyz" => {
             text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("[-]roles failed: {why}\n"))
         }
-        "metrics" => text_response(
-            StatusCode::OK,
-            MetricsPage::CONTENT_TYPE,
-            "etcd_server_has_leader 0\nsynod_healthy 0\n".into(),
-        ),
+        "metrics" => {
+            text_response(StatusCode::OK, MetricsPage::CONTENT_TYPE, "etcd_server_has_leader 0\n".into())
+        }
         _ => not_found(),
     }
 }

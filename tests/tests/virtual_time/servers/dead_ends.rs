@@ -99,6 +99,8 @@ fn a_forced_start_reports_what_the_member_has_served_and_its_disks_lack() {
     for_seeds(async || {
         let all = hosts::<3>();
         found(&all, "").await;
+        all[0].put("a", "earlier").await;
+        sleep(SECOND).await;
         let leader = leader(&all).await;
         let member = all.iter().find(|it| it.name != leader.name).unwrap();
         member.host.change_route(&leader.host, |route| route.is_cut = true);
