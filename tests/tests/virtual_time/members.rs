@@ -150,7 +150,7 @@ fn a_client_with_an_outdated_file_learns_the_members_before_it_needs_them() {
     for_seeds(async || {
         let mut daemons = Daemons::formed("outdated-client", (1, 1, 1)).await;
         let file = daemons.cluster.clone();
-        let earlier = synod_operator::membership::current_cluster(&file).await;
+        let earlier = membership::current_cluster(&file).await;
         let replace = vec![(AcceptorId(1), Some(daemons.start_new(AcceptorId(2))))];
         let add = vec![daemons.start_new(ProposerId(2)), daemons.start_new(LearnerId(2))];
         daemons.change(&Edit { replace, add, ..Edit::default() }).await;
