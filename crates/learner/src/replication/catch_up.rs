@@ -49,6 +49,8 @@ struct Timeouts {
     doublings: u32,
     /// The source that timed out last. Its reply may have begun to arrive since.
     overdue: Option<NodeId>,
+    /// The timeout before any doubling, when the timer was set.
+    base_ms: u64,
 }
 
 impl PartialEq for Timeouts {
@@ -92,15 +94,17 @@ impl CatchUp {
         self.floors.clear();
     }
 
-    /// `next` is missing: sets the timer, if it isn't set.
+    /// `next` is missing: sets the timer, if it isn't set. It is set anew if the round trips have
+    /// shrunk much: a pause of either side looks like a round trip of seconds.
     pub(super) fn ensure_timer(&mut self, next: Slot, config: &Config, effects: &mut Out) {
-        if self.timer_slot.is_none() {
+        if self.timer_slot.is_none() || self.timeouts.base_ms > 4 * config.tuning.times.catch_up_ms {
             self.set_timer(next, 0, config, effects);
         }
     }
 
     fn set_timer(&mut self, next: Slot, doublings: u32, config: &Config, effects: &mut Out) {
         self.timer_slot = Some(next);
+        self.timeouts.base_ms = config.tuning.times.catch_up_ms;
         effects.set_timer(Timer::CatchUp, Delay::exactly(config.tuning.times.catch_up_ms << doublings));
     }
 
@@ -248,10 +252,8 @@ impl CatchUp {
             if !self.floors.is_empty() {
                 self.floors.insert(silent, Slot::ZERO);
             }
-            self.timeouts = Timeouts {
-                doublings: (self.timeouts.doublings + 1).min(MAX_DOUBLINGS),
-                overdue: Some(silent),
-            };
+            self.timeouts.doublings = (self.timeouts.doublings + 1).min(MAX_DOUBLINGS);
+            self.timeouts.overdue = Some(silent);
             self.rotate();
             return true;
         }
@@ -277,7 +279,8 @@ impl CatchUp {
     pub(super) fn on_reply(&mut self, from: NodeId, first: Slot) -> bool {
         let awaited = self.in_flight == Some((from, first));
         if awaited {
-            self.timeouts = Timeouts { doublings: self.timeouts.doublings.saturating_sub(1), overdue: None };
+            self.timeouts.doublings = self.timeouts.doublings.saturating_sub(1);
+            self.timeouts.overdue = None;
             self.in_flight = self.pipeline.as_mut().and_then(|Pipeline { ranges, .. }| {
                 ranges.pop_front();
                 Some((from, ranges.front()?.first))

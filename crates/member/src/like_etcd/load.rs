@@ -159,9 +159,16 @@ async fn recover(config: &MemberConfig, old: &Home, path: &Path) -> Result<Recor
     let paths = Vec::from_iter(
         own.roles().map(|(node, _)| old.directory_of(node)).into_iter().filter(|it| it.exists()),
     );
-    let rescue = host::spawn_blocking(move || examine(&nobody, &paths))
-        .await?
-        .context("--force-new-cluster has changed nothing")?;
+    let rescue = host::spawn_blocking(move || examine(&nobody, &paths)).await?.map_err(|error| {
+        let outcome = match error.downcast_ref() {
+            Some(synod_recovery::RecoveryError::NoState(_)) => {
+                "--force-new-cluster finds no keys here: use it on another member, or restore a snapshot. If the cluster had \
+                 none, start with an empty data directory, and only this member in --initial-cluster"
+            }
+            Some(_) | None => "--force-new-cluster has changed nothing",
+        };
+        error.context(outcome)
+    })?;
     warn!("--force-new-cluster drops the other members, which must stay stopped:\n{}", rescue.report());
     if old.record.served > rescue.last_slot() {
         error!(
