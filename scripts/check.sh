@@ -43,6 +43,10 @@ prepare_processes() {
         say "no etcd to compare the gateway with: installing it"
         install etcd-server etcd-client || say "etcd could not be installed: these tests will be skipped, or fail in CI"
     fi
+    if ! command -v openssl >/dev/null || ! command -v curl >/dev/null; then
+        say "no openssl or curl for the tests of etcd's flags and certificates: installing them"
+        install openssl curl || say "they could not be installed: these tests will be skipped, or fail in CI"
+    fi
     if ! command -v promtool >/dev/null; then
         say "no promtool to check alerts with: installing Prometheus"
         install prometheus || say "Prometheus could not be installed: these tests will be skipped, or fail in CI"

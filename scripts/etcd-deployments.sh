@@ -2,7 +2,7 @@
 # Puts Synod in etcd's place on three hosts, which are network namespaces. It changes nothing but one file named `etcd`.
 #   scripts/etcd-deployments.sh                       all of the following cases
 #   scripts/etcd-deployments.sh kubeadm kubespray     settings as these write them; the leader's host is lost under a checked load
-#   scripts/etcd-deployments.sh debian                the same, with host names and without TLS, which needs SYNOD_INSECURE
+#   scripts/etcd-deployments.sh debian                the same, with host names and without TLS
 #   scripts/etcd-deployments.sh replace               a real etcd with keys, leases, users and TLS: snapshot, restore, start
 #   scripts/etcd-deployments.sh phases                the real kubeadm's init, two joins and a reset, under an API server
 #   SERVER=target/debug/synod-server scripts/etcd-deployments.sh     with a program that is built already
@@ -327,7 +327,6 @@ ETCD_ADVERTISE_CLIENT_URLS=http://node$n:2379
 ETCD_INITIAL_CLUSTER=node1=http://node1:2380,node2=http://node2:2380,node3=http://node3:2380
 ETCD_INITIAL_CLUSTER_STATE=new
 ETCD_INITIAL_CLUSTER_TOKEN=etcd-cluster
-SYNOD_INSECURE=true
 etcd
 END
     done

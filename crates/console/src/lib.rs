@@ -111,7 +111,9 @@ fn on_write_error(error: &io::Error) {
 
 /// Log lines on standard error, with colours if that is a terminal and `NO_COLOR` isn't set.
 pub fn log_lines() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> Log> {
-    let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+    let colours = io::stderr().is_terminal()
+        && !log::is_redirected()
+        && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
     tracing_subscriber::fmt().with_writer(Log::default as fn() -> Log).with_ansi(colours)
 }
 

@@ -24,6 +24,9 @@ struct Queue {
 static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, lost: 0 });
 static CHANGED: Condvar = Condvar::new();
 static HAS_THREAD: OnceLock<bool> = OnceLock::new();
+static DESTINATION: Mutex<Option<Destination>> = Mutex::new(None);
+
+type Destination = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
 /// A writer for log lines. It takes whole lines, and never fails.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,6 +67,12 @@ pub fn detach() {
     });
 }
 
+/// Passes each line of a detached log to `destination`, and not to standard error.
+#[doc(hidden)]
+pub fn redirect(destination: Destination) {
+    *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) = Some(destination);
+}
+
 /// Waits a moment until all lines are written.
 pub fn flush() {
     drop(CHANGED.wait_timeout_while(queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
@@ -72,6 +81,10 @@ pub fn flush() {
 /// Prints a server's line to standard output, which is often its log too.
 pub fn announce(line: String) {
     let _lost = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{line}"));
+}
+
+pub(crate) fn is_redirected() -> bool {
+    DESTINATION.lock().is_ok_and(|destination| destination.is_some())
 }
 
 pub(crate) fn is_detached() -> bool {
@@ -86,7 +99,10 @@ fn write_lines() {
     loop {
         let waiting = CHANGED.wait_while(queue(), |queue| queue.lines.is_empty());
         let line = waiting.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
-        let is_written = io::stderr().write_all(&line).is_ok();
+        let is_written = match &mut *DESTINATION.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(destination) => destination(&line).is_ok(),
+            None => io::stderr().write_all(&line).is_ok(),
+        };
         let mut queue = queue();
         queue.bytes -= line.len();
         queue.lost += u64::from(!is_written);

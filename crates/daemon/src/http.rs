@@ -20,12 +20,14 @@ use synod_protocol::cluster::Protection;
 
 use crate::probes::Probes;
 
-/// Answers one request. `hosts` are names of this host beside those in the cluster file.
+/// Answers one request. `hosts` are names of this host beside those in the cluster file. A caller
+/// that `is_barred` by its server's gate gets no metrics.
 pub(crate) async fn serve(
     cluster: &Cluster,
     hosts: &[String],
     stream: ByteStream,
     address: SocketAddr,
+    is_barred: bool,
     probes: &Probes,
 ) {
     let (is_encrypted, is_open) =
@@ -36,6 +38,9 @@ pub(crate) async fn serve(
     let is_trusted = is_encrypted || is_local || is_open;
     let service = service_fn(|request| async move {
         let (code, text) = match request.uri().path() {
+            "/metrics" if is_barred => {
+                (StatusCode::FORBIDDEN, "ask at a client URL, or at --listen-metrics-urls\n".into())
+            }
             "/metrics" if is_local && is_foreign(&request, cluster, hosts) => {
                 let text = "ask for an IP address, localhost, or a name in the cluster file; to allow \
                             another name, start this process with --host-whitelist NAME\n";

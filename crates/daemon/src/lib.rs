@@ -34,6 +34,7 @@ mod embedded;
 mod event_loop;
 mod failure;
 mod flight_recorder;
+mod gate;
 mod health;
 mod help;
 mod http;
@@ -57,8 +58,12 @@ pub use condition::{Condition, RoleReport};
 pub use config::tuning_overrides;
 pub use config::{Arguments, ConfigError, LogFormat, RoleKind};
 pub use data_dir::cluster_version::CLUSTER_VERSION_FILE;
+#[doc(hidden)]
+pub use data_dir::cluster_version::read as recorded_cluster_version;
 pub use embedded::serve;
 pub use failure::Failure;
+#[doc(hidden)]
+pub use gate::{Access, Caller, Gate};
 pub use logging::READY;
 #[doc(hidden)]
 pub use probes::Probes;
@@ -68,7 +73,7 @@ pub use role_set::{RolePort, RoleSet};
 pub use service::Service;
 pub use setup::{Setup, main};
 #[doc(hidden)]
-pub use setup::{begin_server, warn_of_settings};
+pub use setup::{begin_server, inherited_umask, warn_of_settings};
 #[doc(hidden)]
 pub use synod_link::host;
 pub use synod_process::Maintenance;

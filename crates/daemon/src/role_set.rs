@@ -23,6 +23,7 @@ use tokio::time::{Duration, timeout};
 use tracing::{Instrument, error, info};
 
 use crate::failure::Failure;
+use crate::gate::Gate;
 use crate::inbox::{Chore, InboxHandle, Route};
 use crate::logging;
 use crate::probes::Probes;
@@ -136,6 +137,11 @@ impl RoleSet {
     /// Lets the hosts of this cluster's nodes connect, if certificates are external.
     pub fn admit_hosts_of(&self, cluster: Cluster) {
         self.reception.set_cluster(cluster);
+    }
+
+    /// Lets `gate` decide on callers. Call it once, before any role starts.
+    pub fn set_gate(&self, gate: Arc<dyn Gate>) {
+        self.reception.set_gate(gate);
     }
 
     /// Starts `node`, which must be one of the ports' roles. `open` loads it from `directory`, on

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use clap::{Args, FromArgMatches, Parser};
 use rustix::fs::Mode;
@@ -14,6 +14,7 @@ use synod_console::eprintln;
 use synod_journal::Directory;
 use synod_journal::io_errors::ClassifiedError;
 use synod_process::Maintenance;
+use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::cluster::{Protection, Settings};
 use synod_protocol::role::Role;
 use synod_protocol::trace::summary::Summarize;
@@ -124,10 +125,17 @@ fn start(
     result
 }
 
+static INHERITED_UMASK: OnceLock<Mode> = OnceLock::new();
+
+/// The umask from before [`begin_server`], for the files that are meant for other users too.
+pub fn inherited_umask() -> Option<u32> {
+    INHERITED_UMASK.get().map(|mask| mask.bits() as _)
+}
+
 /// Prepares a process with several roles as [`main`] does one with a single role: its files are
 /// private, it logs, and a panic ends it.
 pub fn begin_server(log: &str, format: LogFormat) -> Result<(), Failure> {
-    umask(Mode::RWXG | Mode::RWXO);
+    INHERITED_UMASK.get_or_init(|| umask(Mode::RWXG | Mode::RWXO));
     logging::start("server".into(), format, logging::filter(log)?);
     Ok(())
 }
@@ -146,7 +154,8 @@ pub fn warn_of_settings(cluster: &Cluster, settings: &Settings, unknown: &[Strin
         let variables = unknown.join(", ");
         warn!(%variables, "ignores variables that this program doesn't know; --help lists those that it does");
     }
-    if cluster.protection == Protection::Insecure {
+    // With etcd's flags, one warning covers the ports for clients too.
+    if cluster.protection == Protection::Insecure && cluster.name != LIKE_ETCD {
         warn!("--insecure: {INSECURE}");
     }
 }

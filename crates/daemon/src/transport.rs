@@ -18,7 +18,6 @@ use synod_link::host;
 use synod_link::{Link, Outbox, PendingLink, with_timeout};
 use synod_process::{ConnectionId, HostCommand, HostEvent, RateLimitedCounter};
 use synod_protocol::message::Message;
-use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::{Greeting, Hello};
 use synod_protocol::wire::Payload;
 use synod_protocol::{Cluster, ClusterVersion, Control, Introduction, NodeId};
@@ -169,9 +168,11 @@ impl<M: Payload + Send + 'static> Transport<M> {
     }
 
     /// Begins to read a connection.
-    fn start_reading(&mut self, connection: ConnectionId, Link { hello, user, reader, outbox }: Link) {
-        let (from, user, budget_bytes) =
-            ((hello.from, connection), user.map(Actor::User), self.cluster.tuning.inbound_bytes);
+    fn start_reading(&mut self, connection: ConnectionId, link: Link) {
+        let user = link.actor();
+        let Link { hello, reader, outbox, .. } = link;
+        let from = (hello.from, connection);
+        let budget_bytes = self.cluster.tuning.inbound_bytes;
         let protocol = reader.protocol();
         let _reader =
             AbortOnDrop::spawn(connection::read(from, user, reader, budget_bytes, self.inputs.clone()));

@@ -78,7 +78,12 @@ impl CallContext {
         let auth_failed = || EtcdError::invalid("authentication failed, invalid user ID or password");
         let stored = rights.users.get(&name).and_then(|user| user.password.clone());
         let verify = password::verify(password.clone(), stored.clone());
-        if !self.logins.rate_limiter().check_password(&self.limiter, &name, verify).await? {
+        if !self
+            .logins
+            .rate_limiter()
+            .check_password(&self.limiter, &name, (&password, &stored), verify)
+            .await?
+        {
             return Err(auth_failed());
         }
         self.logins.bcrypt_cache().record(&name, stored, password).await;

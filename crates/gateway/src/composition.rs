@@ -13,6 +13,7 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::Settings;
 
 use crate::membership::entry_of;
+use crate::server::rules::PortPlan;
 use crate::server::{ListenConfig, Server};
 
 /// What a server runs.
@@ -56,16 +57,16 @@ struct OnePort {
 
 impl ClientPorts for OnePort {
     fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
-        Box::pin(open(vec![ListenConfig::new(&beside.cluster, &self.address)], &self.settings, beside))
+        Box::pin(open(vec![ListenConfig::new(&beside.cluster, &self.address).into()], &self.settings, beside))
     }
 }
 
 pub(crate) async fn open(
-    ports: Vec<ListenConfig>,
+    ports: Vec<PortPlan>,
     settings: &crate::settings::Settings,
     beside: Beside,
 ) -> Result<Box<dyn Gateway>> {
-    let all = Vec::from_iter(ports.iter().map(|port| port.address.as_str())).join(", ");
+    let all = Vec::from_iter(ports.iter().map(|port| port.config.address.as_str())).join(", ");
     let server =
         Server::bind_beside(&beside.cluster, ports, settings.clone(), Some(beside.probes), beside.registry)
             .await;

@@ -13,7 +13,8 @@ use synod_console::{eprintln, log, println};
 use synod_link::check_gateway_credentials;
 use synod_member::gateway::{Beside, ClientPorts, Gateway};
 use synod_member::like_etcd::certificates::{self, CLIENT_TLS_DIR};
-use synod_member::like_etcd::flags::{Flags, SUPPORTED};
+pub use synod_member::like_etcd::flag_table;
+use synod_member::like_etcd::flags::Flags;
 use synod_member::like_etcd::{self as member, Removed};
 use synod_protocol::Cluster;
 use tokio::sync::Mutex;
@@ -36,9 +37,10 @@ impl MemberConfig {
     /// # Errors
     /// If one is wrong, or can't be obeyed and mustn't be ignored.
     pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
-        let member = member::MemberConfig::read(arguments, variables)?;
+        let mut member = member::MemberConfig::read(arguments, variables)?;
+        member.warnings.extend(ports::rules(&member.flags).1);
         let ports = ports::ports(&member.flags, &Cluster::example((1, 1, 1), ""), Path::new(""))?;
-        if ports.iter().any(|port| port.cluster.gateway_tls.is_some()) {
+        if ports.iter().any(|port| port.config.cluster.gateway_tls.is_some()) {
             certificates::for_clients(&member.flags)?;
         }
         Ok(MemberConfig { gateway: ports::settings(&member.flags)?, member })
@@ -61,8 +63,8 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     }
     if has("help") || has("h") {
         println!(
-            "Starts Synod in the place of an etcd. It obeys these flags:\n  --{}",
-            SUPPORTED.replace(' ', "\n  --")
+            "Starts Synod in etcd's place, with etcd's flags, ETCD_ variables or file.\n{}",
+            flag_table::as_help()
         );
         return ExitCode::SUCCESS;
     }
@@ -70,7 +72,7 @@ pub fn main(name: &str, arguments: &[String]) -> ExitCode {
     run_program(name, async {
         let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-        let config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
+        let mut config = MemberConfig::read(arguments, &variables).context("nothing was started")?;
         config.member.begin_logging(&variables)?;
         match run(config, stop_request(false)?).await {
             // As with etcd, that is no failure, so its units don't restart the member.
@@ -109,14 +111,14 @@ impl ClientPorts for FlagPorts {
             let (keys, probes) = &mut *self.starting.lock().await;
             *keys = home.join(CLIENT_TLS_DIR);
             let ports = ports::ports(&self.flags, &Cluster::example((1, 1, 1), ""), keys)?;
-            if let Some(port) = ports.iter().find(|port| port.cluster.gateway_tls.is_some()) {
+            if let Some(port) = ports.iter().find(|port| port.config.cluster.gateway_tls.is_some()) {
                 certificates::install_for_clients(&self.flags, keys)?;
-                check_gateway_credentials(&port.cluster)
+                check_gateway_credentials(&port.config.cluster)
                     .context("the certificates for clients can't be used")?;
             }
             probes.close().await;
-            for port in ports.into_iter().filter(|port| port.only_health) {
-                let context = format!("cannot listen for probes at {}", port.address);
+            for port in ports.into_iter().filter(|port| port.config.only_health) {
+                let context = format!("cannot listen for probes at {}", port.config.address);
                 probes.listen(port, why).await.context(context)?;
             }
             Ok(())

@@ -4,11 +4,13 @@
 //! line in an interval, and only so many pairs do. The others are counted.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use synod_console::eprintln;
+use synod_link::LinkError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
@@ -35,6 +37,17 @@ pub(crate) struct Peer {
 impl Peer {
     pub(crate) fn new(address: IpAddr, denials: Arc<DenialLog>) -> Arc<Peer> {
         Arc::new(Peer { address: address.to_canonical(), denials, eviction: Notify::new() })
+    }
+
+    /// Logs why its TLS handshake has failed, unless it has only left, as a port check does.
+    pub(crate) fn log_refusal(&self, error: &LinkError) {
+        if matches!(error, LinkError::Io(error) if error.kind() != ErrorKind::InvalidData) {
+            return;
+        }
+        let why = error.to_string();
+        if self.denials.admit(&why, self.address).is_some() {
+            eprintln!("synod-gateway: refused a connection from {}: {why}", self.address);
+        }
     }
 
     /// Completes when the connection is to be closed.

@@ -16,6 +16,7 @@ mod json;
 mod origin;
 mod port;
 mod router;
+pub(crate) mod rules;
 pub(crate) mod starting;
 mod write_buffer;
 
@@ -43,6 +44,7 @@ use crate::membership::{Membership, scheme};
 use crate::metrics::{self, Exporter};
 use crate::server::client_pool::ClientPool;
 use crate::server::port::{Port, Socket};
+use crate::server::rules::PortPlan;
 use crate::settings::{REQUEST_TIMEOUT, Settings};
 
 /// The workers of a gateway on a virtual host. They are tasks.
@@ -86,7 +88,7 @@ impl ListenConfig {
 }
 
 /// A connection on its way to a worker.
-type Accepted = (Socket, Arc<ListenConfig>);
+type Accepted = (Socket, Arc<PortPlan>);
 
 /// The ports where etcd's clients connect, and the threads that serve them.
 #[derive(Debug)]
@@ -97,7 +99,7 @@ pub struct Server {
     pub addresses: Vec<String>,
     /// Whether one of those has TLS.
     has_tls: bool,
-    listeners: Mutex<Vec<(Port, Arc<ListenConfig>)>>,
+    listeners: Mutex<Vec<(Port, Arc<PortPlan>)>>,
     membership: Arc<Membership>,
     poller: JoinSet<()>,
     workers: Vec<mpsc::UnboundedSender<Accepted>>,
@@ -124,14 +126,14 @@ impl Server {
         ports: Vec<ListenConfig>,
         settings: Settings,
     ) -> io::Result<Server> {
-        Server::bind_beside(cluster, ports, settings, None, None).await
+        Server::bind_beside(cluster, ports.into_iter().map(Into::into).collect(), settings, None, None).await
     }
 
     /// Like [`Server::bind_with`], beside the roles that these `probes` reach, and with the member
     /// list of a cluster that was started with etcd's flags.
     pub(crate) async fn bind_beside(
         cluster: &Cluster,
-        ports: Vec<ListenConfig>,
+        ports: Vec<PortPlan>,
         mut settings: Settings,
         probes: Option<Probes>,
         registry: Option<Arc<Registry>>,
@@ -140,12 +142,12 @@ impl Server {
         file_limit::raise_limit();
         let mut listeners = Vec::new();
         for port in ports {
-            settings.host_whitelist.push(port.address.clone());
-            listeners.push((Port::bind(&port.address).await?, Arc::new(port)));
+            settings.host_whitelist.push(port.config.address.clone());
+            listeners.push((Port::bind(&port).await?, Arc::new(port)));
         }
         let (first, port) = listeners.first().ok_or_else(|| io::Error::other("no address was named"))?;
-        let announced = |listener: &Port, port: &ListenConfig| {
-            listener.bound().map_or_else(|| port.address.clone(), |bound| bound.to_string())
+        let announced = |listener: &Port, port: &PortPlan| {
+            listener.bound().map_or_else(|| port.config.address.clone(), |bound| bound.to_string())
         };
         let address = announced(first, port);
         if first.bound().is_none() && settings.advertise_client_urls.is_empty() {
@@ -153,12 +155,12 @@ impl Server {
         }
         let bound = first.bound().unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
         let membership = Arc::new(
-            Membership::new(cluster, scheme(&port.cluster), bound, settings, probes, registry).await,
+            Membership::new(cluster, scheme(&port.config.cluster), bound, settings, probes, registry).await,
         );
         let (logins, exporter) = (Arc::default(), Exporter::new(Arc::clone(&membership)));
         let (poller, workers, threads) = Default::default();
-        let open = listeners.iter().filter(|(_, port)| !port.only_health);
-        let has_tls = open.clone().any(|(_, port)| scheme(&port.cluster) == "https");
+        let open = listeners.iter().filter(|(_, port)| !port.config.only_health);
+        let has_tls = open.clone().any(|(_, port)| scheme(&port.config.cluster) == "https");
         let addresses = open.map(|(listener, port)| announced(listener, port)).collect();
         let mut server = Server {
             address,
@@ -249,7 +251,7 @@ impl Server {
         self.draining.closed().await;
     }
 
-    async fn accept(&self) -> (io::Result<Socket>, Arc<ListenConfig>) {
+    async fn accept(&self) -> (io::Result<Socket>, Arc<PortPlan>) {
         let mut listeners = self.listeners.lock().await;
         let (accepted, index, _) =
             select_all(listeners.iter_mut().map(|(listener, _)| Box::pin(listener.accept()))).await;
@@ -277,7 +279,7 @@ async fn run_worker(
     while let Some((socket, port)) = connections.recv().await {
         let (pool, exporter, stopping) = (Arc::clone(&pool), Arc::clone(&exporter), stopping.subscribe());
         host::spawn(async move {
-            if let Err(error) = connection::serve(pool, exporter, &port, socket, stopping).await {
+            if let Err(error) = connection::serve(pool, exporter, port, socket, stopping).await {
                 debug!(%error, "a connection has ended");
             }
         });

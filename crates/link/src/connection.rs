@@ -7,6 +7,7 @@
 use std::io;
 
 use futures::StreamExt;
+use synod_protocol::rights::Actor;
 use synod_protocol::trace::events::TraceMessage;
 use synod_protocol::transport::PROGRESS_INTERVAL;
 use synod_protocol::transport::handshake::Hello;
@@ -37,6 +38,12 @@ pub struct Link {
 }
 
 impl Link {
+    /// The actor to whose rights the peer is restricted, if it is.
+    #[doc(hidden)]
+    pub fn actor(&self) -> Option<Actor> {
+        if self.reader.is_anonymous { Some(Actor::Nobody) } else { self.user.clone().map(Actor::User) }
+    }
+
     /// The cluster that the peer has adopted, or to which its data belongs.
     #[doc(hidden)]
     pub fn profile(&self) -> Option<Profile> {
@@ -118,6 +125,8 @@ pub struct FrameReader {
     /// The newest protocol version that the peer supports.
     protocol: u32,
     introduction: Option<Box<Introduction>>,
+    /// Whether the peer has only the rights of a client that hasn't logged in.
+    is_anonymous: bool,
 }
 
 impl FrameReader {
@@ -135,6 +144,7 @@ impl FrameReader {
             release: Release::Same,
             protocol: wire::SUPPORTED_VERSIONS.newest,
             introduction: None,
+            is_anonymous: false,
         }
     }
 
@@ -152,6 +162,10 @@ impl FrameReader {
     #[doc(hidden)]
     pub fn introduction(&self) -> Option<&Introduction> {
         self.introduction.as_deref()
+    }
+
+    pub(crate) fn set_anonymous(&mut self) {
+        self.is_anonymous = true;
     }
 
     pub(crate) fn incoming(&self) -> &Reader {

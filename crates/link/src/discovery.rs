@@ -142,8 +142,15 @@ impl Survey {
             if !matches!(reply, Err(LinkError::NoHello(_))) {
                 silent.remove(address.as_str());
             }
-            if let Ok((_, profile @ Some(_))) = reply {
-                sightings.record(node, &address, profile);
+            if let Ok((_, Some(other))) = reply {
+                // One that may have replaced the caller's cluster can have its quorum elsewhere.
+                let may_replace =
+                    |own: Profile| own.id != other.id && other.may_be_called(Some(affiliation.name()));
+                if !affiliation.is_of_server() && affiliation.own().is_some_and(may_replace) {
+                    let members = other.rosters.now.nodes().map(|(node, address)| (*node, address.clone()));
+                    replies.extend(members.filter(|place| asked.insert(place.clone())).map(ask));
+                }
+                sightings.record(node, &address, Some(other));
             }
         }
         affiliation.conclude(&sightings, &silent);

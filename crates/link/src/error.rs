@@ -46,7 +46,9 @@ pub enum LinkError {
     #[error("{0}")]
     Keys(#[from] CredentialsError),
     /// The certificate of the caller has another name.
-    #[error("a caller says that it is {0}, and its certificate is another one's")]
+    #[error(
+        "a caller says that it is {0}, and its certificate is another one's, or doesn't name that member's host"
+    )]
     OtherName(NodeId),
 }
 

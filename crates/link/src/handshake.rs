@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use crate::connection::{FrameReader, Link};
 use crate::error::{LinkError, UnlistedHost};
+use crate::evidence::Evidence;
 use crate::local;
 use crate::outbox::Outbox;
 use crate::socket::{Detached, Socket};
 use crate::stream::{self, ByteStream, Incoming, Outgoing, Reader};
 use crate::tls::{self, Credentials, Mismatch, certified_name, credentials, gateway_credentials, holder};
 use synod_protocol::cluster::Protection;
+use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::rights::Actor;
 use synod_protocol::transport::handshake::{
     self, CallbackRequest, Greeting, HandshakeRefusal, Hello, Members, StopOrder,
@@ -43,7 +45,18 @@ pub async fn send_introduced(
     cluster: &Cluster,
     to: Option<NodeId>,
     address: &str,
+    opening: (&Greeting, Option<&Introduction>),
+) -> Result<PendingLink, LinkError> {
+    let key = if let Greeting::Hello(_) = opening.0 { cluster.member_key() } else { None };
+    send_first_frame(cluster, to, address, opening, key.map(Trailer::Key)).await
+}
+
+pub(crate) async fn send_first_frame(
+    cluster: &Cluster,
+    to: Option<NodeId>,
+    address: &str,
     (greeting, introduction): (&Greeting, Option<&Introduction>),
+    trailer: Option<Trailer>,
 ) -> Result<PendingLink, LinkError> {
     let credentials = credentials(cluster, &holder(greeting.from().ok_or(LinkError::OutOfTurn)?))?;
     let mut link = if let Some(to) = to
@@ -65,6 +78,7 @@ pub async fn send_introduced(
         (None, Some(to)) => link.outbox.push_greeting_to(to, greeting),
         (None, None) => link.outbox.push_greeting(greeting),
     }
+    trailer.inspect(|trailer| link.outbox.append_trailer(trailer));
     link.outbox.drain().await?;
     Ok(link)
 }
@@ -194,6 +208,11 @@ pub struct PendingLink {
     outbox: Outbox,
     /// The user named in the peer's certificate.
     user: Option<String>,
+    evidence: Evidence,
+    /// What has followed the peer's greeting.
+    trailer: Option<Trailer>,
+    /// What this side's reply will tell.
+    own_facts: Option<PublicFacts>,
 }
 
 /// Accepts an inbound connection to `own`. If it is encrypted, the caller has proved its id.
@@ -216,18 +235,21 @@ pub async fn accept_socket(
     let session = tls.as_ref().map(Credentials::server_session).transpose()?;
     stream.set_send_timeout()?;
     let caller = stream.peer_address()?;
+    let dialed = stream.local_address()?.ip();
     let (incoming, outgoing) = open(cluster, stream, session).await?;
-    let is_external = tls.is_some_and(|own| own.is_external());
+    let external = tls.filter(Credentials::is_external);
     if is_http || incoming.is_http() {
         let operator = ClientId(0).into();
-        if is_external && !incoming.certificate().is_some_and(|it| tls::names_host_of(&it, cluster, operator))
+        if let Some(own) = external
+            && incoming.certificate().and_then(|it| own.peers_rights(&it, cluster, operator)).is_none()
         {
             return Err(LinkError::OtherName(operator));
         }
         return Ok(Accepted::Web(tokio::io::join(incoming, outgoing)));
     }
-    let pending = PendingLink::new((incoming, outgoing));
-    let (greeting, pending) = pending.authenticate(cluster, own, caller, is_external).await?;
+    let mut pending = PendingLink::new((incoming, outgoing));
+    pending.evidence.dialed = Some(dialed);
+    let (greeting, pending) = pending.authenticate(cluster, own, caller, external).await?;
     Ok(Accepted::Greeted(greeting, Box::new(pending)))
 }
 
@@ -260,6 +282,30 @@ impl PendingLink {
         self.reader.introduction()
     }
 
+    /// What the caller has shown.
+    #[doc(hidden)]
+    pub fn evidence(&self) -> &Evidence {
+        &self.evidence
+    }
+
+    /// Leaves the caller only the rights of a client that hasn't logged in.
+    #[doc(hidden)]
+    pub fn set_anonymous(&mut self) {
+        self.reader.set_anonymous();
+    }
+
+    /// Lets [`PendingLink::reply_introduced`] tell these facts.
+    #[doc(hidden)]
+    pub fn tell(&mut self, facts: PublicFacts) {
+        self.own_facts = Some(facts);
+    }
+
+    /// What has followed the peer's greeting.
+    #[doc(hidden)]
+    pub fn trailer(&self) -> Option<&Trailer> {
+        self.trailer.as_ref()
+    }
+
     /// Like [`PendingLink::reply`], with a daemon's introduction.
     #[doc(hidden)]
     pub async fn reply_introduced(
@@ -268,6 +314,9 @@ impl PendingLink {
         introduction: &Introduction,
     ) -> Result<(), LinkError> {
         self.outbox.push_introduced(greeting, introduction);
+        if let Some(facts) = self.own_facts {
+            self.outbox.append_trailer(&Trailer::Facts(facts));
+        }
         Ok(self.outbox.drain().await?)
     }
 
@@ -284,7 +333,14 @@ impl PendingLink {
     }
 
     fn new((incoming, outgoing): (Reader, Outgoing)) -> PendingLink {
-        PendingLink { reader: FrameReader::new(incoming), outbox: Outbox::new(outgoing), user: None }
+        PendingLink {
+            evidence: Evidence { dialed: None, key: None, named: Vec::new(), socket: outgoing.socket() },
+            reader: FrameReader::new(incoming),
+            outbox: Outbox::new(outgoing),
+            user: None,
+            trailer: None,
+            own_facts: None,
+        }
     }
 
     /// Waits for the other side's greeting.
@@ -304,6 +360,10 @@ impl PendingLink {
             wire::protocol_of_greeting(&body).ok_or(WireError::NotSynod)?,
             wire::introduction_of_greeting(&body),
         );
+        self.trailer = wire::trailer_of_greeting(&body);
+        if let Some(Trailer::Key(key)) = self.trailer {
+            self.evidence.key = Some(key);
+        }
         Ok((greeting, self))
     }
 
@@ -312,21 +372,24 @@ impl PendingLink {
         cluster: &Cluster,
         own: NodeId,
         caller: SocketAddr,
-        is_external: bool,
+        external: Option<Credentials>,
     ) -> Result<(Greeting, PendingLink), LinkError> {
         let (greeting, mut pending) = self.read_greeting().await?;
-        let proves = |certificate: &_, from| {
-            if !is_external {
+        let is_external = external.is_some();
+        let mut proves = |certificate: &_, from| {
+            let Some(external) = &external else {
                 return tls::has_name(certificate, &certified_name(&holder(from), &cluster.name));
-            }
+            };
+            let named = external.peers_rights(certificate, cluster, from);
+            pending.evidence.named = named.clone().unwrap_or_default();
             // As any user may, a host that was removed or never added may ask who the members are.
-            matches!(greeting, Greeting::AskRosters { .. }) || tls::names_host_of(certificate, cluster, from)
+            named.is_some() || matches!(greeting, Greeting::AskRosters { .. })
         };
         if let Some(from) = greeting.from()
             && let Some(certificate) = pending.reader.incoming().certificate()
             && !proves(&certificate, from)
         {
-            if let NodeId::Client(_) = from
+            if let (NodeId::Client(_), false) = (from, is_external)
                 && let Some(user) = tls::user(&certificate, &cluster.name)
             {
                 pending.user = Some(user);

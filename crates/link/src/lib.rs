@@ -11,6 +11,7 @@ mod connection;
 mod discovery;
 mod dns;
 mod error;
+mod evidence;
 mod handshake;
 #[doc(hidden)]
 pub mod host;
@@ -36,6 +37,8 @@ pub use discovery::{dial, dial_member, discover_members, locate_members};
 pub use dns::connect;
 pub use error::LinkError;
 #[doc(hidden)]
+pub use evidence::Evidence;
+#[doc(hidden)]
 pub use handshake::{
     Accepted, accept_detached, accept_gateway_socket, accept_gateway_unix_socket, accept_socket,
     send_introduced,
@@ -52,16 +55,16 @@ pub use memory::MemorySocket;
 pub use outbox::Outbox;
 pub use seed::describe_cluster;
 #[doc(hidden)]
-pub use seed::{describe_cluster_observed, members_at};
+pub use seed::{describe_cluster_observed, facts_at, members_at};
 #[doc(hidden)]
 pub use socket::{Detached, Socket};
 #[doc(hidden)]
 pub use stream::{ByteStream, Reader};
 pub use stream::{Incoming, Outgoing};
+#[doc(hidden)]
+pub use tls::{ANY_AUTHORITY_FILE, ClientIdentity, ExternalCertificates};
 pub use tls::{
     CA_FILE, CredentialsError, GATEWAY, certificate_expiry, certified_name, check_gateway_credentials,
     holder, inspect, own_user, user_holder,
 };
-#[doc(hidden)]
-pub use tls::{ClientIdentity, ExternalCertificates};
 pub use traffic::{received_bytes, sent_bytes};

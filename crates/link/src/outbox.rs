@@ -132,6 +132,14 @@ impl Outbox {
         self.queue_heads(start);
     }
 
+    /// Adds a trailer to the greeting that is all of this outbox's content.
+    pub(crate) fn append_trailer(&mut self, trailer: &synod_protocol::member_key::Trailer) {
+        let start = self.heads.len();
+        assert_eq!(self.queued_bytes, start, "nothing is written before a greeting is complete");
+        wire::append_trailer(trailer, &mut self.heads, 0);
+        self.queue_heads(start);
+    }
+
     /// Adds a control message.
     pub fn push_control(&mut self, control: &Control) {
         let start = self.heads.len();

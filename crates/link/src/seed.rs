@@ -13,14 +13,15 @@ use std::time::Duration;
 
 use futures::future::select_ok;
 use synod_protocol::cluster::{Protection, tables};
+use synod_protocol::member_key::{PublicFacts, Trailer};
 use synod_protocol::message::ToClient;
-use synod_protocol::transport::handshake::{HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
+use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello, Members, UNKNOWN_LIMITS};
 use synod_protocol::{ClientId, Cluster, Control, NodeId, Profile};
 
 use crate::affiliation::Affiliation;
 use crate::connection::Received;
 use crate::error::LinkError;
-use crate::handshake::{ask_rosters, exchange_hellos, with_timeout};
+use crate::handshake::{ask_rosters, exchange_hellos, send_first_frame, with_timeout};
 use crate::tls::cluster_name;
 
 /// Asks the member at `address` for its cluster. Returns `None` if it knows no members, because the
@@ -70,6 +71,24 @@ pub async fn members_at(
 ) -> Result<Option<Members>, LinkError> {
     let (known, _) = ask_rosters(cluster, from.into(), None, address).await?;
     Ok(known.rosters.now.is_known().then_some(known))
+}
+
+/// Asks the member at `address` for its public facts, and perhaps to [look for](Trailer::LookFor)
+/// another. One of an earlier release tells none.
+pub async fn facts_at(
+    cluster: &Cluster,
+    address: &str,
+    look_for: Option<u16>,
+) -> Result<Option<PublicFacts>, LinkError> {
+    let request = Greeting::AskRosters { from: ClientId(0).into() };
+    let link =
+        send_first_frame(cluster, None, address, (&request, None), look_for.map(Trailer::LookFor)).await?;
+    let (reply, link) = link.read_greeting().await?;
+    match (reply, link.trailer()) {
+        (Greeting::Refused(refused), _) => Err(LinkError::Refused(refused)),
+        (_, Some(Trailer::Facts(facts))) => Ok(Some(facts.clone())),
+        _ => Ok(None),
+    }
 }
 
 /// A cluster with the default settings, whose members are placeholders that are never dialed.

@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
 use rustix::net::Shutdown;
@@ -150,10 +150,8 @@ impl Reader {
     /// The way in which the client of a gateway has got in.
     #[doc(hidden)]
     pub fn client_identity(&self, cluster: &Cluster) -> ClientIdentity {
-        if !self.is_encrypted() {
-            return ClientIdentity::NoCertificate;
-        }
-        ClientIdentity::of(self.certificate().as_ref(), cluster)
+        let Some(tls) = self.tls() else { return ClientIdentity::NoCertificate };
+        ClientIdentity::of(lock(tls).peer_certificates().unwrap_or_default(), cluster)
     }
 
     /// Whether the peer has chosen HTTP by ALPN.
@@ -241,6 +239,11 @@ fn poll_decrypt(
 }
 
 impl Outgoing {
+    /// The socket, without keeping it open.
+    pub(crate) fn socket(&self) -> Weak<WriteHalf> {
+        Arc::downgrade(&self.half)
+    }
+
     /// The address of this end of the connection.
     ///
     /// # Errors

@@ -39,9 +39,12 @@ mod any_member;
 mod crypto;
 mod errors;
 mod external;
+mod fields;
+mod identity;
 pub mod inspect;
 mod reload;
 mod restrictions;
+mod trust;
 
 use std::fmt;
 use std::fs;
@@ -60,18 +63,21 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use synod_protocol::cluster::{Cluster, Protection};
 use synod_protocol::ids::{ClientId, NodeId};
-use synod_protocol::rights::Actor;
 use webpki::EndEntityCert;
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
 pub(crate) use errors::{Mismatch, describe, to_io_error};
 pub use external::ExternalCertificates;
+use fields::Fields;
+pub use identity::ClientIdentity;
 use restrictions::ServerAt;
-pub(crate) use restrictions::names_host_of;
+use trust::Trust;
 
 /// The name of the file with the trusted certificate authorities.
 pub const CA_FILE: &str = "ca.pem";
+
+/// A directory with a file of this name accepts certificates of any authority. It then encrypts but
+/// doesn't authenticate, as etcd's `--peer-auto-tls` does.
+pub const ANY_AUTHORITY_FILE: &str = "any-authority";
 
 /// The holder of the certificate that gateways present to etcd's clients.
 pub const GATEWAY: &str = "gateway";
@@ -128,6 +134,7 @@ pub(crate) struct Credentials {
     expiry: Option<UnixTime>,
     /// Verifies servers by their hosts, if the certificates are external.
     by_host: Option<ServerAt>,
+    external: Option<Arc<ExternalCertificates>>,
 }
 
 /// Where credentials are read from.
@@ -202,12 +209,10 @@ fn latest(directory: &Path, holder: &str, name: Option<&str>) -> Result<Credenti
 fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Credentials, CredentialsError> {
     let refuse = CredentialsError::new;
     let own = |error: rustls::Error| refuse(file, describe(&error));
-    let mut roots = RootCertStore::empty();
-    if let Some(authority) = authority {
-        for certificate in certificates(authority)? {
-            roots.add(certificate).map_err(|error| refuse(authority, describe(&error)))?;
-        }
-    }
+    let all_algorithms = crypto::provider().map_err(|why| refuse(file, why))?;
+    let provider = crypto::fastest_of(&all_algorithms);
+    let trust = authority.map(|authority| Trust::read(authority, &provider)).transpose()?;
+    let trust = trust.map(|trust| trust.accepting_any(file.with_file_name(ANY_AUTHORITY_FILE).exists()));
     let chain = certificates(file)?;
     let key = PrivateKeyDer::from_pem_slice(
         &fs::read(file).map_err(|error| CredentialsError::unreadable(file, error))?,
@@ -219,17 +224,8 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
             format!("every user of this host can read its key; protect it (chmod 600 {})", file.display());
         return Err(refuse(file, why));
     }
-    let all_algorithms = crypto::provider().map_err(|why| refuse(file, why))?;
-    let provider = crypto::fastest_of(&all_algorithms);
-    let (roots, tls13) = (Arc::new(roots), [&TLS13]);
-    let verifier = match authority {
-        None => WebPkiClientVerifier::no_client_auth(),
-        Some(authority) => {
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|error| refuse(authority, error.to_string()))?
-        }
-    };
+    let tls13 = [&TLS13];
+    let verifier = trust.clone().map_or_else(WebPkiClientVerifier::no_client_auth, |trust| trust);
     // Report here what peers would refuse, since the error is clearer on this side.
     let is_holders = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_holders(name)) {
@@ -255,9 +251,12 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&tls13)
         .map_err(own)?
-        .with_root_certificates(roots)
+        .with_root_certificates(RootCertStore::empty())
         .with_client_auth_cert(chain, key)
         .map_err(own)?;
+    if let Some(trust) = trust {
+        client.dangerous().set_certificate_verifier(trust);
+    }
     client.resumption = Resumption::disabled();
     let source = Arc::new(Source { file: file.into(), name: name.map(Into::into) });
     Ok(Credentials {
@@ -267,6 +266,7 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         source,
         expiry,
         by_host: None,
+        external: None,
     })
 }
 
@@ -335,52 +335,8 @@ pub(crate) fn user(certificate: &CertificateDer<'_>, cluster: &str) -> Option<St
     user_under(certificate, &certified_name(&holder(ClientId(0).into()), cluster))
 }
 
-/// The way in which a client has got through a gateway's TLS handshake.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientIdentity {
-    /// The port asks for no certificate.
-    NoCertificate,
-    /// It has this cluster's `client.pem`.
-    Operator,
-    /// It has the certificate of this user of this cluster.
-    User(String),
-    /// It has a certificate of the authority in `gateway_tls`, with this common name.
-    Subject(Option<String>),
-    /// The cluster's authority has signed its certificate, but for a process or for another
-    /// cluster.
-    Foreign,
-}
-
-impl ClientIdentity {
-    /// The identity of a client with this certificate, on an encrypted connection.
-    pub(crate) fn of(certificate: Option<&CertificateDer<'_>>, cluster: &Cluster) -> ClientIdentity {
-        if let Some(user) = certificate.and_then(|certificate| user(certificate, &cluster.name)) {
-            return ClientIdentity::User(user);
-        }
-        let operator = certified_name(&holder(ClientId(0).into()), &cluster.name);
-        match (certificate, &cluster.gateway_tls) {
-            (None, Some(_)) => ClientIdentity::NoCertificate,
-            (Some(certificate), Some(_)) => ClientIdentity::Subject(common_name(certificate)),
-            (Some(certificate), None) if has_name(certificate, &operator) => ClientIdentity::Operator,
-            (_, None) => ClientIdentity::Foreign,
-        }
-    }
-
-    /// The actor that the certificate names. For a foreign one it is a user that can't exist.
-    pub(crate) fn actor(self) -> Option<Actor> {
-        match self {
-            ClientIdentity::NoCertificate | ClientIdentity::Operator | ClientIdentity::Subject(None) => None,
-            ClientIdentity::User(user) => Some(Actor::User(user)),
-            ClientIdentity::Subject(Some(user)) => Some(Actor::Login { user, since: None }),
-            ClientIdentity::Foreign => Some(Actor::User(String::new())),
-        }
-    }
-}
-
 fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    let parsed = Certificate::from_der(certificate).ok()?;
-    Some(parsed.tbs_certificate().subject().common_name().ok()??.value().into())
+    Fields::of(certificate)?.common_name
 }
 
 /// The labels that precede `name` in the certificate's DNS name.
@@ -402,7 +358,21 @@ pub(crate) fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
 impl Credentials {
     /// Whether certificates name hosts, and not processes.
     pub(crate) fn is_external(&self) -> bool {
-        self.by_host.is_some()
+        self.external.is_some()
+    }
+
+    /// Whether a verified external certificate may call as `from`. If so, returns the members to
+    /// whose hosts it owes that.
+    pub(crate) fn peers_rights(
+        &self,
+        certificate: &CertificateDer<'_>,
+        cluster: &Cluster,
+        from: NodeId,
+    ) -> Option<Vec<NodeId>> {
+        if !self.external.as_ref()?.must_name_host(certificate) {
+            return Some(Vec::new());
+        }
+        Some(restrictions::nodes_named(certificate, cluster, from)).filter(|named| !named.is_empty())
     }
 
     /// Starts a TLS session as the client, with the process that has this certified name and
@@ -442,48 +412,5 @@ impl Credentials {
         session
             .map(|session| (session.into(), self.clone()))
             .map_err(|error| io::Error::other(describe(&error)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rcgen::{CertificateParams, DnType, KeyPair};
-
-    use super::*;
-
-    /// The actor that a gateway derives from a certificate with this common name and DNS name.
-    fn actor_with(subject: &str, name: &str, is_etcds: bool) -> Option<Actor> {
-        let mut params = CertificateParams::new([name.to_string()]).unwrap();
-        params.distinguished_name = Default::default();
-        params.distinguished_name.push(DnType::CommonName, subject);
-        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let mut cluster = Cluster::parse(
-            "name = \"test\"\n[[acceptors]]\nid = 1\naddress = \"127.0.0.1:1\"\n[[proposers]]\nid = 1\naddress = \"127.0.0.1:2\"\n\
-             [[learners]]\nid = 1\naddress = \"127.0.0.1:3\"\n",
-            &[],
-        )
-        .unwrap();
-        cluster.gateway_tls = is_etcds.then(PathBuf::new);
-        ClientIdentity::of(Some(certificate.der()), &cluster).actor()
-    }
-
-    #[test]
-    fn a_common_name_is_a_user_only_where_etcds_certificates_are_trusted() {
-        let (own, etcds) = ("app.client.test.synod.internal", "example.com");
-        let app = Some(Actor::User("app".into()));
-        let ann = Some(Actor::Login { user: "ann".into(), since: None });
-        let foreign = Some(Actor::User(String::new()));
-        for (name, is_etcds, expected) in [
-            (own, false, &app),
-            (own, true, &app),
-            (etcds, false, &foreign),
-            (etcds, true, &ann),
-            ("client.test.synod.internal", false, &None),
-            ("app.client.other.synod.internal", false, &foreign),
-            ("client.other.synod.internal", false, &foreign),
-            ("a1.test.synod.internal", false, &foreign),
-        ] {
-            assert_eq!(&actor_with("ann", name, is_etcds), expected, "{name}, {is_etcds}");
-        }
     }
 }

@@ -17,11 +17,14 @@ mod decision;
 mod directory;
 mod etcd_member;
 mod files;
+pub mod flag_table;
 pub mod flags;
+mod gate;
 mod home;
 mod join;
 mod legacy;
 mod load;
+mod log_outputs;
 mod loss;
 mod own_roles;
 pub mod plan;
@@ -52,6 +55,7 @@ pub use serving::Removed;
 /// If it can't start or go on, or has been removed.
 pub fn run(config: MemberConfig, ports: Box<dyn ClientPorts>, stop: Stop) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
+        config.warn();
         let directory = DataDirectory::lock(&config)?;
         let mut start = Start { intent: Intent::of(&config)?, config, directory, ports, stop };
         loop {
@@ -123,11 +127,12 @@ impl Start {
         served.map(ControlFlow::Break)
     }
 
-    async fn resume(&mut self, home: Home) -> Result<ControlFlow<()>> {
+    async fn resume(&mut self, mut home: Home) -> Result<ControlFlow<()>> {
         let Start { config, directory, ports, stop, intent } = self;
         keep_etcd_out(&directory.member())?;
         ports.on_starting(&home.path, "it loads its data, or waits for the other members").await?;
         Box::pin(join::check_owner(config, &home)).await?;
+        Box::pin(join::update_list(config, &mut home)).await;
         let may_force =
             config.forces_new_cluster() && home.is_formed() && home.record.known.list.members.len() == 1;
         match Box::pin(serving::serve(config, &**ports, home, stop)).await {

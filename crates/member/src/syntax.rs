@@ -12,6 +12,15 @@ use synod_operator::text::excerpt;
 /// # Errors
 /// If the text is in neither form.
 pub fn interval(text: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    Ok(if time.is_zero() { Duration::from_secs(600) } else { time.max(Duration::from_millis(100)) })
+}
+
+/// Parses a duration in Go's syntax, or nanoseconds.
+///
+/// # Errors
+/// If the text is in neither form.
+pub fn duration(text: &str) -> Result<Duration, String> {
     let is_number = |character: char| character.is_ascii_digit() || character == '.';
     let (mut rest, mut ns) = (text, 0.0);
     while !rest.is_empty() {
@@ -24,7 +33,7 @@ pub fn interval(text: &str) -> Result<Duration, String> {
             _ => return Err(format!("{text:?} isn't like 500ms, 5s or 1m30s")),
         }
     }
-    Ok(Duration::from_nanos(if ns == 0.0 { 600e9 } else { ns.max(1e8) } as u64))
+    Ok(Duration::from_nanos(ns as u64))
 }
 
 /// Validates a URL, and normalizes it to `SCHEME://HOST:PORT`. `unix://PATH` and `unixs://PATH`

@@ -7,6 +7,8 @@ use tracing::warn;
 
 /// Minimum time between two log lines for one counter.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of reasons for refusals that are logged in that time.
+const MAX_REASONS: usize = 8;
 
 /// The connection errors so far, by kind.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +26,7 @@ pub struct ErrorCounters {
 impl ErrorCounters {
     /// A caller was closed without a reply.
     pub fn record_refusal(&mut self, now: Duration, why: &str) {
-        if let Some(total) = self.refused.record(now) {
+        if let Some(total) = self.refused.record_reason(now, why) {
             warn!(%why, total, "refused a caller");
         }
     }
@@ -35,6 +37,8 @@ impl ErrorCounters {
 pub struct RateLimitedCounter {
     count: u64,
     quiet_until: Duration,
+    /// The reasons that were logged in this interval.
+    reasons: Vec<String>,
 }
 
 impl RateLimitedCounter {
@@ -43,6 +47,18 @@ impl RateLimitedCounter {
         self.count += 1;
         (now >= self.quiet_until).then(|| {
             self.quiet_until = now + LOG_INTERVAL;
+            self.reasons.clear();
+            self.count
+        })
+    }
+
+    /// Like [`RateLimitedCounter::record`], but a frequent reason doesn't hide a few others.
+    /// Reasons that differ only in numbers are the same.
+    fn record_reason(&mut self, now: Duration, why: &str) -> Option<u64> {
+        self.record(now);
+        let words = String::from_iter(why.split(' ').filter(|word| !word.contains(char::is_numeric)));
+        (self.reasons.len() < MAX_REASONS && !self.reasons.contains(&words)).then(|| {
+            self.reasons.push(words);
             self.count
         })
     }
@@ -56,6 +72,15 @@ impl RateLimitedCounter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flood_of_one_reason_hides_no_other() {
+        let mut counter = RateLimitedCounter::default();
+        let mut logs = |now, why: &str| counter.record_reason(now, why).is_some();
+        assert_eq!((0..99).filter(|port| logs(Duration::ZERO, &format!("expired, at :{port}"))).count(), 1);
+        assert_eq!((1..99).filter(|n| logs(Duration::ZERO, &"x".repeat(*n))).count(), MAX_REASONS - 1);
+        assert!(logs(LOG_INTERVAL, "x"));
+    }
 
     #[test]
     fn errors_are_counted_and_their_logging_is_rate_limited() {

@@ -9,8 +9,13 @@ use std::hash::{Hash, Hasher};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
+use crate::member_key::KeySource;
+
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Attachment(pub(crate) Option<Arc<dyn Any + Send + Sync>>);
+pub(crate) struct Attachment {
+    pub(crate) affiliation: Option<Arc<dyn Any + Send + Sync>>,
+    pub(crate) key: Option<Arc<KeySource>>,
+}
 
 impl PartialEq for Attachment {
     fn eq(&self, _: &Attachment) -> bool {

@@ -38,6 +38,8 @@ pub mod ids;
 mod keys;
 mod limits;
 mod lineage;
+#[doc(hidden)]
+pub mod member_key;
 pub mod membership;
 pub mod message;
 pub mod metamorphic;

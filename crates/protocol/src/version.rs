@@ -79,7 +79,11 @@ impl ClusterVersion {
                 "roles that share an address",
                 "etcd's member commands",
             ],
-            5 => &["refusal of release 0.1.2", "keeping a lease that has other users' keys"],
+            5 => &[
+                "refusal of release 0.1.2",
+                "keeping a lease that has other users' keys",
+                "a guarded peer port with etcd's flags",
+            ],
             _ => &[],
         }
     }

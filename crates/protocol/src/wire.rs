@@ -9,6 +9,7 @@
 mod page;
 mod payload;
 mod release;
+mod trailer;
 
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
@@ -33,6 +34,8 @@ pub use payload::Payload;
 pub use release::{
     Release, SUPPORTED_VERSIONS, Versions, as_next_release, decode_message, protocol_of_greeting,
 };
+#[doc(hidden)]
+pub use trailer::{append_trailer, trailer_of_greeting};
 
 /// The body of a keepalive ping: one byte. Every message is longer.
 pub const PING: u8 = b'?';

@@ -2,6 +2,9 @@
 //! virtual time.
 
 mod certificates;
+mod chains;
+mod flags;
+mod scene;
 mod snapshots;
 
 use std::os::linux::net::SocketAddrExt;

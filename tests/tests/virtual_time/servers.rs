@@ -5,10 +5,12 @@ mod condition;
 mod dead_ends;
 mod earlier;
 mod etcds;
+mod flags;
 mod from_file;
 mod member_calls;
 mod mishaps;
 mod neighbours;
+mod peer_port;
 #[path = "../../src/restored.rs"]
 mod restored;
 

@@ -19,7 +19,7 @@ pub const CLUSTER_VERSION_FILE: &str = "cluster-version";
 const UNKNOWN: &[u8] = b"unknown\n";
 
 /// Reads the version, and refuses one that this release doesn't support.
-pub(crate) fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError> {
+pub fn read(directory: &Path) -> Result<Option<ClusterVersion>, ClassifiedError> {
     let path = directory.join(CLUSTER_VERSION_FILE);
     let bytes = match fs::read(&path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

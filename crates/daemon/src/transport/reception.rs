@@ -6,9 +6,10 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use synod_link::{Accepted, Addressee, Detached, LinkError, LocalPort, Socket, host, with_timeout};
+use synod_protocol::member_key::Trailer;
 use synod_protocol::transport::handshake::{Greeting, HandshakeRefusal, Hello};
 use synod_protocol::{Cluster, Introduction, NodeId};
 use tokio::sync::broadcast;
@@ -17,6 +18,7 @@ use tokio::time::Duration;
 use tracing::debug;
 
 use crate::data_dir::open::disk_waits;
+use crate::gate::{Access, Caller, Gate};
 use crate::http;
 use crate::inbox::{Chore, Inbound, InboxHandle};
 use crate::probes::Probes;
@@ -31,6 +33,7 @@ pub(crate) struct Reception {
     /// The names of `--host-whitelist`.
     hosts: Arc<[String]>,
     probes: Probes,
+    gate: OnceLock<Arc<dyn Gate>>,
     hellos: broadcast::Sender<(Hello, Option<Introduction>)>,
 }
 
@@ -40,8 +43,13 @@ impl Reception {
             cluster: Mutex::new(cluster.into()),
             hosts,
             probes,
+            gate: OnceLock::new(),
             hellos: broadcast::Sender::new(KEPT_HELLOS),
         })
+    }
+
+    pub(crate) fn set_gate(&self, gate: Arc<dyn Gate>) {
+        self.gate.get_or_init(|| gate);
     }
 
     pub(crate) fn is_server(&self) -> bool {
@@ -92,7 +100,7 @@ impl Reception {
             let accepted = synod_link::accept_socket(&self.cluster(), role.node(), socket).await?;
             self.deliver(role, accepted, from).await
         };
-        self.run(&roles[0], exchange).await;
+        self.run(&roles[0], from, exchange).await;
     }
 
     /// Runs the handshakes of this process's own connections to `role`.
@@ -101,9 +109,8 @@ impl Reception {
             let reception = Arc::clone(&self);
             let role = role.clone();
             host::spawn(async move {
-                reception
-                    .run(&role, reception.hand_over(&role, socket, (Ipv4Addr::LOCALHOST, 0).into()))
-                    .await;
+                let from = (Ipv4Addr::LOCALHOST, 0).into();
+                reception.run(&role, from, reception.hand_over(&role, socket, from)).await;
             });
         }
     }
@@ -144,7 +151,7 @@ impl Reception {
     ) -> Result<(), LinkError> {
         let node = role.node();
         match accepted {
-            Accepted::Greeted(greeting, caller) => {
+            Accepted::Greeted(greeting, mut caller) => {
                 if let Greeting::Hello(hello) = &greeting {
                     self.on_hello(hello, caller.introduction());
                 }
@@ -153,17 +160,49 @@ impl Reception {
                     let why = waiting.unwrap_or(HandshakeRefusal::NotServed { refused_by: node, from: node });
                     return caller.reply(&Greeting::Refused(why)).await;
                 }
+                match (self.gate.get(), &greeting) {
+                    (Some(gate), Greeting::Hello(hello)) => {
+                        let evidence = caller.evidence().clone();
+                        match gate
+                            .admit(Caller { from: hello.from, to: node, address: from.ip(), evidence })
+                            .await
+                        {
+                            Access::Full => {}
+                            Access::Anonymous => caller.set_anonymous(),
+                            Access::Refused(refusal, why) => {
+                                role.chore(Chore::Refused(format!("{} at {from}: {why}", hello.from)));
+                                return caller.reply(&Greeting::Refused(refusal)).await;
+                            }
+                        }
+                    }
+                    (Some(gate), Greeting::AskRosters { .. }) => {
+                        let look_for = if let Some(Trailer::LookFor(number)) = caller.trailer() {
+                            Some(*number)
+                        } else {
+                            None
+                        };
+                        caller.tell(gate.facts(look_for).await);
+                    }
+                    _ => {}
+                }
                 role.send(Inbound::Greeted(role.next_connection(), from, greeting.into(), caller));
             }
             Accepted::Web(stream) => {
-                http::serve(&self.cluster(), &self.hosts, stream, from, &self.probes).await
+                let dialed = stream.writer().local_address()?.ip();
+                let is_barred = self.gate.get().is_some_and(|gate| !gate.shows_metrics(from.ip(), dialed));
+                http::serve(&self.cluster(), &self.hosts, stream, from, is_barred, &self.probes).await
             }
         }
         Ok(())
     }
 
     /// Runs a handshake within its time, and lets `role` log its failure.
-    async fn run(&self, role: &InboxHandle, exchange: impl Future<Output = Result<(), LinkError>>) {
+    async fn run(
+        &self,
+        role: &InboxHandle,
+        from: SocketAddr,
+        exchange: impl Future<Output = Result<(), LinkError>>,
+    ) {
         let timeout = Duration::from_millis(self.cluster().tuning.hello_timeout_ms);
         match with_timeout(timeout, exchange).await {
             Ok(()) => {}
@@ -185,7 +224,7 @@ impl Reception {
                 error
                     .hello_of_unlisted_host()
                     .inspect(|(hello, introduction)| self.on_hello(hello, *introduction));
-                role.chore(Chore::Refused(error.to_string()));
+                role.chore(Chore::Refused(format!("{error} (from {from})")));
             }
         }
     }

@@ -2,24 +2,33 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use synod_member::like_etcd::flags::{Flags, items};
-use synod_member::like_etcd::plan::{is_https, listen_address, name, peer_urls, port};
+use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, is_https, listen_address, name, peer_urls, port};
+use synod_member::syntax::duration;
 use synod_operator::text::excerpt;
 use synod_protocol::Cluster;
-use synod_protocol::cluster::{Protection, is_loopback};
+use synod_protocol::cluster::Protection;
 
 use crate::server::ListenConfig;
-use crate::settings::{Settings, interval, socket_path};
+use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
+use crate::settings::{Settings, interval};
+
+/// gRPC's shortest time between two pings.
+const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// etcd's default for `--grpc-keepalive-timeout`.
+const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The gateway's ports. As in etcd, each URL's scheme says whether it uses the certificates in
 /// `keys`.
-pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<ListenConfig>> {
-    let is_allowed = flags.is_on("insecure");
+pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<PortPlan>> {
+    let (shared, _) = rules(flags);
+    let is_split = !flags.urls("listen-client-http-urls", "")?.is_empty();
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (flag, default) in [
-        ("listen-client-urls", "http://localhost:2379"),
+        ("listen-client-urls", DEFAULT_CLIENT_URL),
         ("listen-client-http-urls", ""),
         ("listen-metrics-urls", ""),
     ] {
@@ -29,21 +38,19 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
             if port(&address) != "0" && !seen.insert((flag, address.clone(), is_https(&raw_url))) {
                 continue;
             }
-            let is_local = is_loopback(&address) || socket_path(&address).is_some();
-            ensure!(
-                is_https(&raw_url) || is_local || only_health || is_allowed,
-                "--{flag}: others could reach {raw_url}, and nothing is encrypted: listen at 127.0.0.1, or with https; \
-                 if you trust everybody on that network, add --insecure (SYNOD_INSECURE=true)"
-            );
             let (protection, gateway_tls) = (Protection::Insecure, is_https(&raw_url).then(|| keys.into()));
-            ports.push(ListenConfig {
-                address,
-                cluster: Cluster { protection, gateway_tls, ..cluster.clone() },
-                only_health,
-            });
+            let mut rules = shared.clone();
+            rules.serves_grpc = flag == "listen-client-urls";
+            rules.serves_json &= !(is_split && rules.serves_grpc);
+            if only_health || is_https(&raw_url) {
+                rules.only_hosts.clear();
+            }
+            let cluster = Cluster { protection, gateway_tls, ..cluster.clone() };
+            ports.push(PortPlan { config: ListenConfig { address, cluster, only_health }, rules });
         }
     }
-    let is_encrypted = ports.iter().any(|port| port.cluster.gateway_tls.is_some() && !port.only_health);
+    let is_encrypted =
+        ports.iter().any(|port| port.config.cluster.gateway_tls.is_some() && !port.config.only_health);
     for flag in [
         "cert-file",
         "key-file",
@@ -61,10 +68,39 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     Ok(ports)
 }
 
+/// The rules that all ports share, and warnings about values that make no sense.
+pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
+    let mut warnings = Vec::new();
+    let mut time = |flag| {
+        duration(flags.get(flag)?).inspect_err(|why| warnings.push(format!("ignores --{flag}: {why}"))).ok()
+    };
+    let ping_interval =
+        time("grpc-keepalive-interval").map(|it| if it.is_zero() { it } else { it.max(MIN_PING_INTERVAL) });
+    let ping_timeout = time("grpc-keepalive-timeout").or(ping_interval.and(Some(DEFAULT_PING_TIMEOUT)));
+    let max_streams =
+        flags.number("max-concurrent-streams").inspect_err(|why| warnings.push(format!("ignores {why}")));
+    let max_streams = max_streams.unwrap_or_default().and_then(|max| u32::try_from(max).ok());
+    let rules = PortRules {
+        subject_counts: if flags.is_on("client-cert-auth") {
+            SubjectCounts::InGrpc
+        } else {
+            SubjectCounts::Never
+        },
+        serves_grpc: true,
+        serves_json: flags.get("enable-grpc-gateway").is_none() || flags.is_on("enable-grpc-gateway"),
+        only_hosts: flags.list("host-whitelist"),
+        origins: flags.list("cors"),
+        ping_interval: ping_interval.unwrap_or(IDLE_TIMEOUT),
+        ping_timeout: ping_timeout.unwrap_or(IDLE_TIMEOUT),
+        max_streams: max_streams.filter(|max| *max > 0).unwrap_or(u32::MAX),
+        socket_mode: synod_daemon::inherited_umask().map(|mask| 0o777 & !mask),
+    };
+    (rules, warnings)
+}
+
 pub(super) fn settings(flags: &Flags) -> Result<Settings> {
     let (defaults, flag) = (Settings::default(), "watch-progress-notify-interval");
-    let notify_interval =
-        flags.get(flag).or(flags.get(&format!("experimental-{flag}"))).map(interval).transpose();
+    let notify_interval = flags.get(flag).map(interval).transpose();
     let notify_interval = notify_interval.map_err(|error| anyhow!("--{flag}: {error}"))?;
     Ok(Settings {
         name: Some(name(flags).into()),
@@ -105,9 +141,11 @@ mod tests {
         let of = |line| ports(&read(line), &Cluster::example((1, 1, 1), ""), Path::new("keys"));
         let twice =
             of("--listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 --client-cert-auth=false");
-        assert_eq!(Vec::from_iter(twice.unwrap().into_iter().map(|port| port.address)), ["127.0.0.1:22379"]);
+        assert_eq!(
+            Vec::from_iter(twice.unwrap().into_iter().map(|port| port.config.address)),
+            ["127.0.0.1:22379"]
+        );
         for (line, words) in [
-            ("--listen-client-urls https://localhost:1,http://0.0.0.0:2379", "others could reach"),
             ("--listen-client-urls tcp://127.0.0.1:2379", "isn't like http://"),
             ("--client-crl-file x", "protects nothing"),
             ("--client-cert-auth", "protects nothing"),

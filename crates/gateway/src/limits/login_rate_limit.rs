@@ -1,16 +1,21 @@
 //! The rate limit on password guessing (A8).
 //!
-//! Each failed login is logged. After a few, the next attempt for that address and user is delayed,
-//! with a linear backoff, whether its password is right or not. Other addresses and other users
-//! aren't affected.
+//! Each failed login is logged. After a few, attempts for that address and user take turns, with a
+//! linear backoff, whether their passwords are right or not. Other addresses and other users aren't
+//! affected.
+//!
+//! Guesses are counted, and not requests. A password that was found wrong is refused again without
+//! a turn, so stale workers lock nobody out. And a password keeps its place in the queue when its
+//! client gives up and retries, so a right one gets its turn among guesses.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use synod_console::eprintln;
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::EtcdError;
 use crate::limits::{Caller, CallerLimiter};
@@ -18,60 +23,164 @@ use crate::util::lock;
 
 /// Consecutive failures that cause no delay.
 const FREE_FAILURES: u32 = 3;
+/// Concurrent checks while there is no delay.
+const FREE_CHECKS: usize = 2;
 /// Each further failure adds this much delay, up to [`MAX_DELAY`].
 const DELAY_STEP: Duration = Duration::from_millis(100);
-const MAX_DELAY: Duration = Duration::from_secs(30);
+/// Two turns fit into the five seconds for which etcd's clients wait.
+const MAX_DELAY: Duration = Duration::from_secs(2);
 /// Failures are forgotten after this long without another.
 const FAILURE_TTL: Duration = Duration::from_secs(900);
 /// Maximum number of tracked pairs of address and user.
 const MAX_ENTRIES: usize = 4_096;
+/// Maximum number of wrong passwords, and of places, that are kept for one pair.
+const MAX_PASSWORDS: usize = 128;
 /// User names are truncated to this length for tracking and logging.
 const MAX_NAME_CHARS: usize = 128;
 
 /// The failed logins of each caller and user name.
 #[derive(Debug, Default)]
-pub(crate) struct LoginRateLimiter(Mutex<HashMap<(Caller, String), Arc<Attempts>>>);
+pub(crate) struct LoginRateLimiter {
+    entries: Mutex<HashMap<(Caller, String), Arc<Queue>>>,
+    /// Makes the digests of passwords, with a random key.
+    hasher: RandomState,
+}
+
+type Queue = watch::Sender<Attempts>;
 
 #[derive(Debug)]
 struct Attempts {
-    /// Limits concurrent attempts, so that many of them can't share one delay.
-    concurrency: Semaphore,
-    /// The number of consecutive failures, and the time of the last attempt.
-    failures: Mutex<(u32, Instant)>,
+    /// The number of consecutive failures, and the time of the last check.
+    failures: u32,
+    checked_at: Instant,
+    /// The digests of the latest wrong passwords.
+    wrong: VecDeque<u64>,
+    /// The digests of the latest unchecked passwords, each with its place.
+    places: VecDeque<(u64, u64)>,
+    last_place: u64,
+    /// The place of each attempt that waits, in order.
+    waiting: Vec<u64>,
+    running: usize,
+}
+
+fn push_bounded<T>(all: &mut VecDeque<T>, new: T) {
+    if all.len() == MAX_PASSWORDS {
+        all.pop_front();
+    }
+    all.push_back(new);
 }
 
 impl Attempts {
-    fn failures(&self) -> (u32, Instant) {
-        let (count, last) = *lock(&self.failures);
-        (if last.elapsed() < FAILURE_TTL { count } else { 0 }, last)
+    fn failures(&self) -> u32 {
+        if self.checked_at.elapsed() < FAILURE_TTL { self.failures } else { 0 }
+    }
+
+    fn delay(&self) -> Duration {
+        (DELAY_STEP * self.failures().saturating_sub(FREE_FAILURES)).min(MAX_DELAY)
+    }
+
+    /// When the attempt at this place may begin, if nothing else must happen before.
+    fn turn_of(&self, place: u64) -> Option<Instant> {
+        let max_running = if self.delay().is_zero() { FREE_CHECKS } else { 1 };
+        (self.running < max_running && self.waiting[0] == place).then(|| self.checked_at + self.delay())
+    }
+
+    fn enqueue(&mut self, digest: u64) -> u64 {
+        self.last_place += 1;
+        let earlier = self.places.iter().position(|(known, _)| *known == digest);
+        let place =
+            earlier.and_then(|index| self.places.remove(index)).map_or(self.last_place, |(_, place)| place);
+        push_bounded(&mut self.places, (digest, place));
+        self.waiting.insert(self.waiting.partition_point(|other| *other <= place), place);
+        place
+    }
+
+    fn dequeue(&mut self, place: u64) {
+        self.waiting.remove(self.waiting.partition_point(|other| *other < place));
+    }
+
+    fn record(&mut self, digest: u64, is_correct: bool) {
+        self.failures = if is_correct { 0 } else { self.failures().saturating_add(1) };
+        self.checked_at = Instant::now();
+        if !is_correct {
+            push_bounded(&mut self.wrong, digest);
+        }
     }
 }
 
-fn delay(failures: u32) -> Duration {
-    (DELAY_STEP * failures.saturating_sub(FREE_FAILURES)).min(MAX_DELAY)
+/// One attempt. Dropping it lets the next one begin.
+struct Attempt<'a> {
+    queue: &'a Queue,
+    /// Absent once it runs.
+    place: Option<u64>,
+}
+
+impl<'a> Attempt<'a> {
+    /// Waits for the turn of a password. Returns `None` if it is known to be wrong.
+    async fn begin(queue: &'a Queue, digest: u64) -> Option<Attempt<'a>> {
+        let mut place = 0;
+        queue.send_if_modified(|attempts| {
+            place = attempts.enqueue(digest);
+            false
+        });
+        let mut attempt = Attempt { queue, place: Some(place) };
+        let mut changes = queue.subscribe();
+        while !queue.borrow().wrong.contains(&digest) {
+            let mut turn = None;
+            let has_begun = queue.send_if_modified(|attempts| {
+                turn = attempts.turn_of(place);
+                let is_due = turn.is_some_and(|at| at <= Instant::now());
+                if is_due {
+                    attempts.dequeue(place);
+                    attempts.places.retain(|(known, _)| *known != digest);
+                    attempts.running += 1;
+                }
+                is_due
+            });
+            if has_begun {
+                attempt.place = None;
+                return Some(attempt);
+            }
+            // Either way, it looks again.
+            let _ = timeout_at(turn.unwrap_or_else(|| Instant::now() + FAILURE_TTL), changes.changed()).await;
+        }
+        None
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        self.queue.send_modify(|attempts| match self.place {
+            Some(place) => attempts.dequeue(place),
+            None => attempts.running -= 1,
+        });
+    }
 }
 
 impl LoginRateLimiter {
-    /// Runs the password check `verify` once this attempt's delay has passed, and records its
-    /// result.
+    /// Runs the password check `verify` in its turn, and records its result. `compared` is the
+    /// password together with the stored hash.
     pub(crate) async fn check_password(
         &self,
         limiter: &CallerLimiter,
         user: &str,
+        compared: impl Hash,
         verify: impl Future<Output = Result<bool, EtcdError>>,
     ) -> Result<bool, EtcdError> {
+        let digest = self.hasher.hash_one(compared);
         let user: String = user.chars().take(MAX_NAME_CHARS).collect();
-        let attempts = self.attempts((limiter.caller.clone(), user.clone()));
-        let _attempt_permit = attempts.concurrency.acquire().await;
-        if let (count @ FREE_FAILURES.., last) = attempts.failures() {
-            tokio::time::sleep_until(last + delay(count)).await;
-        }
+        let queue = self.queue((limiter.caller.clone(), user.clone()));
+        let Some(_attempt) = Attempt::begin(&queue, digest).await else {
+            // Some clients retry without a pause.
+            sleep(DELAY_STEP).await;
+            return Ok(false);
+        };
         let _check_permit = limiter.password_checks.acquire().await;
         let is_correct = verify.await?;
-        let count = if is_correct { 0 } else { attempts.failures().0.saturating_add(1) };
-        *lock(&attempts.failures) = (count, Instant::now());
+        queue.send_modify(|attempts| attempts.record(digest, is_correct));
         if !is_correct && let Caller::Address(address) = limiter.caller {
-            let delay = delay(count).as_millis();
+            let count = queue.borrow().failures;
+            let delay = queue.borrow().delay().as_millis();
             eprintln!(
                 "synod-gateway: a login failed: wrong password for {user:?} from {address}, {count} in a row; the next try waits {delay} ms"
             );
@@ -79,48 +188,100 @@ impl LoginRateLimiter {
         Ok(is_correct)
     }
 
-    fn attempts(&self, key: (Caller, String)) -> Arc<Attempts> {
-        let mut entries = lock(&self.0);
+    fn queue(&self, key: (Caller, String)) -> Arc<Queue> {
+        let mut entries = lock(&self.entries);
         if entries.len() >= MAX_ENTRIES && !entries.contains_key(&key) {
             // Evict the entry with the fewest failures, so that a flood of other names can't evict
             // the one under attack.
+            let rank = |attempts: &Attempts| (attempts.failures(), attempts.checked_at);
             let victim =
-                entries.iter().min_by_key(|(_, attempts)| attempts.failures()).map(|(key, _)| key.clone());
+                entries.iter().min_by_key(|(_, queue)| rank(&queue.borrow())).map(|(key, _)| key.clone());
             entries.remove(&victim.expect("the table is full"));
         }
-        let new =
-            || Attempts { concurrency: Semaphore::new(2), failures: Mutex::new((0, Instant::now())) }.into();
-        Arc::clone(entries.entry(key).or_insert_with(new))
+        let new = || Attempts {
+            failures: 0,
+            checked_at: Instant::now(),
+            wrong: VecDeque::new(),
+            places: VecDeque::new(),
+            last_place: 0,
+            waiting: Vec::new(),
+            running: 0,
+        };
+        Arc::clone(entries.entry(key).or_insert_with(|| Queue::new(new()).into()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use futures::FutureExt;
+    use futures::future::join_all;
+    use tokio::time::timeout;
 
     use super::*;
     use crate::limits::Limiters;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a8_wrong_passwords_slow_only_their_address_and_user() {
         let (entries, rate_limiter) = (Limiters::new(&Default::default()), LoginRateLimiter::default());
         let [attacker, other] = [1, 2].map(|last| entries.of(Caller::Address([127, 0, 0, last].into())));
-        let attempts = rate_limiter.attempts((attacker.caller.clone(), "root".into()));
-        for (is_correct, failures) in [(false, 1), (false, 2), (true, 0), (false, 1)] {
-            rate_limiter.check_password(&attacker, "root", async { Ok(is_correct) }).await.unwrap();
-            assert_eq!(attempts.failures().0, failures);
+        let queue = rate_limiter.queue((attacker.caller.clone(), "root".into()));
+        for (password, failures) in [(1, 1), (2, 2), (1, 2), (0, 0), (3, 1)] {
+            let checked =
+                rate_limiter.check_password(&attacker, "root", password, async { Ok(password == 0) });
+            assert_eq!((checked.await.unwrap(), queue.borrow().failures()), (password == 0, failures));
         }
-        lock(&attempts.failures).0 = 1_000;
+        queue.send_modify(|attempts| attempts.failures = 1_000);
         (0..MAX_ENTRIES + 9)
-            .for_each(|name| drop(rate_limiter.attempts((attacker.caller.clone(), name.to_string()))));
-        assert_eq!(lock(&rate_limiter.0).len(), MAX_ENTRIES, "I14");
+            .for_each(|name| drop(rate_limiter.queue((attacker.caller.clone(), name.to_string()))));
+        assert_eq!(lock(&rate_limiter.entries).len(), MAX_ENTRIES, "I14");
         let waits = |(limiter, user)| {
-            rate_limiter.check_password(limiter, user, async { Ok(true) }).now_or_never().is_none()
+            rate_limiter.check_password(limiter, user, 0, async { Ok(true) }).now_or_never().is_none()
         };
         assert_eq!(
             [(&*attacker, "root"), (&attacker, "app"), (&other, "root")].map(waits),
             [true, false, false],
             "A8: who waits"
         );
+    }
+
+    /// Twelve workers try wrong passwords. Returns how many were checked in ten minutes, and how
+    /// many logins of 5 s the right one then takes.
+    async fn beside_workers(are_guessing: bool) -> (u32, u32) {
+        let limiter = Limiters::new(&Default::default()).of(Caller::Address([127, 0, 0, 1].into()));
+        let (rate_limiter, checks) = (LoginRateLimiter::default(), Cell::new(0));
+        let log_in = async |password: (u32, u32)| {
+            let verify = async {
+                checks.update(|count| count + 1);
+                Ok(password.0 == 0)
+            };
+            rate_limiter.check_password(&limiter, "root", password, verify).await.unwrap()
+        };
+        let work = async |worker| {
+            for guess in 0..u32::MAX {
+                assert!(!log_in((worker, guess * u32::from(are_guessing))).await);
+            }
+        };
+        let right = async {
+            sleep(Duration::from_secs(600)).await;
+            let (checked, mut logins) = (checks.get(), 1);
+            while logins < 100 && timeout(Duration::from_secs(5), log_in((0, 0))).await.is_err() {
+                logins += 1;
+            }
+            (checked, logins)
+        };
+        tokio::select! {
+            biased;
+            counts = right => counts,
+            _ = join_all((1..=12).map(work)) => unreachable!(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a8_guessing_is_slow_and_the_right_password_gets_its_turn() {
+        assert_eq!(beside_workers(false).await, (12, 1));
+        let (checked, logins) = beside_workers(true).await;
+        assert!(checked < 320 && logins <= 6, "{checked}, {logins}");
     }
 }

@@ -10,6 +10,7 @@ use tonic::body::Body;
 
 use crate::limits::{Caller, Limiters};
 use crate::server::http2;
+use crate::server::rules::PortRules;
 use crate::server::write_buffer::write_batched;
 
 /// Serves one connection, and passes each call straight to `handle`.
@@ -19,12 +20,13 @@ pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     socket.set_nodelay(true)?;
     let tuning = Tuning::default();
+    let rules = PortRules::default();
     let limiter = Limiters::new(&tuning).of(Caller::Address(socket.peer_addr()?.ip()));
     let (_never_stops, stopping) = watch::channel(());
     let (reader, writer) = socket.into_split();
     let served = write_batched(writer, |buffer| {
         let stream = tokio::io::join(reader, buffer);
-        http2::serve(stream, &limiter, tuning.held_bytes, stopping, move |request, _| handle(request))
+        http2::serve(stream, &limiter, tuning.held_bytes, &rules, stopping, move |request, _| handle(request))
     });
     Ok(served.await??)
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::Either;
 use hyper::body::Incoming;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, ORIGIN};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, Version};
+use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use synod_link::{ClientIdentity, with_timeout};
 use tokio::io::AsyncRead;
@@ -27,17 +27,17 @@ use crate::context::CallContext;
 use crate::grpc::Paced;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
-use crate::server::ListenConfig;
 use crate::server::authority::AuthorityFilter;
 use crate::server::client_pool::ClientPool;
 use crate::server::health;
 use crate::server::http::{not_found, text_response};
-use crate::server::http2::{self, IDLE_TIMEOUT};
+use crate::server::http2;
 use crate::server::inbox::Inbox;
 use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router;
+use crate::server::rules::{IDLE_TIMEOUT, PortPlan, SubjectCounts};
 use crate::server::write_buffer::{WriteBuffer, write_batched};
 
 /// How long the TLS handshake may take.
@@ -63,8 +63,7 @@ struct Connection {
     anonymous: Arc<CallContext>,
     /// Whether the connection came over loopback, without TLS.
     is_local: bool,
-    /// Whether this port serves only probes and metrics.
-    only_health: bool,
+    port: Arc<PortPlan>,
     /// Set by the first request, or by the end of the HTTP/2 handshake.
     is_active: Arc<AtomicBool>,
 }
@@ -74,7 +73,7 @@ struct Connection {
 pub(crate) async fn serve(
     pool: Arc<ClientPool>,
     exporter: Arc<Exporter>,
-    port: &ListenConfig,
+    port: Arc<PortPlan>,
     socket: Socket,
     stopping: watch::Receiver<()>,
 ) -> Result<(), ConnectionError> {
@@ -93,19 +92,21 @@ pub(crate) async fn serve(
     let anonymous = pool.anonymous(caller);
     let handshake = async {
         match socket {
-            Either::Left(socket) => synod_link::accept_gateway_socket(&port.cluster, socket).await,
-            Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.cluster, unix).await,
+            Either::Left(socket) => synod_link::accept_gateway_socket(&port.config.cluster, socket).await,
+            Either::Right(unix) => synod_link::accept_gateway_unix_socket(&port.config.cluster, unix).await,
         }
     };
-    let (reader, writer) = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await?.0.into_inner();
+    let peer = Peer::new(caller, Arc::clone(anonymous.logins.denials()));
+    let accepted = with_timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await;
+    let (reader, writer) = accepted.inspect_err(|error| peer.log_refusal(error))?.0.into_inner();
     let connection = Arc::new(Connection {
         pool,
         exporter,
-        peer: Peer::new(caller, Arc::clone(anonymous.logins.denials())),
-        identity: reader.client_identity(&port.cluster),
+        peer,
+        identity: reader.client_identity(&port.config.cluster),
         anonymous,
         is_local: is_loopback && !reader.is_encrypted(),
-        only_health: port.only_health,
+        port,
         is_active: Arc::default(),
     });
     let reader = AuthorityFilter::new(reader, Arc::clone(&connection.is_active));
@@ -141,7 +142,15 @@ impl Connection {
         if is_http2 {
             let held_bytes = self.anonymous.membership.cluster().tuning.held_bytes;
             let handle = |request, inbox| Arc::clone(self).handle(request, Some(inbox));
-            return Ok(http2::serve(stream, &self.anonymous.limiter, held_bytes, stopping, handle).await?);
+            return Ok(http2::serve(
+                stream,
+                &self.anonymous.limiter,
+                held_bytes,
+                &self.port.rules,
+                stopping,
+                handle,
+            )
+            .await?);
         }
         let service = service_fn(|request: Request<Incoming>| {
             Arc::clone(self).handle(Box::new(request.map(Body::new)), None).map(Ok::<_, Infallible>)
@@ -160,7 +169,33 @@ impl Connection {
     }
 
     /// Handles one request. Over HTTP/2, `inbox` has what has arrived of its body.
-    async fn handle(
+    fn handle(
+        self: Arc<Self>,
+        request: Box<Request<Body>>,
+        inbox: Option<Inbox>,
+    ) -> impl Future<Output = Response<Body>> + use<> {
+        let allowed = origin::allowed(&*request, &self.port.rules).cloned().map(Box::new);
+        self.respond(request, inbox).map(move |mut response| {
+            if let Some(origin) = allowed {
+                origin::share_with(*origin, response.headers_mut());
+            }
+            response
+        })
+    }
+
+    /// Whom the certificate names in this call.
+    fn identity_in(&self, request: &Request<Body>, is_grpc: bool) -> &ClientIdentity {
+        let ClientIdentity::Subject(Some(_)) = &self.identity else { return &self.identity };
+        let counts = match self.port.rules.subject_counts {
+            SubjectCounts::Always => true,
+            // A proxy that translates JSON has that header, and a certificate of its own.
+            SubjectCounts::InGrpc => is_grpc && !request.headers().contains_key("grpcgateway-accept"),
+            SubjectCounts::Never => false,
+        };
+        if counts { &self.identity } else { &ClientIdentity::Subject(None) }
+    }
+
+    async fn respond(
         self: Arc<Self>,
         mut request: Box<Request<Body>>,
         inbox: Option<Inbox>,
@@ -170,8 +205,20 @@ impl Connection {
             request.headers().get(CONTENT_TYPE).map_or(&b""[..], |content_type| content_type.as_bytes());
         let is_grpc = content_type.starts_with(b"application/grpc");
         // Browsers don't speak HTTP/2 without TLS, and gRPC clients send all kinds of host names.
-        let is_local = self.is_local && !(is_grpc && request.version() == Version::HTTP_2);
-        if let Some((code, text)) = origin::refusal(&*request, self.anonymous.membership.names(), is_local) {
+        let is_web = !(is_grpc && request.version() == Version::HTTP_2);
+        let PortPlan { config, rules } = &*self.port;
+        if is_web && let Some(text) = origin::unlisted_host(&*request, rules) {
+            return text_response(StatusCode::MISDIRECTED_REQUEST, "text/plain", text);
+        }
+        if origin::allowed(&*request, rules).is_some() {
+            if request.method() == Method::OPTIONS {
+                return text_response(StatusCode::OK, "text/plain", String::new());
+            }
+            request.headers_mut().remove(ORIGIN);
+        }
+        if let Some((code, text)) =
+            origin::refusal(&*request, self.anonymous.membership.names(), self.is_local && is_web)
+        {
             return text_response(code, "text/plain", text);
         }
         if !is_grpc
@@ -180,9 +227,12 @@ impl Connection {
         {
             return response;
         }
-        if self.only_health {
+        let is_served =
+            if is_grpc { rules.serves_grpc && (rules.serves_json || !is_web) } else { rules.serves_json };
+        if config.only_health || !is_served {
             return not_found();
         }
+        let identity = self.identity_in(&request, !is_web);
         let json_method = match (!is_grpc).then(|| json::method(&request)).transpose() {
             Ok(method) => method,
             Err(response) => return *response,
@@ -190,11 +240,11 @@ impl Connection {
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
-        let ctx = match self.pool.context_for(&mut request, &self.identity, &self.anonymous).await {
+        let ctx = match self.pool.context_for(&mut request, identity, &self.anonymous).await {
             Ok(ctx) => ctx,
             Err(error) => {
                 let status = Status::from(error);
-                origin.log_denial(&claimed_user(&self.identity, request.headers()), &status);
+                origin.log_denial(&claimed_user(identity, request.headers()), &status);
                 recorder.finish(status.code());
                 return if is_grpc { status.into_http() } else { json::error_response(&status) };
             }

@@ -28,10 +28,8 @@ use crate::limits::memory_quota::SMALL_MESSAGE_BYTES;
 use crate::server::authority::MAX_FRAME_BYTES;
 use crate::server::inbox::Inbox;
 use crate::server::router::head_bytes;
+use crate::server::rules::PortRules;
 
-/// How long a connection may be idle. With HTTP/2 it gets a ping at this interval, and as long
-/// again to answer.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum unread bytes of one call: some 70,000 renewals, or a large value in two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
 /// A connection's window is this many times as large, so a call that reads nothing blocks no other.
@@ -46,7 +44,7 @@ const MAX_RESETS: usize = 1 << 16;
 const RESET_DURATION: Duration = Duration::from_secs(10);
 
 /// The settings of a connection whose caller has this memory quota.
-fn settings(held_bytes: u64) -> Builder {
+fn settings(held_bytes: u64, rules: &PortRules) -> Builder {
     let window =
         (held_bytes / u64::from(WINDOWS_PER_CONNECTION)).clamp(u16::MAX.into(), STREAM_WINDOW_BYTES) as u32;
     // Twice what the quota admits: a call beyond it is refused, rather than left waiting in the
@@ -56,7 +54,7 @@ fn settings(held_bytes: u64) -> Builder {
     builder
         .initial_window_size(window)
         .initial_connection_window_size(WINDOWS_PER_CONNECTION * window)
-        .max_concurrent_streams(max_calls)
+        .max_concurrent_streams(max_calls.min(rules.max_streams))
         .max_frame_size(MAX_FRAME_BYTES as u32)
         .max_header_list_size(MAX_HEADER_BYTES)
         // No small frame stays in h2. It would also count those of calls that have ended, for ever.
@@ -75,11 +73,12 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limiter: &Arc<CallerLimiter>,
     held_bytes: u64,
+    rules: &PortRules,
     mut stopping: watch::Receiver<()>,
     handle: impl Fn(Box<Request<Body>>, Inbox) -> F,
 ) -> Result<(), h2::Error> {
-    let mut connection = settings(held_bytes).handshake(stream).await?;
-    let mut silence = pin!(until_silent(connection.ping_pong()));
+    let mut connection = settings(held_bytes, rules).handshake(stream).await?;
+    let mut silence = pin!(until_silent(connection.ping_pong(), rules));
     let mut stop = pin!(stopping.changed());
     let mut is_stopping = false;
     loop {
@@ -104,11 +103,12 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
 }
 
 /// Completes when the client doesn't answer a ping.
-async fn until_silent(pings: Option<PingPong>) {
-    let Some(mut pings) = pings else { return std::future::pending().await };
+async fn until_silent(pings: Option<PingPong>, rules: &PortRules) {
+    let is_off = rules.ping_interval.is_zero() || rules.ping_timeout.is_zero();
+    let (Some(mut pings), false) = (pings, is_off) else { return std::future::pending().await };
     loop {
-        sleep(IDLE_TIMEOUT).await;
-        if !matches!(timeout(IDLE_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+        sleep(rules.ping_interval).await;
+        if !matches!(timeout(rules.ping_timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
     }

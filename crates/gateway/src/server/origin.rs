@@ -5,12 +5,40 @@
 //! With TLS the browser itself detects that. Connections from other hosts may use any name, since
 //! load balancers and services have their own.
 
-use hyper::header::{HOST, ORIGIN};
+use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Request, StatusCode};
 use synod_console::host_check;
 
 use crate::server::authority::BLANK;
+use crate::server::rules::PortRules;
 use crate::settings::{address, host};
+
+/// The request's origin, if `--cors` allows it.
+#[inline]
+pub(crate) fn allowed<'a, B>(request: &'a Request<B>, rules: &PortRules) -> Option<&'a HeaderValue> {
+    rules
+        .origins
+        .iter()
+        .find_map(|one| request.headers().get(ORIGIN).filter(|origin| one == "*" || one == *origin))
+}
+
+/// Lets the pages of `origin` read a response.
+pub(crate) fn share_with(origin: HeaderValue, headers: &mut HeaderMap) {
+    let text = HeaderValue::from_static;
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, text("GET, POST, OPTIONS"));
+    headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, text("accept, content-type, authorization"));
+    headers.append(header::VARY, text("origin"));
+}
+
+/// The text that refuses a request whose host isn't in etcd's `--host-whitelist`.
+pub(crate) fn unlisted_host<B>(request: &Request<B>, rules: &PortRules) -> Option<String> {
+    let in_header = || request.headers().get(HOST)?.to_str().ok();
+    let name = host(request.uri().authority().map(|it| it.as_str()).or_else(in_header).unwrap_or_default());
+    let is_listed =
+        rules.only_hosts.is_empty() || rules.only_hosts.iter().any(|one| one == "*" || one == name);
+    (!is_listed).then(|| format!("{name:?} isn't in this member's --host-whitelist\n"))
+}
 
 /// The status and text with which a request is refused, if it is. `names` are the gateway's own.
 /// `is_local` says that the request came over loopback, without TLS.

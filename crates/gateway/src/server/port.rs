@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
@@ -11,6 +11,7 @@ use synod_link::{Listener, MemorySocket};
 use synod_member::port::bind_tcp;
 use tokio::net::UnixListener;
 
+use crate::server::rules::PortPlan;
 use crate::settings::socket_path;
 
 /// A listening socket.
@@ -32,7 +33,8 @@ pub(crate) enum Socket {
 
 impl Port {
     /// Listens at an address in one of the forms of [`ListenConfig`](crate::ListenConfig).
-    pub(crate) async fn bind(address: &str) -> io::Result<Port> {
+    pub(crate) async fn bind(plan: &PortPlan) -> io::Result<Port> {
+        let address = &plan.config.address;
         if let Some(path) = socket_path(address) {
             // A killed process leaves its socket behind. No other file is ever removed.
             if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
@@ -40,7 +42,11 @@ impl Port {
             {
                 std::fs::remove_file(path)?;
             }
-            return Ok(Port::Unix(UnixListener::bind(path)?, path.into()));
+            let port = Port::Unix(UnixListener::bind(path)?, path.into());
+            if let Some(mode) = plan.rules.socket_mode {
+                std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+            }
+            return Ok(port);
         }
         let listener = bind_tcp(address).await?;
         let mut bound = listener.address();

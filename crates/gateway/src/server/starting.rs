@@ -22,6 +22,7 @@ use tonic::body::Body;
 use crate::server::authority::AuthorityFilter;
 use crate::server::http::{not_found, text_response};
 use crate::server::port::{Port, Socket};
+use crate::server::rules::PortPlan;
 use crate::server::{ACCEPT_BACKOFF, ListenConfig};
 
 /// How long a connection may last.
@@ -33,9 +34,9 @@ pub(crate) struct StartingProbes(JoinSet<()>);
 
 impl StartingProbes {
     /// Answers at one more port. `why` is the reason that readiness probes get.
-    pub(crate) async fn listen(&mut self, config: ListenConfig, why: &'static str) -> io::Result<()> {
-        let mut port = Port::bind(&config.address).await?;
-        let config = Arc::new(config);
+    pub(crate) async fn listen(&mut self, plan: PortPlan, why: &'static str) -> io::Result<()> {
+        let mut port = Port::bind(&plan).await?;
+        let config = Arc::new(plan.config);
         self.0.spawn(host::inherit(async move {
             loop {
                 match port.accept().await {

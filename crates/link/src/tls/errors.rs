@@ -1,8 +1,9 @@
 //! Translates rustls's errors into messages for operators, and marks those that a retry can't fix.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
-use rustls::{AlertDescription, CertificateError};
+use rustls::{AlertDescription, CertificateError, OtherError};
 
 /// The two sides differ in their `tls`, or this side's certificate is refused. Waiting won't help.
 #[derive(Debug, thiserror::Error)]
@@ -13,6 +14,11 @@ impl From<Mismatch> for io::Error {
     fn from(mismatch: Mismatch) -> io::Error {
         io::Error::new(ErrorKind::InvalidData, mismatch)
     }
+}
+
+/// The error for a certificate that breaks a rule for which rustls has no name.
+pub(super) fn refusal(why: String) -> rustls::Error {
+    CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
 
 /// Converts a TLS error. One that is due to the configuration wraps a [`Mismatch`].
@@ -40,7 +46,7 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
                 "the certificate isn't valid yet: are the clocks of both hosts right?"
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the certificate is from an authority that isn't in ca.pem"
+                "the certificate is from an authority that isn't in ca.pem, or in the trusted-ca-file"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "another process answers: its certificate has another name"
@@ -54,6 +60,9 @@ pub(crate) fn describe(error: &rustls::Error) -> String {
         }
         Tls::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
             "the other side doesn't know the authority of this one's certificate"
+        }
+        Tls::AlertReceived(AlertDescription::CertificateUnknown) => {
+            "the other side refuses this one's certificate, and its log says why"
         }
         Tls::AlertReceived(alert) => return format!("the other side refuses to encrypt: {alert:?}"),
         Tls::InvalidMessage(_) => {

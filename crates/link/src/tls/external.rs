@@ -9,19 +9,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{
+    CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
+};
 use serde::{Deserialize, Serialize};
 
-use super::restrictions::{RestrictedClients, Restrictions, ServerAt, revoked_serials};
-use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, describe, inspect};
+use super::fields::{Fields, Side};
+use super::restrictions::{RestrictedClients, Restrictions, ServerAt, host_of, revoked_serials};
+use super::trust::Trust;
+use super::{Credentials, CredentialsError, HTTP, Source, certificates, crypto, describe, has_name};
 
 /// The content of `external.toml`. Paths are absolute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,9 @@ pub struct ExternalCertificates {
     pub refuses_tls12: bool,
     /// Whether TLS 1.3 is refused.
     pub refuses_tls13: bool,
+    /// Whether a caller is a peer whatever hosts it names. Release 0.1.2 refuses this key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_callers_hosts: bool,
 }
 
 impl ExternalCertificates {
@@ -74,6 +81,34 @@ impl ExternalCertificates {
             Err(error) if error.kind() == ErrorKind::NotFound || !path.exists() => Ok(None),
             Err(error) => Err(CredentialsError::unreadable(&path, error)),
         }
+    }
+
+    /// Whether a verified caller is a peer only if it names a member's host. An allowed common name
+    /// tells peers from clients just as well, and etcd takes a certificate that names no host.
+    pub(super) fn must_name_host(&self, caller: &CertificateDer<'_>) -> bool {
+        !self.skips_callers_hosts
+            && (self.allowed_common_names.is_empty() || Fields::of(caller).is_none_or(|it| it.names_hosts))
+    }
+
+    /// Why peers can't take the certificates of the member at `address`, if that shows here. They
+    /// may trust other authorities, and have other clocks.
+    pub fn defect_for_peers(&self, address: &str) -> Option<String> {
+        let trust = Trust::read(self.authority.as_ref()?, &*crypto::provider().ok()?).ok()?;
+        let host = host_of(address);
+        let as_caller = self.client_identity.as_ref().unwrap_or(&self.identity);
+        [(&self.identity[0], Side::Server), (&as_caller[0], Side::Client)].into_iter().find_map(|(file, side)| {
+            let chain = certificates(file).ok()?;
+            let why = match trust.verify(&chain[0], &chain[1..], side, UnixTime::now()) {
+                Err(error @ rustls::Error::InvalidCertificate(CertificateError::Other(_))) => describe(&error),
+                // The others say so, if the certificate with which it answers lacks its host.
+                _ if *file != self.identity[0] && self.must_name_host(&chain[0]) && !has_name(&chain[0], host) => format!(
+                    "the certificate doesn't name the host {host}, so it could be a client's: add that name, or give all members \
+                     --peer-cert-allowed-cn if it names no host, or --peer-skip-client-san-verification"
+                ),
+                Ok(()) | Err(_) => return None,
+            };
+            Some(format!("{}: {why}", file.display()))
+        })
     }
 
     /// The files that it refers to.
@@ -112,8 +147,8 @@ impl ExternalCertificates {
                 &provider,
             )?);
         client.resumption = Resumption::disabled();
-        let expiry = inspect::names_and_expiry(&self.identity[0])
-            .map(|(_, seconds)| UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
+        let expiry = Fields::of(&certificates(&self.identity[0])?[0])
+            .map(|own| UnixTime::since_unix_epoch(Duration::from_secs(own.not_after)));
         Ok(Credentials {
             client: client.into(),
             server: server.into(),
@@ -121,6 +156,7 @@ impl ExternalCertificates {
             source: source.into(),
             expiry,
             by_host,
+            external: Some(self.clone().into()),
         })
     }
 
@@ -149,14 +185,7 @@ impl ExternalCertificates {
         authority: &Path,
         provider: &Arc<CryptoProvider>,
     ) -> Result<(Arc<dyn ClientCertVerifier>, ServerAt), CredentialsError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(authority)?);
-        let roots = Arc::new(roots);
-        let refuse =
-            |error: rustls::server::VerifierBuilderError| CredentialsError::new(authority, error.to_string());
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build();
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider)).build();
+        let trust = Arc::new(Trust::read(authority, provider)?);
         let serials = self.revoked.as_deref().map(revoked_serials).transpose()?.unwrap_or_default();
         let on_clients = Restrictions {
             revoked_serials: serials.clone(),
@@ -168,8 +197,8 @@ impl ExternalCertificates {
             Some(_) => Restrictions { revoked_serials: serials, ..Restrictions::default() },
             None => on_clients.clone(),
         };
-        let clients = RestrictedClients::new(clients.map_err(refuse)?, on_clients);
-        Ok((Arc::new(clients), ServerAt::new(servers.map_err(refuse)?, on_servers)))
+        let clients = RestrictedClients::new(trust.clone(), on_clients);
+        Ok((Arc::new(clients), ServerAt::new(trust, on_servers)))
     }
 }
 

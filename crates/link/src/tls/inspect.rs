@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use webpki::EndEntityCert;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
+use super::fields::Side;
+use super::trust::Trust;
 use super::{certificates, crypto, describe};
 
 /// Whether `name` is valid as a certificate's name.
@@ -38,11 +38,8 @@ pub fn share_no_ca(one: &Path, other: &Path) -> bool {
 /// # Errors
 /// Why it would be refused at that time.
 pub fn verify(text: &str, authorities: &Path, at: SystemTime) -> Result<(), String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(authorities).map_err(|error| error.why)?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto::provider()?).build();
-    let verifier = verifier.map_err(|error| error.to_string())?;
+    let trust = Trust::read(authorities, &*crypto::provider()?).map_err(|error| error.why)?;
     let own = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| error.to_string())?;
     let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
-    verifier.verify_client_cert(&own, &[], at).map(drop).map_err(|error| describe(&error))
+    trust.verify(&own, &[], Side::Client, at).map_err(|error| describe(&error))
 }

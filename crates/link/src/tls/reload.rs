@@ -138,7 +138,7 @@ fn watch(opened: &Receiver<Watched>) {
             if all.len() < before {
                 warn!(
                     count = before - all.len(),
-                    "closed connections whose authority is no longer in ca.pem"
+                    "closed connections whose authority is no longer in ca.pem, or whose certificate is revoked"
                 );
             }
         }

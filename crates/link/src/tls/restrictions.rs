@@ -8,29 +8,35 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use synod_protocol::{Cluster, NodeId};
 use webpki::EndEntityCert;
 use x509_cert::der::{AnyRef, Decode, Tag, Tagged};
 
-use super::{CredentialsError, Mismatch, common_name, has_name};
+use super::errors::refusal;
+use super::fields::items;
+use super::{CredentialsError, common_name, has_name};
 
-/// Whether the certificate names the host of `node`. For a client, that of any member will do.
-pub(crate) fn names_host_of(certificate: &CertificateDer<'_>, cluster: &Cluster, node: NodeId) -> bool {
-    let mut members = cluster.nodes().chain(cluster.observers());
-    members.any(|(member, address)| {
-        (member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
-    })
+/// `node`, if the certificate names its host. For a client, all members whose hosts it names.
+pub(crate) fn nodes_named(certificate: &CertificateDer<'_>, cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
+    let named = cluster.nodes().chain(cluster.observers()).filter(|(member, address)| {
+        (*member == node || matches!(node, NodeId::Client(_))) && has_name(certificate, host_of(address))
+    });
+    named.map(|(member, _)| member).collect()
 }
 
-fn host_of(address: &str) -> &str {
+/// As in Go, an allowed name that is no host's, such as a wildcard, must be there as it is written.
+fn has_allowed_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    has_name(certificate, name.trim_matches(['[', ']']))
+        || EndEntityCert::try_from(certificate)
+            .is_ok_and(|it| it.valid_dns_names().any(|own| own.eq_ignore_ascii_case(name)))
+}
+
+pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
@@ -49,9 +55,6 @@ pub(super) fn revoked_serials(path: &Path) -> Result<BTreeSet<Vec<u8>>, Credenti
 
 /// Reads a list of version 1 or 2 (RFC 5280, 5.1). The parsers of our libraries lack the first.
 fn serials_in(list: &[u8]) -> Option<Vec<Vec<u8>>> {
-    fn items<'a>(sequence: &AnyRef<'a>) -> Option<Vec<AnyRef<'a>>> {
-        sequence.decode_as().ok()
-    }
     let fields = items(items(&AnyRef::from_der(list).ok()?)?.first()?)?;
     let issued =
         fields.iter().position(|field| matches!(field.tag(), Tag::UtcTime | Tag::GeneralizedTime))?;
@@ -80,15 +83,11 @@ impl Restrictions {
         {
             return Err(refusal("the certificate has none of the allowed common names".into()));
         }
-        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| has_name(own, host)) {
+        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| has_allowed_name(own, host)) {
             return Err(refusal("the certificate has none of the allowed host names".into()));
         }
         Ok(())
     }
-}
-
-fn refusal(why: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(Mismatch(why)))).into()
 }
 
 /// Verifies clients by their authority and by the restrictions.
@@ -129,14 +128,14 @@ impl ClientCertVerifier for RestrictedClients {
 /// role there.
 #[derive(Clone, Debug)]
 pub(super) struct ServerAt {
-    authority: Arc<WebPkiServerVerifier>,
+    authority: Arc<dyn ServerCertVerifier>,
     restrictions: Arc<Restrictions>,
     host: String,
 }
 
 impl ServerAt {
     /// It accepts nobody without [`ServerAt::at`].
-    pub(super) fn new(authority: Arc<WebPkiServerVerifier>, restrictions: Restrictions) -> ServerAt {
+    pub(super) fn new(authority: Arc<dyn ServerCertVerifier>, restrictions: Restrictions) -> ServerAt {
         ServerAt { authority, restrictions: restrictions.into(), host: String::new() }
     }
 
@@ -182,7 +181,7 @@ mod tests {
             let made = rcgen::generate_simple_self_signed([host.to_string()]).unwrap();
             let nodes =
                 [AcceptorId(1).into(), AcceptorId(2).into(), AcceptorId(3).into(), ClientId(7).into()];
-            nodes.map(|node| names_host_of(made.cert.der(), &cluster, node))
+            nodes.map(|node| !nodes_named(made.cert.der(), &cluster, node).is_empty())
         };
         assert_eq!(counts("other.example"), [false; 4], "another host");
         assert_eq!(counts("one.example"), [true, false, false, true]);

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail, ensure};
 use sha2::{Digest, Sha256};
-use synod_link::{CA_FILE, ExternalCertificates, GATEWAY};
+use synod_link::{ANY_AUTHORITY_FILE, CA_FILE, ExternalCertificates, GATEWAY};
 use synod_operator::certificates;
 use synod_operator::text::excerpt;
 use synod_protocol::Cluster;
@@ -18,8 +18,8 @@ use synod_protocol::cluster::{Protection, is_loopback};
 
 use super::files::write_private;
 use super::flags::Flags;
-use super::plan::is_https;
-use crate::member_list::MemberList;
+use super::plan::{exposed_url, is_https};
+use crate::member_list::{Entry, MemberList};
 use crate::syntax::address;
 
 /// The directories of the certificates, beside the cluster file.
@@ -48,8 +48,8 @@ pub(super) enum PeerSecurity {
     Insecure,
     /// TLS with a random authority, so nobody else can connect.
     Private,
-    /// TLS with an authority that follows from this token. Like etcd's `--peer-auto-tls`, that
-    /// encrypts but doesn't authenticate.
+    /// TLS that accepts any authority, as etcd's `--peer-auto-tls` does. Its own follows from this
+    /// token, since members of release 0.1.2 accept no other.
     FromToken(String),
     External(Box<ExternalCertificates>),
 }
@@ -71,6 +71,7 @@ impl PeerSecurity {
                 revoked: path(flags, "peer-crl-file")?,
                 allowed_common_names: flags.list("peer-cert-allowed-cn"),
                 allowed_hosts: flags.list("peer-cert-allowed-hostname"),
+                skips_callers_hosts: flags.is_on("peer-skip-client-san-verification"),
                 ..algorithms(flags)?
             })));
         }
@@ -89,22 +90,19 @@ impl PeerSecurity {
         if flags.is_on("peer-auto-tls")
             || flags.urls("listen-peer-urls", &own_urls)?.iter().any(|url| is_https(url))
         {
-            if list.members.len() == 1 {
-                return Ok(PeerSecurity::Private);
-            }
-            ensure!(
-                !algorithms(flags)?.refuses_tls13,
+            let obstacle = if algorithms(flags)?.refuses_tls13 {
                 "peers without certificates of yours use TLS 1.3: leave --tls-max-version out"
-            );
-            ensure!(
-                flags.is_on("peer-auto-tls") || remote_url(list, number).is_none(),
+            } else if !flags.is_on("peer-auto-tls") && remote_url(list, number).is_some() {
                 "peers with https:// need --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or --peer-auto-tls"
-            );
-            return Ok(PeerSecurity::FromToken(
-                flags.get("initial-cluster-token").unwrap_or_default().into(),
-            ));
+            } else {
+                return Ok(PeerSecurity::FromToken(
+                    flags.get("initial-cluster-token").unwrap_or_default().into(),
+                ));
+            };
+            ensure!(list.members.len() == 1, obstacle);
+            return Ok(PeerSecurity::Private);
         }
-        if flags.is_on("insecure") && !is_separate {
+        if (flags.is_on("insecure") || exposed_url(flags).is_some()) && !is_separate {
             return Ok(PeerSecurity::Insecure);
         }
         match remote_url(list, number) {
@@ -114,6 +112,16 @@ impl PeerSecurity {
             ),
             Some(_) | None => Ok(PeerSecurity::OwnHost),
         }
+    }
+
+    /// Fails if the others would refuse the certificates of the member `own`.
+    pub(super) fn check_for_peers(&self, own: &Entry) -> Result<()> {
+        if let PeerSecurity::External(external) = self
+            && let Some(defect) = external.defect_for_peers(address(&own.peer_urls[0]))
+        {
+            bail!("other members can't accept the peer certificate {defect}");
+        }
+        Ok(())
     }
 
     pub(super) fn protection(&self, home: &Path) -> Protection {
@@ -140,6 +148,11 @@ impl PeerSecurity {
             if fs::read_to_string(&file).ok().as_ref() != Some(&key) {
                 remove(&directory.join(CA_FILE))?;
                 write_private(&file, &key)?;
+            }
+            write_private(&directory.join(ANY_AUTHORITY_FILE), "")?;
+        } else if directory.join(ANY_AUTHORITY_FILE).exists() {
+            for file in [CA_FILE, certificates::AUTHORITY_KEY, ANY_AUTHORITY_FILE] {
+                remove(&directory.join(file))?;
             }
         }
         certificates::make(cluster, directory, SystemTime::now())?;
@@ -267,7 +280,11 @@ mod tests {
                     .contains(flag)
             );
         }
-        assert!(security(&two("http")).unwrap_err().contains("SYNOD_INSECURE"));
+        let beside = |clients| security(&format!("{} --listen-client-urls {clients}", two("http")));
+        for clients in ["http://localhost:1", "https://0.0.0.0:1,http://[::1]:2", "unix://one:1"] {
+            assert!(beside(clients).unwrap_err().contains("SYNOD_INSECURE"), "{clients}");
+        }
+        assert_eq!(beside("http://0.0.0.0:1"), Ok(PeerSecurity::Insecure));
         assert!(security(&two("https")).unwrap_err().contains("--peer-auto-tls"));
         assert_eq!(security(&format!("{} --insecure", two("http"))), Ok(PeerSecurity::Insecure));
     }

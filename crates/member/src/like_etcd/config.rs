@@ -7,10 +7,11 @@ use anyhow::{Result, anyhow};
 use clap::ValueEnum;
 use synod_daemon::{Failure, LogFormat};
 use synod_protocol::cluster::Override;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::compaction::AutoCompaction;
 use super::flags::Flags;
+use super::log_outputs::LogOutputs;
 use super::plan;
 use crate::composition::Engine;
 
@@ -18,8 +19,8 @@ use crate::composition::Engine;
 #[derive(Debug)]
 pub struct MemberConfig {
     pub flags: Flags,
-    /// The names of the flags that are ignored.
-    unused: Vec<String>,
+    /// What the log must say of flags that aren't obeyed.
+    pub warnings: Vec<String>,
     pub(super) data_dir: PathBuf,
     /// Whether a member without data joins a running cluster.
     pub(super) joins: bool,
@@ -40,10 +41,23 @@ impl MemberConfig {
     /// # Errors
     /// If one is wrong, or can't be obeyed and mustn't be ignored.
     pub fn read(arguments: &[String], variables: &BTreeMap<String, String>) -> Result<MemberConfig> {
-        let (flags, unused) = Flags::read(arguments, variables.clone().into_iter())?;
+        let (flags, mut warnings) = Flags::read(arguments, variables.clone().into_iter())?;
         let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        let (overrides, _unknown) =
+        let (mut overrides, _unknown) =
             synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
+        match flags.number("election-timeout") {
+            Ok(None | Some(0)) => {}
+            // Synod's own variable comes later, and so takes precedence.
+            Ok(Some(ms)) => overrides.insert(
+                0,
+                Override {
+                    source_name: "--election-timeout".into(),
+                    key: "election_timeout_ms".into(),
+                    value: ms.clamp(5, 50_000).to_string(),
+                },
+            ),
+            Err(error) => warnings.push(format!("ignores {error}")),
+        }
         let data_dir =
             flags.get("data-dir").map_or_else(|| format!("{}.etcd", plan::name(&flags)), Into::into);
         Ok(MemberConfig {
@@ -52,31 +66,46 @@ impl MemberConfig {
             peer_urls: plan::peer_urls(&flags)?,
             overrides,
             engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Memory),
-            max_learners: flags
-                .number("max-learners")?
-                .or(flags.number("experimental-max-learners")?)
-                .unwrap_or(1),
+            max_learners: flags.number("max-learners")?.unwrap_or(1),
             quota_bytes: plan::quota_bytes(&flags)?,
             compaction: AutoCompaction::of(&flags)?,
             flags,
-            unused,
+            warnings,
         })
     }
 
     /// Starts the log of the process.
-    pub fn begin_logging(&self, variables: &BTreeMap<String, String>) -> Result<()> {
+    pub fn begin_logging(&mut self, variables: &BTreeMap<String, String>) -> Result<()> {
         // Synod's own level `debug` has lines for each message, which etcd's users don't expect.
         let level = match self.flags.get("log-level") {
             Some("warn") => "warn",
             Some("error" | "panic" | "fatal") => "error",
             Some(_) | None => "info",
         };
-        let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(LogFormat::Text);
-        synod_daemon::begin_server(variables.get("SYNOD_LOG").map_or(level, String::as_str), format)?;
-        if !self.unused.is_empty() {
-            warn!("ignoring unsupported flags: {:?}", self.unused);
+        let asked =
+            if self.flags.get("log-format") == Some("json") { LogFormat::Json } else { LogFormat::Text };
+        let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(asked);
+        let mut outputs = LogOutputs::open(&self.flags, &mut self.warnings);
+        if !outputs.is_only_stderr() {
+            synod_console::log::redirect(Box::new(move |line| outputs.write(line)));
         }
-        Ok(())
+        Ok(synod_daemon::begin_server(variables.get("SYNOD_LOG").map_or(level, String::as_str), format)?)
+    }
+
+    /// Logs the flags that aren't obeyed, and those that are a risk.
+    pub(super) fn warn(&self) {
+        self.warnings.iter().for_each(|warning| warn!("{warning}"));
+        self.flags.meaningless().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));
+        if let Some(url) = plan::exposed_url(&self.flags) {
+            warn!(
+                "other hosts can reach {url}, and it isn't encrypted: whoever is on that network can read values and passwords, and \
+                 pose as a member at a peer URL without certificates"
+            );
+        } else if self.flags.is_on("insecure") {
+            warn!(
+                "--insecure: whoever reaches a peer URL without certificates can pose as a member, and read and change everything"
+            );
+        }
     }
 
     pub(super) fn forces_new_cluster(&self) -> bool {

@@ -14,6 +14,7 @@ use synod_console::local_cluster;
 use synod_operator::membership::parse_node;
 use synod_protocol::Cluster;
 use synod_protocol::advice::LIKE_ETCD;
+use synod_protocol::member_key::MemberKey;
 use tracing::info;
 
 use super::certificates::{CLIENT_TLS_DIR, PEER_TLS_DIR};
@@ -26,8 +27,16 @@ use super::legacy::{self, FORMING_FILE};
 
 /// What a home has beside its roles' directories. The cluster file comes last, as it marks a home
 /// of release 0.1.1.
-const OWN_FILES: [&str; 7] =
-    [CLIENT_TLS_DIR, PEER_TLS_DIR, "logs", "timeline.jsonl", FORMING_FILE, RECORD_FILE, CLUSTER_FILE];
+const OWN_FILES: [&str; 8] = [
+    CLIENT_TLS_DIR,
+    PEER_TLS_DIR,
+    "logs",
+    "timeline.jsonl",
+    MemberKey::FILE,
+    FORMING_FILE,
+    RECORD_FILE,
+    CLUSTER_FILE,
+];
 
 /// The result of a recovery, until it is loaded.
 pub(super) const RESCUE_FILE: &str = "recovered";

@@ -1,8 +1,7 @@
 //! Reads etcd's configuration from its flags, its environment variables or its file.
 //!
-//! Unsupported settings are ignored, except those that concern security or membership. Ignoring
-//! the first would let in clients that they should keep out. Ignoring the second would make each
-//! member a cluster of its own.
+//! The [table](super::flag_table) says what becomes of each flag. An unknown one is ignored, unless
+//! it seems to concern security, or is a misspelling that would make this a cluster of its own.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -13,56 +12,44 @@ use serde_json::Value;
 use serde_saphyr::DuplicateKeyPolicy;
 use synod_operator::text::excerpt;
 
+use super::flag_table::{Row, Treatment};
 use crate::syntax::url;
 
-/// The supported flags. `insecure` is Synod's own.
-pub const SUPPORTED: &str = "name data-dir config-file listen-client-urls listen-client-http-urls \
-    listen-metrics-urls advertise-client-urls listen-peer-urls initial-advertise-peer-urls initial-cluster \
-    initial-cluster-state force-new-cluster cert-file key-file trusted-ca-file client-cert-auth auto-tls peer-cert-file peer-key-file \
-    peer-trusted-ca-file peer-client-cert-auth peer-auto-tls host-whitelist max-txn-ops max-request-bytes \
-    auth-token-ttl watch-progress-notify-interval experimental-watch-progress-notify-interval insecure \
-    initial-cluster-token wal-dir client-crl-file peer-crl-file client-cert-allowed-hostname peer-cert-allowed-cn \
-    peer-cert-allowed-hostname peer-client-cert-file peer-client-key-file cipher-suites tls-min-version tls-max-version \
-    auth-token quota-backend-bytes auto-compaction-mode auto-compaction-retention max-learners experimental-max-learners \
-    log-level";
+/// The one flag that is Synod's own.
+const INSECURE: &str = "insecure";
 /// A flag with one of these words in its name concerns security.
 const SECURITY_WORDS: [&str; 9] =
     ["auth", "ca", "cert", "cipher", "crl", "key", "password", "tls", "security"];
-
-/// The flags of etcd's that concern security and aren't supported. As in etcd, a variable that is
-/// no flag at all is ignored, whatever its name.
-const RETIRED_SECURITY: [&str; 2] = ["ca-file", "peer-ca-file"];
-/// The flags by which etcd finds its cluster without `--initial-cluster`, or serves another one.
-const MEMBERSHIP: [&str; 5] =
-    ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints", "proxy"];
 /// The supported flags that decide on membership. Another spelling of one isn't ignored.
 const MEMBER_LISTS: [&str; 3] = ["initial-cluster", "initial-cluster-state", "force-new-cluster"];
+/// The tables of a config file.
+const TABLES: [&str; 4] =
+    ["client-transport-security", "peer-transport-security", "discovery-config", "socket-options"];
 
 /// Settings by the names of their flags, without the dashes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Flags(BTreeMap<String, String>);
 
 impl Flags {
-    /// Flags override variables. As in etcd, a config file replaces both. Also returns the names of
-    /// the ignored settings.
+    /// Flags override variables. As in etcd, a config file replaces both. Also returns the warnings
+    /// about settings that aren't obeyed.
     pub fn read(
         arguments: &[String],
         variables: impl Iterator<Item = (String, String)>,
     ) -> Result<(Flags, Vec<String>)> {
-        let flag_name = |name: &str| match name {
-            "SYNOD_INSECURE" => Some("insecure".into()),
-            _ => Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-")),
-        };
-        let variables = variables.filter(|(name, value)| name != "SYNOD_INSECURE" || value == "true");
-        let mut flags =
-            Flags(variables.filter_map(|(name, value)| Some((flag_name(&name)?, value))).collect());
-        let mut unused = Vec::new();
-        flags.0.retain(|name, value| {
-            let is_flag = is_supported(name) || RETIRED_SECURITY.contains(&name.as_str());
-            let is_foreign = !is_flag && !value.is_empty() && is_security_flag(name, value);
-            unused.extend(is_foreign.then(|| name.clone()));
-            !is_foreign
-        });
+        let mut flags = Flags::default();
+        let mut unknown = Vec::new();
+        for (variable, value) in variables.filter(|(_, value)| !value.is_empty()) {
+            match variable.strip_prefix("ETCD_").map(usual_spelling) {
+                Some(name) if name == INSECURE || Row::of(stable_name(&name)).is_some() => {
+                    flags.set(&name, value)
+                }
+                // As in etcd, a variable that is no flag is ignored, whatever its name.
+                Some(_) => unknown.push(variable),
+                None if variable == "SYNOD_INSECURE" && value == "true" => flags.set(INSECURE, value),
+                None => {}
+            }
+        }
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {
             ensure!(argument.starts_with('-'), "{:?} is no flag; --help lists them", excerpt(argument));
@@ -70,74 +57,87 @@ impl Flags {
             let is_value = |next: &&String| !next.starts_with('-') || next.parse::<i64>().is_ok();
             let without_equals = || (flag, arguments.next_if(is_value).map_or("true", String::as_str));
             let (name, value) = flag.split_once('=').unwrap_or_else(without_equals);
-            flags.0.insert(name.into(), value.into());
+            flags.set(name, value.into());
         }
-        flags.0.retain(|_, value| !value.is_empty());
+        let mut warnings = Vec::new();
         if let Some(path) = flags.0.remove("config-file") {
             let file = read_text(&path).and_then(|text| Flags::parse_file(&text));
             let mut file = file.with_context(|| format!("--config-file {path}"))?;
-            file.0.extend(flags.0.remove_entry("insecure"));
-            for (name, value) in std::mem::replace(&mut flags, file).0 {
-                let is_lost = is_security_flag(&name, &value) && flags.get(&name) != Some(&value);
-                ensure!(!is_lost, "--{name} doesn't count beside --config-file: put it into {path}");
-                unused.push(name);
+            file.0.extend(flags.0.remove_entry(INSECURE));
+            let mut lost = std::mem::replace(&mut flags, file).0;
+            lost.retain(|name, value| flags.0.get(name) != Some(value));
+            for (name, value) in &lost {
+                ensure!(
+                    !is_security_flag(name, value),
+                    "--{name} doesn't count beside --config-file: put it into {path}"
+                );
+            }
+            if !lost.is_empty() {
+                warnings.push(format!(
+                    "as etcd does, ignores these flags beside --config-file: {:?}",
+                    lost.keys()
+                ));
             }
         }
-        for (name, value) in flags.0.iter().filter(|(name, _)| !is_supported(name)) {
-            // In its file, etcd takes a name in any case.
-            let usual = name.to_lowercase().replace('_', "-");
-            ensure!(
-                !MEMBER_LISTS.contains(&usual.as_str()) || is_off(value),
-                "--{name} is spelled --{usual}"
-            );
-            ensure!(
-                !MEMBERSHIP.contains(&usual.as_str()) || value == "off" || is_off(value),
-                "--{name} can't be obeyed here, and without it this member would be a cluster of its own: \
-                 leave it out, and name all members with --initial-cluster"
-            );
-            ensure!(
-                !is_security_flag(name, value),
-                "--{name} can't be obeyed here, and whom it keeps out would be let in: leave it out"
-            );
-            unused.push(name.clone());
+        for (name, value) in flags.0.iter().filter(|(name, _)| *name != INSECURE) {
+            let Some(Row { treatment, text, .. }) = Row::of(stable_name(name)) else {
+                check_unknown(name, value)?;
+                unknown.push(name.clone());
+                continue;
+            };
+            match (treatment, is_off(value)) {
+                (Treatment::Refused, false) => bail!("--{name} can't be obeyed here. {text}"),
+                (Treatment::Warned, false) | (Treatment::AlwaysOn, true) => {
+                    warnings.push(format!("doesn't obey --{name}. {text}"))
+                }
+                _ => {}
+            }
         }
-        unused.sort();
-        unused.dedup();
-        Ok((flags, unused))
+        if !unknown.is_empty() {
+            warnings.push(format!("ignores what is no flag of etcd's: {unknown:?}"));
+        }
+        Ok((flags, warnings))
     }
 
-    /// Reads YAML, or JSON.
+    /// An empty value is the same as none.
+    fn set(&mut self, name: &str, value: String) {
+        if value.is_empty() {
+            self.0.remove(name);
+        } else {
+            self.0.insert(name.into(), value);
+        }
+    }
+
+    /// Reads YAML, or JSON. As in etcd, keys may have any letter case, and of two spellings the one
+    /// that sorts last counts.
     fn parse_file(text: &str) -> Result<Flags> {
-        let mut flags = Flags::default();
         // As in etcd, a line that a script has appended overrides an earlier one.
         let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
         let all: Option<BTreeMap<String, Value>> =
             serde_saphyr::from_str_with_options(text, options).map_err(|error| anyhow!("{error}"))?;
-        for (name, value) in all.unwrap_or_default() {
-            match (name.strip_suffix("-transport-security"), value) {
-                (Some(side @ ("client" | "peer")), Value::Object(inner)) => {
-                    for (name, value) in inner {
-                        let cert = if name.starts_with("allowed-") { "cert-" } else { "" };
-                        let has_side = side == "peer" || !cert.is_empty();
-                        flags.0.insert(
-                            if has_side { format!("{side}-{cert}{name}") } else { name },
-                            as_flag(&value),
-                        );
-                    }
+        let mut flags = Flags::default();
+        let mut nested = Flags::default();
+        for (name, value) in all.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+            let name = name.to_lowercase();
+            let Some(table) = value.as_object().filter(|_| TABLES.contains(&&*name)) else {
+                flags.set(&name, as_flag(&value));
+                continue;
+            };
+            for (key, value) in BTreeMap::from_iter(table).into_iter().filter(|(_, value)| !value.is_null()) {
+                if let Some(flag) = flag_in_table(&name, &key.to_lowercase()) {
+                    nested.set(&flag, as_flag(value));
                 }
-                // Files that programs write have this table even if it asks for nothing.
-                (None, Value::Object(inner)) if name.eq_ignore_ascii_case("discovery-config") => {
-                    for (name, value) in inner {
-                        let name =
-                            format!("discovery-{}", name.to_lowercase().trim_start_matches("discovery-"));
-                        flags.0.extend(MEMBERSHIP.contains(&name.as_str()).then(|| (name, as_flag(&value))));
-                    }
-                }
-                (_, value) => _ = flags.0.insert(name, as_flag(&value)),
             }
         }
-        flags.0.retain(|_, value| !value.is_empty());
+        // etcd reads these only in their tables.
+        flags.0.extend(nested.0);
         Ok(flags)
+    }
+
+    /// The flags that have no meaning here, each with the reason.
+    pub(super) fn meaningless(&self) -> impl Iterator<Item = (&str, &str)> {
+        let rows = self.0.keys().filter_map(|name| Some((name.as_str(), Row::of(stable_name(name))?)));
+        rows.filter(|(_, row)| row.treatment == Treatment::Meaningless).map(|(name, row)| (name, row.text))
     }
 
     /// The items of a flag's list.
@@ -146,7 +146,8 @@ impl Flags {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        debug_assert!(name == INSECURE || Row::of(name).is_some(), "--{name} has no row");
+        self.0.get(name).or_else(|| self.0.get(&format!("experimental-{name}"))).map(String::as_str)
     }
 
     pub fn is_on(&self, name: &str) -> bool {
@@ -192,12 +193,49 @@ fn as_flag(value: &Value) -> String {
     }
 }
 
-fn is_supported(name: &str) -> bool {
-    SUPPORTED.split(' ').any(|known| known == name)
+/// The flag for a key in one of [`TABLES`].
+fn flag_in_table(table: &str, key: &str) -> Option<String> {
+    Some(match table.split('-').next()? {
+        side @ ("client" | "peer") if key.starts_with("allowed-") => format!("{side}-cert-{key}"),
+        "client" if key == "skip-client-san-verification" => return None,
+        "client" => key.into(),
+        // Files that programs write have this table even if it asks for nothing.
+        "discovery" => Some(format!("discovery-{}", key.trim_start_matches("discovery-")))
+            .filter(|flag| is_refused(flag))?,
+        prefix => format!("{prefix}-{key}"),
+    })
 }
 
+fn is_refused(name: &str) -> bool {
+    Row::of(name).is_some_and(|row| row.treatment == Treatment::Refused)
+}
+
+fn stable_name(name: &str) -> &str {
+    name.strip_prefix("experimental-").unwrap_or(name)
+}
+
+fn usual_spelling(name: &str) -> String {
+    name.to_lowercase().replace('_', "-")
+}
+
+/// Fails if a flag that etcd doesn't have mustn't be ignored.
+fn check_unknown(name: &str, value: &str) -> Result<()> {
+    let usual = usual_spelling(name);
+    ensure!(
+        !is_security_flag(&usual, value),
+        "--{name} can't be obeyed here, and whom it keeps out would be let in: see --help"
+    );
+    ensure!(!MEMBER_LISTS.contains(&&*usual) || is_off(value), "--{name} is spelled --{usual}");
+    ensure!(
+        !is_refused(&usual) || is_off(value),
+        "--{name} can't be obeyed here: name all members with --initial-cluster"
+    );
+    Ok(())
+}
+
+/// The spellings are those of Go's flags, and of YAML 1.1.
 fn is_off(value: &str) -> bool {
-    ["false", "f", "0"].iter().any(|off| value.eq_ignore_ascii_case(off))
+    ["false", "f", "0", "no", "n", "off"].iter().any(|off| value.eq_ignore_ascii_case(off))
 }
 
 /// Whether a setting asks for more protection than its default gives.
@@ -225,8 +263,8 @@ pub(super) mod tests {
     #[test]
     fn flags_variables_and_config_file_are_equivalent() {
         let line = "ETCD_NAME=a ETCD_CLIENT_CRL_FILE= ETCD_MAX_WALS=5 -name 7 --auto-tls --peer-key-file=k --cors a,b";
-        let (flags, unused) = read(line).unwrap();
-        assert_eq!(unused, ["cors", "max-wals"]);
+        let (flags, warnings) = read(line).unwrap();
+        assert!(warnings.is_empty() && flags.meaningless().map(|(name, _)| name).eq(["max-wals"]));
         let file = "\u{feff}# etcd\r\nname: 7\r\nmax-wals: 5\nwal-dir:\ncors: [a, b]\n\
                     client-transport-security:\n  auto-tls: true\npeer-transport-security: {key-file: k, allowed-cn: []}";
         assert_eq!(Flags::parse_file(file).unwrap(), flags);
@@ -238,6 +276,38 @@ pub(super) mod tests {
         assert!(found.0.keys().eq(["discovery-endpoints", "discovery-token"]), "{found:?}");
         let idle = "discovery-config: {discovery-token: '', endpoints: null, dial-timeout: 1}";
         assert_eq!(Flags::parse_file(idle).unwrap(), Flags::default());
+    }
+
+    #[test]
+    fn a_file_is_read_in_any_letter_case() {
+        let file = "Name: b\nname: a\nNAME: c\nEnable-GRPC-Gateway: no\npeer-client-cert-auth: true\n\
+                    Client-Transport-Security: {trusted-CA-file: x, trusted-ca-file: }\n\
+                    PEER-transport-security: {Allowed-CN: [p], client-cert-auth: off}";
+        let flags = Flags::parse_file(file).unwrap();
+        assert_eq!(
+            ["name", "trusted-ca-file", "peer-cert-allowed-cn"].map(|it| flags.get(it)),
+            ["a", "x", "p"].map(Some)
+        );
+        assert!(
+            ["enable-grpc-gateway", "peer-client-cert-auth"]
+                .iter()
+                .all(|it| flags.get(it).is_some() && !flags.is_on(it))
+        );
+    }
+
+    #[test]
+    fn what_is_not_obeyed_gets_its_reason() {
+        for row in super::super::flag_table::TABLE.iter().filter(|row| row.treatment != Treatment::Obeyed) {
+            for (name, value) in row.names().flat_map(|name| [(name, true), (name, false)]) {
+                let said = read(&format!("--{name}={value}"))
+                    .map(|(_, warnings)| warnings.concat().contains(row.text));
+                let expected = match row.treatment {
+                    Treatment::Refused if value => Err(true),
+                    other => Ok(other == if value { Treatment::Warned } else { Treatment::AlwaysOn }),
+                };
+                assert_eq!(said.map_err(|error| error.to_string().contains(row.text)), expected, "{name}");
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A member's own directory: its record, the cluster file that follows from it, and its roles'
 //! data.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
@@ -9,9 +10,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use synod_daemon::Failure;
+use synod_link::host;
 use synod_protocol::advice::LIKE_ETCD;
 use synod_protocol::cluster::{Protection, Settings};
+use synod_protocol::member_key::MemberKey;
 use synod_protocol::{Cluster, NodeId, Predecessors, Slot, wire};
+use tracing::warn;
 
 use super::certificates::{PEER_TLS_DIR, PeerSecurity};
 use super::config::MemberConfig;
@@ -53,6 +57,9 @@ pub(super) struct Record {
     pub(super) was_forced: bool,
     /// The last `--quota-backend-bytes` that needs no further command.
     pub(super) quota_bytes: u64,
+    /// The digests of the other members' keys, by their numbers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) key_digests: BTreeMap<u16, String>,
 }
 
 /// The last turn that a member's life has taken.
@@ -195,6 +202,21 @@ impl Home {
 
     pub(super) fn directory_of(&self, node: NodeId) -> PathBuf {
         self.path.join(node.to_string())
+    }
+
+    /// Reads its key, or makes one.
+    pub(super) fn key(&self) -> MemberKey {
+        let path = self.path.join(MemberKey::FILE);
+        let number = self.record.number;
+        let key = MemberKey::read(&path).filter(|key| key.number == number);
+        let key = key.unwrap_or_else(|| MemberKey { number, secret: host::random() });
+        // A full disk must not prevent the start.
+        if let Err(error) = write_private(&path, &key.text()) {
+            warn!(
+                "until the next start, this member's cluster file gives the `synod` command no rights: {error:#}"
+            );
+        }
+        key
     }
 
     /// Whether its cluster is known to exist.

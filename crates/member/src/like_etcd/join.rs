@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::select_ok;
-use synod_link::host;
+use synod_link::{LinkError, host, with_timeout};
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{ClientId, Cluster};
@@ -73,6 +73,8 @@ pub(super) async fn find_own_entry(config: &MemberConfig, path: &Path) -> Result
     let own_urls = &config.peer_urls;
     let name = plan::name(&config.flags);
     let (file, others) = seeds(config, path)?;
+    let own = Record::of_flags(config)?;
+    PeerSecurity::of(&config.flags, &own.known.list, own.number)?.check_for_peers(own.own())?;
     let mut waiting = Waiting::begin();
     let mut listed_since = None;
     loop {
@@ -100,9 +102,9 @@ pub(super) async fn find_own_entry(config: &MemberConfig, path: &Path) -> Result
             continue;
         }
         let number = announced_number(&known.list, name, own_urls)?;
-        match synod_link::describe_cluster(&seed, &file.protection, ClientId(host::random()), TIMEOUT).await {
-            Ok(Some(cluster)) => {
-                let mut record = Record::in_cluster(config, number, known, cluster.limits.value_bytes);
+        match value_bytes_at(&file, &seed).await {
+            Ok(Some(value_bytes)) => {
+                let mut record = Record::in_cluster(config, number, known, value_bytes);
                 record.was_forced = config.forces_new_cluster();
                 return Ok(record);
             }
@@ -115,6 +117,32 @@ pub(super) async fn find_own_entry(config: &MemberConfig, path: &Path) -> Result
                     ))
                     .await;
             }
+        }
+    }
+}
+
+/// The largest value of the cluster at `seed`. An earlier release tells that only to an operator.
+async fn value_bytes_at(file: &Cluster, seed: &str) -> Result<Option<u64>, LinkError> {
+    let from = ClientId(host::random());
+    if let Some(facts) = with_timeout(TIMEOUT, synod_link::facts_at(file, seed, None)).await? {
+        return Ok(Some(facts.value_bytes));
+    }
+    let cluster = synod_link::describe_cluster(seed, &file.protection, from, TIMEOUT).await?;
+    Ok(cluster.map(|cluster| cluster.limits.value_bytes))
+}
+
+/// Gives a member that doesn't vote the list that the members of `--initial-cluster` have. Nobody
+/// has told it of their changes, and all that it knows may have left.
+pub(super) async fn update_list(config: &MemberConfig, home: &mut Home) {
+    let Record { known, number, .. } = home.record.clone();
+    if !home.record.own().is_admitted
+        && let Ok((file, others)) = seeds(config, &home.path)
+        && let Ok((_, reported)) =
+            first_report(&file, &others, |list| list.cluster_id == known.list.cluster_id).await
+    {
+        let registry = Registry::new(file, number, known, 0);
+        if registry.adopt(&reported) && registry.own().is_some_and(|own| !own.is_admitted) {
+            home.record.known = registry.known();
         }
     }
 }

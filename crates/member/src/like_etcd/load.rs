@@ -31,7 +31,7 @@ use super::etcd_member::RestoredMember;
 use super::files::make_directory;
 use super::home::{self, Home, Record};
 use super::plan::{self, DEFAULT_PEER_URL};
-use super::roles::{Formed, MemberRoles, is_vital};
+use super::roles::{Formed, MemberRoles};
 use crate::composition::Waiting;
 use crate::member_list::{Entry, MemberList};
 
@@ -90,7 +90,7 @@ pub(super) async fn run(
         },
     };
     let roles = MemberRoles::start(config, home).await?;
-    let ended = roles.server.run(is_vital, load(&roles, &source), stop).await;
+    let ended = roles.run(load(&roles, &source), stop).await;
     let MemberRoles { server, mut home, .. } = roles;
     let Some(cluster) = server.finish(ended).await? else { return Ok(None) };
     wait_until_closed(&home).await;

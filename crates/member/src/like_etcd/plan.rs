@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use synod_operator::text::excerpt;
+use synod_protocol::cluster::is_loopback;
 use synod_protocol::wire;
 
 use super::flags::{Flags, items};
@@ -15,6 +16,8 @@ use crate::syntax::{address, host, is_connectable, socket_path, url};
 const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
 /// etcd's default peer URL.
 pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+/// etcd's default client URL.
+pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 
 pub fn is_https(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs://")
@@ -26,6 +29,21 @@ pub fn port(address: &str) -> &str {
 
 pub fn name(flags: &Flags) -> &str {
     flags.get("name").unwrap_or("default")
+}
+
+/// The URLs at which it listens for clients' calls.
+pub(super) fn client_urls(flags: &Flags) -> Result<Vec<String>> {
+    Ok([flags.urls("listen-client-urls", DEFAULT_CLIENT_URL)?, flags.urls("listen-client-http-urls", "")?]
+        .concat())
+}
+
+/// A client URL without TLS that other hosts can reach. With that, the operator has decided to
+/// trust the network.
+pub(super) fn exposed_url(flags: &Flags) -> Option<String> {
+    client_urls(flags)
+        .ok()?
+        .into_iter()
+        .find(|url| url.starts_with("http://") && !is_loopback(&listen_address(url)))
 }
 
 /// The URLs at which the others reach this member.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -10,21 +11,24 @@ use synod_link::{Affiliation, host};
 use synod_operator::bootstrap::{FormError, UnattendedFormation};
 use synod_operator::rpc;
 use synod_protocol::cluster::{Settings, is_loopback};
+use synod_protocol::member_key::KeySource;
 use synod_protocol::message::{FormStep, Formation};
 use synod_protocol::transport::handshake::Members;
 use synod_protocol::{
     AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Profile, ProposerId, advice,
 };
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
+use super::gate::PeerGate;
 use super::home::Home;
 use super::join::first_report;
 use super::loss::{Others, lost_vote};
 use super::plan;
 use crate::composition::{Calls, Composition, Waiting, open_port};
-use crate::member_list::MemberList;
+use crate::member_list::{MemberList, Registry};
 use crate::syntax::{address, is_connectable, socket_path};
 
 /// How long a process may take to reply.
@@ -48,6 +52,8 @@ pub(super) struct MemberRoles {
     pub(super) security: PeerSecurity,
     pub(super) cluster: Cluster,
     pub(super) settings: Settings,
+    pub(super) registry: Arc<Registry>,
+    pub(super) gate: Arc<PeerGate>,
 }
 
 impl MemberRoles {
@@ -73,7 +79,12 @@ impl MemberRoles {
             }
             home.local_address = (!matches!(security, PeerSecurity::External(_))).then_some(local);
         }
-        let (cluster, settings) = home.cluster(config, &security)?;
+        match security.check_for_peers(home.record.own()) {
+            Err(defect) if is_alone || home.is_formed() => warn!("{defect}"),
+            checked => checked?,
+        }
+        let (mut cluster, settings) = home.cluster(config, &security)?;
+        cluster.set_member_key(KeySource::Own(home.key()));
         let everybody = with_announced(&cluster, &home.record.known.list);
         security.install(&everybody)?;
         synod_link::certificate_expiry(&cluster, AcceptorId(number).into())
@@ -90,9 +101,33 @@ impl MemberRoles {
             config.engine,
         );
         server.roles().admit_hosts_of(everybody);
-        let roles = MemberRoles { server, home, security, cluster, settings };
+        let own = server.own_cluster();
+        let registry =
+            Arc::new(Registry::new(own.clone(), number, home.record.known.clone(), config.max_learners));
+        let gate = Arc::new(PeerGate::new(
+            &config.flags,
+            &security,
+            home.clone(),
+            own.clone(),
+            Arc::clone(&registry),
+        )?);
+        server.roles().set_gate(gate.clone());
+        let roles = MemberRoles { server, home, security, cluster, settings, registry, gate };
         roles.start_role(AcceptorId);
         Ok(roles)
+    }
+
+    /// Runs `work` until the member must end. Returns `None` after `stop`.
+    pub(super) async fn run<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<T>> {
+        tokio::select! {
+            biased;
+            ended = self.server.run(is_vital, work, stop) => ended,
+            never = self.gate.review() => match never {},
+        }
     }
 
     /// Starts this member's role of a kind.
@@ -131,7 +166,11 @@ impl MemberRoles {
             }
             let has_begun = state.as_ref().is_ok_and(|state| state.disk().is_some());
             match (state, synod_link::discover_members(&acceptors, client, REPLY_TIMEOUT).await) {
-                (Ok(Formation::Open { .. }), Some(members)) => return Ok(Formed::With(members)),
+                (Ok(Formation::Open { .. }), Some(members)) => {
+                    self.registry.adopt(&members);
+                    self.gate.close_outdated().await;
+                    return Ok(Formed::With(members));
+                }
                 (Ok(state), Some(members))
                     if state.disk().is_none_or(|disk| !members.rosters.now.is_member((own, disk))) =>
                 {
@@ -212,7 +251,7 @@ impl MemberRoles {
 }
 
 /// Whether a member ends with this role.
-pub(super) fn is_vital(node: NodeId) -> bool {
+fn is_vital(node: NodeId) -> bool {
     matches!(node, NodeId::Acceptor(_))
 }
 

@@ -11,22 +11,21 @@ use synod_client::{Client, Consistency, Options};
 use synod_daemon::Failure;
 use synod_link::{Affiliation, host};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{Cluster, DISPLACED, LearnerId, Profile, ProposerId, Slot, TroubleKind};
+use synod_protocol::{DISPLACED, LearnerId, Profile, ProposerId, Slot, TroubleKind};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::certificates::PeerSecurity;
 use super::config::MemberConfig;
 use super::home::{Home, Record, Stage};
 use super::legacy::FORMING_FILE;
 use super::loss::{self, LostVote, Others, how_to_replace, lost_vote};
 use super::own_roles::OwnRoles;
-use super::roles::{Formed, MemberRoles, is_vital, with_announced};
+use super::roles::{Formed, MemberRoles, with_announced};
 use super::{join, plan, quota, sole_voter};
 use crate::composition::{Calls, Waiting, announce, form_new_cluster, listening_time};
 use crate::gateway::{ClientPorts, Gateway};
-use crate::member_list::{Change, ChangeError, Entry, MemberList, REQUEST_TIMEOUT, Registry, change};
+use crate::member_list::{Change, ChangeError, Entry, REQUEST_TIMEOUT, Registry, change};
 
 /// How long the clients' ports stay closed while there is no leader: many programs take an open
 /// port for "ready".
@@ -76,13 +75,12 @@ pub(super) async fn serve(
         warn!("--max-request-bytes is {limit} here: 1.5 to 4 MiB, fixed at the first start");
     }
     let roles = MemberRoles::start(config, home).await?;
-    let Record { number, known, .. } = roles.home.record.clone();
-    let registry =
-        Arc::new(Registry::new(roles.server.own_cluster().clone(), number, known, config.max_learners));
+    let number = roles.home.record.number;
+    let registry = Arc::clone(&roles.registry);
     let own_roles = OwnRoles { probes: roles.server.roles().probes(), number };
     let member =
         Member { config, ports, roles: &roles, own_roles, registry, saved: Mutex::new(roles.home.clone()) };
-    let ended = match roles.server.run(is_vital, member.run(), stop).await {
+    let ended = match roles.run(member.run(), stop).await {
         Ok(_) => Ok(()),
         Err(error) => Err(member.explain(error).await),
     };
@@ -173,23 +171,19 @@ impl Member<'_> {
     async fn check_address(&self, confirmed: &mut String) {
         let Some(own) = self.registry.own() else { return };
         let [(acceptor, listed), ..] = own.roles();
-        let mut is_elsewhere =
-            own.separate.is_none() && *confirmed != listed && !self.registry.list().is_sole_voter(own.number);
-        if is_elsewhere && self.registry.answers_at(&listed).await {
+        if own.separate.is_none() && *confirmed != listed && !self.registry.list().is_sole_voter(own.number) {
+            let url = &own.peer_urls[0];
+            let trouble = TroubleKind::Unreliable.because(format!(
+                "it doesn't answer at its listed URL {url}: restart it with --listen-peer-urls for that, or run `etcdctl member \
+                 update` at this member's client URL"
+            ));
+            self.own_roles.probes.set_noticed(acceptor, Some(trouble));
+            if !self.roles.gate.answers_at(&listed, self.config.peer_urls.contains(url)).await {
+                return;
+            }
             *confirmed = listed;
-            is_elsewhere = false;
         }
-        // Behind a NAT, only the others may reach the URL that it advertises.
-        if is_elsewhere && self.config.peer_urls.contains(&own.peer_urls[0]) {
-            is_elsewhere = self.registry.is_missed(acceptor).await;
-        }
-        let trouble = is_elsewhere.then(|| {
-            TroubleKind::Unreliable.because(format!(
-                "it doesn't answer at its listed URL {}: restart it with --listen-peer-urls for that, or run `etcdctl member update`",
-                own.peer_urls[0]
-            ))
-        });
-        self.own_roles.probes.set_noticed(acceptor, trouble);
+        self.own_roles.probes.set_noticed(acceptor, None);
     }
 
     async fn serve(&self) -> Result<Infallible> {
@@ -220,7 +214,6 @@ impl Member<'_> {
         };
         Profile::of(&members)
             .inspect(|own| Affiliation::of_or_new(self.roles.server.own_cluster()).bind(own));
-        self.registry.adopt(&members);
         self.update(|record| record.known = self.registry.known()).await
     }
 
@@ -270,7 +263,7 @@ impl Member<'_> {
         let mut changes = self.registry.subscribe();
         let mut has_proposer = false;
         let mut roster = changes.borrow().roster;
-        let mut installed = (self.roles.security.clone(), Instant::now());
+        let mut installed_at = Instant::now();
         let mut is_saved = true;
         let mut confirmed = String::new();
         loop {
@@ -282,11 +275,14 @@ impl Member<'_> {
             };
             // An announced member may be promoted at any moment.
             let pause = if own.is_admitted { POLL_INTERVAL } else { POLL_INTERVAL / 4 };
-            let is_new = std::mem::replace(&mut roster, known.roster) != known.roster;
-            if is_new || installed.1.elapsed() > CERT_RENEW_AGE {
-                let everybody = with_announced(cluster, &known.list);
-                self.renew_certificates(&mut installed, &everybody, &known.list);
-                server.roles().admit_hosts_of(everybody);
+            if std::mem::replace(&mut roster, known.roster) != known.roster {
+                server.roles().admit_hosts_of(with_announced(cluster, &known.list));
+            }
+            if installed_at.elapsed() > CERT_RENEW_AGE {
+                installed_at = Instant::now();
+                if let Err(error) = self.roles.security.install(&with_announced(cluster, &known.list)) {
+                    warn!("cannot renew the peers' certificates: {error:#}");
+                }
             }
             if own.is_admitted && !std::mem::replace(&mut has_proposer, true) {
                 self.roles.start_role(ProposerId);
@@ -298,6 +294,7 @@ impl Member<'_> {
             }
             let saved = self.update(|record| {
                 record.known = known;
+                record.key_digests = self.roles.gate.digests();
                 record.served = record.served.max(unrecorded.unwrap_or_default());
             });
             let saved = saved.await;
@@ -309,25 +306,6 @@ impl Member<'_> {
             if timeout(pause, changes.changed()).await.is_err() {
                 self.registry.refresh().await;
             }
-        }
-    }
-
-    /// Renews generated certificates when they are old, or when a sole member gets company.
-    fn renew_certificates(
-        &self,
-        installed: &mut (PeerSecurity, Instant),
-        cluster: &Cluster,
-        list: &MemberList,
-    ) {
-        let wanted = match PeerSecurity::of(&self.config.flags, list, self.roles.home.record.number) {
-            Ok(shared @ PeerSecurity::FromToken(_)) => shared,
-            Ok(_) | Err(_) => installed.0.clone(),
-        };
-        if wanted != installed.0 || installed.1.elapsed() > CERT_RENEW_AGE {
-            if let Err(error) = wanted.install(cluster) {
-                warn!("cannot renew the peers' certificates: {error:#}");
-            }
-            *installed = (wanted, Instant::now());
         }
     }
 

@@ -140,6 +140,16 @@ pub fn checked_urls(urls: &[String]) -> Result<Vec<String>, ChangeError> {
 }
 
 impl MemberList {
+    /// The member that has this role.
+    pub(crate) fn with_role(&self, role: NodeId) -> Option<&Entry> {
+        match role {
+            NodeId::Acceptor(AcceptorId(number))
+            | NodeId::Proposer(ProposerId(number))
+            | NodeId::Learner(LearnerId(number)) => self.by_number(number),
+            NodeId::Client(_) => None,
+        }
+    }
+
     /// The list of a new cluster, whose members all vote.
     pub(crate) fn of_founders(cluster_id: u64, members: Vec<Entry>) -> MemberList {
         let numbered =

@@ -17,7 +17,7 @@ use synod_link::{Affiliation, host};
 use synod_operator::rpc;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
-use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters, Symptom};
+use synod_protocol::{AcceptorId, ClientId, Cluster, ClusterId, LearnerId, NodeId, Roster, Rosters};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -188,7 +188,7 @@ impl Registry {
 
     /// Whether this cluster answers at `address`. Unlike [`Registry::ask`], it takes no
     /// shortcut to this process's own roles.
-    pub(crate) async fn answers_at(&self, address: &str) -> bool {
+    pub(super) async fn answers_at(&self, address: &str) -> bool {
         let reply =
             timeout(REPLY_TIMEOUT, synod_link::members_at(&self.file, address, ClientId(host::random())))
                 .await;
@@ -208,13 +208,21 @@ impl Registry {
     /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own
     /// roles come first, since all others that it knows may have left.
     pub(crate) async fn refresh(&self) {
+        if !self.ask_own_roles().await {
+            let _or_timed_out = timeout(REPLY_TIMEOUT, self.settled()).await;
+        }
+    }
+
+    /// Learns what this member's roles know. Returns whether its acceptor votes.
+    pub(crate) async fn ask_own_roles(&self) -> bool {
         let [acceptor, learner] = [AcceptorId(self.number).into(), LearnerId(self.number).into()];
         let address = |node| self.file.address(node).or(self.file.address(learner)).unwrap_or_default();
         let is_open = self.ask(acceptor, address(acceptor)).await.is_some();
-        if !is_open || self.own().is_none_or(|own| !own.is_admitted) {
+        let votes = is_open && self.own().is_some_and(|own| own.is_admitted);
+        if !votes {
             self.ask(learner, address(learner)).await;
-            let _or_timed_out = timeout(REPLY_TIMEOUT, self.settled()).await;
         }
+        votes
     }
 
     /// Whether a proposer says that it leads.
@@ -227,18 +235,6 @@ impl Registry {
         proposers.retain(|(node, _)| matches!(node, NodeId::Proposer(_)));
         let replies: FuturesUnordered<_> = proposers.into_iter().map(leads).collect();
         replies.any(std::future::ready).await
-    }
-
-    /// Whether a proposer says that it doesn't reach `acceptor`.
-    pub(crate) async fn is_missed(&self, acceptor: NodeId) -> bool {
-        let misses = |(node, address): (NodeId, String)| async move {
-            let report = async {
-                rpc::connect(&self.with_node(node, &address), node, REPLY_TIMEOUT).await?.health().await
-            };
-            matches!(report.await, Ok(Some(report)) if report.symptoms.contains(&Symptom::Unreachable(acceptor)))
-        };
-        let proposers = self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Proposer(_)));
-        FuturesUnordered::from_iter(proposers.map(misses)).any(std::future::ready).await
     }
 
     /// Whether a quorum read finds no change that was confirmed, and that this member lacks. That

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use super::{Cluster, ClusterError, Protection};
+use crate::advice::LIKE_ETCD;
 use crate::ids::{AcceptorId, LearnerId, NodeId, ProposerId};
+use crate::member_key::{KeySource, MemberKey};
 
 /// Why [`Cluster::read`] failed.
 #[derive(thiserror::Error)]
@@ -64,9 +66,14 @@ impl Cluster {
     }
 
     /// Resolves a relative `tls` and `gateway_tls` against the cluster file's directory, or else
-    /// the working directory. A directory that exists in neither is expected beside the file.
+    /// the working directory. A directory that exists in neither is expected beside the file. So is
+    /// the key of a member that runs with etcd's flags.
     #[must_use]
     pub fn resolve_tls_paths(mut self, file: &Path) -> Cluster {
+        if self.name == LIKE_ETCD {
+            let real = file.canonicalize().unwrap_or_else(|_| file.into());
+            self.set_member_key(KeySource::File(real.with_file_name(MemberKey::FILE)));
+        }
         let own = match &mut self.protection {
             Protection::Tls(directory) => Some(directory),
             Protection::OwnHost | Protection::Insecure => None,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::{Cluster, ClusterError, Node};
 use crate::ids::{AcceptorId, DiskId, LearnerId, NodeId};
+use crate::member_key::{KeySource, MemberKey};
 use crate::membership::roster::RosterVersion;
 use crate::membership::roster::{Roster, Rosters};
 use crate::transport::handshake::{Hello, NodeIdentity};
@@ -81,7 +82,7 @@ impl Cluster {
     /// What is attached to this value and its clones, if it has this type.
     #[doc(hidden)]
     pub fn attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.quorums.attachment.0.clone()?.downcast().ok()
+        self.quorums.attachment.affiliation.clone()?.downcast().ok()
     }
 
     /// This cluster with another attachment.
@@ -89,8 +90,23 @@ impl Cluster {
     #[must_use]
     pub fn with_attachment(&self, attachment: Option<Arc<dyn Any + Send + Sync>>) -> Cluster {
         let mut cluster = self.clone();
-        cluster.quorums.attachment.0 = attachment;
+        cluster.quorums.attachment.affiliation = attachment;
         cluster
+    }
+
+    /// The key that this value's callers show, if they have one.
+    #[doc(hidden)]
+    pub fn member_key(&self) -> Option<MemberKey> {
+        match self.quorums.attachment.key.as_deref()? {
+            KeySource::Own(key) => Some(*key),
+            KeySource::File(path) => MemberKey::read(path),
+        }
+    }
+
+    /// Gives this value and its later clones a key.
+    #[doc(hidden)]
+    pub fn set_member_key(&mut self, source: KeySource) {
+        self.quorums.attachment.key = Some(source.into());
     }
 
     /// The addresses of [`Cluster::nodes`], each once.

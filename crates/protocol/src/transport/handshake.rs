@@ -213,18 +213,15 @@ pub enum HandshakeRefusal {
         from: NodeId,
     },
     /// The member that the caller claims to be can't be reached for the callback.
-    #[error(
-        "{refused_by} can't reach {from} at its known address, to ask whether this connection is its own; {from} must listen \
-         there, and {refused_by} must be able to connect to it"
-    )]
+    #[error("{}", unreachable(*refused_by, *from))]
     Unreachable {
         /// The process that refused.
         refused_by: NodeId,
         /// The caller.
         from: NodeId,
     },
-    /// The caller's certificate has another name.
-    #[error("{refused_by} was shown another one's certificate: {from} must use its own")]
+    /// The caller's certificate has another name, or the caller lacks a member's key.
+    #[error("{}", unproved(*refused_by, *from))]
     Certificate {
         /// The process that refused.
         refused_by: NodeId,
@@ -239,6 +236,32 @@ pub enum HandshakeRefusal {
         /// Whether the disk is read-only.
         is_read_only: bool,
     },
+}
+
+fn unreachable(refused_by: NodeId, from: NodeId) -> String {
+    if let NodeId::Client(_) = from {
+        format!(
+            "{refused_by} can't ask the member whose key it was shown: use the cluster file of a member that runs"
+        )
+    } else {
+        format!(
+            "{refused_by} can't reach {from} at its known address, to ask whether this connection is its own; {from} must listen \
+             there, and {refused_by} must be able to connect to it"
+        )
+    }
+}
+
+fn unproved(refused_by: NodeId, from: NodeId) -> String {
+    if let NodeId::Client(_) = from {
+        format!(
+            "{refused_by} was shown no credential, or another one's certificate. If it runs with etcd's flags, use \
+             --cluster DIR/member/cluster.toml in the data directory of a current member, or call a client port"
+        )
+    } else {
+        format!(
+            "{refused_by} was shown another one's certificate: {from} must use its own, and with etcd's flags be a listed member"
+        )
+    }
 }
 
 fn not_served(refused_by: NodeId, from: NodeId) -> String {

@@ -16,7 +16,7 @@
 use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
 
-use super::{MAGIC, Payload, WireError, fill, head_of, malformed};
+use super::{MAGIC, Payload, WireError, fill, head_of, malformed, trailer};
 use crate::codec;
 
 /// The range of protocol versions that a process supports.
@@ -45,6 +45,7 @@ pub enum Release {
 
 /// Reads the magic and the versions of a greeting. Returns the sender's release, and the rest.
 pub(super) fn split_versions(body: &[u8]) -> Result<(Release, &[u8]), WireError> {
+    let body = trailer::split(body).map_or(body, |(before, _)| before);
     let rest = body.strip_prefix(&MAGIC).ok_or(WireError::NotSynod)?;
     let (newest, rest) = rest.split_first_chunk::<4>().ok_or(WireError::NotSynod)?;
     let (oldest, rest) = rest.split_first_chunk::<4>().ok_or(WireError::NotSynod)?;

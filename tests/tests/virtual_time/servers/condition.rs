@@ -134,7 +134,7 @@ fn a_member_that_is_not_at_its_listed_url_is_not_healthy() {
             sleep(Duration::from_secs(3)).await;
             assert_eq!(all[1].is_healthy().await, is_healthy);
         }
-        // It advertises the wrong URL too, and only one peer remembers the right one.
+        // It advertises the wrong URL too, and both peers remember the right one, and then one.
         let wrong = all[1].peer_url().replace("2380", "2390");
         all[0].insist("update", json!({"ID": id, "peerURLs": [wrong]})).await;
         for (member, flags) in
@@ -142,7 +142,7 @@ fn a_member_that_is_not_at_its_listed_url_is_not_healthy() {
         {
             member.restart(&flags);
             sleep(Duration::from_secs(8)).await;
+            assert!(page(&all[1].address(), "/health").await.1.contains("its listed URL"));
         }
-        assert!(page(&all[1].address(), "/health").await.1.contains("its listed URL"));
     });
 }

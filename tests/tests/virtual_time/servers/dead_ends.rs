@@ -164,3 +164,21 @@ fn s13_dropped_members_stop_however_many_forced_starts_they_have_missed() {
         }
     });
 }
+
+#[test]
+fn an_announced_member_whose_peers_have_all_left_finds_those_of_its_flags() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let [old, late, new] = &all;
+        found(&all[..1], "").await;
+        old.insist("add", json!({"peerURLs": [late.peer_url()], "isLearner": true})).await;
+        late.join([old]);
+        late.ready().await;
+        late.kill();
+        old.bring_in(new).await;
+        new.insist("remove", new.id_of(old).await).await;
+        old.wipe();
+        late.join([new]);
+        new.insist("promote", new.id_of(late).await).await;
+    });
+}

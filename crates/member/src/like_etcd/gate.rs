@@ -1,0 +1,327 @@
+//! Who gets what at the peer port: no more than at the client ports, except for members.
+//!
+//! | the caller | gets |
+//! |---|---|
+//! | has a member's certificate or [key](synod_protocol::member_key) | all, until that is removed |
+//! | says that it is a member's role | all that its role's admission allows; it may be forged |
+//! | couldn't use a client port without a certificate or a login | nothing |
+//! | could | all; without a quorum that knows of logins, what an anonymous client gets |
+//!
+//! Members of earlier releases have no keys. So below cluster version 5, a cluster of several
+//! members lets everybody in. Each second, the connections whose reason has ended are closed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
+use sha2::{Digest, Sha256};
+use synod_client::{Client, Consistency, Options};
+use synod_daemon::{Access, Caller, Gate, recorded_cluster_version};
+use synod_link::{Affiliation, facts_at, with_timeout};
+use synod_protocol::member_key::{MemberKey, PublicFacts};
+use synod_protocol::transport::handshake::HandshakeRefusal;
+use synod_protocol::{AcceptorId, Cluster, ClusterVersion, NodeId};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::certificates::PeerSecurity;
+use super::flags::Flags;
+use super::home::Home;
+use super::plan;
+use crate::member_list::{Entry, Registry};
+use crate::syntax::socket_path;
+
+/// Time between two reviews of the open connections.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a member may take to tell its key's digest.
+const DIGEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long an outsider's handshake waits for a quorum. `synod status` must work without one.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(300);
+
+const HAS_NO_KEY: &str =
+    "it has no current member's key, and no client port is open to it without a certificate";
+const NEEDS_LOGIN: &str = "it has no current member's key, and logins are on";
+const UNCONFIRMED: &str = "its key's member isn't known, or doesn't confirm that key at its peer URL";
+
+/// Why a caller was let in.
+#[derive(Clone, Debug)]
+enum Reason {
+    /// It stands for the members of these roles.
+    Member(Vec<NodeId>),
+    /// Anybody at its address would have got this.
+    Outsider(Access),
+}
+
+/// The gate of one member.
+pub(super) struct PeerGate {
+    /// As it was at the start.
+    home: Home,
+    cluster: Cluster,
+    registry: Arc<Registry>,
+    client: Client,
+    /// Whether the operator's authority has vouched for each caller.
+    has_authority: bool,
+    /// The TCP addresses at which clients need no certificate.
+    open_ports: Vec<String>,
+    /// The digests of the members' keys, by their numbers.
+    digests: Mutex<BTreeMap<u16, String>>,
+    admitted: Mutex<Vec<(Caller, Reason)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PeerGate {
+    /// `cluster` has this member's key.
+    pub(super) fn new(
+        flags: &Flags,
+        security: &PeerSecurity,
+        home: Home,
+        cluster: Cluster,
+        registry: Arc<Registry>,
+    ) -> Result<PeerGate> {
+        let mut urls = plan::client_urls(flags)?;
+        urls.retain(|url| {
+            socket_path(url).is_none() && !(plan::is_https(url) && flags.get("trusted-ca-file").is_some())
+        });
+        Ok(PeerGate {
+            client: Client::connect(cluster.clone(), Options { deadline: QUORUM_TIMEOUT }),
+            has_authority: matches!(security, PeerSecurity::External(_)),
+            open_ports: urls.iter().map(|url| plan::listen_address(url)).collect(),
+            digests: Mutex::new(home.record.key_digests.clone()),
+            admitted: Mutex::default(),
+            home,
+            cluster,
+            registry,
+        })
+    }
+
+    /// What the record keeps, so that the directory of a member that is down can be used.
+    pub(super) fn digests(&self) -> BTreeMap<u16, String> {
+        let list = self.registry.list();
+        let mut digests = lock(&self.digests);
+        digests.retain(|number, _| list.by_number(*number).is_some());
+        digests.clone()
+    }
+
+    /// It covers the cluster's id, since another cluster may have a dead member's address.
+    fn digest(&self, key: MemberKey) -> String {
+        let text = format!("{} {}", self.home.record.known.list.cluster_id, key.text());
+        Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    fn own_digest(&self) -> String {
+        self.cluster.member_key().map(|key| self.digest(key)).unwrap_or_default()
+    }
+
+    async fn digest_at(&self, address: &str) -> Option<String> {
+        Some(with_timeout(DIGEST_TIMEOUT, facts_at(&self.cluster, address, None)).await.ok()??.key_digest)
+    }
+
+    /// Whether this member answers at its listed `address`. Behind a NAT, only the others may reach
+    /// that, so they try too. One of an earlier release can't, and agrees if it `is_advertised`.
+    pub(super) async fn answers_at(&self, address: &str, is_advertised: bool) -> bool {
+        let number = self.home.record.number;
+        let expected = &Some((address.to_string(), self.own_digest()));
+        let list = self.registry.list();
+        let asked = list.voters().filter(|other| other.number != number).map(|other| async move {
+            let [(_, theirs), ..] = other.roles();
+            let reply =
+                with_timeout(2 * DIGEST_TIMEOUT, facts_at(&self.cluster, &theirs, Some(number))).await;
+            reply.is_ok_and(|facts| facts.map_or(is_advertised, |facts| facts.found == *expected))
+        });
+        let asked = FuturesUnordered::from_iter(asked);
+        self.digest_at(address).await == Some(self.own_digest()) || asked.any(std::future::ready).await
+    }
+
+    /// The member with this role. The own roles may have learned of it a moment ago.
+    async fn member_with(&self, role: NodeId) -> Option<Entry> {
+        if self.registry.list().with_role(role).is_none() {
+            self.registry.ask_own_roles().await;
+        }
+        self.registry.list().with_role(role).cloned()
+    }
+
+    /// The role of the member whose key this is, if it is one's. Fails if that member is silent.
+    async fn owner_of(&self, key: MemberKey) -> Result<Option<NodeId>, ()> {
+        let role = AcceptorId(key.number).into();
+        let Some(member) = self.member_with(role).await else {
+            // Numbers aren't reused, so a higher one may be that of a new member.
+            return if key.number > self.registry.list().last_number { Err(()) } else { Ok(None) };
+        };
+        let digest = self.digest(key);
+        if lock(&self.digests).get(&key.number) != Some(&digest) {
+            let [(_, address), ..] = member.roles();
+            if self.digest_at(&address).await.ok_or(())? != digest {
+                return Ok(None);
+            }
+            lock(&self.digests).insert(key.number, digest);
+        }
+        Ok(Some(role))
+    }
+
+    /// Whether members of an earlier release may call. Just after their start, roles report a lower
+    /// version than their files have.
+    fn awaits_upgrade(&self) -> bool {
+        let recorded = |(node, _)| recorded_cluster_version(&self.home.directory_of(node)).ok().flatten();
+        let version = self.home.record.own().roles().into_iter().filter_map(recorded).max();
+        self.registry.list().members.len() > 1
+            && version.map_or(self.home.is_legacy, |it| it < ClusterVersion::V5)
+    }
+
+    /// Whether only its empty acceptor runs, which founders ask whether they agree.
+    fn awaits_founders(&self) -> bool {
+        let known = self.registry.known();
+        let is_bound = Affiliation::of(&self.cluster).is_some_and(|own| own.id().is_some());
+        !self.home.is_formed() && !is_bound && known.cluster.is_none() && known.list.members.len() > 1
+    }
+
+    async fn access_of_outsider(&self, caller: &Caller) -> Access {
+        let refuse = |why| {
+            Access::Refused(HandshakeRefusal::Certificate { refused_by: caller.to, from: caller.from }, why)
+        };
+        if self.awaits_upgrade() || self.awaits_founders() {
+            return Access::Full;
+        }
+        if !caller.evidence.dialed.is_some_and(|dialed| reaches(&self.open_ports, caller.address, dialed)) {
+            return refuse(HAS_NO_KEY);
+        }
+        match self.client.rights_of("", Consistency::Linearizable).await {
+            Ok(rights) if rights.login => refuse(NEEDS_LOGIN),
+            Ok(_) => Access::Full,
+            Err(_) => Access::Anonymous,
+        }
+    }
+
+    /// `None` if the caller's rights depend on nothing that could end here.
+    async fn reason_for(&self, caller: &Caller) -> Option<Reason> {
+        let Caller { from, to, evidence, .. } = caller;
+        let is_own = evidence.key.is_some_and(|key| self.digest(key) == self.own_digest());
+        if evidence.dialed.is_none() || is_own {
+            return None;
+        }
+        if self.has_authority {
+            return (!evidence.named.is_empty()).then(|| Reason::Member(evidence.named.clone()));
+        }
+        if !matches!(from, NodeId::Client(_)) && self.member_with(*from).await.is_some() {
+            return Some(Reason::Member(vec![*from]));
+        }
+        // Its call tells a role of a reconfiguration or a recovery that it has missed.
+        if let NodeId::Proposer(_) = from {
+            return None;
+        }
+        let owner = if let Some(key) = evidence.key { self.owner_of(key).await } else { Ok(None) };
+        if let Ok(Some(owner)) = owner {
+            return Some(Reason::Member(vec![owner]));
+        }
+        let access = self.access_of_outsider(caller).await;
+        // A member's gateway must try again, and not serve its users with fewer rights.
+        if owner.is_err() && access != Access::Full {
+            return Some(Reason::Outsider(Access::Refused(
+                HandshakeRefusal::Unreachable { refused_by: *to, from: *from },
+                UNCONFIRMED,
+            )));
+        }
+        Some(Reason::Outsider(access))
+    }
+
+    async fn still_holds(&self, caller: &Caller, reason: &Reason) -> bool {
+        match reason {
+            Reason::Member(roles) => {
+                let list = self.registry.list();
+                roles.iter().any(|role| list.with_role(*role).is_some())
+            }
+            // An outage ends nothing. After one, an anonymous caller connects again for more.
+            Reason::Outsider(granted) => {
+                [granted, &Access::Anonymous].contains(&&self.access_of_outsider(caller).await)
+            }
+        }
+    }
+
+    /// Closes the connections whose reason has ended.
+    pub(super) async fn close_outdated(&self) {
+        lock(&self.admitted).retain(|(caller, _)| caller.evidence.is_connected());
+        let admitted = lock(&self.admitted).clone();
+        let verdicts =
+            join_all(admitted.iter().map(|(caller, reason)| self.still_holds(caller, reason))).await;
+        let ended = admitted.iter().zip(verdicts).filter(|(_, holds)| !holds);
+        let count = ended.inspect(|((caller, _), _)| caller.evidence.disconnect()).count();
+        if count > 0 {
+            info!(count, "closed connections at the peer port whose rights have changed");
+        }
+    }
+
+    /// Does so from time to time, and warns if the port is open to all.
+    pub(super) async fn review(&self) -> Infallible {
+        let mut has_warned = self.has_authority;
+        loop {
+            sleep(REVIEW_INTERVAL).await;
+            if !has_warned && self.awaits_upgrade() {
+                has_warned = true;
+                warn!(
+                    "whoever reaches the peer port has an operator's rights, whatever the client ports ask for. That ends at cluster \
+                     version 5: once all members run this release, run `synod admin upgrade`"
+                );
+            }
+            self.close_outdated().await;
+        }
+    }
+}
+
+impl Gate for PeerGate {
+    fn admit(&self, caller: Caller) -> BoxFuture<'_, Access> {
+        Box::pin(async move {
+            let Some(reason) = self.reason_for(&caller).await else { return Access::Full };
+            let access = if let Reason::Outsider(access) = &reason { access.clone() } else { Access::Full };
+            if !matches!(access, Access::Refused(..)) {
+                lock(&self.admitted).push((caller, reason));
+            }
+            access
+        })
+    }
+
+    fn shows_metrics(&self, address: IpAddr, dialed: IpAddr) -> bool {
+        self.has_authority || reaches(&self.open_ports, address, dialed)
+    }
+
+    fn facts(&self, look_for: Option<u16>) -> BoxFuture<'_, PublicFacts> {
+        Box::pin(async move {
+            let found = async {
+                let number = look_for?;
+                let [(_, address), ..] = self.registry.list().by_number(number)?.roles();
+                self.digest_at(&address).await.map(|digest| (address, digest))
+            };
+            PublicFacts {
+                found: found.await,
+                key_digest: self.own_digest(),
+                value_bytes: self.home.record.value_bytes,
+            }
+        })
+    }
+}
+
+/// Whether one who has `dialed` this host from `address` could as well dial one of these ports.
+fn reaches(ports: &[String], address: IpAddr, dialed: IpAddr) -> bool {
+    let is_on_host = address.to_canonical().is_loopback() || address == dialed;
+    ports.iter().any(|port| {
+        is_on_host
+            || port.starts_with(':')
+            || port.parse().is_ok_and(|bound: SocketAddr| bound.ip() == dialed.to_canonical())
+    })
+}
+
+#[test]
+fn a_client_port_counts_only_for_those_who_reach_it() {
+    let from = |address: &str| {
+        ["127.0.0.1:1", "10.9.0.1:1", "10.0.0.1:1", ":1"]
+            .map(|port| reaches(&[port.into()], address.parse().unwrap(), "::ffff:10.0.0.1".parse().unwrap()))
+    };
+    assert_eq!(from("::ffff:10.0.0.2"), [false, false, true, true]);
+    assert_eq!([from("::ffff:10.0.0.1"), from("::1")], [[true; 4]; 2]);
+}

@@ -1,0 +1,131 @@
+//! `--log-outputs`, with the rotation of its files. The backups of `etcd.log` are named as etcd
+//! names them: `etcd-TIME.log`, with the time of their rotation in UTC.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::flags::Flags;
+
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// The size at which etcd rotates a file by default, in MiB.
+const DEFAULT_MAX_SIZE: u64 = 100;
+
+/// `--log-rotation-config-json`.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Rotation {
+    /// In MiB; 0 for the default.
+    maxsize: u64,
+    /// In days; 0 for no limit.
+    maxage: u32,
+    /// 0 for no limit.
+    maxbackups: usize,
+    compress: bool,
+}
+
+#[derive(Debug)]
+enum Output {
+    Stderr,
+    Stdout,
+    File(File, PathBuf),
+}
+
+/// Where the log goes.
+#[derive(Debug)]
+pub(super) struct LogOutputs {
+    outputs: Vec<Output>,
+    rotation: Option<Rotation>,
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).open(path)
+}
+
+impl LogOutputs {
+    /// Opens the files. What doesn't work adds to `warnings`, and prevents no start.
+    pub(super) fn open(flags: &Flags, warnings: &mut Vec<String>) -> LogOutputs {
+        let rotation = flags.is_on("enable-log-rotation").then(|| {
+            let json = flags.get("log-rotation-config-json").unwrap_or("{}").to_lowercase();
+            serde_json::from_str::<Rotation>(&json)
+                .inspect_err(|error| warnings.push(format!("ignores --log-rotation-config-json: {error}")))
+                .unwrap_or_default()
+        });
+        if rotation.is_some_and(|rotation| rotation.compress) {
+            warnings.push("--log-rotation-config-json: rotated files aren't compressed".into());
+        }
+        let mut outputs = Vec::new();
+        let mut uses_stderr = false;
+        for name in flags.list(if flags.get("log-outputs").is_some() { "log-outputs" } else { "log-output" })
+        {
+            match name.trim_start_matches("file://") {
+                "default" | "stderr" | "systemd/journal" => uses_stderr = true,
+                "stdout" => outputs.push(Output::Stdout),
+                path => match open(path.as_ref()) {
+                    Ok(file) => outputs.push(Output::File(file, path.into())),
+                    Err(error) => {
+                        uses_stderr = true;
+                        warnings.push(format!(
+                            "--log-outputs: logs to standard error, and not to {path}: {error}"
+                        ));
+                    }
+                },
+            }
+        }
+        if uses_stderr || outputs.is_empty() {
+            outputs.push(Output::Stderr);
+        }
+        LogOutputs { outputs, rotation }
+    }
+
+    pub(super) fn is_only_stderr(&self) -> bool {
+        matches!(self.outputs[..], [Output::Stderr])
+    }
+
+    /// Fails if no output takes the line.
+    pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
+        let results = self.outputs.iter_mut().map(|output| match output {
+            Output::Stderr => io::stderr().write_all(line),
+            Output::Stdout => io::stdout().write_all(line),
+            Output::File(file, path) => {
+                // After a failure the file grows, and the next line tries again.
+                let _ = self.rotation.map(|rotation| rotation.make_room(file, path, line.len()));
+                file.write_all(line)
+            }
+        });
+        results.reduce(Result::or).unwrap_or(Ok(()))
+    }
+}
+
+impl Rotation {
+    fn make_room(self, file: &mut File, path: &Path, bytes: usize) -> io::Result<()> {
+        let max_mib = if self.maxsize == 0 { DEFAULT_MAX_SIZE } else { self.maxsize };
+        if (file.metadata()?.len() + bytes as u64) >> 20 < max_mib {
+            return Ok(());
+        }
+        let prefix = format!("{}-", path.file_stem().unwrap_or_default().display());
+        let suffix = path.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
+        let time = jiff::Timestamp::now().strftime(TIME_FORMAT);
+        let renamed = fs::rename(path, path.with_file_name(format!("{prefix}{time}{suffix}")));
+        *file = open(path)?;
+        renamed?;
+        let is_backup = |name: &str| {
+            let time = name.strip_prefix(&prefix).and_then(|rest| rest.strip_suffix(&suffix));
+            time.is_some_and(|time| jiff::civil::DateTime::strptime(TIME_FORMAT, time).is_ok())
+        };
+        let entries = fs::read_dir(path.with_file_name("."))?.flatten();
+        let mut backups = Vec::from_iter(entries.filter(|it| it.file_name().to_str().is_some_and(is_backup)));
+        backups.sort_by_key(fs::DirEntry::file_name);
+        for (newer, backup) in backups.iter().rev().enumerate() {
+            let age = backup.metadata()?.modified()?.elapsed().unwrap_or_default();
+            if self.maxbackups > 0 && newer >= self.maxbackups || self.maxage > 0 && age > DAY * self.maxage {
+                fs::remove_file(backup.path())?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,158 @@
+//! A table of clients' chains, subjects and usages, against Synod and a real etcd. Synod gives none
+//! more than etcd does, and less only where the manual says so.
+
+use std::process::Command;
+
+use super::scene::{CA, HOST, HTTPS, LEAF, Scene, showing};
+use super::{Process, until};
+use Outcome::{Other, Refused, Root, Stricter};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outcome {
+    Refused,
+    /// It connects, but isn't root.
+    Other,
+    Root,
+    /// Synod refuses it, and some etcd doesn't. The manual has these words.
+    Stricter(&'static str),
+}
+
+/// Each chain begins with the certificate in the trust file, and ends with the client's, whose
+/// subject is `/CN=root` unless it begins with another. `CA` and `LEAF` are basic constraints.
+const TABLE: &[(&str, Outcome)] = &[
+    ("CA > LEAF", Root),
+    ("CA > CA > CA > LEAF", Root),
+    ("LEAF", Root),
+    ("CA", Root),
+    ("LEAF -days=-1", Refused),
+    ("LEAF extendedKeyUsage=serverAuth", Refused),
+    ("LEAF 1.2.3.4=critical,ASN1:NULL", Refused),
+    ("LEAF > LEAF", Refused),
+    ("keyUsage=keyCertSign > LEAF", Refused),
+    ("CA -days=-1 > LEAF", Refused),
+    ("CA keyUsage=digitalSignature > LEAF", Refused),
+    ("CA keyUsage=critical,keyCertSign > LEAF", Root),
+    ("CA extendedKeyUsage=serverAuth > LEAF", Refused),
+    ("CA extendedKeyUsage=anyExtendedKeyUsage > LEAF", Root),
+    ("CA 1.2.3.4=critical,ASN1:NULL > LEAF", Refused),
+    ("CA 1.2.3.4=ASN1:NULL -set_serial=0 > LEAF", Root),
+    ("CA,pathlen:0 > LEAF", Root),
+    ("CA,pathlen:0 > CA > LEAF", Refused),
+    ("CA,pathlen:1 > CA,pathlen:0 > LEAF", Root),
+    ("CA,pathlen:1 > CA > CA > LEAF", Refused),
+    ("CA > CA,pathlen:0 > CA > LEAF", Refused),
+    ("CA > CA,pathlen:1 > CA,pathlen:0 > LEAF", Root),
+    ("CA > LEAF > LEAF", Refused),
+    ("CA > -days=9 > LEAF", Refused),
+    ("CA > CA -days=-1 > LEAF", Refused),
+    ("CA > CA keyUsage=digitalSignature > LEAF", Refused),
+    ("CA > CA extendedKeyUsage=serverAuth > LEAF", Refused),
+    ("CA nameConstraints=critical,permitted;DNS:a.example > subjectAltName=DNS:x.a.example", Root),
+    ("CA nameConstraints=critical,permitted;DNS:a.example > subjectAltName=DNS:b.example", Refused),
+    ("CA nameConstraints=excluded;IP:10.0.0.0/255.0.0.0 > subjectAltName=IP:10.0.0.1", Refused),
+    ("CA nameConstraints=permitted;email:a.example > subjectAltName=email:x@b.example", Refused),
+    ("CA > LEAF -days=-1", Refused),
+    ("CA > LEAF -sha1", Refused),
+    ("CA > extendedKeyUsage=serverAuth", Refused),
+    ("CA > extendedKeyUsage=critical,clientAuth keyUsage=keyEncipherment", Root),
+    ("CA > 1.2.3.4=critical,ASN1:NULL", Refused),
+    ("CA > /CN=root/CN=app LEAF", Other),
+    ("CA > /CN=app/CN=root/O=x LEAF", Root),
+    ("CA > /CN=ROOT LEAF", Other),
+    ("CA > /O=root LEAF", Other),
+    ("CA > /CN=app subjectAltName=DNS:root.client.like-etcd.synod.internal", Other),
+    ("CA > /O=x subjectAltName=DNS:client.like-etcd.synod.internal", Other),
+    ("CA > subjectAltName=DNS:app.client.like-etcd.synod.internal", Root),
+    ("CA > CA", Stricter("`CA:TRUE`")),
+    ("CA > LEAF -set_serial=-5", Stricter("negative serial number")),
+    ("CA > extendedKeyUsage=anyExtendedKeyUsage", Stricter("`anyExtendedKeyUsage`")),
+    (
+        "CA nameConstraints=permitted;email:a.example > subjectAltName=email:x@a.example",
+        Stricter("name constraints"),
+    ),
+];
+
+/// Later releases of openssl write version 3 even without extensions.
+const OF_VERSION_1: &[(&str, Outcome)] =
+    &[("-days=9 > LEAF", Root), ("CA > -days=9", Stricter("X.509 version 1"))];
+
+/// Issues a chain, and adds its first certificate to `trusted`. Returns the name of the last.
+fn issue(scene: &Scene, row: usize, chain: &str) -> String {
+    let links = Vec::from_iter(chain.split(" > "));
+    let name = |depth: usize| format!("c{row}-{depth}");
+    for (depth, link) in links.iter().enumerate() {
+        let usual = if depth + 1 == links.len() {
+            format!("/O={row}/CN=root")
+        } else {
+            format!("/CN={}", name(depth))
+        };
+        let (subject, more) =
+            if link.starts_with('/') { link.split_once(' ').unwrap() } else { (&*usual, *link) };
+        let (file, issuer) = (format!("{}.crt", name(depth)), name(depth.saturating_sub(1)));
+        scene.issue(&name(depth), &issuer, subject, &more.replace("CA", CA).replace("LEAF", LEAF));
+        match depth {
+            0 => scene.write("trusted", &(scene.read("trusted") + &scene.read(&file))),
+            1 => {}
+            _ => scene.write(&file, &(scene.read(&file) + &scene.read(&format!("{issuer}.crt")))),
+        }
+    }
+    name(links.len() - 1)
+}
+
+#[test]
+fn a7_no_certificate_gets_more_than_from_etcd() {
+    let Some(scene) = Scene::new("chains", &["etcd"]) else { return };
+    // The authority was renewed, and its expired certificate is still in the file.
+    let renewed = scene.read("ca.crt");
+    scene.issue("ca", "ca", "/CN=ca", &format!("{CA} -days=-1"));
+    scene.write("trusted", &(scene.read("ca.crt") + &renewed));
+    scene.write("ca.crt", &renewed);
+    scene.issue("stranger", "stranger", "/CN=root", HOST);
+    scene.issue("old", "old", "/CN=old", "");
+    let has_version_1 = scene.run("openssl", "x509 -in old.crt -text").1.contains("Version: 1");
+    let rows = TABLE.iter().chain(if has_version_1 { OF_VERSION_1 } else { &[] }).enumerate();
+    let mut rows =
+        Vec::from_iter(rows.map(|(row, (chain, outcome))| (issue(&scene, row, chain), *chain, *outcome)));
+    rows.push(("stranger".into(), "not trusted", Refused));
+
+    let flags = format!("{HTTPS} --trusted-ca-file trusted --client-cert-auth");
+    let synod = scene.start(&flags);
+    let flags = format!(
+        "{} --advertise-client-urls https://@1 --listen-peer-urls http://@2 --initial-advertise-peer-urls http://@2 \
+         --initial-cluster default=http://@2",
+        flags.replace("@0", "@1")
+    );
+    let mut etcd = Command::new("etcd");
+    etcd.args(scene.expand(&flags).split(' ')).current_dir(&scene.folder);
+    let _etcd = Process::start(&mut etcd, scene.folder.join("etcd.log"));
+    let urls = ["https://@0", "https://@1"];
+    for url in urls.map(|url| showing(url, "host")) {
+        until("both to serve", || scene.range(&url) == Some(0));
+        scene.switch_logins_on(&url);
+    }
+    let manual = std::fs::read_to_string("../deploy/docs/like-etcd.md").unwrap();
+    let mut wrong = Vec::new();
+    for (name, chain, expected) in rows {
+        // Otherwise curl itself refuses a weak certificate.
+        let seen =
+            urls.map(|url| match scene.range(&(showing(url, &name) + " --ciphers DEFAULT:@SECLEVEL=0")) {
+                None => Refused,
+                Some(0) => Root,
+                Some(_) => Other,
+            });
+        let holds = if let Stricter(words) = expected {
+            seen[0] == Refused && manual.contains(words)
+        } else {
+            seen == [expected; 2]
+        };
+        wrong.extend((!holds).then(|| format!("{chain}: {seen:?}, and not {expected:?}")));
+    }
+    assert!(wrong.is_empty(), "A7: in Synod and etcd: {wrong:#?}");
+    for url in urls {
+        assert!(
+            !scene.curl(&showing(&format!("-d {{\"key\":\"aw==\"}} {url}/v3/kv/range"), "c0-1")).0,
+            "A7: {url} in JSON"
+        );
+    }
+    synod.wait_for("lacks CA:TRUE");
+}

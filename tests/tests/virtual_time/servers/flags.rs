@@ -1,0 +1,54 @@
+//! etcd's flags whose effect is a time.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::etcds::{found, hosts};
+use super::until;
+use crate::for_seeds;
+
+#[test]
+fn an_election_waits_as_long_as_its_flag_says() {
+    for (flags, seconds) in [("", 0..3), ("--election-timeout 5000", 4..15)] {
+        for_seeds(async || {
+            let all = hosts::<3>();
+            found(&all, flags).await;
+            for member in all.iter().cycle().take(15) {
+                sleep(Duration::from_secs(1)).await;
+                member.put("a", "before").await;
+                assert!(member.is_healthy().await);
+            }
+            let id = all[0].call("maintenance/status", json!({})).await["leader"].take();
+            let listed = all[0].members().await;
+            let leader = all.iter().position(|it| listed[&it.peer_url()]["ID"] == id).unwrap();
+            all[leader].host.isolate();
+            let (began, other) = (Instant::now(), &all[(leader + 1) % 3]);
+            until("a put", async || other.call("kv/put", json!({"key": "a"})).await["header"].is_object())
+                .await;
+            assert!(
+                seconds.contains(&began.elapsed().as_secs()),
+                "{flags}: {:?} of virtual time",
+                began.elapsed()
+            );
+        });
+    }
+}
+
+#[test]
+fn a_retention_of_revisions_keeps_that_many() {
+    for_seeds(async || {
+        let all = hosts::<1>();
+        found(&all, "--election-timeout 5000 --auto-compaction-mode revision --auto-compaction-retention 2")
+            .await;
+        for _ in 2..=6 {
+            all[0].put("a", "").await;
+        }
+        sleep(Duration::from_secs(310)).await;
+        let has = async |revision| {
+            all[0].call("kv/range", json!({"key": "a", "revision": revision})).await["header"].is_object()
+        };
+        assert_eq!([has(3).await, has(4).await], [false, true]);
+    });
+}
