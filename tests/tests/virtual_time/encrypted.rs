@@ -207,9 +207,7 @@ fn no_caller_is_served_without_the_certificate_of_its_name() {
             let (other, mut named) = (folder.join(name), cluster.clone());
             fs::create_dir(&other).unwrap();
             if is_own_authority {
-                for file in [CA_FILE, AUTHORITY_KEY] {
-                    fs::copy(keys.join(file), other.join(file)).unwrap();
-                }
+                fs::copy(keys.join(AUTHORITY_KEY), other.join(AUTHORITY_KEY)).unwrap();
             }
             if name == "other-cluster" {
                 named.name = name.into();

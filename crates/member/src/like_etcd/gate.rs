@@ -223,6 +223,15 @@ impl PeerGate {
         let access = self.access_of_outsider(caller).await;
         // A member's gateway must try again, and not serve its users with fewer rights.
         if owner.is_err() && access != Access::Full {
+            // All members that a non-voter knows may have left. It serves no gateway, and its
+            // acceptor is empty until a new member prepares that for its promotion.
+            if access == Access::Anonymous && self.registry.own().is_some_and(|own| !own.is_admitted) {
+                return Some(Reason::Outsider(if let NodeId::Acceptor(_) = to {
+                    Access::Full
+                } else {
+                    access
+                }));
+            }
             return Some(Reason::Outsider(Access::Refused(
                 HandshakeRefusal::Unreachable { refused_by: *to, from: *from },
                 UNCONFIRMED,

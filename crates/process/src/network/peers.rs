@@ -103,7 +103,9 @@ impl Peers {
     /// From here on pings the nodes of `cluster`, and no others.
     pub(super) fn monitor(&mut self, now: Duration, own: NodeId, cluster: &Cluster) {
         let mut before = std::mem::take(&mut self.keepalives);
-        let mut keepalive = |node| before.remove(&node).unwrap_or_else(|| Keepalive::new(own, node));
+        let timeout = Duration::from_millis(cluster.tuning.election_timeout_ms);
+        let mut keepalive =
+            |node| before.remove(&node).unwrap_or_else(|| Keepalive::new(own, node).at_least(timeout));
         self.keepalives =
             cluster.nodes().chain(cluster.observers()).map(|(node, _)| (node, keepalive(node))).collect();
         (self.poll_at, self.have_changed) = (self.poll_at.min(now), true);

@@ -87,6 +87,15 @@ impl Keepalive {
         }
     }
 
+    /// With at least this timeout. A closed connection to the leader starts an election, which
+    /// must not come before the election timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_least(self, timeout: Duration) -> Keepalive {
+        let timeout = self.timeout.max(timeout);
+        Keepalive { base_timeout: timeout, timeout, ..self }
+    }
+
     /// A new connection is up. No ping was sent on it yet.
     pub fn on_connected(&mut self) {
         (self.ping_sent_at, self.next_ping_at) = (None, Duration::ZERO);

@@ -173,7 +173,7 @@ fn an_announced_member_whose_peers_have_all_left_finds_those_of_its_flags() {
         found(&all[..1], "").await;
         old.insist("add", json!({"peerURLs": [late.peer_url()], "isLearner": true})).await;
         late.join([old]);
-        late.ready().await;
+        until("its health", async || late.is_healthy().await).await;
         late.kill();
         old.bring_in(new).await;
         new.insist("remove", new.id_of(old).await).await;
