@@ -179,6 +179,25 @@ impl Client {
         self.query_rights(RangeQuery::user(user, consistency)).await
     }
 
+    /// One user or all, each with the bcrypt hash of its password from cluster version 5 on.
+    ///
+    /// ```no_run
+    /// # use synod_client::{CallError, Client, Consistency};
+    /// # async fn example(client: Client) -> Result<(), CallError> {
+    /// let all = client.etcd_passwords(None, Consistency::Stale).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(hidden)]
+    pub async fn etcd_passwords(
+        &self,
+        user: Option<&str>,
+        consistency: Consistency,
+    ) -> Result<Rights, CallError> {
+        let query = user.map_or(RangeQuery::rights(consistency), |user| RangeQuery::user(user, consistency));
+        self.query_rights(query.with_etcd_passwords()).await
+    }
+
     async fn query_rights(&self, query: RangeQuery) -> Result<Rights, CallError> {
         match self.driver().query(query).await? {
             Response::Rights(rights) => Ok(*rights),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use synod_link::host;
 use synod_protocol::command::{Operation, Refusal};
-use synod_protocol::message::{KeyRange, LeaseInfo};
+use synod_protocol::message::{Consistency, KeyRange, LeaseInfo, RangeQuery};
 use synod_protocol::txn::{Action, Txn};
 use synod_protocol::{LeaseId, Revision};
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use crate::background::{LeaseStatus, LossPolicy, renew_leases};
 use crate::client::Client;
 use crate::clock::FOREVER;
 use crate::driver::lease_key;
-use crate::outcome::{At, CallError, Failure};
+use crate::outcome::{At, CallError, Failure, Response};
 
 /// The shortest time to live of a [`Lease`]. A shorter one could hardly be renewed in time.
 const MIN_TTL: Duration = Duration::from_secs(1);
@@ -203,12 +203,32 @@ impl Client {
     /// # }
     /// ```
     pub async fn leases(&self) -> Result<Vec<LeaseInfo>, CallError> {
+        self.read_leases(Consistency::Linearizable).await
+    }
+
+    /// Like [`Client::leases`], perhaps without a quorum.
+    ///
+    /// ```no_run
+    /// # use synod_client::{CallError, Client, Consistency};
+    /// # async fn example(client: Client) -> Result<(), CallError> {
+    /// let known = client.read_leases(Consistency::Stale).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(hidden)]
+    pub async fn read_leases(&self, consistency: Consistency) -> Result<Vec<LeaseInfo>, CallError> {
         let mut all: Vec<LeaseInfo> = Vec::new();
         loop {
             let Some(first) = all.last().map_or(Some(0), |last| last.lease.0.get().checked_add(1)) else {
                 return Ok(all);
             };
-            let page = self.driver().query_leases(KeyRange { first: lease_key(first), end: None }).await?;
+            let query = RangeQuery {
+                consistency,
+                ..RangeQuery::leases(KeyRange { first: lease_key(first), end: None })
+            };
+            let Response::Leases(page) = self.driver().query(query).await? else {
+                return Err(Failure::Closed.into());
+            };
             if page.is_empty() {
                 return Ok(all);
             }

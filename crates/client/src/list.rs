@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangeQuery};
-use synod_protocol::{LeaseId, Revision};
+use synod_protocol::{LeaseId, Revision, Slot};
 
 use crate::client::Client;
 use crate::outcome::{CallError, Failure, Response};
@@ -36,6 +36,8 @@ pub struct List {
     is_complete: bool,
     /// Whether keys and values may stay slices of the frame in which they arrived.
     shares_frames: bool,
+    /// The slot at which the first page was read.
+    slot: Slot,
 }
 
 impl Client {
@@ -70,6 +72,7 @@ impl List {
             buffered: VecDeque::new(),
             has_begun: false,
             is_complete: false,
+            slot: Slot::ZERO,
             shares_frames: false,
         }
     }
@@ -238,6 +241,12 @@ impl List {
         List { shares_frames: true, ..self }
     }
 
+    /// The slot at which its first page was read.
+    #[doc(hidden)]
+    pub fn slot(&self) -> Slot {
+        self.slot
+    }
+
     /// A second list that continues from the same key. It too outlasts a compaction.
     #[doc(hidden)]
     #[must_use]
@@ -312,7 +321,9 @@ impl List {
                 response => response,
             }
         } else {
-            driver.query(query).await
+            let first = driver.query_with_slot(query).await?;
+            self.slot = first.slot;
+            Ok(first.value)
         };
         let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
         if !self.shares_frames && page.found.first().is_some_and(|first| !first.key.is_unique()) {

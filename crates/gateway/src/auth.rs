@@ -86,7 +86,7 @@ impl CallContext {
         {
             return Err(auth_failed());
         }
-        self.logins.bcrypt_cache().record(&name, stored, password).await;
+        self.logins.bcrypt_cache().record(&self.admin_client, &name, stored, password).await;
         // A gateway that has just started must learn the others' keys, and publish its own.
         let poller = self.membership.poller();
         poller.refresh().await;
@@ -106,7 +106,7 @@ impl CallContext {
         let header = self
             .change_rights(RightsChange::AddUser { user: user.clone(), password: password.clone() })
             .await?;
-        self.logins.bcrypt_cache().record(&user, password, plaintext).await;
+        self.logins.bcrypt_cache().record(&self.admin_client, &user, password, plaintext).await;
         Ok(api::AuthUserAddResponse { header })
     }
 
@@ -150,7 +150,7 @@ impl CallContext {
         };
         let change = RightsChange::SetPassword { user: user.clone(), password: password.clone() };
         let header = self.change_rights(change).await?;
-        self.logins.bcrypt_cache().record(&user, password, plaintext).await;
+        self.logins.bcrypt_cache().record(&self.admin_client, &user, password, plaintext).await;
         Ok(api::AuthUserChangePasswordResponse { header })
     }
 

@@ -3,9 +3,10 @@
 
 mod options;
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use hyper::http::uri::PathAndQuery;
@@ -20,16 +21,21 @@ use tonic_prost::ProstCodec;
 
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use crate::util::lock;
 pub use options::ConnectOptions;
 
-/// A connection to an etcd. It reconnects when it breaks.
+/// A connection to an etcd. It reconnects when it breaks, to the next endpoint if it has several.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
-    grpc: Grpc<Channel>,
+    channels: Arc<[Channel]>,
+    /// The index of the channel in use. Clones share it.
+    current: Arc<AtomicUsize>,
+    /// The cluster id at the endpoint that has answered first.
+    cluster_id: Arc<OnceLock<u64>>,
+    max_response_bytes: usize,
     /// The user name and the password.
     login: Option<(String, Secret)>,
     /// Clones share it.
@@ -44,7 +50,7 @@ pub struct WatchStream {
 }
 
 impl EtcdClient {
-    /// Connects to `HOST:PORT`, or to a URL.
+    /// Connects to `HOST:PORT` or to a URL, or to the first that answers in a list with commas.
     ///
     /// # Errors
     /// If `endpoint` is malformed or unreachable.
@@ -57,15 +63,33 @@ impl EtcdClient {
     /// # Errors
     /// As [`EtcdClient::connect`], and if the credentials can't be read or are refused.
     pub async fn connect_with(endpoint: &str, options: &ConnectOptions) -> Result<EtcdClient> {
-        let grpc = Grpc::new(options.channel(endpoint).await?).max_decoding_message_size(usize::MAX);
-        let etcd = EtcdClient { grpc, login: options.login()?, token: Arc::default() };
+        let mut channels = Vec::new();
+        let mut first = Err(anyhow::anyhow!("no endpoint of etcd was named"));
+        for one in endpoint.split(',').map(str::trim).filter(|one| !one.is_empty()) {
+            let mut channel = options.channel(one, true).await?;
+            if first.is_err() {
+                first = options.channel(one, false).await.map(|connected| {
+                    channel = connected;
+                    channels.len()
+                });
+            }
+            channels.push(channel);
+        }
+        let etcd = EtcdClient {
+            channels: channels.into(),
+            current: AtomicUsize::new(first?).into(),
+            cluster_id: Arc::default(),
+            max_response_bytes: usize::MAX,
+            login: options.login()?,
+            token: Arc::default(),
+        };
         etcd.log_in().await?;
         Ok(etcd)
     }
 
     /// The same connection, on which a longer response fails its call.
     pub(crate) fn with_max_response(&self, bytes: usize) -> EtcdClient {
-        EtcdClient { grpc: self.grpc.clone().max_decoding_message_size(bytes), ..self.clone() }
+        EtcdClient { max_response_bytes: bytes, ..self.clone() }
     }
 
     /// Authenticates again, if there is a password: a token ends when its etcd restarts.
@@ -73,7 +97,7 @@ impl EtcdClient {
         let Some((name, Secret(password))) = self.login.clone() else { return Ok(()) };
         let anonymous = EtcdClient { token: Arc::default(), ..self.clone() };
         let token = match anonymous
-            .unary("/etcdserverpb.Auth/Authenticate", AuthenticateRequest { name, password })
+            .at_any_endpoint("/etcdserverpb.Auth/Authenticate", AuthenticateRequest { name, password })
             .await
         {
             Ok(AuthenticateResponse { token, .. }) => Some(Secret(token)),
@@ -87,7 +111,9 @@ impl EtcdClient {
     /// Builds a request, and waits until the channel is ready for it. The request requires a
     /// leader, because a partitioned member would silently report no changes.
     async fn prepare<Q>(&self, message: Q) -> Result<(Grpc<Channel>, Request<Q>)> {
-        let (mut grpc, mut request) = (self.grpc.clone(), Request::new(message));
+        let channel = self.channels[self.current.load(Ordering::Relaxed)].clone();
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(self.max_response_bytes);
+        let mut request = Request::new(message);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         request.metadata_mut().insert("hasleader", "true".parse()?);
         if let Some(Secret(token)) = &*lock(&self.token) {
@@ -129,14 +155,49 @@ impl EtcdClient {
         Ok(response.context("etcd refuses")?.into_inner())
     }
 
-    /// Like [`EtcdClient::unary`], but logs in again if the token has ended.
+    /// Like [`EtcdClient::unary`], for a call that may be repeated. It tries each endpoint once.
+    async fn at_any_endpoint<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        // An error of the transport has a source, and one that etcd has sent doesn't.
+        let is_down = |status: &Status| {
+            status.code() == Code::Unavailable || std::error::Error::source(status).is_some()
+        };
+        for _ in 1..self.channels.len() {
+            let index = self.current.load(Ordering::Relaxed);
+            match self.unary(path, message.clone()).await {
+                Err(error) if error.downcast_ref().is_some_and(is_down) => {
+                    let next = (index + 1) % self.channels.len();
+                    // Another call may have moved on already.
+                    let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+                }
+                response => return response,
+            }
+        }
+        self.unary(path, message).await
+    }
+
+    /// Fails if several endpoints answer for different clusters.
+    pub(crate) fn check_cluster(&self, header: Option<&ResponseHeader>) -> Result<()> {
+        let is_same = header
+            .is_none_or(|header| *self.cluster_id.get_or_init(|| header.cluster_id) == header.cluster_id);
+        ensure!(
+            is_same || self.channels.len() == 1,
+            "another cluster answers at one of etcd's endpoints; nothing of it was copied"
+        );
+        Ok(())
+    }
+
+    /// Like [`EtcdClient::unary`], at any endpoint. It logs in again if the token has ended.
     pub(crate) async fn read<Q, A>(&self, path: &'static str, message: Q) -> Result<A>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
         let has_ended = |status: &Status| status.code() == Code::Unauthenticated;
-        match self.unary(path, message.clone()).await {
+        match self.at_any_endpoint(path, message.clone()).await {
             Err(error) if self.login.is_some() && error.downcast_ref().is_some_and(has_ended) => {
                 self.log_in().await?;
                 self.unary(path, message).await
@@ -149,7 +210,8 @@ impl EtcdClient {
     pub(crate) async fn range(&self, keys: &KeyRange, template: RangeRequest) -> Result<RangeResponse> {
         let (key, range_end) = etcd_key_range(keys);
         let request = RangeRequest { key, range_end, ..template };
-        self.read("/etcdserverpb.KV/Range", request).await
+        let response: RangeResponse = self.read("/etcdserverpb.KV/Range", request).await?;
+        self.check_cluster(response.header.as_ref()).map(|()| response)
     }
 
     /// Watches keys.

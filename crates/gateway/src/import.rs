@@ -13,7 +13,9 @@ mod destination;
 mod follower;
 mod following;
 mod leases;
+mod left_out;
 mod source;
+mod survey;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -77,6 +79,10 @@ pub struct Import {
     source_id: u64,
     /// Whether the copy has been exact.
     was_exact: bool,
+    /// Whether Synod is the copy of another etcd.
+    has_other_source: bool,
+    /// Whether it has stopped with all of etcd's changes, and as one store with it.
+    is_complete: bool,
 }
 
 impl Import {
@@ -89,7 +95,8 @@ impl Import {
     }
 
     /// Like [`Import::prepare`], with a connected client. With `resumes`, Synod may have keys with
-    /// this prefix already; the import makes them equal to etcd's.
+    /// this prefix already; the import makes them equal to etcd's, and fails if that might undo a
+    /// client's write.
     ///
     /// # Errors
     /// As [`Import::prepare`].
@@ -125,7 +132,7 @@ impl Import {
         };
         if existing > 0 && !resumes {
             bail!(
-                "Synod has {existing} such keys already: nothing was copied; --resume continues an earlier import; otherwise import into a new cluster, or delete these keys first, after which etcd's revisions can't be kept"
+                "Synod has {existing} such keys already: nothing was copied. If clients have moved, there is nothing left to do. Otherwise --resume continues an earlier import, unless that would undo a client's write; or import into a new cluster"
             );
         }
         let phase = match obstacle {
@@ -144,6 +151,23 @@ impl Import {
         };
         let foreign = foreign.iter().map(|info| info.lease).collect();
         let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole, foreign));
+        let mut baseline = Baseline::default();
+        let mut has_other_source = false;
+        if resumes {
+            baseline.set_start(Start::Unknown);
+            if !matches!(phase, Phase::Load)
+                && let Some(first) = destination::imported(&client).await
+            {
+                if first.checksum == copy::load_id(source_id, etcd_revision(first.revision))
+                    && source::header(&source, &keys, 0).await?.revision >= etcd_revision(first.revision)
+                {
+                    baseline.claim_until(first.revision);
+                } else {
+                    has_other_source = is_whole;
+                }
+            }
+        }
+        left_out::warn(&client, &source).await;
         Ok(Import {
             client,
             source,
@@ -151,10 +175,25 @@ impl Import {
             can_administer: lack.is_none(),
             leases,
             phase,
-            baseline: Baseline::new(if resumes { Start::Anything } else { Start::NoKeys }),
+            baseline,
+            has_other_source,
+            is_complete: false,
             source_id,
             was_exact: false,
         })
+    }
+
+    /// Lets it replace and delete whatever Synod has, whoever has written that.
+    #[doc(hidden)]
+    pub fn discard_synod_writes(&mut self) {
+        self.baseline.waive();
+        self.has_other_source = false;
+    }
+
+    /// Whether [`Import::run_until`] has ended with a complete copy.
+    #[doc(hidden)]
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// Checks that etcd lets this client read `keys`.
@@ -207,6 +246,7 @@ impl Import {
                 } else if self.was_exact && !follower.is_exact() {
                     "THEY ARE TWO STORES: `synod-gateway compare` shows what differs"
                 } else {
+                    self.is_complete = true;
                     "etcd has no later change"
                 };
                 println!("stopped at revision {}; {rest}", follower.revision());
@@ -263,6 +303,11 @@ impl Import {
     async fn advance(&mut self, signals: &Signals) -> Result<()> {
         self.source.log_in().await?;
         self.check_identity().await?;
+        ensure!(
+            !self.has_other_source,
+            "Synod is the copy of another etcd than this one, or of a later state; nothing was changed: check the address. To give up all \
+             of Synod's keys for this etcd's, add --discard-synod-writes"
+        );
         let Import { client, source, keys, leases, phase, baseline, .. } = self;
         match phase {
             Phase::Load => {
@@ -285,6 +330,10 @@ impl Import {
                 }
             }
             Phase::Overwrite(reason) => {
+                if baseline.needs_survey() {
+                    survey::check(client, source, keys, baseline).await?;
+                    baseline.set_start(Start::Surveyed);
+                }
                 if let Some(reason) = reason.clone() {
                     baseline.check(client, keys, &reason).await?;
                     self.give_up_revisions(&reason).await?;
@@ -292,8 +341,6 @@ impl Import {
                 } else {
                     let (revision, attachments) =
                         copy::overwrite(client, source, leases, keys, baseline).await?;
-                    // The follower keeps no account of what it writes.
-                    *baseline = Baseline::new(Start::Anything);
                     self.begin_following(revision, attachments, None);
                 }
             }
@@ -328,7 +375,15 @@ impl Import {
 
     fn begin_following(&mut self, revision: i64, attachments: Attachments, exact: Option<Revision>) {
         let (client, leases) = (self.client.clone(), Arc::clone(&self.leases));
-        let follower = Follower::new(client, leases, self.can_administer, attachments, revision, exact);
+        let follower = Follower::new(
+            client,
+            leases,
+            self.can_administer,
+            attachments,
+            revision,
+            exact,
+            std::mem::take(&mut self.baseline),
+        );
         self.was_exact = exact.is_some();
         self.phase = Phase::Follow(follower.into());
     }
@@ -392,16 +447,18 @@ impl Import {
 
     /// etcd has compacted a revision that is needed.
     fn start_over(&mut self) {
-        let Phase::Follow(follower) = &self.phase else {
+        let Phase::Follow(follower) = &mut self.phase else {
             println!("etcd has forgotten the revision that was being copied: starting over");
             return;
         };
         let forgotten = format!("etcd has forgotten revision {}", follower.revision());
+        self.baseline = follower.take_baseline();
         if self.was_exact {
-            self.baseline = Baseline::new(Start::Exact(follower.exact_revision()));
+            self.baseline.set_start(Start::Exact(follower.exact_revision()));
             self.phase = Phase::Overwrite(Some(forgotten));
         } else {
             println!("{forgotten}: making all keys equal to etcd's again");
+            self.baseline.set_start(Start::Unknown);
             self.phase = Phase::Overwrite(None);
         }
     }

@@ -5,6 +5,7 @@
 //! [`txn_plan`] translates them, and [`txn_replay`] evaluates them by reads.
 
 mod compare;
+mod moved_ticket;
 mod pagination;
 mod range;
 mod range_options;

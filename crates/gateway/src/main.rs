@@ -45,9 +45,11 @@ const AFTER_HELP: &str = "synod-gateway --like-etcd FLAGS takes etcd's own flags
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Copy keys and leases from a running etcd, and follow its changes until Ctrl-C, so that
-    /// clients can move without a restart. A whole store keeps its revisions in a new cluster
+    /// clients can move without a restart. A whole store keeps its revisions in a new cluster. It
+    /// exits with 0 only if the copy is complete
     Import {
-        /// Where that etcd listens, for instance 10.0.0.7:2379 or https://10.0.0.7:2379
+        /// Where that etcd listens, such as 10.0.0.7:2379 or https://10.0.0.7:2379; several of its
+        /// members with commas between them
         endpoint: String,
         /// Copy only the keys with this prefix
         #[arg(default_value = "")]
@@ -55,14 +57,18 @@ enum Command {
         #[command(flatten)]
         options: ConnectOptions,
         /// Resume an interrupted import: make Synod's keys with this prefix the same as etcd's.
-        /// Keys that etcd doesn't have are deleted
+        /// It stops if that might undo what a client has written at Synod
         #[arg(long)]
         resume: bool,
+        /// Delete and overwrite what clients have written at Synod, or another etcd's import
+        #[arg(long, requires = "resume")]
+        discard_synod_writes: bool,
     },
     /// Compare a running etcd with Synod at one revision, in keys, values, revisions and leases,
     /// and list what differs. It changes nothing, and exits with 1 if something does
     Compare {
-        /// Where that etcd listens, for instance 10.0.0.7:2379 or https://10.0.0.7:2379
+        /// Where that etcd listens, such as 10.0.0.7:2379 or https://10.0.0.7:2379; several of its
+        /// members with commas between them
         endpoint: String,
         /// Compare only the keys with this prefix, and their leases
         #[arg(default_value = "")]
@@ -105,7 +111,7 @@ async fn run(flags: Flags) -> Result<()> {
         stop.watch_stdin();
     }
     match flags.command {
-        Some(Command::Import { endpoint, prefix, options, resume }) => {
+        Some(Command::Import { endpoint, prefix, options, resume, discard_synod_writes }) => {
             let prepare = async {
                 let source = EtcdClient::connect_with(&endpoint, &options).await?;
                 if prefix.is_empty() && settings.initial_cluster_version >= ClusterVersion::V4 {
@@ -114,8 +120,14 @@ async fn run(flags: Flags) -> Result<()> {
                 }
                 Import::prepare_with(cluster, source, prefix.into(), resume).await
             };
-            let Some(import) = stop.run_until_requested(prepare).await else { return Ok(()) };
-            return import?.run_until(stop.requested()).await;
+            let mut import =
+                stop.run_until_requested(prepare).await.context("stopped before anything was copied")??;
+            if discard_synod_writes {
+                import.discard_synod_writes();
+            }
+            import.run_until(stop.requested()).await?;
+            ensure!(import.is_complete(), "the copy isn't complete: move no client");
+            return Ok(());
         }
         Some(Command::Compare { endpoint, prefix, options, without_revisions }) => {
             let compare = async {

@@ -63,7 +63,7 @@ pub enum Error {
         what: String,
     },
 
-    /// A segment is missing, though there are older and newer ones.
+    /// A segment is missing that a newer one needs, or that is marked as the newest.
     #[error("incomplete journal: {name} is missing. {REMEDY}")]
     Missing {
         /// The segment's file.

@@ -13,7 +13,7 @@ use crate::group_commit::StagedBatch;
 use crate::preallocation::{Preallocator, Preparation};
 use crate::segment_reader::{self, BatchLocation, Segment};
 use crate::segment_writer::{self, ActiveSegment, SegmentPlan};
-use crate::{Disk, DiskFile, Error, Options};
+use crate::{Disk, DiskFile, Error, Options, newest};
 
 /// From this batch size on, writing to unwritten blocks is faster than zeroing the segment first.
 const LARGE_BATCH_BYTES: u64 = 64 << 10;
@@ -24,6 +24,8 @@ pub struct Journal<D: Disk> {
     disk: D,
     options: Options,
     active: ActiveSegment<D::File>,
+    /// The segment that is marked as the newest.
+    marked: Option<u64>,
     /// The spare, the reserve and the older segments.
     preallocator: Preallocator<D::File>,
     staged: StagedBatch,
@@ -48,11 +50,13 @@ impl<D: Disk> Journal<D> {
         active: ActiveSegment<D::File>,
         preallocator: Preallocator<D::File>,
         (position, last_location): (u64, Option<BatchLocation>),
+        marked: Option<u64>,
     ) -> Journal<D> {
         Journal {
             disk,
             options,
             active,
+            marked,
             preallocator,
             staged: StagedBatch::new(),
             position,
@@ -304,7 +308,7 @@ impl<D: Disk> Journal<D> {
         }
         self.active = next;
         self.sealed_through = self.position;
-        Ok(())
+        newest::advance(&mut self.disk, &mut self.marked, plan.segment)
     }
 
     /// The oldest segment with a needed batch. A segment's batches end where the next one's begin.

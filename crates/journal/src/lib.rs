@@ -21,6 +21,7 @@
 //!   segment-…   if a synced head or seal calls only newer ones needed: it waits to be used again
 //!   spare       the next segment, while it is being prepared
 //!   reserve     a segment for a full disk
+//! newest-…  empty: its name has the number of a segment that must exist, unless a newer one does
 //! LOCK      locked, like the directory itself, by the process that has the directory open
 //! ```
 //!
@@ -32,7 +33,7 @@
 //! | a seal | exact: its batch counts as unsealed again (refused when a later entry stands behind it, or when segments are gone that only this seal called unneeded) |
 //! | padding, free space, old bytes of a recycled segment, a spare, a segment that is no longer needed | exact |
 //! | the last batch, unsealed | without that batch: this can't be distinguished from a write that was torn and never acknowledged |
-//! | the whole last segment missing | without its batches: only others can know of them (S12) |
+//! | the mark of the newest segment | exact |
 //!
 //! So rot can lose an acknowledged batch only until the next batch, seal or recovery, whichever
 //! comes first. A caller that seals when idle keeps that time short. A failed disk operation is
@@ -62,6 +63,7 @@ mod error;
 mod format;
 mod group_commit;
 mod journal;
+mod newest;
 mod options;
 mod preallocation;
 mod recovery;

@@ -17,7 +17,7 @@ use spare::Spare;
 /// How far the next segment is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Preparation {
-    /// The next segment is ready: moving on to it costs two syncs and no writing of zeros.
+    /// The next segment is ready: moving on to it costs three syncs and no writing of zeros.
     Ready,
     /// Another step is due.
     Unfinished,

@@ -4,8 +4,8 @@
 //! synced, before [`Recovery::start`] returns. I12: only damage inside the last unsealed batch is
 //! cut; any other stops. I16: reading changes nothing. Starting adds one segment, whole or not at
 //! all, perhaps in an unneeded segment's file. So recovery can be interrupted and repeated. Absent
-//! on purpose: repair, and detection of segments lost at the end (S12: peers remember the
-//! position).
+//! on purpose: repair, and detection of a whole directory that was rolled back (S12: peers
+//! remember the position).
 
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::group_commit::split;
 use crate::preallocation::{OldSegments, Preallocator};
 use crate::segment_reader::{self, Batch, BatchLocation, ScanEnd, Segment, UnsealedBatch};
 use crate::segment_writer::{self, ActiveSegment, SegmentPlan};
-use crate::{Disk, DiskFile, Error, Journal, Options};
+use crate::{Disk, DiskFile, Error, Journal, Options, newest};
 
 /// What recovery hands to the caller, in the order in which it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +80,8 @@ pub struct Recovery<D: Disk> {
     old_segments: OldSegments,
     /// `None` when the journal has no segment.
     tail: Option<Tail<D::File>>,
+    /// The segment that is marked as the newest.
+    marked: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -141,7 +143,10 @@ impl<D: Disk> Recovery<D> {
                 }
             }
         }
-        Ok(Recovery { disk, options, summary, old_segments, tail })
+        // This comes last, so that a disaster recovery gets the votes before the loss.
+        let marked = newest::marked(&names);
+        newest::check(marked, present.last().copied())?;
+        Ok(Recovery { disk, options, summary, old_segments, tail, marked })
     }
 
     /// What was found.
@@ -199,8 +204,9 @@ impl<D: Disk> Recovery<D> {
                 active
             }
         };
+        newest::advance(&mut self.disk, &mut self.marked, active.head.segment)?;
         let position = self.summary.batches;
-        Ok(Journal::started(self.disk, self.options, active, preallocator, (position, last)))
+        Ok(Journal::started(self.disk, self.options, active, preallocator, (position, last), self.marked))
     }
 }
 

@@ -10,6 +10,7 @@
 mod bbolt;
 mod etcd_rights;
 mod etcd_snapshot;
+mod gateway_facts;
 mod reader;
 mod snapshot_transfer;
 mod target;
@@ -32,6 +33,8 @@ pub use crate::compat::backup_aliases::*;
 use crate::rpc::RpcError;
 use crate::source::{Source, describe_lag};
 use crate::waiter::Waiter;
+#[doc(hidden)]
+pub use gateway_facts::GatewayFacts;
 #[doc(hidden)]
 pub use reader::Unpacked;
 pub use reader::{ReadError, Reader, Verified, verify};

@@ -21,7 +21,7 @@ use std::io::Seek;
 use synod_client::{CallError, Client};
 use synod_link::host;
 use synod_protocol::cluster::{Limits, Settings};
-use synod_protocol::command::Refusal;
+use synod_protocol::command::{AdminCommand, Refusal};
 use synod_protocol::rights::{Rights, RightsChange, Secret};
 use synod_protocol::{ClusterId, Lineage, Predecessors, Revision};
 use synod_store::history::Replay;
@@ -40,6 +40,9 @@ pub(crate) use lineage::how_to_finish;
 use lineage::{Content, Start};
 use misfits::Misfits;
 use pipeline::Progress;
+
+/// So many second hashes of passwords fit a command in every cluster.
+const PASSWORDS_PER_CALL: usize = 256;
 
 /// Why a backup wasn't restored.
 #[derive(Debug, thiserror::Error)]
@@ -145,6 +148,9 @@ pub struct LoadOptions {
     /// The same from a recovery's report, which count only for the backup with this checksum.
     #[doc(hidden)]
     pub reported_predecessors: Option<(u64, Predecessors)>,
+    /// Whether the file is the database that `etcdutl snapshot restore` has just made.
+    #[doc(hidden)]
+    pub has_empty_wal: bool,
 }
 
 /// The result of [`load`].
@@ -214,13 +220,17 @@ pub async fn load(
     let RestoreOptions { replay, without_leases, skipped_revisions } = options.restore;
     let unusable = |error| RestoreError::Unusable { error };
     let mut reader = Reader::of_file(rewound(&file)?).map_err(unusable)?.with_replay(replay.clone());
+    if options.has_empty_wal {
+        reader.assume_empty_wal();
+    }
     let mut misfits = Misfits::new(limits);
     while let Some(records) = reader.records().map_err(unusable)? {
         misfits.name(&records, &mut report);
     }
     reader.notes().iter().for_each(|note| report(note));
-    // The backup of a cluster that has moved from etcd passes its terms on.
-    let etcd_term = reader.etcd_term().or(reader.lineage().map(|it| it.base_round).filter(|base| *base > 0));
+    let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
+    let is_bumped = reader.is_bumped();
+    let etcd_passwords = reader.etcd_passwords();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
     let origin = reader.origin();
@@ -228,14 +238,22 @@ pub async fn load(
     let verified = reader.finish().map_err(unusable)?;
     misfits.check(&rights, if without_leases { 0 } else { leases.len() })?;
     let mut summary = verified.summary;
-    report(&format!("the file is sound: {} keys, revision {}", summary.keys, summary.revision));
+    report(&format!(
+        "the file is sound: {} keys, revision {}, which etcd's clients see as {}",
+        summary.keys,
+        summary.revision,
+        summary.revision.next()
+    ));
 
     // The option is part of the restore's id: one that began with leases must not end without them.
     let checksum = verified.checksum ^ u64::from(without_leases && !leases.is_empty());
-    let mut wanted = match etcd_term {
-        Some(term) => Lineage::of_etcd(checksum, summary.revision, term),
-        None => Lineage::new(checksum, summary.revision),
-    };
+    let mut wanted = Lineage::of_etcd(checksum, summary.revision, known_term);
+    // No file knows the terms of the clusters that were restored since it was made. The clock is
+    // above them all, since no cluster elects a leader each millisecond.
+    let now_ms = host::unix_time().as_millis() as u64;
+    if known_term < now_ms {
+        wanted.base_round = now_ms;
+    }
     wanted.source = origin.cluster_id;
     wanted.is_recovery = options.is_recovery || origin.is_rescued;
     wanted.skip = skipped_revisions.max(origin.skip).max(if wanted.is_recovery { RECOVERY_SKIP } else { 0 });
@@ -265,6 +283,12 @@ pub async fn load(
             return Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: true });
         }
     };
+    if lineage.skip == 0 && !is_bumped {
+        progress.report(
+            "warning: no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
+             watches may miss changes, as Kubernetes' do: then restore it with --bump-revision 1000000000",
+        );
+    }
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for
     // the keys, if an earlier run has set it.
     if total_bytes.is_some() {
@@ -291,6 +315,14 @@ pub async fn load(
     if rights != Rights::default() {
         let rights = without_tokens(rights);
         progress.retry(|| client.change_rights(RightsChange::Restore(rights.clone()))).await?;
+    }
+    for some in etcd_passwords.chunks(PASSWORDS_PER_CALL) {
+        let command = AdminCommand::KeepEtcdPasswords(some.into());
+        match progress.retry(|| client.administer(&command)).await {
+            // Below cluster version 5, there are none.
+            Err(RestoreError::Refused(Refusal::Unsound)) => break,
+            kept => kept?,
+        }
     }
     if let Some(bytes) = total_bytes {
         progress.retry(|| client.limit_total_bytes(bytes)).await?;

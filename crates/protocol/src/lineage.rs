@@ -55,8 +55,8 @@ pub struct Lineage {
     pub is_recovery: bool,
     /// Whether `synod-gateway import` loads it, from a running etcd.
     pub is_import: bool,
-    /// If the state is an etcd's: a number above that etcd's elections. Gateways add it to the
-    /// round of the leader's ballot. Otherwise 0.
+    /// A number above the terms that etcd's clients have seen before. Gateways add it to the round
+    /// of the leader's ballot. Release 0.1.2 leaves it 0, unless the state is an etcd's.
     pub base_round: u64,
 }
 

@@ -6,6 +6,8 @@
 //! has the cluster's own client certificate, or is on the same host as a cluster without
 //! certificates. Gateways verify passwords, and the store makes the permission checks.
 
+mod etcd_password;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -13,6 +15,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::compat::in_rights::*;
 use crate::keys::KeyRange;
+#[doc(hidden)]
+pub use etcd_password::EtcdPassword;
 
 /// The name of the superuser, who must exist before logins can be required, and of the role that
 /// may do everything.

@@ -83,6 +83,7 @@ impl ClusterVersion {
                 "refusal of release 0.1.2",
                 "keeping a lease that has other users' keys",
                 "a guarded peer port with etcd's flags",
+                "passwords for a real etcd in every snapshot",
             ],
             _ => &[],
         }
@@ -128,6 +129,7 @@ impl BatchVersion {
     ///
     /// * Acceptors, proposers and learners of release 0.1.2 are refused.
     /// * A put that keeps its key's lease needs no right to the lease's other keys.
+    /// * The state has a bcrypt hash beside each password that a gateway has seen.
     pub const V5: BatchVersion = BatchVersion(4);
     /// The newest cluster version that this release supports.
     pub const NEWEST: BatchVersion = BatchVersion::V5;

@@ -135,7 +135,9 @@ fn search(
                 Ok(inner) => search(survivors, (path, &inner), depth - 1, found),
                 Err(error) => survivors.skip(&name, error),
             }
-        } else if kind.is_none() && [".backup", ".backup.gz"].iter().any(|end| name.ends_with(end)) {
+        } else if kind.is_none()
+            && [".backup", ".backup.gz", ".db", ".db.gz"].iter().any(|end| name.ends_with(end))
+        {
             survivors.unnamed_backups.push(path.clone());
         }
     }
@@ -258,12 +260,13 @@ fn generation_of(reader: &backup::Reader<impl io::Read>) -> Generation {
 /// Verifies a backup, which becomes a state with this name.
 fn verify_backup(mut file: File, name: String) -> Result<Candidate, Box<dyn std::error::Error>> {
     file.rewind()?;
-    let mut reader = backup::Reader::new(&file)?;
+    let mut reader = backup::Reader::of_file(file.try_clone()?)?;
+    let source = if reader.etcd_term().is_some() { Source::Snapshot } else { Source::Backup };
     while reader.records()?.is_some() {}
     let (generation, origin, quota_bytes) = (generation_of(&reader), reader.origin(), reader.total_bytes());
     let backup::Verified { summary, bytes, checksum, .. } = reader.finish()?;
     let generation = Generation { checksums: vec![checksum], revision: Some(summary.revision), ..generation };
-    let state = Candidate::new(name, Source::Backup(file, bytes), summary.applied);
+    let state = Candidate::new(name, source(file, bytes), summary.applied);
     Ok(Candidate { generation, origin, quota_bytes, ..state })
 }
 

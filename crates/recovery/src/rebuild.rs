@@ -16,7 +16,7 @@ use synod_protocol::{ClusterVersion, Revision, Slot, Value, is_for_load};
 use synod_store::history::Replay;
 use synod_store::{
     ArchiveLoader, AssumedSessions, BackupReader, BackupWriter, Cursor, MemoryStorage, SnapshotLoader,
-    SnapshotOrigin, StateMachine, Storage,
+    SnapshotOrigin, SnapshotSummary, StateMachine, Storage,
 };
 
 use crate::ancestry::{Ancestry, compare_keys, compare_states};
@@ -65,6 +65,12 @@ struct Rebuilt {
 
 pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Result<Rescue, RecoveryError> {
     let is_alone = survivors.states.len() == 1 && survivors.cluster.is_none();
+    let is_unplaced = |state: &mut Candidate| {
+        matches!(state.source, Source::Snapshot(..)) && !state.is_identified && !is_alone
+    };
+    for Candidate { name, .. } in Vec::from_iter(survivors.states.extract_if(.., is_unplaced)) {
+        survivors.skip(&name, "etcd or an earlier release has written it, so it names no slot to go on from; to use it, name it alone");
+    }
     let cluster = survivors.check_cluster()?;
     survivors.check_history()?;
     paths::note_unnamed_backups(&mut survivors, cluster);
@@ -80,7 +86,9 @@ pub(crate) async fn rebuild(mut survivors: Survivors, certain_only: bool) -> Res
     {
         let mut base = states.remove(best);
         let original = match &base.source {
-            Source::Backup(file, _) => Some(file.try_clone().map_err(RecoveryError::Scratch)?),
+            Source::Backup(file, _) | Source::Snapshot(file, _) => {
+                Some(file.try_clone().map_err(RecoveryError::Scratch)?)
+            }
             _ => None,
         };
         let loaded = load(&mut base, &survivors).await;
@@ -196,7 +204,7 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
             backup::back_up(&cluster, Target::file(&path, true)?, state.slot, |_| {}).await?;
             (File::open(path)?, 0, None)
         }
-        Source::Backup(file, bytes) => (file, bytes, None),
+        Source::Backup(file, bytes) | Source::Snapshot(file, bytes) => (file, bytes, None),
         Source::ExactArchive(file, replay, keyless) => (file, 0, Some((*replay, Some(keyless)))),
         Source::Archive(file, replay) => (file, 0, Some((*replay, None))),
     };
@@ -213,29 +221,34 @@ async fn load(state: &mut Candidate, survivors: &Survivors) -> Result<Loaded, Un
 /// Reads a backup into an empty storage, with the changes of an archive, if any, and with the rest
 /// of the state at their end, if the archive has that.
 fn read<S: Storage>(
-    file: &File,
+    mut file: &File,
     changes: Option<(Replay, Option<KeylessState>)>,
     limits: Limits,
     storage: S,
 ) -> Result<StateMachine<S>, Unusable> {
-    if let Some((replay, keyless)) = changes {
-        let (slot, revision) = (replay.reached.spot.0.previous(), replay.reached.revision);
-        let mut reader = Reader::new(file)?.with_replay(Some(replay));
+    let (replay, keyless) = changes.unzip();
+    let end = replay.as_ref().map(|replay| replay.reached.spot.0.previous());
+    let mut reader = Reader::of_file(file.try_clone()?)?.with_replay(replay);
+    if end.is_some() || reader.etcd_term().is_some() {
         let mut loader = ArchiveLoader::new(storage, &reader.leases());
         while let Some(records) = reader.records()? {
             records.iter().for_each(|(key, record)| loader.push(key, record));
         }
-        let machine = match keyless {
+        let rights = reader.rights().clone();
+        let etcd_passwords = reader.etcd_passwords();
+        let SnapshotSummary { applied, revision, .. } = reader.finish()?.summary;
+        let mut machine = match keyless.flatten() {
             Some(keyless) => loader.finish_exactly(limits, &keyless.chunks)?,
             // The size quota may have been raised. In doubt, a write is kept.
-            None => loader.finish(limits, (slot, revision), reader.rights().clone(), None),
+            None => loader.finish(limits, (end.unwrap_or(applied), revision), rights, None),
         };
-        reader.finish()?;
+        machine.add_etcd_passwords(etcd_passwords);
         if machine.revision() != revision {
             return Err("its state file has another revision than its changes".into());
         }
         return Ok(machine);
     }
+    file.rewind()?;
     let (mut reader, mut loader) =
         (BackupReader::new(Unpacked::new(file)?)?, SnapshotLoader::new(limits, storage));
     while let Some(chunk) = reader.chunk()? {

@@ -33,6 +33,8 @@ pub(crate) enum Source {
     Running(Box<Cluster>),
     /// A backup or the newest base of an archive, with its size in bytes when it is unpacked.
     Backup(File, u64),
+    /// The same for a snapshot in etcd's format, which lacks the sessions.
+    Snapshot(File, u64),
     /// An archive up to a slot of which it has the whole state: its newest base, the changes after
     /// it, and the rest.
     ExactArchive(File, Box<Replay>, KeylessState),
@@ -46,7 +48,7 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     pub(crate) source: Source,
     pub(crate) slot: Slot,
-    /// Whether it is the end of an archive, which lacks the sessions.
+    /// Whether it is the end of an archive or in etcd's format, and so lacks the sessions.
     pub(crate) is_archive: bool,
     /// The state hash, if the state is a learner's.
     pub(crate) hash: Option<u64>,
@@ -84,7 +86,7 @@ impl Candidate {
         Candidate {
             label: name.clone(),
             name,
-            is_archive: matches!(source, Source::Archive(..)),
+            is_archive: matches!(source, Source::Archive(..) | Source::Snapshot(..)),
             source,
             slot,
             hash: None,

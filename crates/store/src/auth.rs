@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use synod_protocol::command::{BatchVersion, Operation, Refusal};
 use synod_protocol::message::{KeyRange, QueryKind, SizeQuota};
-use synod_protocol::rights::{Access, Actor, Grants, ROOT, Rights, RightsChange, RightsError, User};
+use synod_protocol::rights::{
+    Access, Actor, EtcdPassword, Grants, ROOT, Rights, RightsChange, RightsError, Secret, User,
+};
 use synod_protocol::txn::{Action, Comparison, FlatTxn, Predicate};
 use synod_protocol::{LeaseId, wire};
 
@@ -129,16 +131,47 @@ pub struct Authorizer {
     intervals: BTreeMap<String, [Intervals; 2]>,
     /// The size quota, if one is set.
     quota: Option<Quota>,
+    /// The second hashes, by the ids of the first.
+    etcd_passwords: BTreeMap<u64, Secret>,
 }
 
 impl Authorizer {
     pub(crate) fn new(rights: Rights) -> Authorizer {
-        Authorizer { intervals: intervals(&rights), rights, quota: None }
+        Authorizer { intervals: intervals(&rights), rights, quota: None, etcd_passwords: BTreeMap::new() }
     }
 
     /// Every user and role.
     pub fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// The second hashes of the users' passwords.
+    #[doc(hidden)]
+    pub fn etcd_passwords(&self) -> impl Iterator<Item = EtcdPassword> {
+        self.etcd_passwords.iter().map(|(id, hash)| EtcdPassword { id: *id, hash: hash.clone() })
+    }
+
+    /// Replaces each hash in `rights` by its second one, or by none.
+    #[doc(hidden)]
+    pub fn put_etcd_passwords_into(&self, rights: &mut Rights) {
+        for User { password, .. } in rights.users.values_mut() {
+            *password = password
+                .take()
+                .and_then(|first| self.etcd_passwords.get(&EtcdPassword::id_of(&first)).cloned());
+        }
+    }
+
+    pub(crate) fn add_etcd_password(&mut self, EtcdPassword { id, hash }: EtcdPassword) {
+        if hash.0.len() == EtcdPassword::BYTES {
+            self.etcd_passwords.entry(id).or_insert(hash);
+        }
+    }
+
+    /// Drops the second hashes of passwords that no user has.
+    pub(crate) fn drop_unused_passwords(&mut self) {
+        let stored = self.rights.users.values().filter_map(|user| user.password.as_ref());
+        let used = BTreeSet::from_iter(stored.map(EtcdPassword::id_of));
+        self.etcd_passwords.retain(|id, _| used.contains(id));
     }
 
     /// The size quota and its usage, if a quota is set.
@@ -187,6 +220,7 @@ impl Authorizer {
             return Err(RightsError::TooMuch);
         }
         (self.intervals, self.rights) = (intervals(&rights), rights);
+        self.drop_unused_passwords();
         Ok(())
     }
 

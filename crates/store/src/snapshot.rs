@@ -300,7 +300,11 @@ impl<T: Snapshot> StateSnapshot<T> {
                 Section::Header => Section::Sessions(None),
                 Section::Sessions(after) => {
                     self.fill_sessions(older, encoder, after)?;
-                    encoder.header_extensions(self.parts.apply_state, self.origin);
+                    encoder.header_extensions(
+                        self.parts.apply_state,
+                        self.origin,
+                        self.parts.authorizer.etcd_passwords(),
+                    );
                     Section::Leases(None)
                 }
                 Section::Leases(after) => {

@@ -398,6 +398,14 @@ impl<S: Storage> StateMachine<S> {
         &self.authorizer
     }
 
+    /// Adds the second hashes of passwords to a state that a recovery puts together.
+    #[doc(hidden)]
+    pub fn add_etcd_passwords(&mut self, passwords: Vec<synod_protocol::rights::EtcdPassword>) {
+        let authorizer = Arc::make_mut(&mut self.authorizer);
+        passwords.into_iter().for_each(|password| authorizer.add_etcd_password(password));
+        authorizer.drop_unused_passwords();
+    }
+
     /// Whether `session` is open.
     pub fn is_open(&self, session: SessionId) -> bool {
         self.sessions.get(session).is_some()

@@ -9,6 +9,8 @@ use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{KeyRange, Password};
 use synod_console::eprintln;
 use synod_operator::text;
+use synod_protocol::command::AdminCommand;
+use synod_protocol::rights::EtcdPassword;
 
 use crate::exit::{Exit, Usage};
 use crate::input::key_range::{self, KeyRangeArgs};
@@ -111,14 +113,21 @@ impl User {
                 }
                 return Ok(Exit::Ok);
             }
-            User::Add { user, password } => {
-                let password = if password { Some(ask_password(invocation, &user)?) } else { None };
-                RightsChange::AddUser { user, password }
+            User::Add { user, password: false } => RightsChange::AddUser { user, password: None },
+            User::Add { user, password: true } => {
+                return set_password(invocation, user, |user, password| RightsChange::AddUser {
+                    user,
+                    password,
+                })
+                .await;
             }
             User::Remove { user } => RightsChange::RemoveUser { user },
             User::Password { user } => {
-                let password = Some(ask_password(invocation, &user)?);
-                RightsChange::SetPassword { user, password }
+                return set_password(invocation, user, |user, password| RightsChange::SetPassword {
+                    user,
+                    password,
+                })
+                .await;
             }
             User::Give { user, role } => RightsChange::Give { user, role },
             User::Take { user, role } => RightsChange::Take { user, role },
@@ -218,8 +227,28 @@ async fn make(invocation: &Invocation, change: RightsChange) -> anyhow::Result<E
     Ok(Exit::Ok)
 }
 
+/// Asks for a password, and makes the `change` with its hash.
+async fn set_password(
+    invocation: &Invocation,
+    user: String,
+    change: fn(String, Option<Secret>) -> RightsChange,
+) -> anyhow::Result<Exit> {
+    let typed = ask_password(invocation, &user)?;
+    let first = Password::new(&typed).hash();
+    let second = EtcdPassword {
+        id: EtcdPassword::id_of(&first),
+        hash: Secret(bcrypt::hash(typed, EtcdPassword::COST).unwrap_or_default()),
+    };
+    let client = invocation.client();
+    client.change_rights(change(user, Some(first))).await?;
+    // A cluster below version 5 refuses it. The user's next login stores it too.
+    let _ = client.administer(&AdminCommand::KeepEtcdPasswords(vec![second])).await;
+    eprintln!("done");
+    Ok(Exit::Ok)
+}
+
 /// Prompts for a password without echo on a terminal, or else reads the first line of input.
-fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<Secret> {
+fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<String> {
     let typed = if stdin().is_terminal() {
         let typed = rpassword::prompt_password(format!("new password of {user}: "))?;
         let again = rpassword::prompt_password("once more: ")?;
@@ -232,5 +261,5 @@ fn ask_password(invocation: &Invocation, user: &str) -> anyhow::Result<Secret> {
         line.trim_end_matches(['\r', '\n']).to_string()
     };
     ensure!(!typed.is_empty(), "a password can't be empty; nothing was done");
-    Ok(Password::new(typed).hash())
+    Ok(typed)
 }

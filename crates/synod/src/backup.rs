@@ -53,11 +53,12 @@ pub(crate) struct Backup {
 /// file to resume; until it has finished, the cluster serves no client and takes no other backup.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup, which may be packed with gzip; an archive's directory; a snapshot of etcd; or -
+    /// The backup or snapshot of etcd, which may be packed with gzip; an archive's directory; or -
     /// for standard input if that is a file
     file: PathBuf,
     /// The recovery target in an archive: a revision, or a time such as '2026-12-24 09:30' in this
-    /// host's time zone. By default, the archive's end
+    /// host's time zone. By default, the archive's end. etcd's clients see each revision one
+    /// higher: write theirs as etcd:7, which is the same as 6
     #[arg(long, value_name = "REVISION|TIME", value_parser = recovery_target::parse)]
     at: Option<Moment>,
     /// Leave out the leases and their keys. Otherwise each lease restarts with its full time to
@@ -162,6 +163,12 @@ fn open_at(path: &Path, at: Option<Moment>) -> anyhow::Result<(File, Option<Repl
             Usage("a backup has only one revision: --at needs the directory of `synod archive`".into())
         );
         return Ok((file, None));
+    }
+    if let Some(Moment::Revision(own)) = at {
+        eprintln!(
+            "--at means Synod's revision {own}, which is etcd:{} for etcd's clients",
+            own.0.saturating_add(1)
+        );
     }
     let found = recover_to(path, at.unwrap_or(Moment::Latest));
     let reach = match &found {

@@ -206,6 +206,11 @@ impl DriverHandle {
         async move { Ok(receiver?.await.unwrap_or(Err(Failure::Closed.into()))?.value) }
     }
 
+    /// The same, with the slot of the reply.
+    pub(crate) async fn query_with_slot(&self, query: RangeQuery) -> Result<At<Response>, CallError> {
+        self.submit_query(QueryRequest::Look(query))?.await.unwrap_or(Err(Failure::Closed.into()))
+    }
+
     /// Queries the first page of the leases whose ids are in `ids`; see [`lease_key`]. It is queued
     /// at once too.
     pub(crate) fn query_leases(

@@ -49,7 +49,8 @@ impl ConnectOptions {
         Ok(Some((name.into(), Secret(password.into()))))
     }
 
-    pub(super) async fn channel(&self, endpoint: &str) -> Result<Channel> {
+    /// A channel that `is_lazy` connects only when it is used.
+    pub(super) async fn channel(&self, endpoint: &str, is_lazy: bool) -> Result<Channel> {
         let authority = address(endpoint).trim_end_matches('/').to_string();
         let url = format!("{}://{authority}", if self.cacert.is_some() { "https" } else { "http" });
         ensure!(
@@ -67,7 +68,11 @@ impl ConnectOptions {
         let channel = match &self.cacert {
             None => {
                 let connect = tower::service_fn(move |_| connect(authority.clone()).map_ok(TokioIo::new));
-                target.connect_with_connector(connect).await
+                if is_lazy {
+                    Ok(target.connect_with_connector_lazy(connect))
+                } else {
+                    target.connect_with_connector(connect).await
+                }
             }
             Some(ca_file) => {
                 let (tls, name) = (self.tls(ca_file)?, ServerName::try_from(host(&authority).to_string())?);
@@ -75,7 +80,11 @@ impl ConnectOptions {
                     let (tls, name, authority) = (tls.clone(), name.clone(), authority.clone());
                     async move { tls.connect(name, connect(authority).await?).await.map(TokioIo::new) }
                 });
-                target.connect_with_connector(connect).await
+                if is_lazy {
+                    Ok(target.connect_with_connector_lazy(connect))
+                } else {
+                    target.connect_with_connector(connect).await
+                }
             }
         };
         channel.with_context(|| format!("no etcd answers at {url}"))

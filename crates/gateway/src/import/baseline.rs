@@ -1,48 +1,78 @@
-//! What Synod may hold when an import writes the keys anew.
+//! Which of Synod's records an import may replace or delete: its own, and no client's.
 //!
-//! Such a copy deletes the keys that etcd doesn't have. An outage may hold it up at any step and
-//! for any time, while Synod serves. So the whole store is checked before anything is changed, and
-//! each record again when the copy is about to replace it.
+//! An outage may hold a copy up at any step and for any time, while Synod serves. So the whole
+//! store is checked before anything is changed, and each record again just before it goes.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use synod_client::txn::Action;
 use synod_client::{Client, Consistency, KeyRange, KeyValue, Revision};
 use synod_operator::text::{escape, excerpt};
 use synod_protocol::wire;
 
-const ADVICE: &str = "Synod has changes of its own, which the copy would undo, so the import has stopped; if none of them counts, run \
-                      this again with --resume";
+pub(super) const ADVICE: &str = "If no client has moved yet, or their writes don't count, run this again with --resume --discard-synod-writes";
+const STOPPED: &str = "Synod has changes of its own, which the copy would undo, so the import has stopped";
 
 /// The state of Synod from which a copy may begin.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Start {
-    /// Any: the user has asked for `--resume`, or the import can't tell its keys from a client's.
-    Anything,
     /// It has none of the keys.
+    #[default]
     NoKeys,
     /// It is as an exact copy has left it at this revision. `None` if that copy has diverged.
     Exact(Option<Revision>),
+    /// Only a [survey](super::survey) can tell.
+    Unknown,
+    /// One has found no client's write.
+    Surveyed,
 }
 
 /// What of Synod's state is the import's own, or was given up by the user.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Baseline {
     start: Start,
+    /// Whether the user has given up all that clients have written.
+    is_waived: bool,
+    /// Every record up to this revision is the import's.
+    own_until: Revision,
     /// The revisions to which the import has asked Synod to skip.
     skips: Vec<Revision>,
-    /// The hash of each key and value that the copy has sent, since a later attempt finds them.
-    copied: HashSet<u64>,
+    /// For the hash of each key, those of the import's last two values: a put may have failed.
+    copied: HashMap<u64, [u64; 2]>,
 }
 
-fn fingerprint(key: &Bytes, value: &Bytes) -> u64 {
-    wire::hash_of(&(key, value)) as u64
+pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
+    wire::hash_of(bytes) as u64
 }
 
 impl Baseline {
-    pub(super) fn new(start: Start) -> Baseline {
-        Baseline { start, skips: Vec::new(), copied: HashSet::new() }
+    pub(super) fn set_start(&mut self, start: Start) {
+        if let Start::Exact(Some(revision)) = start {
+            self.claim_until(revision);
+        }
+        self.start = start;
+    }
+
+    pub(super) fn waive(&mut self) {
+        self.is_waived = true;
+    }
+
+    pub(super) fn is_waived(&self) -> bool {
+        self.is_waived
+    }
+
+    pub(super) fn needs_survey(&self) -> bool {
+        self.start == Start::Unknown && !self.is_waived
+    }
+
+    pub(super) fn claim_until(&mut self, revision: Revision) {
+        self.own_until = revision;
+    }
+
+    pub(super) fn own_until(&self) -> Revision {
+        self.own_until
     }
 
     /// Notes that the import is about to move Synod to `revision`, without changing a key.
@@ -50,38 +80,56 @@ impl Baseline {
         self.skips.push(revision);
     }
 
-    /// Notes that the copy is about to put this value.
-    pub(super) fn on_put(&mut self, key: &Bytes, value: &Bytes) {
-        if !matches!(self.start, Start::Anything) {
-            self.copied.insert(fingerprint(key, value));
+    /// Notes that this value is etcd's, and that Synod has it or is about to get it.
+    pub(super) fn claim(&mut self, key: &Bytes, value: &Bytes) {
+        let value = fingerprint(value);
+        let known = self.copied.entry(fingerprint(key)).or_insert([value; 2]);
+        if known[1] != value {
+            *known = [known[1], value];
+        }
+    }
+
+    /// Notes a change that Synod has taken.
+    pub(super) fn on_taken(&mut self, action: &Action<Bytes>) {
+        match action {
+            Action::Put { key, value, .. } => {
+                self.copied.insert(fingerprint(key), [fingerprint(value); 2]);
+            }
+            Action::Delete(keys) => drop(self.copied.remove(&fingerprint(&keys.first))),
+            Action::Read(_) | Action::Txn => {}
         }
     }
 
     /// Fails if clients have changed Synod. `reason` says why the keys would be written anew.
     pub(super) async fn check(&self, client: &Client, keys: &KeyRange, reason: &str) -> Result<()> {
         let holds = match self.start {
-            Start::Anything => true,
+            Start::Unknown => false,
+            Start::Surveyed => true,
             Start::NoKeys => client.list(keys.clone()).count().await? == 0,
             Start::Exact(exact) => {
                 let current = client.record("", Consistency::Linearizable).await?.value.revision;
                 exact == Some(current) || self.skips.contains(&current)
             }
         };
-        ensure!(holds, "the keys have to be copied anew, because {reason}. {ADVICE}");
+        ensure!(
+            holds || self.is_waived,
+            "the keys have to be copied anew, because {reason}. {STOPPED}. {ADVICE}"
+        );
         Ok(())
     }
 
-    /// Fails if a client has written this record, which the copy is about to replace or delete.
-    pub(super) fn check_record(&self, KeyValue { key, record }: &KeyValue) -> Result<()> {
-        let is_older = match self.start {
-            Start::Anything => true,
-            Start::NoKeys => false,
-            Start::Exact(exact) => Some(record.stamp.modified) <= exact,
-        };
+    pub(super) fn is_own(&self, KeyValue { key, record }: &KeyValue) -> bool {
+        self.is_waived
+            || record.stamp.modified <= self.own_until
+            || self.copied.get(&fingerprint(key)).is_some_and(|own| own.contains(&fingerprint(&record.value)))
+    }
+
+    /// Fails if a client has written this record, which is about to be replaced or deleted.
+    pub(super) fn check_record(&self, found: &KeyValue) -> Result<()> {
         ensure!(
-            is_older || self.copied.contains(&fingerprint(key, &record.value)),
-            "{} was written while the keys were being copied anew. {ADVICE}",
-            excerpt(&escape(key))
+            self.is_own(found),
+            "a client has written {} at Synod. {STOPPED}. {ADVICE}",
+            excerpt(&escape(&found.key))
         );
         Ok(())
     }

@@ -12,9 +12,9 @@ use synod_protocol::Cluster;
 use tokio::time::{Instant, sleep};
 
 use super::attachments::Attachments;
-use super::destination;
 use super::leases::for_each;
 use super::source::{self, Pages, range_of};
+use super::{destination, left_out};
 use crate::api::etcdserverpb::KeyValue;
 use crate::convert::{etcd_revision, key_value, parse_lease_id};
 use crate::etcd_client::EtcdClient;
@@ -85,6 +85,7 @@ pub async fn compare(
     }
     differing.iter().for_each(|(lease, what)| println!("lease {lease}: {what}"));
     differences += differing.len() as u64;
+    left_out::warn(&client, source).await;
     if differences > 0 {
         println!(
             "different: {differences} differences; etcd has {count} keys at revision {revision}, and {leases} leases"

@@ -22,6 +22,11 @@ use crate::etcd_client::EtcdClient;
 /// Ordinary writes in flight.
 const MAX_CALLS: usize = 1_000;
 
+/// The id of the first copy of this etcd at this revision. The cluster's lineage keeps it.
+pub(super) fn load_id(cluster_id: u64, revision: i64) -> u64 {
+    wire::hash_of(&("import", cluster_id, revision)) as u64
+}
+
 /// Loads the whole store, as a restore does. Returns its revision.
 pub(super) async fn load(
     client: &Client,
@@ -31,7 +36,7 @@ pub(super) async fn load(
 ) -> Result<(i64, Attachments)> {
     let all = KeyRange::all();
     let header = source::header(source, &all, 0).await?;
-    let id = wire::hash_of(&("import", header.cluster_id, header.revision)) as u64;
+    let id = load_id(header.cluster_id, header.revision);
     let mut lineage =
         Lineage::of_etcd(id, parse_revision(header.revision).unwrap_or_default(), header.raft_term);
     lineage.is_import = true;
@@ -56,7 +61,7 @@ pub(super) async fn load(
     // Once the cluster serves, it can't start over. So etcd must still have the next changes.
     source::header(source, &all, header.revision).await?;
     // The end may take effect though its reply is lost.
-    *baseline = Baseline::new(Start::Exact(Some(lineage.revision)));
+    baseline.set_start(Start::Exact(Some(lineage.revision)));
     copy.end().await?;
     for (lease, life) in lives {
         leases.insert(lease, life).await;
@@ -87,13 +92,14 @@ pub(super) async fn overwrite(
             let same = Action::Put { key: key.clone(), value: record.value.clone(), lease: record.lease };
             if *actions.entry(key.clone()).or_insert(Action::Delete(KeyRange::one(key.clone()))) == same {
                 actions.remove(key);
+                baseline.claim(key, &record.value);
             } else {
                 baseline.check_record(&found)?;
             }
         }
         for action in actions.values() {
             if let Action::Put { key, value, .. } = action {
-                baseline.on_put(key, value);
+                baseline.claim(key, value);
             }
         }
         for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {

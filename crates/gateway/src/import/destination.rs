@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use synod_client::txn::Txn;
 use synod_client::{Client, Options};
 use synod_console::println;
-use synod_protocol::Cluster;
+use synod_link::host;
+use synod_operator::rpc;
+use synod_protocol::{ClientId, Cluster, LearnerId, Lineage};
 use tokio::time::sleep;
 
 /// How long a call may take.
@@ -15,6 +18,19 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) fn connect(cluster: Cluster) -> Client {
     Client::connect(cluster, Options { deadline: REQUEST_TIMEOUT })
+}
+
+/// The lineage of the cluster, if an import has loaded it.
+pub(super) async fn imported(client: &Client) -> Option<Lineage> {
+    let members =
+        synod_link::discover_members(client.cluster(), ClientId(host::random()).into(), REQUEST_TIMEOUT)
+            .await?;
+    let cluster = &client.cluster().with_rosters(&members.rosters, None);
+    let ask = |learner: LearnerId| async move {
+        rpc::connect(cluster, learner.into(), 3 * PAUSE).await?.freshness().await
+    };
+    let replies = join_all(cluster.learners.keys().copied().map(ask)).await;
+    replies.into_iter().flatten().flatten().max_by_key(|it| it.applied)?.lineage.filter(|it| it.is_import)
 }
 
 /// Waits until Synod answers. A write with an unknown outcome can't take effect afterwards.

@@ -18,8 +18,9 @@ use synod_protocol::command::{AdminCommand, FollowStep, check_lengths};
 use synod_protocol::metamorphic::Cap;
 
 use super::attachments::Attachments;
+use super::baseline::Baseline;
 use super::destination::wait_for_synod;
-use super::leases::{Fate, LeaseCopies};
+use super::leases::{Fate, LeaseCopies, for_each};
 use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::{Event, KeyValue, RangeRequest};
 use crate::convert::{etcd_revision, parse_lease_id};
@@ -57,6 +58,7 @@ pub(super) struct Follower {
     pending: VecDeque<Planned>,
     /// While the copy is exact: Synod's revision before the pending steps.
     exact: Option<Revision>,
+    baseline: Baseline,
 }
 
 fn size(action: &Action<Bytes>) -> usize {
@@ -110,8 +112,23 @@ impl Follower {
         attachments: Attachments,
         revision: i64,
         exact: Option<Revision>,
+        baseline: Baseline,
     ) -> Follower {
-        Follower { client, leases, can_batch, attachments, revision, pending: VecDeque::new(), exact }
+        Follower {
+            client,
+            leases,
+            can_batch,
+            attachments,
+            revision,
+            pending: VecDeque::new(),
+            exact,
+            baseline,
+        }
+    }
+
+    /// Ends its account of what it has written.
+    pub(super) fn take_baseline(&mut self) -> Baseline {
+        std::mem::take(&mut self.baseline)
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -337,6 +354,9 @@ impl Follower {
                 self.in_parts(actions).into_iter().rev().for_each(|part| self.pending.push_front(part));
             }
             let count = self.batch_length();
+            if !self.is_exact() && !self.baseline.is_waived() {
+                self.check_deletes(count).await?;
+            }
             match self.send(count).await {
                 Ok(taken) => self.on_taken(taken).await,
                 Err(CallError::Failed(Failure::Refused(refusal))) => self.on_refused(source, refusal).await?,
@@ -348,6 +368,33 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    /// Fails if one of the first `count` steps would delete a key that a client has written.
+    async fn check_deletes(&self, count: usize) -> Result<()> {
+        let mut deleted = Vec::new();
+        // An earlier attempt at these steps may have taken effect.
+        let mut puts = BTreeSet::new();
+        for planned in self.pending.iter().take(count) {
+            let FollowStep::Change(actions) = &planned.step else { continue };
+            for action in actions {
+                match action {
+                    Action::Put { key, value, .. } => drop(puts.insert((key, value))),
+                    Action::Delete(keys) => deleted.push(keys.first.clone()),
+                    Action::Read(_) | Action::Txn => {}
+                }
+            }
+        }
+        let puts = &puts;
+        let check = |key: Bytes| async move {
+            match self.client.record(key.clone(), Consistency::Linearizable).await?.value.record {
+                Some(record) if !puts.contains(&(&key, &record.value)) => {
+                    self.baseline.check_record(&synod_client::KeyValue { key, record })
+                }
+                Some(_) | None => Ok(()),
+            }
+        };
+        for_each(deleted, check).await.map(drop)
     }
 
     /// How many of the pending steps the next command carries.
@@ -380,8 +427,12 @@ impl Follower {
     async fn on_taken(&mut self, count: usize) {
         self.exact = self.exact.map(|before| Revision(before.0 + count as u64));
         for planned in Vec::from_iter(self.pending.drain(..count)) {
-            if let FollowStep::End { lease, .. } = planned.step {
-                self.leases.release(lease).await;
+            match planned.step {
+                FollowStep::End { lease, .. } => self.leases.release(lease).await,
+                FollowStep::Change(_) if self.is_exact() => {}
+                FollowStep::Change(actions) => {
+                    actions.iter().for_each(|action| self.baseline.on_taken(action))
+                }
             }
         }
     }
@@ -448,6 +499,7 @@ impl Follower {
     /// The copy stops being exact.
     fn diverge(&mut self, reason: &str) {
         let Some(last) = self.exact.take() else { return };
+        self.baseline.claim_until(last);
         println!(
             "WARNING: {reason}. THEY ARE TWO STORES NOW: their revisions are the same only up to {}. etcd's changes are still copied, \
              and overwrite Synod's. A client that moves from now on may miss changes or see them twice, and a lock can have a holder \

@@ -141,12 +141,12 @@ pub(super) struct LeaseCopies {
     has_failed_to_forward: AtomicBool,
 }
 
-/// Runs `call` for each lease, some at a time.
-pub(super) async fn for_each<T, F: Future<Output = Result<T>>>(
-    leases: Vec<LeaseId>,
-    call: impl FnMut(LeaseId) -> F,
+/// Runs `call` for each item, some at a time.
+pub(super) async fn for_each<I, T, F: Future<Output = Result<T>>>(
+    items: Vec<I>,
+    call: impl FnMut(I) -> F,
 ) -> Result<Vec<T>> {
-    stream::iter(leases).map(call).buffered(MAX_CALLS).try_collect().await
+    stream::iter(items).map(call).buffered(MAX_CALLS).try_collect().await
 }
 
 impl LeaseCopies {

@@ -132,8 +132,9 @@ fn seconds(number: i64) -> Duration {
 pub(super) async fn life(source: &EtcdClient, lease: LeaseId) -> Result<Option<Life>> {
     let (request, asked_at) =
         (LeaseTimeToLiveRequest { id: etcd_lease_id(Some(lease)), keys: false }, Instant::now());
-    let LeaseTimeToLiveResponse { ttl, granted_ttl, .. } =
+    let LeaseTimeToLiveResponse { ttl, granted_ttl, header, .. } =
         source.read("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
+    source.check_cluster(header.as_ref())?;
     Ok((granted_ttl > 0).then(|| Life { ttl: seconds(granted_ttl), until: asked_at + seconds(ttl) }))
 }
 
@@ -149,5 +150,6 @@ pub(super) async fn renew(source: &EtcdClient, lease: LeaseId) -> Result<Option<
 pub(super) async fn leases(source: &EtcdClient) -> Result<BTreeSet<LeaseId>> {
     let all: LeaseLeasesResponse =
         source.read("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+    source.check_cluster(all.header.as_ref())?;
     Ok(all.leases.iter().filter_map(|lease| parse_lease_id(lease.id)).collect())
 }

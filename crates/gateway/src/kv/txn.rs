@@ -23,6 +23,7 @@ use crate::context::CallContext;
 use crate::convert::{key_range, parse_lease_id, parse_revision};
 use crate::error::EtcdError;
 use crate::kv::compare::condition;
+use crate::kv::moved_ticket;
 use crate::kv::txn_gets::only_gets;
 use crate::kv::txn_plan::{Operation, Plan, ResponseBuilder};
 use crate::kv::txn_replay::TxnOutcome;
@@ -58,6 +59,9 @@ impl CallContext {
             && let Some(response) = Box::pin(self.txn_by_gets(gets)).await?
         {
             return Ok(response);
+        }
+        if let Some(put) = moved_ticket::suspect(&request) {
+            Box::pin(moved_ticket::warn_of(self, put)).await;
         }
         let as_reads = read_only_consistency(&request);
         if let Some(consistency) = as_reads {

@@ -1,5 +1,6 @@
-//! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts,
-//! for migrating back to etcd. Backups for Synod itself are made with `synod backup`.
+//! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts.
+//! For Synod it is a whole backup too. It has every acknowledged write (S10), unless this member
+//! is cut off: that may be the last survivor, and its file is marked as stale.
 //!
 //! The file is streamed, so its size doesn't matter. Its head names its last pages, so the
 //! state is read twice at one revision: once to lay the file out, and once to send it. Both passes
@@ -10,31 +11,33 @@
 //! at the last revision. All other records are filed under the revision before, in the order of
 //! their keys, and nothing has to be sorted.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod contents;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
 use futures::{Stream, stream};
 use prost::Message;
 use sha2::{Digest, Sha256};
-use synod_client::rights::Rights;
-use synod_client::{CallError, KeyRange, LeaseInfo, List};
-use synod_protocol::Revision;
+use synod_client::{CallError, Consistency, KeyRange, List};
 use synod_protocol::metamorphic::Cap;
+use tokio::time::sleep;
 use tonic::Status;
 
-use crate::api::authpb::{Role, User, UserAddOptions};
 use crate::api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use crate::api::leasepb;
-use crate::authentication::bcrypt_cache::BcryptCache;
 use crate::context::CallContext;
-use crate::convert::{etcd_lease_id, etcd_revision, key_value, permission};
+use crate::convert::{etcd_revision, key_value};
 use crate::error::EtcdError;
 use crate::limits::memory_quota::DownloadReservation;
 use crate::list_keeper::ListKeeper;
-use crate::maintenance::bbolt::{Entry, PageWriter, TreeWriter};
+use crate::maintenance::bbolt::{PageWriter, TreeWriter};
+use crate::membership::poller::POLL_INTERVAL;
 use crate::version::CLUSTER_VERSION;
+use contents::{Contents, revision_key};
 
+/// How long a member must have reached neither a leader nor a quorum to give a stale snapshot.
+const CUT_OFF_TIME: Duration = Duration::from_secs(5);
 /// Bytes of the file in one response, as in etcd.
 const CHUNK_BYTES: Cap<usize> = Cap::size(32 << 10, 1_000..=9_000);
 
@@ -43,48 +46,32 @@ pub(crate) async fn snapshot(
     ctx: Arc<CallContext>,
     SnapshotRequest {}: SnapshotRequest,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>>, EtcdError> {
-    ctx.check_root().await?;
-    Ok(stream::try_unfold(Sender::begin(ctx).await?, |mut sender| async {
+    let consistency = check_root(&ctx).await?;
+    Ok(stream::try_unfold(Sender::begin(ctx, consistency).await?, |mut sender| async {
         Ok(sender.next().await?.map(|response| (response, sender)))
     }))
 }
 
-/// What a file has beside the keys.
-struct Contents {
-    revision: Revision,
-    /// The ids of the leases. A key whose lease has ended since the revision is left out, since it
-    /// would never expire in etcd.
-    leases: BTreeSet<i64>,
-    buckets: Vec<(&'static str, Vec<Entry>)>,
-}
-
-impl Contents {
-    async fn read(ctx: &CallContext, revision: Revision) -> Result<Contents, CallError> {
-        let _job = ctx.limiter.begin_job().await;
-        let (leases, rights) = (ctx.client.leases().await?, ctx.admin_client.rights().await?);
-        let [auth, roles, users] = auth_buckets(ctx.logins.bcrypt_cache(), rights);
-        let compacted = revision_key(etcd_revision(revision), 0);
-        let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
-        let buckets = vec![
-            ("alarm", Vec::new()),
-            ("auth", auth),
-            ("authRoles", roles),
-            ("authUsers", users),
-            ("cluster", Vec::new()),
-            ("lease", leases.iter().map(lease_entry).collect()),
-            ("members", Vec::new()),
-            ("members_removed", Vec::new()),
-            ("meta", meta.into()),
-        ];
-        let leases = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
-        Ok(Contents { revision, leases, buckets })
+/// Fails unless the caller has root's rights. Returns how the state can be read.
+async fn check_root(ctx: &CallContext) -> Result<Consistency, EtcdError> {
+    let is_cut_off = || ctx.membership.poller().is_cut_off_for(CUT_OFF_TIME);
+    let cut_off = async {
+        // A quorum gets its chance, even if no proposer runs.
+        sleep(POLL_INTERVAL).await;
+        while !is_cut_off() {
+            sleep(POLL_INTERVAL / 4).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        checked = ctx.check_root() => match checked {
+            Err(error) if error.is_outage() && is_cut_off() => {}
+            checked => return checked.map(|_| Consistency::Linearizable),
+        },
+        () = cut_off => {}
     }
-
-    /// The memory that the buckets take, here and as pages.
-    fn memory_bytes(&self) -> usize {
-        let entries = self.buckets.iter().flat_map(|(_, entries)| entries);
-        entries.map(|(key, value)| 2 * (size_of::<Entry>() + key.len() + value.len())).sum()
-    }
+    let (_, is_root) = ctx.rights_with(Consistency::Stale).await?;
+    if is_root { Ok(Consistency::Stale) } else { Err(EtcdError::Denied) }
 }
 
 /// One pass over the keys, which yields the pages behind the file's head.
@@ -166,14 +153,14 @@ struct Sender {
 
 impl Sender {
     /// Waits for memory, and lays out the file for the current revision.
-    async fn begin(ctx: Arc<CallContext>) -> Result<Sender, EtcdError> {
+    async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
         reservation.grow(ctx.streamed_list_bytes()).await?;
-        let mut list = ctx.client.list(KeyRange::all());
+        let mut list = ctx.client.list(KeyRange::all()).with(consistency);
         let first = list.next().await?;
         let second_list = list.fork();
         let keeper = ListKeeper::new(ctx.membership.cluster(), &second_list);
-        let contents = Contents::read(&ctx, list.revision().unwrap_or_default()).await?;
+        let contents = Contents::read(&ctx, &list, consistency).await?;
         reservation.grow(contents.memory_bytes()).await?;
         let mut layout = Pass::new(contents.into(), first.clone(), list);
         while layout.next().await?.is_some() {}
@@ -215,43 +202,4 @@ impl Sender {
         let remaining_bytes = self.remaining_bytes;
         Ok(Some(SnapshotResponse { header, remaining_bytes, blob, version: CLUSTER_VERSION.into() }))
     }
-}
-
-/// etcd's backend key for a change: its revision, and its index within that revision.
-fn revision_key(revision: i64, number: i64) -> Bytes {
-    let mut name = Vec::with_capacity(17);
-    name.put_i64(revision);
-    name.put_u8(b'_');
-    name.put_i64(number);
-    name.into()
-}
-
-fn lease_entry(granted: &LeaseInfo) -> Entry {
-    let id = etcd_lease_id(Some(granted.lease));
-    let lease = leasepb::Lease { id, ttl: (granted.ttl_ms / 1_000).cast_signed(), remaining_ttl: 0 };
-    (Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into())
-}
-
-/// The buckets `auth`, `authRoles` and `authUsers`.
-fn auth_buckets(cache: &BcryptCache, rights: Rights) -> [Vec<Entry>; 3] {
-    let auth = vec![
-        ("authEnabled".into(), vec![u8::from(rights.login)].into()),
-        ("authRevision".into(), (rights.changes + 1).to_be_bytes().to_vec().into()),
-    ];
-    let roles = rights.roles.into_iter().map(|(name, grants)| {
-        let key_permission = grants.iter().map(|(keys, access)| permission(keys, *access)).collect();
-        (name.clone().into(), Role { name: name.into(), key_permission }.encode_to_vec().into())
-    });
-    let users = rights.users.into_iter().map(|(name, user)| {
-        let options = Some(UserAddOptions { no_password: user.password.is_none() });
-        let password = user
-            .password
-            .and_then(|cluster_hash| cache.get(&name, &cluster_hash))
-            .unwrap_or_default()
-            .0
-            .into();
-        let (name, roles) = (Bytes::from(name), user.roles.into_iter().collect());
-        (name.clone(), User { name, password, roles, options }.encode_to_vec().into())
-    });
-    [auth, roles.collect(), users.collect()]
 }

@@ -116,7 +116,13 @@ impl<S: Storage> RangeQueries<S> {
         }
         let result = match query.want {
             QueryKind::Rights => {
-                QueryResult::Rights(admission.visible_rights(client, query.keys.single(), state).into())
+                let mut rights = admission.visible_rights(client, query.keys.single(), state);
+                if query.wants_etcd_passwords()
+                    && state.machine.cluster_version() >= Some(synod_protocol::ClusterVersion::V5)
+                {
+                    state.machine.authorizer().put_etcd_passwords_into(&mut rights);
+                }
+                QueryResult::Rights(rights.into())
             }
             QueryKind::Gateways if *query == RangeQuery::roster_number(query.id) => {
                 let count = state.rosters.now.number;

@@ -9,7 +9,7 @@ use synod_protocol::cluster::Settings;
 use synod_protocol::message::{Formation, Status};
 use synod_protocol::{Cluster, Profile, Roster, Slot, wire};
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::twin::{Calls, REPLY_TIMEOUT};
 
@@ -96,7 +96,9 @@ pub(crate) async fn form_new_cluster(cluster: &Cluster, settings: &Settings, mut
         }
         let step = if exists && !is_unfinished { Ok(None) } else { formation.step(cluster, settings).await };
         match step {
-            Ok(Some(id)) => return info!(%id, "the cluster is formed"),
+            Ok(Some(id)) => {
+                return warn!(%id, "the cluster is formed, and serves an empty store; to restore a backup instead, do that before a client writes");
+            }
             unfinished => waiting.after_step(unfinished.err()).await,
         }
     }

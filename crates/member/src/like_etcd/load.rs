@@ -237,13 +237,13 @@ async fn is_loaded(cluster: &Cluster, learner: LearnerId) -> bool {
 /// Restores the file. Returns false if the cluster doesn't answer.
 async fn send(cluster: &Cluster, file: &Path) -> Result<bool> {
     let client = Client::connect(cluster.clone(), Options::default());
-    // The reader warns of a WAL, which is known to be empty.
-    let report = |line: &str| {
-        if !line.contains("WAL") {
-            info!("{line}");
-        }
+    let mut options = LoadOptions::default();
+    options.has_empty_wal = true;
+    let report = |line: &str| match line.strip_prefix("warning: ") {
+        Some(warning) => warn!("{warning}"),
+        None => info!("{line}"),
     };
-    match restore::load(&client, &cluster.limits, File::open(file)?, LoadOptions::default(), report).await {
+    match restore::load(&client, &cluster.limits, File::open(file)?, options, report).await {
         Ok(_) | Err(LoadError::WrittenSince(_)) => Ok(true),
         Err(LoadError::Restore(RestoreError::NoAnswer(_))) => Ok(false),
         Err(error) => Err(error).with_context(|| format!("cannot load {}", file.display())),

@@ -74,7 +74,7 @@ pub(super) fn read(database: &Database, notes: &mut Vec<String>) -> io::Result<R
         let password = if has_password { bcrypt_hash(&user.password) } else { None };
         if has_password && password.is_none() {
             notes.push(format!(
-                "user \"{}\" has no bcrypt hash of cost {} to {}, so it can't log in until its password is set again",
+                "warning: user \"{}\" has no bcrypt hash of cost {} to {}, so it can't log in until its password is set again",
                 escape(&entry.key),
                 BCRYPT_COSTS.start(),
                 BCRYPT_COSTS.end()

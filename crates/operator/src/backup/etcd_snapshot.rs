@@ -18,11 +18,12 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use synod_protocol::command::{KeyMetadata, Record};
 use synod_protocol::metamorphic::Cap;
-use synod_protocol::rights::Rights;
-use synod_protocol::{LeaseId, Revision};
+use synod_protocol::rights::{EtcdPassword, Rights};
+use synod_protocol::{LeaseId, Revision, wire};
 
 use super::bbolt::{Database, damaged};
 use super::etcd_rights;
+use super::gateway_facts::GatewayFacts;
 use crate::text::escape;
 
 /// The memory of the index, and what it counts for a key beside its bytes.
@@ -81,6 +82,15 @@ pub(super) struct EtcdState {
     pub(super) bytes: u64,
     /// What the operator should know about the file.
     pub(super) notes: Vec<String>,
+    /// Whether it is a member's database, which has no checksum.
+    pub(super) is_database: bool,
+    /// Whether `etcdutl` has bumped its revision.
+    pub(super) is_bumped: bool,
+    /// The revision of the last change of a key that it has.
+    changed_at: Revision,
+    /// Present if a gateway has written it. Their rights have moved to the field above.
+    pub(super) facts: Option<GatewayFacts>,
+    pub(super) etcd_passwords: Vec<EtcdPassword>,
 }
 
 #[derive(Debug)]
@@ -125,7 +135,52 @@ impl EtcdSnapshot {
             has_dangling_lease: false,
         };
         snapshot.index_from(&[])?;
+        snapshot.read_facts()?;
         Ok(snapshot)
+    }
+
+    fn read_facts(&mut self) -> io::Result<()> {
+        let mut found: Option<GatewayFacts> = None;
+        self.database.scan(GatewayFacts::BUCKET, |entry| {
+            if entry.key == GatewayFacts::KEY {
+                found = Some(wire::decode_opaque(&entry.value).map_err(damaged)?);
+            }
+            Ok(())
+        })?;
+        let state = &mut self.state;
+        let Some(mut facts) = found.filter(|facts| facts.rights.changes == state.rights.changes) else {
+            return Ok(());
+        };
+        let own = Rights { seal: state.rights.seal.clone(), ..std::mem::take(&mut facts.rights) };
+        for (name, user) in std::mem::replace(&mut state.rights, own).users {
+            if let (Some(first), Some(hash)) =
+                (state.rights.users.get(&name).and_then(|it| it.password.as_ref()), user.password)
+                && *first != hash
+            {
+                state.etcd_passwords.push(EtcdPassword { id: EtcdPassword::id_of(first), hash });
+            }
+        }
+        // They have only named the users without a bcrypt hash.
+        state.notes.clear();
+        if state.changed_at > facts.revision || state.revision > facts.revision && !state.is_bumped {
+            return Ok(());
+        }
+        state
+            .leases
+            .iter_mut()
+            .for_each(|(lease, ttl_ms)| *ttl_ms = *facts.odd_ttls.get(lease).unwrap_or(ttl_ms));
+        if facts.is_stale {
+            state.notes.push(
+                "warning: this snapshot is stale: its member reached neither a leader nor a quorum, so it may lack acknowledged writes"
+                    .into(),
+            );
+        }
+        state.facts = Some(facts);
+        Ok(())
+    }
+
+    pub(super) fn assume_empty_wal(&mut self) {
+        self.state.is_database = false;
     }
 
     pub(super) fn state(&self) -> &EtcdState {
@@ -144,9 +199,14 @@ impl EtcdSnapshot {
             };
             state.revision = state.revision.max(revision(first_number(&entry.key)?)?);
             let place = Place { offset: entry.offset, bytes: entry.value.len() };
-            let key = KeyValue::decode(entry.value).map_err(damaged)?.key;
-            // A change without a key is how `etcdutl` bumps the revision.
-            if key.is_empty() || key[..] < *first || next_pass.as_deref().is_some_and(|end| key[..] >= *end) {
+            let KeyValue { key, version, .. } = KeyValue::decode(entry.value).map_err(damaged)?;
+            // An empty change is how `etcdutl` bumps the revision. Only Synod has the empty key.
+            state.is_bumped = key.is_empty() && version == 0;
+            if !state.is_bumped {
+                state.changed_at = revision(first_number(&entry.key)?)?;
+            }
+            if state.is_bumped || key[..] < *first || next_pass.as_deref().is_some_and(|end| key[..] >= *end)
+            {
                 return Ok(());
             }
             let bytes = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
@@ -222,11 +282,7 @@ fn verify_checksum(database: &Database, state: &mut EtcdState) -> io::Result<()>
     let checksum = hasher.finalize();
     state.checksum = first_number(&checksum)?;
     if !is_snapshot {
-        state.notes.push(
-            "this is a member's database and no snapshot: it has no checksum, and the last writes may be only in etcd's WAL. If that \
-             etcd can still run, use `etcdctl snapshot save`"
-                .into(),
-        );
+        state.is_database = true;
         return Ok(());
     }
     let mut recorded = [0; CHECKSUM_BYTES as usize];

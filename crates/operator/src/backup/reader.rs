@@ -1,6 +1,5 @@
 //! Reads the records of a backup in key order, and verifies its checksums and totals. The backup
-//! may be packed with gzip. If it is a file, it may also be a [snapshot of
-//! etcd](super::etcd_snapshot).
+//! may also be a [snapshot of etcd](super::etcd_snapshot), and either may be packed with gzip.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use synod_protocol::command::Record;
-use synod_protocol::rights::Rights;
+use synod_protocol::rights::{EtcdPassword, Rights};
 use synod_protocol::{LeaseId, Lineage, Slot, wire};
 use synod_store::history::Replay;
 use synod_store::{
@@ -21,6 +20,7 @@ use synod_store::{
 
 use super::bbolt::{SIGNATURE_BYTES, is_bbolt};
 use super::etcd_snapshot::{EtcdSnapshot, EtcdState};
+use super::gateway_facts::GatewayFacts;
 
 /// Why a backup can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -118,6 +118,23 @@ pub struct Reader<R> {
     longest_value: u64,
 }
 
+/// Copies a snapshot of etcd into a file without a name, since it isn't read in order.
+fn spool(input: impl Read) -> io::Result<File> {
+    let no_space = |error: io::Error| {
+        let folder = std::env::temp_dir();
+        let advice = "set TMPDIR to a directory with space, or unpack it into a file";
+        io::Error::new(
+            error.kind(),
+            format!("a packed or piped snapshot is copied to {}: {error}; {advice}", folder.display()),
+        )
+    };
+    let mut file = tempfile::tempfile().map_err(no_space)?;
+    match io::copy(&mut BufReader::with_capacity(1 << 20, input), &mut file) {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => Err(no_space(error)),
+        copied => copied.map(|_| file),
+    }
+}
+
 impl Reader<File> {
     /// Begins to read the file `path`: a backup, or a snapshot of etcd.
     pub fn open(path: &Path) -> Result<Reader<File>, ReadError> {
@@ -141,9 +158,8 @@ impl<R: Read> Reader<R> {
         let (mut input, mut start) = (Unpacked::new(input).map_err(BackupError::Io)?, Vec::new());
         input.by_ref().take(SIGNATURE_BYTES as u64).read_to_end(&mut start).map_err(BackupError::Io)?;
         if is_bbolt(&start) {
-            let advice = "this is a snapshot of etcd, which `synod restore`, `verify-backup` and `--backup` read only from a plain \
-                          file: unpack or save it first";
-            return Err(BackupError::Io(io::Error::other(advice)).into());
+            let snapshot = spool(Cursor::new(start).chain(input)).and_then(EtcdSnapshot::open);
+            return Ok(Reader::of(Input::Etcd(snapshot.map_err(BackupError::Io)?.into())));
         }
         Ok(Reader::of(Input::Backup(BackupReader::new(Cursor::new(start).chain(input))?.into())))
     }
@@ -163,6 +179,29 @@ impl<R: Read> Reader<R> {
         if let Input::Etcd(snapshot) = &self.input { Some(snapshot.state()) } else { None }
     }
 
+    fn facts(&self) -> Option<&GatewayFacts> {
+        self.etcd()?.facts.as_ref()
+    }
+
+    /// Whether `etcdutl` has bumped its revision.
+    pub(crate) fn is_bumped(&self) -> bool {
+        self.etcd().is_some_and(|state| state.is_bumped)
+    }
+
+    /// Takes a member's database for whole, since `etcdutl` has just made it of a snapshot.
+    #[doc(hidden)]
+    pub fn assume_empty_wal(&mut self) {
+        if let Input::Etcd(snapshot) = &mut self.input {
+            snapshot.assume_empty_wal();
+        }
+    }
+
+    /// The second hashes of the passwords. They come before the first record.
+    #[doc(hidden)]
+    pub fn etcd_passwords(&self) -> Vec<EtcdPassword> {
+        self.etcd().map_or_else(|| self.contents.etcd_passwords(), |state| state.etcd_passwords.clone())
+    }
+
     /// If this is a snapshot of etcd: its Raft term, or 0 if it names none.
     #[doc(hidden)]
     pub fn etcd_term(&self) -> Option<u64> {
@@ -172,7 +211,9 @@ impl<R: Read> Reader<R> {
     /// What an operator should know about the file. It is complete after the last chunk.
     #[doc(hidden)]
     pub fn notes(&self) -> Vec<String> {
-        let Some(EtcdState { revision, leases, rights, notes, .. }) = self.etcd() else { return Vec::new() };
+        let Some(EtcdState { revision, leases, rights, notes, is_database, .. }) = self.etcd() else {
+            return Vec::new();
+        };
         let contents = format!(
             "etcd's state at its revision {}, with {} leases, {} users and {} roles; logins are {}",
             revision.next(),
@@ -181,7 +222,12 @@ impl<R: Read> Reader<R> {
             rights.roles.len(),
             if rights.login { "on" } else { "off" }
         );
-        std::iter::once(contents).chain(notes.iter().cloned()).collect()
+        let of_wal = is_database.then(|| {
+            "this is a member's database and no snapshot: it has no checksum, and the last writes may be only in etcd's WAL. If that \
+             etcd can still run, use `etcdctl snapshot save`"
+                .into()
+        });
+        std::iter::once(contents).chain(of_wal).chain(notes.iter().cloned()).collect()
     }
 
     /// Applies the archived changes in `replay`, if any, to what is read.
@@ -214,29 +260,39 @@ impl<R: Read> Reader<R> {
 
     /// The storage quota in bytes. It is known before the first record is returned.
     pub fn total_bytes(&self) -> Option<u64> {
-        self.contents.quota_bytes()
+        self.facts().map_or(self.contents.quota_bytes(), |facts| facts.quota_bytes)
     }
 
     /// Where the backup comes from. It is known before the first record is returned.
     pub fn origin(&self) -> SnapshotOrigin {
-        self.contents.origin()
+        let mut origin = self.contents.origin();
+        origin.lacks_sessions |= self.etcd().is_some();
+        // No slot of its cluster has a bumped revision.
+        if let (Some(facts), false) = (self.facts(), self.is_bumped()) {
+            origin.cluster_id = facts.cluster;
+            origin.cluster = facts.cluster.map(|id| id.0 as u32);
+        }
+        origin
     }
 
     /// What the backup's cluster was loaded from. It is known before the first record is returned.
     pub fn lineage(&self) -> Option<Lineage> {
-        self.contents.lineage()
+        self.contents.lineage().or_else(|| Lineage::decode(self.facts()?.lineage.as_ref()?))
     }
 
     /// Whether the backup's cluster began with a restore, from cluster version 3 on. It is known
     /// before the first record is returned.
     pub fn is_restored(&self) -> bool {
-        self.contents.is_restored()
+        self.contents.is_restored() || self.facts().is_some_and(|facts| facts.lineage.is_some())
     }
 
     /// The backup's slot, and from cluster version 3 on its time in microseconds since 1970. They
     /// are known before the first record is returned.
     pub fn moment(&self) -> (Slot, Option<u64>) {
-        (self.contents.applied().unwrap_or_default(), self.contents.time_us())
+        (
+            self.contents.applied().or(self.facts().map(|facts| facts.slot)).unwrap_or_default(),
+            self.contents.time_us(),
+        )
     }
 
     /// Users and roles. They come before the first record.
@@ -253,6 +309,7 @@ impl<R: Read> Reader<R> {
 
     /// Verifies the totals. Call it after the last chunk.
     pub fn finish(self) -> Result<Verified, ReadError> {
+        let (applied, _) = self.moment();
         let Reader { input, contents, replay, keys, longest_key, longest_value } = self;
         let (mut summary, bytes, mut checksum) = match input {
             Input::Backup(reader) => {
@@ -263,11 +320,7 @@ impl<R: Read> Reader<R> {
             }
             Input::Etcd(snapshot) => {
                 let EtcdState { revision, bytes, checksum, .. } = *snapshot.state();
-                (
-                    SnapshotSummary { applied: Slot::ZERO, chain: 0, revision, keys, restoring: false },
-                    bytes,
-                    checksum,
-                )
+                (SnapshotSummary { applied, chain: 0, revision, keys, restoring: false }, bytes, checksum)
             }
         };
         if summary.restoring {

@@ -72,6 +72,12 @@ pub(super) async fn begin(
     if revision > Revision::ZERO {
         return Err(RestoreError::Refused(Refusal::NotEmpty { revision }).into());
     }
+    if wanted.revision > Revision::ZERO && found.is_some_and(|found| found.stage == Some(Stage::New)) {
+        progress.report(
+            "warning: this cluster was formed before, by --new-cluster or `synod admin form`, and has served its empty store: restart \
+             the clients that may have read that",
+        );
+    }
     let command = AdminCommand::BeginLoad(wanted);
     let under_way = match progress.retry(|| client.administer(&command)).await {
         Ok(()) => {

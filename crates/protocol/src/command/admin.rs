@@ -15,6 +15,7 @@ use super::operation::{ADMIN_PREFIX, Operation};
 use crate::codec;
 use crate::ids::{LeaseId, Revision, Slot};
 use crate::lineage::Lineage;
+use crate::rights::EtcdPassword;
 use crate::txn::Action;
 use crate::version::ClusterVersion;
 
@@ -48,6 +49,9 @@ pub enum AdminCommand {
     /// Skips to this revision, unless the store has reached it. Older revisions are compacted.
     #[doc(hidden)]
     SkipTo(Revision),
+    /// Keeps those of these hashes whose passwords users still have.
+    #[doc(hidden)]
+    KeepEtcdPasswords(Vec<EtcdPassword>),
 }
 
 /// One revision of the store that is [followed](AdminCommand::Follow).
@@ -83,6 +87,7 @@ impl AdminCommand {
             | AdminCommand::Follow { .. }
             | AdminCommand::Prolong(_)
             | AdminCommand::SkipTo(_) => ClusterVersion::V4,
+            AdminCommand::KeepEtcdPasswords(_) => ClusterVersion::V5,
         }
     }
 

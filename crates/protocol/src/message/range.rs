@@ -101,6 +101,20 @@ impl RangeQuery {
         RangeQuery { keys, ..RangeQuery::rights(consistency) }
     }
 
+    /// This query for rights, with each password's [second hash](crate::rights::EtcdPassword) in
+    /// the place of its first. Below cluster version 5, the reply has the first all the same.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_etcd_passwords(self) -> RangeQuery {
+        RangeQuery { limit: 1, ..self }
+    }
+
+    /// Whether this query for rights is [`RangeQuery::with_etcd_passwords`].
+    #[doc(hidden)]
+    pub fn wants_etcd_passwords(&self) -> bool {
+        self.limit == 1
+    }
+
     /// Gateway discovery: announces the sender's `card`, its description of itself, and asks for
     /// the cards of all connected gateways. They come as the keys of a [`RangePage`]. The card of
     /// the gateway that left last is prefixed with a zero byte, which no valid card begins with.

@@ -15,6 +15,7 @@ impl<S: Storage> ApplyContext<'_, S> {
             AdminCommand::Follow { after, steps } => self.follow(*after, steps),
             AdminCommand::Prolong(leases) => self.prolong(leases),
             AdminCommand::SkipTo(revision) => self.skip_to(*revision),
+            AdminCommand::KeepEtcdPasswords(passwords) => Ok(self.keep_etcd_passwords(passwords)),
             _ => Err(Refusal::Unsound),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use synod_protocol::command::{BatchVersion, Outcome, Refusal};
-use synod_protocol::rights::{Actor, Rights, RightsChange, RightsError};
+use synod_protocol::rights::{Actor, EtcdPassword, Rights, RightsChange, RightsError};
 use synod_protocol::{Revision, wire};
 use tracing::info;
 
@@ -12,6 +12,14 @@ use crate::history::HistoryEntry;
 use crate::storage::Storage;
 
 impl<S: Storage> ApplyContext<'_, S> {
+    /// It is no change of rights, and so ends no token.
+    pub(super) fn keep_etcd_passwords(&mut self, passwords: &[EtcdPassword]) -> Outcome {
+        let authorizer = Arc::make_mut(self.authorizer);
+        passwords.iter().for_each(|password| authorizer.add_etcd_password(password.clone()));
+        authorizer.drop_unused_passwords();
+        Outcome::RightsChanged
+    }
+
     pub(super) fn change_rights(&mut self, actor: Option<&Actor>, bytes: &[u8]) -> Result<Outcome, Refusal> {
         let change: RightsChange = wire::decode_opaque(bytes).map_err(|_| Refusal::Unsound)?;
         let revision = self.apply_state.revision;

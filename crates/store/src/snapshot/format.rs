@@ -9,7 +9,7 @@ mod decoder;
 use bytes::Bytes;
 use serde::Serialize;
 use synod_protocol::command::{KeyMetadata, SessionId};
-use synod_protocol::rights::Rights;
+use synod_protocol::rights::{EtcdPassword, Rights};
 use synod_protocol::{ClusterVersion, LeaseId, Revision, Slot, wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -67,6 +67,8 @@ pub(crate) mod record {
     pub(crate) const CLUSTER_ID: u64 = 0;
     pub(crate) const SKIP: u64 = 1;
     pub(crate) const LINEAGE: u64 = 2;
+    /// Each second hash of a password takes the next of these: its id, and then its text.
+    pub(crate) const ETCD_PASSWORDS: std::ops::Range<u64> = 1 << 16..1 << 17;
 }
 
 /// The first item of a snapshot.
@@ -197,7 +199,12 @@ impl Encoder {
 
     /// Writes the origin, and the parts of `state` that the header lacks. They follow the sessions
     /// in their chunk, even if that is full.
-    pub(crate) fn header_extensions(&mut self, state: ApplyState, origin: SnapshotOrigin) {
+    pub(crate) fn header_extensions(
+        &mut self,
+        state: ApplyState,
+        origin: SnapshotOrigin,
+        passwords: impl Iterator<Item = EtcdPassword>,
+    ) {
         let version = state.version.map(|version| (VERSION_SLOT, version.number()));
         let restored = state.is_restored.then_some((RESTORED_SLOT, 0));
         let cluster = origin.cluster.map(|digits| (CLUSTER_SLOT, digits));
@@ -209,9 +216,13 @@ impl Encoder {
             (origin.skip > 0).then(|| record_items(record::SKIP, &origin.skip.to_le_bytes())),
             state.lineage.map(|lineage| record_items(record::LINEAGE, &wire::encode_opaque(&lineage))),
         ];
+        let passwords =
+            record::ETCD_PASSWORDS.zip(passwords).flat_map(|(kind, EtcdPassword { id, hash })| {
+                record_items(kind, &[&id.to_le_bytes(), hash.0.as_bytes()].concat())
+            });
         let marks = [version, restored, cluster, rescued].into_iter().flatten();
         for (slot, position) in
-            marks.chain(records.into_iter().flatten().flatten()).chain(compacted).chain(time)
+            marks.chain(records.into_iter().flatten().flatten()).chain(passwords).chain(compacted).chain(time)
         {
             self.first = true;
             self.session_ended(SessionId { slot: Slot(slot), position });

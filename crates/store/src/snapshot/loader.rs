@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use synod_protocol::cluster::Limits;
 use synod_protocol::command::{SessionId, check_lengths};
+use synod_protocol::rights::{EtcdPassword, Secret};
 use synod_protocol::wire;
 use synod_protocol::{ClusterId, ClusterVersion, LeaseId, Lineage, Slot};
 
@@ -340,6 +341,12 @@ impl<S: Storage> SnapshotLoader<S> {
             record::LINEAGE => {
                 let lineage = Lineage::decode(&bytes).ok_or(malformed)?;
                 self.extend_header(|state| state.lineage = Some(lineage))
+            }
+            _ if record::ETCD_PASSWORDS.contains(&kind) => {
+                let (id, hash) = bytes.split_first_chunk().ok_or(malformed)?;
+                let hash = Secret(String::from_utf8_lossy(hash).into());
+                self.authorizer.add_etcd_password(EtcdPassword { id: u64::from_le_bytes(*id), hash });
+                Ok(())
             }
             _ => Ok(()),
         }

@@ -63,6 +63,12 @@ impl SnapshotReader {
         self.0.authorizer().rights()
     }
 
+    /// The second hashes of the passwords; known once the first key has come.
+    #[doc(hidden)]
+    pub fn etcd_passwords(&self) -> Vec<synod_protocol::rights::EtcdPassword> {
+        self.0.authorizer().etcd_passwords().collect()
+    }
+
     /// The size quota in bytes, if one is set; known once the first key has come.
     pub fn quota_bytes(&self) -> Option<u64> {
         self.0.authorizer().quota_usage().map(|total| total.most_bytes)

@@ -9,17 +9,23 @@ use synod_protocol::Revision;
 
 use crate::exit::Usage;
 
-/// `1234`, `2026-12-24 09:30`, or a time with its offset.
+/// `1234`, `etcd:1235` for the same revision, `2026-12-24 09:30`, or a time with its offset.
 pub(crate) fn parse(text: &str) -> Result<Moment, String> {
     let text = text.trim();
     if let Ok(revision) = text.parse() {
         return Ok(Moment::Revision(Revision(revision)));
     }
+    if let Some(number) = text.to_lowercase().strip_prefix("etcd:") {
+        let own = number.trim().parse::<u64>().ok().and_then(|etcds| etcds.checked_sub(1));
+        return Ok(Moment::Revision(Revision(
+            own.ok_or("etcd's revisions are whole numbers from 1, as in etcd:7")?,
+        )));
+    }
     let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     let time = text.parse::<Timestamp>().or_else(|_| {
         let local = text
             .parse::<DateTime>()
-            .or(Err("write a revision, or a time such as '2026-12-24 09:30' or 2026-12-24T08:30:15Z"))?;
+            .or(Err("write a revision, one of etcd's such as etcd:7, or a time such as '2026-12-24 09:30' or 2026-12-24T08:30:15Z"))?;
         TimeZone::system()
             .to_ambiguous_timestamp(local)
             .unambiguous()

@@ -1,0 +1,49 @@
+//! Neither an import nor a comparison covers users and roles. They say so where it matters.
+
+use synod_client::Client;
+use synod_console::println;
+
+use super::source;
+use crate::api::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, AuthUserListRequest, AuthUserListResponse, AuthenticateRequest,
+    AuthenticateResponse,
+};
+use crate::etcd_client::EtcdClient;
+
+async fn has_logins(source: &EtcdClient) -> bool {
+    if let Ok(AuthStatusResponse { enabled, .. }) =
+        source.read("/etcdserverpb.Auth/AuthStatus", AuthStatusRequest {}).await
+    {
+        return enabled;
+    }
+    // etcd 3.4 lacks that call, and later ones may answer it only to root.
+    let login = source
+        .unary::<_, AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", AuthenticateRequest::default());
+    login.await.is_err_and(|error| {
+        source::status(&error).is_some_and(|(_, text)| text.contains("authentication failed"))
+    })
+}
+
+/// Warns if who may read differs between the two stores, or may differ.
+pub(super) async fn warn(client: &Client, source: &EtcdClient) {
+    // A loading cluster has none.
+    let own = client.rights().await.unwrap_or_default();
+    let listed = source.read("/etcdserverpb.Auth/UserList", AuthUserListRequest {}).await;
+    let AuthUserListResponse { users, .. } = listed.unwrap_or_default();
+    let logins = match (has_logins(source).await, own.login) {
+        (true, false) => {
+            "Logins are on at etcd and off at Synod, so EVERY CLIENT THAT A GATEWAY LETS IN CAN READ ALL KEYS"
+        }
+        (false, true) => "Logins are off at etcd and on at Synod",
+        (true, true) => "Logins are on at both",
+        (false, false) if users.is_empty() => return,
+        (false, false) => "Logins are off at both",
+    };
+    let missing = users.iter().filter(|user| !own.users.contains_key(*user)).count();
+    let missing =
+        if missing > 0 { format!("; Synod lacks {missing} of etcd's users") } else { String::new() };
+    println!(
+        "WARNING: users, passwords and roles are neither copied nor compared. {logins}{missing}. Set them with `synod user` and \
+         `synod role` before clients move, or move by a snapshot, which has them"
+    );
+}

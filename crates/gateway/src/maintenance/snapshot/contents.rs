@@ -1,0 +1,154 @@
+//! The buckets of a snapshot beside that of the keys: etcd's, and one that only Synod reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+use synod_client::rights::{Rights, Secret};
+use synod_client::{CallError, Consistency, LeaseInfo, List};
+use synod_operator::backup::GatewayFacts;
+use synod_protocol::{Revision, wire};
+use tracing::warn;
+
+use crate::api::authpb::{Role, User, UserAddOptions};
+use crate::api::leasepb;
+use crate::authentication::password::is_bcrypt;
+use crate::context::CallContext;
+use crate::convert::{etcd_lease_id, etcd_revision, permission};
+use crate::maintenance::bbolt::Entry;
+
+/// The most users that one line of the log names.
+const MAX_LOGGED_USERS: usize = 100;
+
+/// What a file has beside the keys.
+pub(super) struct Contents {
+    pub(super) revision: Revision,
+    /// The ids of the leases. A key whose lease has ended since the revision is left out, since it
+    /// would never expire in etcd.
+    pub(super) leases: BTreeSet<i64>,
+    pub(super) buckets: Vec<(&'static str, Vec<Entry>)>,
+}
+
+impl Contents {
+    /// Reads what belongs to a `list` that has begun.
+    pub(super) async fn read(
+        ctx: &CallContext,
+        list: &List,
+        consistency: Consistency,
+    ) -> Result<Contents, CallError> {
+        let revision = list.revision().unwrap_or_default();
+        let job = ctx.limiter.begin_job().await;
+        let leases = ctx.client.read_leases(consistency).await?;
+        let rights = Rights { seal: None, ..ctx.admin_client.rights_with(consistency).await? };
+        let [auth, roles, users] =
+            auth_buckets(bcrypt_hashes(ctx, &rights, consistency).await?, rights.clone());
+        drop(job);
+        let poller = ctx.membership.poller();
+        poller.refresh().await;
+        let facts = GatewayFacts {
+            revision,
+            slot: list.slot(),
+            cluster: poller.cluster().await.ok(),
+            lineage: poller.lineage().map(|lineage| wire::encode_opaque(&lineage).into()),
+            is_stale: consistency == Consistency::Stale,
+            quota_bytes: poller.quota_bytes(),
+            odd_ttls: leases
+                .iter()
+                .filter(|it| it.ttl_ms % 1_000 != 0)
+                .map(|it| (it.lease, it.ttl_ms))
+                .collect(),
+            rights,
+        };
+        if facts.is_stale {
+            warn!(
+                "gives a stale snapshot, of revision {}: it reaches neither a leader nor a quorum, so that may lack acknowledged writes",
+                etcd_revision(revision)
+            );
+        }
+        let compacted = revision_key(etcd_revision(revision), 0);
+        let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
+        let buckets = vec![
+            ("alarm", Vec::new()),
+            ("auth", auth),
+            ("authRoles", roles),
+            ("authUsers", users),
+            ("cluster", Vec::new()),
+            ("lease", leases.iter().map(lease_entry).collect()),
+            ("members", Vec::new()),
+            ("members_removed", Vec::new()),
+            ("meta", meta.into()),
+            (GatewayFacts::BUCKET, vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))]),
+        ];
+        let leases = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
+        Ok(Contents { revision, leases, buckets })
+    }
+
+    /// The memory that the buckets take, here and as pages.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let entries = self.buckets.iter().flat_map(|(_, entries)| entries);
+        entries.map(|(key, value)| 2 * (size_of::<Entry>() + key.len() + value.len())).sum()
+    }
+}
+
+/// etcd's backend key for a change: its revision, and its index within that revision.
+pub(super) fn revision_key(revision: i64, number: i64) -> Bytes {
+    let mut name = Vec::with_capacity(17);
+    name.put_i64(revision);
+    name.put_u8(b'_');
+    name.put_i64(number);
+    name.into()
+}
+
+fn lease_entry(granted: &LeaseInfo) -> Entry {
+    let id = etcd_lease_id(Some(granted.lease));
+    let lease = leasepb::Lease { id, ttl: granted.ttl_ms.div_ceil(1_000).cast_signed(), remaining_ttl: 0 };
+    (Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into())
+}
+
+/// The hashes that etcd can read, by user. Logs the users that lack one.
+async fn bcrypt_hashes(
+    ctx: &CallContext,
+    rights: &Rights,
+    consistency: Consistency,
+) -> Result<BTreeMap<String, Secret>, CallError> {
+    let mut stored = ctx.admin_client.etcd_passwords(None, consistency).await?.users;
+    let mut hashes = BTreeMap::new();
+    let mut lacking = Vec::new();
+    for (name, user) in &rights.users {
+        let Some(first) = &user.password else { continue };
+        // The password may have changed between the two reads.
+        let second = stored.remove(name).filter(|later| later.since == user.since).and_then(|it| it.password);
+        match second.filter(is_bcrypt).or_else(|| ctx.logins.bcrypt_cache().get(name, first)) {
+            Some(hash) => drop(hashes.insert(name.clone(), hash)),
+            None => lacking.push(name),
+        }
+    }
+    if !lacking.is_empty() {
+        warn!(
+            "Synod restores all passwords from this snapshot, but a real etcd would lack those of {} users: {:?}. It gets each \
+             password that is set or used from cluster version 5 on",
+            lacking.len(),
+            &lacking[..lacking.len().min(MAX_LOGGED_USERS)]
+        );
+    }
+    Ok(hashes)
+}
+
+/// The buckets `auth`, `authRoles` and `authUsers`.
+fn auth_buckets(mut hashes: BTreeMap<String, Secret>, rights: Rights) -> [Vec<Entry>; 3] {
+    let auth = vec![
+        ("authEnabled".into(), vec![u8::from(rights.login)].into()),
+        ("authRevision".into(), (rights.changes + 1).to_be_bytes().to_vec().into()),
+    ];
+    let roles = rights.roles.into_iter().map(|(name, grants)| {
+        let key_permission = grants.iter().map(|(keys, access)| permission(keys, *access)).collect();
+        (name.clone().into(), Role { name: name.into(), key_permission }.encode_to_vec().into())
+    });
+    let users = rights.users.into_iter().map(|(name, user)| {
+        let options = Some(UserAddOptions { no_password: user.password.is_none() });
+        let password = hashes.remove(&name).unwrap_or_default().0.into();
+        let (name, roles) = (Bytes::from(name), user.roles.into_iter().collect());
+        (name.clone(), User { name, password, roles, options }.encode_to_vec().into())
+    });
+    [auth, roles.collect(), users.collect()]
+}
