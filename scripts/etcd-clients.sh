@@ -2,14 +2,15 @@
 # Runs test suites of etcd's clients against Synod. They come from their registries. etcd-excused.txt names the tests that may fail.
 #   scripts/etcd-clients.sh                 all suites
 #   scripts/etcd-clients.sh aetcd clientv3  only these (etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e
-#                                           storage moving patroni kubernetes)
+#                                           storage proxies moving patroni kubernetes)
 #   scripts/etcd-clients.sh speed [FLAGS]   etcd's own client measures Synod and etcd in turns; -help lists cases and flags
 #   scripts/etcd-clients.sh floor [FLAGS]   gets, pages and fan-out, also beside a server that gives canned answers
 #   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
-# Needs Debian, its packages etcd-client, protobuf-compiler, python3-venv and postgresql, and for Kubernetes its server's programs,
-# which conda-forge has as kubernetes-server. What is fetched, and what the suites print, is kept in cargo's target directory.
+# Needs Debian, its packages etcd-client, protobuf-compiler, python3-venv, npm, nginx, haproxy and postgresql, and for Kubernetes
+# its server's programs, which conda-forge has as kubernetes-server.
+# What is fetched, and what the suites print, is kept in cargo's target directory.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -179,6 +180,38 @@ soon() {
     done
 }
 
+# Python's and Node's clients, directly and behind nginx and HAProxy, whose TCP route closes a connection after 3 silent seconds.
+proxies() {
+    local ours=$root/scripts/etcd-proxies folder=$work/proxies program step route json grpc passed=0 failed=()
+    for program in nginx haproxy npm; do
+        command -v $program >/dev/null || fail "$program not found; install Debian's package of that name"
+    done
+    python_packages etcd3gw aetcd
+    mkdir -p "$folder"
+    [ -d "$folder/node_modules" ] || npm install --silent --ignore-scripts --prefix "$folder" etcd3
+    nginx -p "$folder" -e stderr -c "$ours/nginx.conf" 2>"$folder/nginx.log" &
+    clients+=($!)
+    haproxy -f "$ours/haproxy.cfg" 2>"$folder/haproxy.log" &
+    clients+=($!)
+    start synod-gateway --like-etcd --grpc-keepalive-interval 1s --auth-token-ttl 2
+    soon curl -sf --fail-early -o /dev/null -o /dev/null http://127.0.0.1:{23791,23793}/health
+    : >"$work/proxies.log"
+    for step in open logins; do
+        while read -r route json grpc; do
+            for program in "$work/venv/bin/python $ours/clients.py $json" "node $ours/client.js"; do
+                if NODE_PATH=$folder/node_modules timeout 60 $program "$grpc" $step >>"$work/proxies.log" 2>&1; then
+                    passed=$((passed + 1))
+                else
+                    failed+=("$route, $step: $program")
+                fi
+            done
+        done <<<$'direct 2379 2379\nnginx 23791 23792\nhaproxy 23793 23794\nhaproxy-tcp 23795 23795'
+        [ $step != open ] || { etcdctl user add root:word && etcdctl user grant-role root root && etcdctl auth enable; } >/dev/null
+    done
+    stop
+    judge "proxies: $passed passed, ${#failed[@]} failed ($work/proxies.log)" "${failed[@]}"
+}
+
 # Kills one of Synod's proposers, another one each time, but not the last one that runs. The supervisor starts it again.
 killed=0
 kill_proposer() {
@@ -313,6 +346,7 @@ END
 
 run() {
     case $1 in
+    proxies) proxies ;;
     moving) moving ;;
     patroni) patroni ;;
     kubernetes) kubernetes ;;
@@ -325,7 +359,7 @@ run() {
     e2e) go_suite e2e '^Test(CtlV3(Get|Put|Del|Txn|Watch|Lease|Lock|Elect|Auth|User|Role|Compact|Endpoint|MakeMirror|Member|Promoting)|MemberReplace|V3Curl[A-Z]|DeleteEvent|StartWatcher)' \
         go.etcd.io/etcd/tests/e2e ;;
     storage) go_suite storage . k8s.io/apiserver/pkg/storage/etcd3 ;;
-    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, moving, patroni and kubernetes" ;;
+    *) fail "no suite called $1; there are etcd-client, etcd3gw, aetcd, etcd3, clientv3, integration, e2e, storage, proxies, moving, patroni and kubernetes" ;;
     esac
 }
 
@@ -344,7 +378,7 @@ if [ "${1:-}" = sites ]; then
     "$debian/usr/bin/etcd" --version | sed -n 1p
     TMPDIR=$work/tmp exec "$work/sites" "${@:2}" "$bin" "$debian/usr/bin/etcd"
 fi
-[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage moving patroni kubernetes
+[ $# -gt 0 ] || set -- etcd-client etcd3gw aetcd etcd3 clientv3 integration e2e storage proxies moving patroni kubernetes
 for name in "$@"; do
     run "$name"
 done

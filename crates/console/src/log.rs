@@ -78,8 +78,11 @@ pub fn flush() {
     drop(CHANGED.wait_timeout_while(queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
 }
 
-/// Prints a server's line to standard output, which is often its log too.
+/// Prints a server's line to standard output, which is often its log too, and to a redirected log.
 pub fn announce(line: String) {
+    if is_redirected() {
+        tracing::info!("{line}");
+    }
     let _lost = std::thread::Builder::new().spawn(move || writeln!(io::stdout(), "{line}"));
 }
 

@@ -18,6 +18,8 @@ const MAX_LAG_SLOTS: u64 = 1_000;
 /// How long an acceptor may be without a leader, or behind: an election is no trouble.
 const MIN_GRACE: Duration = Duration::from_secs(3);
 const GRACE_ELECTION_TIMEOUTS: u64 = 8;
+/// It is no trouble in a server whose vote counts: the leader's host relays its calls.
+const NO_QUORUM: &str = "it reaches no quorum of acceptors";
 
 /// What a role says of itself.
 #[derive(Clone, Debug)]
@@ -93,7 +95,6 @@ impl Examiner {
             }
             Status::Acceptor(status) if status.full => Some(NotReady.because("its disk is full")),
             Status::Acceptor(_) => vote.map(|why| Unreliable.because(format!("its vote doesn't count, since {why}"))),
-            _ if reached < quorums.phase1() => Some(NotReady.because("it reaches no quorum of acceptors")),
             Status::Learner(status) if status.transfer.is_some() => Some(NotReady.because("it is fetching the state")),
             Status::Learner(status) if status.known > status.applied.plus(MAX_LAG_SLOTS) => {
                 Some(NotReady.because("it is catching up"))
@@ -101,13 +102,15 @@ impl Examiner {
             Status::Learner(status) if status.full => Some(Unreliable.because("its disk has no room for checkpoints")),
             Status::Proposer(_) | Status::Learner(_) => None,
         };
+        let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();
+        let cut = is_cut_off.then(|| NotReady.because(NO_QUORUM));
         let quota = role
             .is_out_of_quota()
             .then(|| NoSpace.because("the size quota refuses writes: delete keys, or raise it"));
         RoleReport {
             status,
             rosters: role.rosters().clone(),
-            troubles: own.into_iter().chain(quota).collect(),
+            troubles: own.into_iter().chain(cut).chain(quota).collect(),
         }
     }
 }
@@ -116,6 +119,8 @@ impl Examiner {
 #[derive(Clone, Debug, Default)]
 pub struct Condition {
     troubles: Vec<(NodeId, Trouble)>,
+    /// Whether it has an acceptor without a trouble.
+    has_vote: bool,
     /// The newest members that a role knows.
     rosters: Rosters,
 }
@@ -126,7 +131,9 @@ impl Condition {
         match report {
             Ok(report) => {
                 self.rosters.merge(&report.rosters);
+                self.has_vote |= matches!(node, NodeId::Acceptor(_)) && report.troubles.is_empty();
                 self.troubles.extend(report.troubles.into_iter().map(|trouble| (node, trouble)));
+                self.troubles.retain(|(_, trouble)| !self.has_vote || trouble.reason != NO_QUORUM);
             }
             Err(trouble) => self.troubles.push((node, trouble)),
         }

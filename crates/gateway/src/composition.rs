@@ -13,6 +13,7 @@ use synod_protocol::Cluster;
 use synod_protocol::cluster::Settings;
 
 use crate::membership::entry_of;
+use crate::membership::signing_keys::SigningKey;
 use crate::server::rules::PortPlan;
 use crate::server::{ListenConfig, Server};
 
@@ -57,20 +58,30 @@ struct OnePort {
 
 impl ClientPorts for OnePort {
     fn open(&self, beside: Beside) -> BoxFuture<'_, Result<Box<dyn Gateway>>> {
-        Box::pin(open(vec![ListenConfig::new(&beside.cluster, &self.address).into()], &self.settings, beside))
+        Box::pin(open(
+            vec![ListenConfig::new(&beside.cluster, &self.address).into()],
+            &self.settings,
+            None,
+            beside,
+        ))
     }
 }
 
 pub(crate) async fn open(
     ports: Vec<PortPlan>,
     settings: &crate::settings::Settings,
+    token_key: Option<SigningKey>,
     beside: Beside,
 ) -> Result<Box<dyn Gateway>> {
     let all = Vec::from_iter(ports.iter().map(|port| port.config.address.as_str())).join(", ");
     let server =
         Server::bind_beside(&beside.cluster, ports, settings.clone(), Some(beside.probes), beside.registry)
             .await;
-    Ok(Box::new(Embedded(server.with_context(|| format!("cannot listen for etcd's clients at {all}"))?)))
+    let server = server.with_context(|| format!("cannot listen for etcd's clients at {all}"))?;
+    if let Some(key) = token_key {
+        server.membership().poller().key_ring().add(key);
+    }
+    Ok(Box::new(Embedded(server)))
 }
 
 struct Embedded(Server);

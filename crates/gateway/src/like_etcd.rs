@@ -18,6 +18,7 @@ use synod_member::like_etcd::flags::Flags;
 use synod_member::like_etcd::{self as member, Removed};
 use synod_protocol::Cluster;
 use tokio::sync::Mutex;
+use tracing::warn;
 
 use crate::composition::{self, Stop, run_program, stop_request};
 use crate::server::starting::StartingProbes;
@@ -130,7 +131,9 @@ impl ClientPorts for FlagPorts {
             let (keys, probes) = &mut *self.starting.lock().await;
             let ports = ports::ports(&self.flags, &beside.cluster, keys)?;
             probes.close().await;
-            composition::open(ports, &self.settings, beside).await
+            let token_key =
+                ports::token_key(&self.flags).inspect_err(|warning| warn!("{warning}")).unwrap_or_default();
+            composition::open(ports, &self.settings, token_key, beside).await
         })
     }
 }

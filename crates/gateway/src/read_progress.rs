@@ -30,7 +30,11 @@ impl ReadProgress {
         lock(&self.0).elapsed()
     }
 
-    /// Cuts a body into slices, and notes when each is taken.
+    pub(crate) fn note(&self) {
+        *lock(&self.0) = Instant::now();
+    }
+
+    /// Cuts a body of HTTP/2 into slices, and notes when each is taken.
     pub(crate) fn track(self, mut body: Body) -> Body {
         let mut rest = Bytes::new();
         Body::new(StreamBody::new(stream::poll_fn(move |context| {
@@ -40,7 +44,7 @@ impl ReadProgress {
                     other => return Poll::Ready(other),
                 }
             }
-            *lock(&self.0) = Instant::now();
+            self.note();
             let slice =
                 if rest.len() > SLICE_BYTES { rest.split_to(SLICE_BYTES) } else { std::mem::take(&mut rest) };
             Poll::Ready(Some(Ok(Frame::data(slice))))

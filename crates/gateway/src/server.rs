@@ -10,6 +10,7 @@ mod client_pool;
 mod connection;
 mod health;
 mod http;
+mod http1;
 mod http2;
 mod inbox;
 mod json;
@@ -18,6 +19,7 @@ mod port;
 mod router;
 pub(crate) mod rules;
 pub(crate) mod starting;
+mod unread;
 mod write_buffer;
 
 use std::convert::Infallible;

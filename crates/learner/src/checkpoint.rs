@@ -75,6 +75,8 @@ pub(crate) struct Checkpoints {
     acceptors_are_full: bool,
     /// Whether the leader has asked for a checkpoint that hasn't begun.
     is_requested: bool,
+    /// The released slot at the leader's last request, until a later one is reported.
+    requested_above: Option<Slot>,
     /// The slot at which the cluster version rose. A checkpoint is due until one holds this slot.
     upgraded_at: Slot,
     stage: Stage,
@@ -100,6 +102,7 @@ impl Checkpoints {
             acceptor_free_bytes: u64::MAX,
             acceptors_are_full: false,
             is_requested: false,
+            requested_above: None,
             upgraded_at: Slot::ZERO,
             stage: Stage::Idle,
             has_installed: false,
@@ -168,8 +171,16 @@ impl Checkpoints {
     pub(crate) fn on_acceptor_free_bytes(&mut self, chosen: &Chosen) {
         self.acceptor_free_bytes = chosen.room_bytes;
         self.acceptors_are_full = chosen.acceptors_are_full();
-        self.is_requested |=
-            chosen.requests_checkpoint() && self.stage == Stage::Idle && self.since_bytes > 0;
+        if chosen.requests_checkpoint() && self.stage == Stage::Idle && self.since_bytes > 0 {
+            self.is_requested = true;
+            self.requested_above.get_or_insert(self.released);
+        }
+    }
+
+    /// Whether a checkpoint that the leader has requested has just become durable.
+    #[inline]
+    pub(crate) fn take_answer(&mut self) -> bool {
+        self.requested_above.take_if(|above| self.released > *above).is_some()
     }
 
     /// A snapshot was installed, which is not on disk yet.

@@ -234,6 +234,13 @@ impl<S: Storage> Learner<S> {
                 }
             }
             Control::HearsLeader => self.relay.on_hears_leader(from, &self.state),
+            Control::AskReadSlot(round, roster) if self.state.is_trusted_source(from) => {
+                self.quorum_reads.on_peer_request(from, round, roster)
+            }
+            Control::ReadSlot(round, slot, news) if self.state.is_trusted_source(from) => {
+                self.quorum_reads.on_peer_reply(from, round, slot);
+                news.into_iter().for_each(|news| self.on_rosters(&news, effects));
+            }
             control => self.lease_expiry.on_peer_control(from, control, &self.state, effects),
         }
     }
@@ -430,7 +437,7 @@ impl<S: Storage> Role for Learner<S> {
             }
             (ToLearner::QuorumReadReply { round, highest, disk, positions, .. }, NodeId::Acceptor(from)) => {
                 let reply = QuorumReply { from, round, highest, disk, positions };
-                self.quorum_reads.on_reply(reply, &state.rosters);
+                self.quorum_reads.on_reply(reply, &state.rosters, effects);
             }
             (ToLearner::Rosters(rosters), NodeId::Proposer(_)) => self.on_rosters(&rosters, effects),
             (ToLearner::Refused { tag, reason }, NodeId::Proposer(_) | NodeId::Learner(_)) => {
@@ -683,7 +690,8 @@ impl<S: Storage> Role for Learner<S> {
         self.quorum_reads.end_of_batch(&self.state, effects);
         self.lease_expiry.end_of_batch(&self.state, effects);
         // When clients begin to wait for this learner, the proposers must know at once.
-        if self.demand.take_new_demand(self.sessions.has_clients()) {
+        // So they must when a checkpoint is there for which a reconfiguration may wait.
+        if self.demand.take_new_demand(self.sessions.has_clients()) | self.checkpoints.take_answer() {
             self.subscribe_to_all(effects);
         }
         if self.tombstones.needs_tick(self.state.machine.storage()) || self.history.is_congested() {

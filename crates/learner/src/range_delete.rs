@@ -23,7 +23,7 @@ use crate::timer::{Out, Timer};
 pub(crate) use results::DeleteResults;
 
 /// Bytes of later changes that may wait in memory for a collection. Beyond that, the apply loop
-/// stalls (I14).
+/// stalls (I14). Writers are throttled after a sixth of this in commands, and all wait at half.
 pub(crate) const MAX_DEFERRED_BYTES: Cap<u64> = Cap::size(48 << 20, 1..=12_000);
 /// Milliseconds between two collection ticks.
 const TICK_MS: u64 = 1;

@@ -101,7 +101,8 @@ pub enum BackUpError {
     /// No learner sent a whole snapshot.
     #[error(
         "no learner gives a whole snapshot ({0}); no backup was made, and the cluster is as it was; see with `synod status` which learners are \
-         up, then run this again"
+         up, then run this again. A learner closes the connection of one who isn't an operator: with etcd's flags, use \
+         --cluster DATA_DIR/member/cluster.toml"
     )]
     NoLearner(String),
     /// A backup is being restored into the cluster.

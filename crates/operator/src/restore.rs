@@ -286,7 +286,7 @@ pub async fn load(
     if lineage.skip == 0 && !is_bumped {
         progress.report(
             "warning: no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
-             watches may miss changes, as Kubernetes' do: then restore it with --bump-revision 1000000000",
+             watches may miss changes, as Kubernetes' do: then restore it into empty directories with --bump-revision 1000000000",
         );
     }
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::Rosters;
 use crate::command::SessionId;
 use crate::fair_scheduling::CallerId;
 use crate::handover::{Handicap, HandoverNote, MoveReply};
@@ -148,6 +149,14 @@ pub enum Control {
     /// An operator says that this member may be at this address, which no quorum can record yet.
     #[doc(hidden)]
     AlsoAt(NodeId, String),
+    /// A learner whose quorum read of this round gets no quorum asks a peer to make one. It adds the
+    /// number of its roster.
+    #[doc(hidden)]
+    AskReadSlot(u64, u64),
+    /// That round, and the slot that the peer's own, later round has found (S10). The rosters come
+    /// too if they are newer, as from an acceptor.
+    #[doc(hidden)]
+    ReadSlot(u64, Slot, Option<Box<Rosters>>),
 }
 
 /// One control message in a daemon's trace, or a run of messages of one kind.
@@ -202,6 +211,8 @@ impl Control {
             Control::Follow { wants_stream: false, .. } => "relay: asks who hears the leader",
             Control::Follow { wants_stream: true, .. } => "relay: asks for the leader's stream",
             Control::HearsLeader => "relay: hears the leader",
+            Control::AskReadSlot(..) => "relay: asks for a quorum read",
+            Control::ReadSlot(..) => "relay: the slot of a quorum read",
             Control::AskVotes(_) => "recovery: asks for the votes",
             Control::SerializableReads => "asks for serializable reads",
             Control::AskVersions

@@ -60,6 +60,8 @@ pub struct PublicFacts {
     pub value_bytes: u64,
     /// After [`Trailer::LookFor`]: the address that it has dialed, and the digest told there.
     pub found: Option<(String, String)>,
+    /// The cluster of the acceptor there, and the number of the roster that it has recorded.
+    pub found_roster: Option<(crate::ClusterId, u64)>,
 }
 
 /// The last part of a greeting's frame. Releases before 0.1.3 neither send nor read it.

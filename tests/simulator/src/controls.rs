@@ -1,8 +1,9 @@
 //! How control messages get from one process to another.
 //!
-//! Those of a handover and of a link probe travel as any message: they take time, and may be lost,
-//! late or repeated. The others rely on TCP, so they are read before later messages, and wait for
-//! their receiver's next step. No kind crosses a cut, or overtakes the queue of a choked link.
+//! Those of a handover, a link probe and a relayed read travel as any message: they take time, and
+//! may be lost, late or repeated. The others rely on TCP, so they are read before later messages,
+//! and wait for their receiver's next step. No kind crosses a cut, or overtakes the queue of a
+//! choked link.
 
 use synod_protocol::{Control, HandoverNote, NodeId};
 
@@ -21,8 +22,14 @@ impl<T: Tracer> World<T> {
         self.count_control(from, &control);
         let pair @ (index, target) = (self.index_of(from), self.index_of(to));
         let Some(end) = self.network.end(index, target).filter(|end| end.peer == to) else { return };
-        let is_loose =
-            matches!(control, Control::Relay(..) | Control::LinkProbe(..) | Control::LinkProbed(..));
+        let is_loose = matches!(
+            control,
+            Control::Relay(..)
+                | Control::LinkProbe(..)
+                | Control::LinkProbed(..)
+                | Control::AskReadSlot(..)
+                | Control::ReadSlot(..)
+        );
         let is_repeated = matches!(
             control,
             Control::Follow { .. }

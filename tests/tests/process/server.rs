@@ -4,6 +4,7 @@
 mod certificates;
 mod chains;
 mod flags;
+mod http;
 mod scene;
 mod snapshots;
 

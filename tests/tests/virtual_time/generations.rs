@@ -6,8 +6,10 @@
 //! The [`witnesses`] live through all of it, and the [`ledger`] has what the writers were told.
 
 mod ledger;
+mod logins;
 mod witnesses;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -82,6 +84,10 @@ struct World {
     version: ClusterVersion,
     /// The file from which a recovery has made this generation.
     rescue: Option<PathBuf>,
+    /// Whether logins are on, and backups may be gateways' snapshots.
+    has_logins: bool,
+    /// The users whose passwords a real etcd is owed.
+    known_to_etcd: BTreeSet<&'static str>,
 }
 
 impl World {
@@ -120,7 +126,20 @@ impl World {
             ledger.put(&client, 10, None).await;
         }
         client.close().await.unwrap();
-        World { hosts, random, ledger, version: ClusterVersion::new(version).unwrap(), rescue: None }
+        let has_logins = random.random_bool(0.5);
+        if has_logins {
+            logins::switch_on(&hosts).await;
+        }
+        let known_to_etcd = if version >= 5 { logins::USERS.into() } else { BTreeSet::new() };
+        World {
+            hosts,
+            random,
+            ledger,
+            has_logins,
+            known_to_etcd,
+            version: ClusterVersion::new(version).unwrap(),
+            rescue: None,
+        }
     }
 
     fn connect(&self, host: ClientId, user: Option<&str>) -> impl Future<Output = Client> + use<> {
@@ -136,14 +155,29 @@ impl World {
             writers.push(self.connect(WRITERS, user).await);
         }
         self.write(&writers).await;
-        let slot = backup::linearizable_slot(&writers[0]).await.unwrap();
-        let target = Target::file(&files.join("monday.backup"), false).unwrap();
-        backup::back_up(self.hosts.config(), target, slot, |_| {}).await.unwrap();
+        self.back_up(&writers[0], &files.join("monday.backup")).await;
         self.write(&writers).await;
         self.write_with_archiver(&writers, &files.join("archive")).await;
         self.write(&writers).await;
         let cut = Duration::from_millis(self.random.random_range(0..8));
         let _unanswered = timeout(cut, self.ledger.call(&writers, &mut self.random)).await;
+    }
+
+    async fn back_up(&mut self, client: &Client, file: &Path) {
+        if self.has_logins && self.random.random_bool(0.8) {
+            logins::save_snapshot(&self.hosts, file).await;
+            let hashes = Reader::of_file(File::open(file).unwrap()).unwrap().etcd_passwords();
+            assert!(
+                hashes.len() >= self.known_to_etcd.len(),
+                "I25: etcd would lack one of {:?}",
+                self.known_to_etcd
+            );
+        } else {
+            let slot = backup::linearizable_slot(client).await.unwrap();
+            backup::back_up(self.hosts.config(), Target::file(file, false).unwrap(), slot, |_| {})
+                .await
+                .unwrap();
+        }
     }
 
     async fn write_with_archiver(&mut self, writers: &[Client], directory: &Path) {
@@ -321,6 +355,11 @@ impl World {
         );
         client.limit_total_bytes(0).await.unwrap();
         client.close().await.unwrap();
+        if self.has_logins {
+            let user = logins::USERS[self.random.random_range(1..3)];
+            logins::log_in(&self.hosts, user).await;
+            self.known_to_etcd.extend((self.version >= ClusterVersion::V5).then_some(user));
+        }
     }
 
     /// Runs `synod admin recover` or `synod restore`. Returns whether it says that it had finished.
@@ -370,7 +409,7 @@ fn open(path: &Path) -> (File, LoadOptions) {
 
 /// The writers' keys in a backup.
 fn keys_in(file: File, options: LoadOptions) -> Keys {
-    let mut reader = Reader::new(file).unwrap().with_replay(options.restore.replay);
+    let mut reader = Reader::of_file(file).unwrap().with_replay(options.restore.replay);
     let records = std::iter::from_fn(|| reader.records().unwrap()).flatten();
     records.filter(|(key, _)| key.starts_with(PREFIX.as_bytes())).collect()
 }

@@ -59,11 +59,16 @@ impl Move {
     }
 
     fn import(&self, prefix: &'static str, resumes: bool) -> Running {
+        self.import_with(prefix, resumes, |_| {})
+    }
+
+    fn import_with(&self, prefix: &'static str, resumes: bool, adjust: fn(&mut Import)) -> Running {
         let (cluster, address) = (self.to.cluster.clone(), self.etcd.address().to_string());
         let (stop, stopped) = oneshot::channel();
         let import = self.from.hosts.spawn_on(IMPORTER, async move {
             let source = EtcdClient::connect(&address).await?;
             let mut import = Import::prepare_with(cluster, source, prefix.into(), resumes).await?;
+            adjust(&mut import);
             import.run_until(async { drop(stopped.await) }).await
         });
         Running(stop, import)

@@ -2,6 +2,7 @@
 
 mod churn;
 mod condition;
+mod cuts;
 mod dead_ends;
 mod earlier;
 mod etcds;

@@ -7,7 +7,7 @@
 //! A disk that is full or hangs must not stop the learner. So waiting has a budget, which the
 //! writer's progress refills.
 
-/// The limit on pending bytes. Beyond it, the learner waits, or the oldest pages are dropped.
+/// The limit on pending bytes. The learner waits at half of it, or else drops the oldest pages.
 pub(super) const MAX_PENDING_BYTES: u64 = 64 << 20;
 /// Milliseconds of one pause within a slot.
 pub(super) const PAUSE_MS: u64 = 1;

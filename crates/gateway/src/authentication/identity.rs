@@ -216,7 +216,7 @@ impl Authenticator {
         if valid.is_none() && view.rights.login && Token::parse(text, &view.rights).is_some() {
             // The token may come from a gateway whose card hasn't arrived yet.
             poller.refresh().await;
-            valid = check(&view, &poller.key_ring().keys());
+            valid = check(&view, &poller.accepted_keys());
         }
         Ok((view, valid))
     }
@@ -232,7 +232,7 @@ impl Authenticator {
         Ok(AuthView {
             rights,
             cluster,
-            keys: poller.key_ring().keys(),
+            keys: poller.accepted_keys(),
             epoch,
             read_at,
             verified: Mutex::default(),

@@ -12,6 +12,7 @@ use synod_operator::text::excerpt;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
+use crate::membership::signing_keys::{SigningKey, lasting_key};
 use crate::server::ListenConfig;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
 use crate::settings::{Settings, interval};
@@ -113,7 +114,27 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
     })
 }
 
-/// Seconds for which a token lasts. Clients don't look into tokens, so `jwt` only sets that.
+/// The key that `--auth-token jwt` asks for, or a warning. Clients don't look into tokens, so the
+/// file only serves as a secret.
+pub(super) fn token_key(flags: &Flags) -> Result<Option<SigningKey>, String> {
+    let mut options = items(flags.get("auth-token").unwrap_or_default());
+    if options.next() != Some("jwt") {
+        return Ok(None);
+    }
+    let warning = |why: String| {
+        format!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}")
+    };
+    let path = options
+        .find_map(|option| option.strip_prefix("priv-key="))
+        .ok_or_else(|| warning("it has no priv-key".into()))?;
+    match std::fs::read(path) {
+        Ok(secret) if secret.trim_ascii().is_empty() => Err(warning(format!("{path} is empty"))),
+        Ok(secret) => Ok(Some(lasting_key(secret.trim_ascii()))),
+        Err(error) => Err(warning(format!("{path} can't be read: {error}"))),
+    }
+}
+
+/// Seconds for which a token lasts.
 fn token_ttl(flags: &Flags) -> Result<Option<u64>> {
     let mut options = items(flags.get("auth-token").unwrap_or("simple"));
     match options.next().unwrap_or_default() {

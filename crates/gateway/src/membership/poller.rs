@@ -11,7 +11,7 @@
 //! after a quorum read has raised the high-water mark: a response in the new term has all earlier
 //! writes. A cluster that was loaded from an etcd counts its terms from above that etcd's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::EtcdError;
 use crate::membership::high_water::HighWaterMark;
-use crate::membership::signing_keys::{KeyRing, is_keyless};
+use crate::membership::signing_keys::{KeyRing, SigningKey, is_keyless, lasting_keys};
 use crate::util::{lock, unix_seconds};
 
 /// Time between two polls of a process.
@@ -112,7 +112,12 @@ impl LearnerReports {
         self.cards.keys().any(|card| is_keyless(card))
     }
 
-    /// Merges a learner's cards. Returns whether the last gateway without keys has gone.
+    fn lasting_keys(&self) -> BTreeSet<SigningKey> {
+        self.cards.keys().flat_map(|card| lasting_keys(card)).collect()
+    }
+
+    /// Merges a learner's cards. Returns whether tokens have ended: a lasting key has gone, or the
+    /// last gateway without keys.
     fn merge_cards(&mut self, cards: Vec<Bytes>) -> bool {
         let (had_keyless, now) = (self.has_keyless_gateway(), Instant::now());
         if self.clusters.is_empty() {
@@ -120,13 +125,15 @@ impl LearnerReports {
             self.cards.values_mut().for_each(|(_, seen_at)| *seen_at = now);
         }
         cards.into_iter().for_each(|card| self.cards.entry(card).or_insert((now, now)).1 = now);
+        let lasting = self.lasting_keys();
         self.cards.retain(|_, (_, seen_at)| seen_at.elapsed() < POLL_TIMEOUT);
+        let has_lost_key = lasting != self.lasting_keys();
         if self.has_keyless_gateway() {
-            return false;
+            return has_lost_key;
         }
         // A gateway without keys may have just started, and not have sent its card yet.
         self.all_signed_at = unix_seconds().saturating_sub(POLL_TIMEOUT.as_secs());
-        had_keyless
+        had_keyless || has_lost_key
     }
 }
 
@@ -150,7 +157,7 @@ pub(crate) struct ClusterPoller {
     /// When a proposer last reported that it leads.
     leader_seen_at: watch::Sender<Instant>,
     has_leader: watch::Sender<bool>,
-    /// How often a connection to a learner has broken, or the last gateway without keys has gone.
+    /// How often a connection to a learner has broken, or tokens have ended with a card.
     epoch: AtomicU64,
     keys: KeyRing,
     /// The highest round of a leader's ballot that this cluster has reported.
@@ -266,6 +273,13 @@ impl ClusterPoller {
 
     pub(crate) fn key_ring(&self) -> &KeyRing {
         &self.keys
+    }
+
+    /// The keys whose tokens are valid.
+    pub(crate) fn accepted_keys(&self) -> Vec<SigningKey> {
+        let mut keys = self.keys.keys();
+        keys.extend(self.reports.borrow().lasting_keys());
+        keys
     }
 
     /// A number that changes whenever the cluster may have been replaced or rolled back, and when

@@ -5,6 +5,9 @@
 //! oldest few keys that it has seen and signs with the oldest, so all of them converge on one key,
 //! and a restarted gateway gets that key back. Keys are lost only if all gateways and learners
 //! stop.
+//!
+//! With etcd's `--auth-token jwt`, a gateway signs with a *lasting* key, which it derives from the
+//! operator's file. Others accept that only while it is on a card, so a new file ends its tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,6 +15,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use prost::Message;
+use sha2::{Digest, Sha256};
 
 use crate::util::lock;
 
@@ -33,12 +37,34 @@ struct CardKeys {
 /// The signing keys that a gateway knows. There is always at least one.
 pub(crate) struct KeyRing(Mutex<BTreeSet<SigningKey>>);
 
+/// The lasting key for this secret. Its time is zero, so it is the oldest.
+pub(crate) fn lasting_key(secret: &[u8]) -> SigningKey {
+    let mut key: SigningKey =
+        Sha256::new().chain_update("synod tokens").chain_update(secret).finalize().into();
+    key[..8].fill(0);
+    key
+}
+
+fn is_lasting(key: &SigningKey) -> bool {
+    key[..8] == [0; 8]
+}
+
+/// The lasting keys on the card of a running gateway.
+pub(crate) fn lasting_keys(card: &[u8]) -> impl Iterator<Item = SigningKey> + use<> {
+    card_keys(card).into_iter().flatten().filter(is_lasting)
+}
+
 impl KeyRing {
     pub(crate) fn new() -> KeyRing {
         let mut key: SigningKey = rand::random();
         let created_us = synod_link::host::unix_time().as_micros() as u64;
         key[..8].copy_from_slice(&created_us.to_be_bytes());
         KeyRing(Mutex::new([key].into()))
+    }
+
+    /// Adds this gateway's own [`lasting_key`].
+    pub(crate) fn add(&self, key: SigningKey) {
+        lock(&self.0).insert(key);
     }
 
     /// All keys, the signing key first.
@@ -56,7 +82,12 @@ impl KeyRing {
     pub(crate) fn merge(&self, card: &[u8]) {
         let mut keys = lock(&self.0);
         // A zero byte marks the card of a gateway that has left.
-        keys.extend(card_keys(card.strip_prefix(&[0]).unwrap_or(card)).into_iter().flatten());
+        keys.extend(
+            card_keys(card.strip_prefix(&[0]).unwrap_or(card))
+                .into_iter()
+                .flatten()
+                .filter(|key| !is_lasting(key)),
+        );
         while keys.len() > MAX_KEYS {
             keys.pop_last();
         }
@@ -86,7 +117,8 @@ mod tests {
     #[test]
     fn the_signing_key_outlives_any_number_of_restarts() {
         let member = Member { name: "one".into(), ..Member::default() };
-        let (plain, mut ring) = (member.encode_to_vec(), KeyRing(Mutex::new([[0; 32]].into())));
+        let oldest = std::array::from_fn(|at| u8::from(at == 7));
+        let (plain, mut ring) = (member.encode_to_vec(), KeyRing(Mutex::new([oldest].into())));
         for _ in 0..3 * MAX_KEYS {
             let card = ring.card(&plain);
             let left = [&[0], &card[..]].concat();
@@ -96,6 +128,6 @@ mod tests {
             ring = KeyRing::new();
             ring.merge(&left);
         }
-        assert_eq!((ring.keys()[0], ring.keys().len()), ([0; 32], MAX_KEYS));
+        assert_eq!((ring.keys()[0], ring.keys().len()), (oldest, MAX_KEYS));
     }
 }

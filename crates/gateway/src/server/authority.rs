@@ -1,9 +1,9 @@
 //! Tolerates clients that send an invalid `:authority` header in HTTP/2.
 //!
 //! etcdctl 3.4 sends `http://10.0.0.1:2379`, and etcd's Go client 3.5.0 sends `#initially=[...]`.
-//! h2 refuses both. So header blocks are scanned before h2 sees them, and an invalid
-//! authority is overwritten in place. Every length stays as it is (RFC 9113, 6.2; RFC 7541, 5 and
-//! 6).
+//! gRPC's C core sends its list of endpoints, or the path of a socket. h2 refuses them all. So
+//! header blocks are scanned before h2 sees them, and an invalid authority is overwritten in place.
+//! Every length stays as it is (RFC 9113, 6.2; RFC 7541, 5 and 6).
 //!
 //! The scan also counts frames. h2 buffers all that it can read, at some hundred bytes each, before
 //! any call can take them. So this reader makes it yield now and then.
@@ -36,6 +36,8 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
+/// That name as a literal: plain, and in the Huffman code.
+const AUTHORITY_NAMES: [&[u8]; 2] = [b":authority", b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f"];
 /// The symbols that take 5, 6, 7 and 8 bits in HPACK's Huffman code, in the order of their codes.
 const HUFFMAN_SYMBOLS: [&[u8]; 4] =
     [b"012aceiost", b" %-./3456789=A_bdfghlmnpru", b":BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz", b"&*,;XZ"];
@@ -142,12 +144,15 @@ fn blank_invalid_authority(headers: &mut [u8], mut at: usize) -> Option<()> {
         if !is_literal {
             continue;
         }
+        let mut is_authority = name == AUTHORITY_INDEX;
         if name == 0 {
-            let length = read_integer(headers, &mut at, 7)?;
+            let (first, length) = (at, read_integer(headers, &mut at, 7)?);
+            is_authority =
+                AUTHORITY_NAMES[usize::from(headers[first] >> 7)] == headers.get(at..at + length)?;
             at += length;
         }
         let (first, length) = (at, read_integer(headers, &mut at, 7)?);
-        if name == AUTHORITY_INDEX {
+        if is_authority {
             let text = headers.get(at..at + length)?;
             let text = if headers[first] < 0x80 { Some(text.to_vec()) } else { huffman_decode(text) };
             if text.is_none_or(|text| Authority::try_from(text).is_err()) {
@@ -269,6 +274,17 @@ mod tests {
             assert_eq!(read_integer(&encoded, &mut at, bits), Some(number), "{hex} is misread");
             assert_eq!(at, encoded.len());
             assert_eq!(read_integer(&encoded[..at - 1], &mut 0, bits), None);
+        }
+    }
+
+    #[test]
+    fn an_authority_may_have_a_literal_name() {
+        assert_eq!(huffman_decode(AUTHORITY_NAMES[1]).unwrap(), AUTHORITY_NAMES[0]);
+        for (name, length) in AUTHORITY_NAMES.into_iter().zip([10, 0x88]) {
+            let block = |value: &[u8]| [b"\x40\x05:path\x01/\x40", &[length][..], name, &[7], value].concat();
+            let mut headers = block(b"a:1,b:2");
+            blank_invalid_authority(&mut headers, 0);
+            assert_eq!(headers, block(b"~~~~~~~"));
         }
     }
 

@@ -1,6 +1,5 @@
 //! One client connection: the TLS handshake, HTTP/1 or HTTP/2, and the checks that precede routing.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -9,12 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::Either;
-use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, ORIGIN};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Version};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use synod_client::Consistency;
 use synod_link::{ClientIdentity, with_timeout};
 use tokio::io::AsyncRead;
 use tokio::net::TcpStream;
@@ -31,24 +27,24 @@ use crate::server::authority::AuthorityFilter;
 use crate::server::client_pool::ClientPool;
 use crate::server::health;
 use crate::server::http::{not_found, text_response};
+use crate::server::http1;
 use crate::server::http2;
 use crate::server::inbox::Inbox;
 use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
 use crate::server::router;
-use crate::server::rules::{IDLE_TIMEOUT, PortPlan, SubjectCounts};
+use crate::server::rules::{PortPlan, SubjectCounts};
 use crate::server::write_buffer::{WriteBuffer, write_batched};
 
 /// How long the TLS handshake may take.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may then take to send its first request, or to complete the HTTP/2 handshake.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of an HTTP/1 request's head, and of what waits to be written before a stream
-/// pauses.
-const HTTP1_BUFFER_BYTES: usize = 64 << 10;
-/// Maximum number of an HTTP/1 request's headers.
-const HTTP1_MAX_HEADERS: usize = 100;
+
+/// etcd's text.
+const IGNORED_SUBJECT: &str =
+    "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
 type ConnectionError = Box<dyn Error + Send + Sync>;
 
@@ -152,20 +148,8 @@ impl Connection {
             )
             .await?);
         }
-        let service = service_fn(|request: Request<Incoming>| {
-            Arc::clone(self).handle(Box::new(request.map(Body::new)), None).map(Ok::<_, Infallible>)
-        });
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-        // A client that closes its side has given up: its call is cancelled.
-        http.max_buf_size(HTTP1_BUFFER_BYTES).max_headers(HTTP1_MAX_HEADERS).half_close(false);
-        let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
-        tokio::select! {
-            biased;
-            result = &mut served => return Ok(result?),
-            _changed = stopping.changed() => served.as_mut().graceful_shutdown(),
-        }
-        Ok(served.await?)
+        let handle = |request| Arc::clone(self).handle(request, None);
+        Ok(http1::serve(stream, stopping, handle).await?)
     }
 
     /// Handles one request. Over HTTP/2, `inbox` has what has arrived of its body.
@@ -193,6 +177,18 @@ impl Connection {
             SubjectCounts::Never => false,
         };
         if counts { &self.identity } else { &ClientIdentity::Subject(None) }
+    }
+
+    /// Whether the certificate names a user that wouldn't count in JSON, while logins are on.
+    async fn would_ignore_subject(&self) -> bool {
+        matches!(self.identity, ClientIdentity::Subject(Some(_)))
+            && self.port.rules.subject_counts == SubjectCounts::InGrpc
+            && self
+                .anonymous
+                .admin_client
+                .rights_of("", Consistency::Stale)
+                .await
+                .is_ok_and(|rights| rights.login)
     }
 
     async fn respond(
@@ -232,6 +228,9 @@ impl Connection {
         if config.only_health || !is_served {
             return not_found();
         }
+        if !is_grpc && Box::pin(self.would_ignore_subject()).await {
+            return text_response(StatusCode::BAD_REQUEST, "text/plain", IGNORED_SUBJECT.into());
+        }
         let identity = self.identity_in(&request, !is_web);
         let json_method = match (!is_grpc).then(|| json::method(&request)).transpose() {
             Ok(method) => method,
@@ -255,7 +254,8 @@ impl Connection {
         if ctx.membership.poller().is_unsettled() {
             Box::pin(ctx.membership.poller().settle()).await;
         }
-        let response = match json_method {
+        let version = request.version();
+        let mut response = match json_method {
             None => recorder.observe(router::dispatch(ctx, request, &origin).await),
             Some(method) => {
                 let call = Box::pin(json::transcode_call(ctx, method, *request, &origin, recorder));
@@ -263,6 +263,10 @@ impl Connection {
             }
         };
         match origin.progress() {
+            Some(progress) if version != Version::HTTP_2 => {
+                response.extensions_mut().insert(progress.clone());
+                response
+            }
             Some(progress) if response.extensions().get::<Paced>().is_some() => {
                 response.map(|body| progress.clone().track(body))
             }

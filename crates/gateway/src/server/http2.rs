@@ -11,10 +11,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, SendStream};
 use hyper::body::Body as _;
 use hyper::header::CONTENT_LENGTH;
+use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 use synod_link::host;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,6 +31,7 @@ use crate::server::authority::MAX_FRAME_BYTES;
 use crate::server::inbox::Inbox;
 use crate::server::router::head_bytes;
 use crate::server::rules::PortRules;
+use crate::server::unread;
 
 /// Maximum unread bytes of one call: some 70,000 renewals, or a large value in two round trips.
 const STREAM_WINDOW_BYTES: u64 = 1 << 20;
@@ -92,12 +95,32 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
                 let Some((request, respond)) = accepted.transpose()? else { return Ok(()) };
                 let head_bytes = head_bytes(&request);
                 let (head, stream) = request.into_parts();
-                let wants_body = head.method != Method::HEAD;
+                let kind = Kind::of(&head);
                 let (inbox, body) = Inbox::new(stream, head_bytes, limiter);
                 let response = handle(Box::new(Request::from_parts(head, body)), inbox.clone());
-                host::spawn(serve_call(Box::pin(response), inbox, respond, wants_body, Arc::clone(limiter)));
+                host::spawn(serve_call(Box::pin(response), inbox, respond, kind, Arc::clone(limiter)));
             }
             () = &mut silence => return Ok(()),
+        }
+    }
+}
+
+/// How a request is answered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Without a body.
+    Head,
+    /// While the client may wait with its request open.
+    ClientStream,
+    Other,
+}
+
+impl Kind {
+    fn of(head: &Parts) -> Kind {
+        match head.uri.path() {
+            _ if head.method == Method::HEAD => Kind::Head,
+            "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => Kind::ClientStream,
+            _ => Kind::Other,
         }
     }
 }
@@ -120,7 +143,7 @@ async fn serve_call(
     mut handler: Pin<Box<impl Future<Output = Response<Body>>>>,
     inbox: Inbox,
     mut respond: SendResponse<Bytes>,
-    wants_body: bool,
+    kind: Kind,
     limiter: Arc<CallerLimiter>,
 ) -> Result<(), h2::Error> {
     let response = poll_fn(|context| {
@@ -132,12 +155,19 @@ async fn serve_call(
     });
     let mut response = response.await?;
     drop(handler);
+    // A caller at its quota could keep any number of refused calls open (A8).
+    if let Some(drain) = inbox.drain()
+        && let Ok(reservation) = limiter.reserve(SMALL_MESSAGE_BYTES)
+    {
+        let patience = if kind == Kind::ClientStream { Duration::ZERO } else { unread::PATIENCE };
+        Box::pin(unread::discard(drain.map(|()| drop(reservation)), patience)).await;
+    }
     if let Some(length @ 1..) = response.body().size_hint().exact() {
         response = charge_text(response, length, &limiter);
     }
     let (head, body) = response.into_parts();
     let is_paced = head.extensions.get::<Paced>().is_some();
-    let is_complete = !wants_body || body.is_end_stream();
+    let is_complete = kind == Kind::Head || body.is_end_stream();
     let stream = respond.send_response(Response::from_parts(head, ()), is_complete)?;
     if is_complete {
         return Ok(());

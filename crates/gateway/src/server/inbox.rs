@@ -6,9 +6,10 @@
 //! 9113, 5.2), and they count against the caller's memory quota (A8).
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
@@ -28,8 +29,10 @@ const CHUNK_BYTES: usize = 4 << 10;
 pub(super) struct Inbox(Arc<Mutex<Unread>>);
 
 struct Unread {
-    /// `None` once nobody will read any more.
+    /// `None` once it is abandoned, and has ended or was taken.
     stream: Option<RecvStream>,
+    /// Whether nobody will read any more.
+    is_abandoned: bool,
     chunks: VecDeque<Bytes>,
     /// The small frames that follow those chunks.
     tail: BytesMut,
@@ -55,6 +58,7 @@ impl Inbox {
         let mut unread = Unread {
             head_bytes,
             stream: Some(stream),
+            is_abandoned: false,
             chunks: VecDeque::new(),
             tail: BytesMut::new(),
             bytes: 0,
@@ -78,6 +82,10 @@ impl Inbox {
     pub(super) fn fill(&self, context: &mut Context<'_>) {
         let unread = &mut *lock(&self.0);
         let mut has_news = false;
+        if unread.is_abandoned {
+            unread.stream.take_if(|stream| poll_drain(stream, context).is_ready());
+            return;
+        }
         while unread.end.is_none()
             && let Some(stream) = &mut unread.stream
             && let Poll::Ready(next) = stream.poll_data(context)
@@ -94,6 +102,20 @@ impl Inbox {
             unread.reader.take().into_iter().for_each(Waker::wake);
         }
     }
+
+    /// Drops the rest of a request that the call has abandoned, if the client still sends it.
+    pub(super) fn drain(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let unread = &mut *lock(&self.0);
+        let mut stream = unread.stream.take_if(|_| unread.is_abandoned)?;
+        Some(poll_fn(move |context| poll_drain(&mut stream, context)))
+    }
+}
+
+fn poll_drain(stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
+    while let Some(Ok(data)) = ready!(stream.poll_data(context)) {
+        let _closed = stream.flow_control().release_capacity(data.len());
+    }
+    Poll::Ready(())
 }
 
 impl Unread {
@@ -137,14 +159,15 @@ impl Unread {
         }
     }
 
-    /// Drops what has arrived. h2 drops the rest.
+    /// Drops what has arrived, and what will.
     fn discard(&mut self) {
         if self.bytes > 0 {
             self.chunks = VecDeque::new();
             self.tail = BytesMut::new();
             self.release(self.bytes);
         }
-        self.stream = None;
+        self.stream.take_if(|_| matches!(self.end, Some(Ok(()))));
+        self.is_abandoned = true;
     }
 }
 

@@ -8,7 +8,8 @@ mod request;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::{Method, Request, Response, StatusCode};
@@ -96,6 +97,7 @@ pub(crate) fn method(request: &Request<Body>) -> Result<&'static str, Box<Respon
     match ROUTES.iter().find(|(known, _)| path == Some(known)) {
         Some((_, call)) if request.method() == Method::POST => Ok(call),
         Some(_) => Err(error_response(&Status::unimplemented("Method Not Allowed")).into()),
+        None if path.is_some() => Err(error_response(&Status::not_found("Not Found")).into()),
         None => Err(not_found().into()),
     }
 }
@@ -138,7 +140,8 @@ pub(crate) async fn transcode_call(
     }
     let response = recorder.observe(router::dispatch(Arc::clone(&ctx), request.into(), origin).await);
     if method.is_server_streaming() {
-        return Ok(transcode_stream(Arc::clone(&ctx.limiter), response, method.output()));
+        let lines = transcode_stream(Arc::clone(&ctx.limiter), response, method.output());
+        return Ok(stream_response(lines, matches!(name, "Watch" | "Observe")).await);
     }
     let (head, body) = response.into_parts();
     let body = body.collect().await?;
@@ -215,24 +218,22 @@ fn transcode_stream(
     limiter: Arc<CallerLimiter>,
     response: Response<Body>,
     descriptor: MessageDescriptor,
-) -> Response<Body> {
+) -> BoxStream<'static, Result<Bytes, Status>> {
     let final_status = Status::from_header_map(response.headers());
     let initial = (limiter, response.into_body(), BytesMut::new(), descriptor, final_status);
     let lines = stream::unfold(Some(initial), |state| async {
         let (limiter, mut body, mut bytes, descriptor, mut final_status) = state?;
         loop {
             if let Some(status) = final_status.take().filter(|status| status.code() != Code::Ok) {
-                return Some((line(&json!({"error": stream_error(&status)})), None));
+                return Some((Err(status), None));
             }
             if let Some(message) = grpc::take_frame(&mut bytes) {
                 if bytes.is_empty() {
                     // An empty buffer would keep the memory of the largest message.
                     bytes = BytesMut::new();
                 }
-                let json = match to_json_offloaded(&limiter, descriptor.clone(), message).await {
-                    Ok(result) => Ok(Frame::data([r#"{"result":"#, &result, "}\n"].concat().into())),
-                    Err(status) => line(&json!({"error": stream_error(&status)})),
-                };
+                let json = to_json_offloaded(&limiter, descriptor.clone(), message).await;
+                let json = json.map(|result| [r#"{"result":"#, &result, "}\n"].concat().into());
                 return Some((json, Some((limiter, body, bytes, descriptor, final_status))));
             }
             match body.frame().await?.map(Frame::into_data) {
@@ -244,11 +245,24 @@ fn transcode_stream(
             }
         }
     });
-    paced_response(Body::new(StreamBody::new(lines)))
+    lines.fuse().boxed()
 }
 
-fn line(json: &impl std::fmt::Display) -> Result<Frame<Bytes>, Status> {
-    Ok(Frame::data(format!("{json}\n").into()))
+/// As in etcd, an error in the first line sets the status. A stream that `may_be_quiet` sends its
+/// head without waiting for that line.
+async fn stream_response(
+    mut lines: BoxStream<'static, Result<Bytes, Status>>,
+    may_be_quiet: bool,
+) -> Response<Body> {
+    let first = if may_be_quiet { lines.next().now_or_never().flatten() } else { lines.next().await };
+    let code = if let Some(Err(status)) = &first { status.code() } else { Code::Ok };
+    let frames = stream::iter(first).chain(lines).map(|line| {
+        let error = |status: Status| format!("{}\n", json!({"error": stream_error(&status)})).into();
+        Ok::<_, Status>(Frame::data(line.unwrap_or_else(error)))
+    });
+    let mut response = paced_response(Body::new(StreamBody::new(frames)));
+    *response.status_mut() = http_code(code);
+    response
 }
 
 fn stream_error(status: &Status) -> Value {

@@ -11,6 +11,10 @@
 //!
 //! While nobody writes, no acceptor is busy with its disk. Then a round is thrifty: it asks only
 //! the quorum that answered the last one. After `thrifty_ms`, all are asked again.
+//!
+//! A round that gets no quorum in time is also *relayed*: peers are asked to make a round of their
+//! own. That begins later, so its slot is as good. The first peer that answers is asked for each
+//! further round at once, until the acceptors are quicker again. Nothing is relayed twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +22,7 @@ use std::sync::Arc;
 use synod_protocol::membership::disk_positions::{DiskPosition, DiskPositions};
 use synod_protocol::message::{RangeQuery, Reads, ToAcceptor, ToProposer};
 use synod_protocol::role::Delay;
-use synod_protocol::{AcceptorId, ClientId, Rosters, Slot, Voter};
+use synod_protocol::{AcceptorId, ClientId, Control, LearnerId, Rosters, Slot, Voter};
 use synod_store::Storage;
 use tracing::debug;
 
@@ -60,11 +64,16 @@ fn count(all: &[PendingRead]) -> u64 {
     all.iter().map(PendingRead::count).sum()
 }
 
+/// The latest round for which each peer has asked, and the number of its roster.
+type PeerRounds = Vec<(LearnerId, u64, u64)>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Round {
     number: u64,
     /// Reads that arrived before the round began.
     reads: Vec<PendingRead>,
+    /// The rounds of peers that did.
+    asked: PeerRounds,
     /// Each acceptor's reply: its disk, and the highest slot that it voted on.
     replies: BTreeMap<AcceptorId, (DiskPosition, Slot)>,
     /// The positions known when the round began, and those in each acceptor's first reply. Later
@@ -109,6 +118,10 @@ pub(crate) struct QuorumReply {
 pub(crate) struct QuorumReads {
     /// Reads that have arrived since the last round began.
     arrived: Vec<PendingRead>,
+    /// The rounds of peers that have.
+    asked: PeerRounds,
+    /// The peer that has ended the last round, if the acceptors haven't.
+    relay: Option<LearnerId>,
     /// Number of the last round.
     round: u64,
     /// Rounds that wait for replies, in the order in which they began.
@@ -149,6 +162,8 @@ impl QuorumReads {
     pub(crate) fn new(incarnation: u64, capacity: u64) -> QuorumReads {
         QuorumReads {
             arrived: Vec::new(),
+            asked: Vec::new(),
+            relay: None,
             round: incarnation,
             in_flight: VecDeque::new(),
             positions: Arc::default(),
@@ -226,14 +241,25 @@ impl QuorumReads {
 
     /// Begins a round for all reads that have arrived, unless too many rounds are in flight.
     fn begin_round<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
-        if self.in_flight.len() as u64 >= state.config.tuning.times.window_factor() || self.arrived.is_empty()
+        if self.in_flight.len() as u64 >= state.config.tuning.times.window_factor()
+            || self.arrived.is_empty() && self.asked.is_empty()
         {
             return;
         }
         self.round = self.round.wrapping_add(1);
         let reads = std::mem::take(&mut self.arrived);
         let positions = self.positions.clone();
-        self.in_flight.push_back(Round { number: self.round, reads, replies: BTreeMap::new(), positions });
+        if let Some(peer) = self.relay.filter(|_| !reads.is_empty()) {
+            effects.send_control(peer, Control::AskReadSlot(self.round, state.rosters.now.number));
+        }
+        let asked = std::mem::take(&mut self.asked);
+        self.in_flight.push_back(Round {
+            number: self.round,
+            reads,
+            asked,
+            replies: BTreeMap::new(),
+            positions,
+        });
         if !self.ask_quorum_only(state, effects) {
             ask_all(self.round, &state.rosters, effects);
         }
@@ -288,13 +314,35 @@ impl QuorumReads {
     }
 
     /// If the oldest round still waits since the timer was set, or not all were asked: asks the
-    /// acceptors that didn't answer.
+    /// acceptors that didn't answer. If all were, it asks the peers too.
     pub(crate) fn on_round_timer<S: Storage>(&mut self, state: &State<S>, effects: &mut Out) {
         let has_skipped = self.thrifty.take().is_some_and(|thrifty| thrifty.has_skipped);
         if self.timer_round.take() == self.oldest_round() || has_skipped {
             for acceptor in state.rosters.acceptors() {
                 self.resend_to(acceptor, &state.rosters, effects);
             }
+            let has_reads =
+                !self.arrived.is_empty() || self.in_flight.iter().any(|round| !round.reads.is_empty());
+            if let Some(newest) = self.in_flight.back().filter(|_| has_reads && !has_skipped) {
+                for peer in state.peers().filter(|peer| state.is_connected(*peer)) {
+                    effects.send_control(peer, Control::AskReadSlot(newest.number, state.rosters.now.number));
+                }
+            }
+        }
+    }
+
+    /// A peer asks for a round.
+    pub(crate) fn on_peer_request(&mut self, peer: LearnerId, round: u64, roster: u64) {
+        self.asked.retain(|(other, ..)| *other != peer);
+        self.asked.push((peer, round, roster));
+    }
+
+    /// A peer has made a round that began after `round`, and so after all rounds before that.
+    pub(crate) fn on_peer_reply(&mut self, peer: LearnerId, round: u64, slot: Slot) {
+        let Some(last) = self.in_flight.iter().position(|own| own.number == round) else { return };
+        (self.relay, self.thrifty) = (Some(peer), None);
+        for ended in self.in_flight.drain(..=last).filter(|ended| !ended.reads.is_empty()) {
+            self.unsettled.entry(slot).or_default().extend(ended.reads);
         }
     }
 
@@ -330,16 +378,16 @@ impl QuorumReads {
         &self.positions
     }
 
-    pub(crate) fn on_reply(&mut self, reply: QuorumReply, rosters: &Rosters) {
+    pub(crate) fn on_reply(&mut self, reply: QuorumReply, rosters: &Rosters, effects: &mut Out) {
         let (from, round) = (reply.from, reply.round);
-        if !self.count_reply(reply, rosters) {
+        if !self.count_reply(reply, rosters, effects) {
             ignore_stale_reply(from, round);
         }
     }
 
     /// Counts a reply. Returns false if its round isn't in flight, if the acceptor was counted
     /// before, or if its disk was rolled back (S12).
-    fn count_reply(&mut self, reply: QuorumReply, rosters: &Rosters) -> bool {
+    fn count_reply(&mut self, reply: QuorumReply, rosters: &Rosters, effects: &mut Out) -> bool {
         let QuorumReply { from, round, highest, disk, positions } = reply;
         merge(&mut self.positions, &positions);
         let Some(index) = self.in_flight.iter().position(|in_flight| in_flight.number == round) else {
@@ -362,6 +410,11 @@ impl QuorumReads {
             if let Some(thrifty) = &mut self.thrifty {
                 thrifty.quorum =
                     if thrifty.last_slot.replace(slot) == Some(slot) { voters } else { Vec::new() };
+            }
+            self.relay = None;
+            for (peer, theirs, known) in round.asked {
+                let news = (known < rosters.now.number).then(|| rosters.in_force().into());
+                effects.send_control(peer, Control::ReadSlot(theirs, slot, news));
             }
             if !round.reads.is_empty() {
                 self.unsettled.entry(slot).or_default().extend(round.reads);

@@ -163,6 +163,10 @@ fn translate(error: webpki::Error) -> Error {
         webpki::Error::CaUsedAsEndEntity => refusal(
             "the certificate is an authority's (CA:TRUE): issue it again with CA:FALSE, or add it to the trusted ones".into(),
         ),
+        webpki::Error::UnsupportedCriticalExtension => refusal(
+            "the certificate or an intermediate has a critical extension that isn't checked here, such as certificatePolicies: issue it \
+             again without `critical`".into(),
+        ),
         other => refusal(format!("the certificate doesn't work: {:.200}", other.to_string())),
     }
 }

@@ -152,8 +152,8 @@ pub static TABLE: &[Row] = &[
     row(
         Obeyed,
         "auth-token auth-token-ttl",
-        "How long an unused token lasts. Of `jwt,...` only `ttl` counts: tokens are Synod's own, and valid \
-         at every member.",
+        "How long an unused token lasts. Of `jwt,...`, `ttl` counts, and with `priv-key` tokens outlive restarts. They are \
+         Synod's own, and valid at every member.",
     ),
     row(Obeyed, "election-timeout", "Sets `election_timeout_ms`, up to 10 s. Without it, that is 250 ms."),
     row(
@@ -221,7 +221,7 @@ pub static TABLE: &[Row] = &[
          is read here.",
     ),
     row(Warned, "unsafe-no-fsync", "Every vote is synced."),
-    row(Warned, "bcrypt-cost", "Passwords are stored as Argon2 hashes of a fixed cost."),
+    row(Warned, "bcrypt-cost", "Passwords' hashes have a fixed cost."),
     row(Warned, "socket-reuse-port", "Each port belongs to one process."),
     row(Warned, "memory-mlock", "Memory isn't locked, so switch swapping off instead."),
     row(Warned, "enable-v2 enable-v2v3", "There is no v2 API."),

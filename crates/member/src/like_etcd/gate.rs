@@ -53,6 +53,8 @@ const UNCONFIRMED: &str = "its key's member isn't known, or doesn't confirm that
 enum Reason {
     /// It stands for the members of these roles.
     Member(Vec<NodeId>),
+    /// It has this key of a member.
+    Key(MemberKey),
     /// Anybody at its address would have got this.
     Outsider(Access),
 }
@@ -148,22 +150,32 @@ impl PeerGate {
         self.registry.list().with_role(role).cloned()
     }
 
-    /// The role of the member whose key this is, if it is one's. Fails if that member is silent.
-    async fn owner_of(&self, key: MemberKey) -> Result<Option<NodeId>, ()> {
-        let role = AcceptorId(key.number).into();
-        let Some(member) = self.member_with(role).await else {
+    /// Whether this is the last key that its member has confirmed.
+    fn is_known(&self, key: MemberKey) -> bool {
+        lock(&self.digests).get(&key.number) == Some(&self.digest(key))
+    }
+
+    /// Whether this is a member's key. Fails if that member is silent.
+    async fn confirm(&self, key: MemberKey) -> Result<bool, ()> {
+        let Some(member) = self.member_with(AcceptorId(key.number).into()).await else {
             // Numbers aren't reused, so a higher one may be that of a new member.
-            return if key.number > self.registry.list().last_number { Err(()) } else { Ok(None) };
+            return if key.number > self.registry.list().last_number { Err(()) } else { Ok(false) };
         };
-        let digest = self.digest(key);
-        if lock(&self.digests).get(&key.number) != Some(&digest) {
+        if !self.is_known(key) {
             let [(_, address), ..] = member.roles();
+            let digest = self.digest(key);
             if self.digest_at(&address).await.ok_or(())? != digest {
-                return Ok(None);
+                return Ok(false);
             }
             lock(&self.digests).insert(key.number, digest);
         }
-        Ok(Some(role))
+        Ok(true)
+    }
+
+    /// Whether the caller is a role with its own member's key.
+    fn is_proven(&self, caller: &Caller) -> bool {
+        let number = self.registry.list().with_role(caller.from).map(|member| member.number);
+        caller.evidence.key.is_some_and(|key| Some(key.number) == number && self.is_known(key))
     }
 
     /// Whether members of an earlier release may call. Just after their start, roles report a lower
@@ -216,13 +228,13 @@ impl PeerGate {
         if let NodeId::Proposer(_) = from {
             return None;
         }
-        let owner = if let Some(key) = evidence.key { self.owner_of(key).await } else { Ok(None) };
-        if let Ok(Some(owner)) = owner {
-            return Some(Reason::Member(vec![owner]));
+        let confirmed = if let Some(key) = evidence.key { self.confirm(key).await } else { Ok(false) };
+        if confirmed == Ok(true) {
+            return evidence.key.map(Reason::Key);
         }
         let access = self.access_of_outsider(caller).await;
         // A member's gateway must try again, and not serve its users with fewer rights.
-        if owner.is_err() && access != Access::Full {
+        if confirmed.is_err() && access != Access::Full {
             // All members that a non-voter knows may have left. It serves no gateway, and its
             // acceptor is empty until a new member prepares that for its promotion.
             if access == Access::Anonymous && self.registry.own().is_some_and(|own| !own.is_admitted) {
@@ -246,6 +258,7 @@ impl PeerGate {
                 let list = self.registry.list();
                 roles.iter().any(|role| list.with_role(*role).is_some())
             }
+            Reason::Key(key) => self.registry.list().by_number(key.number).is_some() && self.is_known(*key),
             // An outage ends nothing. After one, an anonymous caller connects again for more.
             Reason::Outsider(granted) => {
                 [granted, &Access::Anonymous].contains(&&self.access_of_outsider(caller).await)
@@ -287,7 +300,11 @@ impl Gate for PeerGate {
     fn admit(&self, caller: Caller) -> BoxFuture<'_, Access> {
         Box::pin(async move {
             let Some(reason) = self.reason_for(&caller).await else { return Access::Full };
-            let access = if let Reason::Outsider(access) = &reason { access.clone() } else { Access::Full };
+            let access = match &reason {
+                Reason::Outsider(access) => access.clone(),
+                Reason::Member(_) if self.is_proven(&caller) => Access::Proven,
+                Reason::Member(_) | Reason::Key(_) => Access::Full,
+            };
             if !matches!(access, Access::Refused(..)) {
                 lock(&self.admitted).push((caller, reason));
             }
@@ -301,13 +318,16 @@ impl Gate for PeerGate {
 
     fn facts(&self, look_for: Option<u16>) -> BoxFuture<'_, PublicFacts> {
         Box::pin(async move {
-            let found = async {
-                let number = look_for?;
-                let [(_, address), ..] = self.registry.list().by_number(number)?.roles();
-                self.digest_at(&address).await.map(|digest| (address, digest))
+            let look = async {
+                let [(acceptor, address), ..] = self.registry.list().by_number(look_for?)?.roles();
+                let (digest, rosters) =
+                    tokio::join!(biased; self.digest_at(&address), self.registry.ask(acceptor, &address));
+                Some(((address, digest?), self.registry.known().cluster.zip(rosters.map(|it| it.now.number))))
             };
+            let (found, found_roster) = look.await.unzip();
             PublicFacts {
-                found: found.await,
+                found,
+                found_roster: found_roster.flatten(),
                 key_digest: self.own_digest(),
                 value_bytes: self.home.record.value_bytes,
             }

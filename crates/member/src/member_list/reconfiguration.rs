@@ -180,13 +180,19 @@ async fn check_quorum(
 ) -> Result<(), ChangeError> {
     let mut places = Vec::from_iter(roster.nodes().map(|(node, address)| (*node, address.clone())));
     places.retain(|(node, _)| matches!(node, NodeId::Acceptor(_)));
-    let ask = |(node, address): (NodeId, String)| async move {
+    let ask = |(node, address): (NodeId, String), is_relayed: bool| async move {
+        if is_relayed {
+            return registry.ask_through_others(node, &address).await.map(|_| node);
+        }
         if Some(node) == moved && !registry.answers_at(&address).await {
             return None;
         }
         registry.ask(node, &address).await.map(|_| node)
     };
-    let mut replies: FuturesUnordered<_> = places.into_iter().map(ask).collect();
+    let mut replies = FuturesUnordered::new();
+    for place in places {
+        replies.extend([ask(place.clone(), false), ask(place, true)]);
+    }
     let mut answered = BTreeSet::new();
     while let Some(reply) = replies.next().await {
         answered.extend(reply);

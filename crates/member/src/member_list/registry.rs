@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use synod_client::Client;
-use synod_link::{Affiliation, host};
+use synod_link::{Affiliation, facts_at, host, with_timeout};
 use synod_operator::rpc;
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::transport::handshake::Members;
@@ -25,6 +25,8 @@ use super::list::{Entry, MemberList};
 
 /// How long one process may take to reply.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long only the own link to a member is tried.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The pause before a request is repeated. It grows with the time for which it has been in vain.
 pub(super) fn pause_since(began: Instant) -> Duration {
@@ -196,13 +198,34 @@ impl Registry {
     }
 
     /// The roster that a process of this cluster reports.
-    pub(super) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
+    pub(crate) async fn ask(&self, node: NodeId, address: &str) -> Option<Rosters> {
         let cluster = self.with_node(node, address);
         let from = ClientId(host::random()).into();
         let reported = synod_link::fetch_members(&cluster, from, node, REPLY_TIMEOUT).await.ok()?;
         // The record of a directory of release 0.1.1 may not name its cluster yet.
         let is_own = Affiliation::of(&cluster).is_none_or(|server| server.id() == reported.cluster);
         (is_own && self.adopt(&reported)).then_some(reported.rosters)
+    }
+
+    /// The number of the roster that an acceptor reports to another member, in case the own link to
+    /// it is cut.
+    pub(super) async fn ask_through_others(&self, acceptor: NodeId, address: &str) -> Option<u64> {
+        sleep(HEAD_START).await;
+        let Known { cluster, list, .. } = self.known();
+        let number = list.with_role(acceptor)?.number;
+        let others = list.voters().filter(|other| ![self.number, number].contains(&other.number));
+        let mut replies = FuturesUnordered::from_iter(others.map(|other| async move {
+            let [(_, theirs), ..] = other.roles();
+            let facts =
+                with_timeout(REPLY_TIMEOUT, facts_at(&self.file, &theirs, Some(number))).await.ok()??;
+            let ((found_at, _), (id, roster)) = facts.found.zip(facts.found_roster)?;
+            (found_at == address && Some(id) == cluster).then_some(roster)
+        }));
+        loop {
+            if let Some(roster) = replies.next().await? {
+                return Some(roster);
+            }
+        }
     }
 
     /// Learns what this member's roles know, and asks the others unless its acceptor votes. Its own
@@ -260,32 +283,42 @@ impl Registry {
     /// Waits until a quorum of the newest roster's acceptors reports it.
     pub(crate) async fn settled(&self) -> Rosters {
         let began = Instant::now();
-        let ask = |(node, address): (NodeId, String), pause: Option<Duration>| async move {
+        let ask = |(node, address): (NodeId, String), is_relayed: bool, pause: Option<Duration>| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
             }
-            let reply = self.ask(node, &address).await;
-            ((node, address), reply)
+            let reply = if is_relayed {
+                self.ask_through_others(node, &address).await.map(|number| (number, None))
+            } else {
+                self.ask(node, &address).await.map(|rosters| (rosters.now.number, Some(rosters)))
+            };
+            ((node, address), is_relayed, reply)
         };
         let mut asked = BTreeSet::new();
         let mut replies = FuturesUnordered::new();
         let mut recorded = BTreeMap::new();
+        let mut newest: Option<Rosters> = None;
         loop {
-            let acceptors =
-                self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)));
-            replies
-                .extend(acceptors.filter(|place| asked.insert(place.clone())).map(|place| ask(place, None)));
-            let (place, reply) = replies.next().await.expect("a roster has an acceptor");
-            if let Some(rosters) = reply {
-                let number = rosters.now.number;
+            for place in self.addresses().into_iter().filter(|(node, _)| matches!(node, NodeId::Acceptor(_)))
+            {
+                if asked.insert(place.clone()) {
+                    replies.extend([false, true].map(|is_relayed| ask(place.clone(), is_relayed, None)));
+                }
+            }
+            let (place, is_relayed, reply) = replies.next().await.expect("a roster has an acceptor");
+            if let Some((number, rosters)) = reply {
                 recorded.insert(place.0, number);
-                let is_newest = number >= self.known.borrow().roster;
-                if is_newest && is_quorum(&rosters.now, |acceptor| recorded.get(&acceptor) == Some(&number)) {
+                let is_newest = |rosters: &Rosters| rosters.now.number >= self.known.borrow().roster;
+                newest = rosters.into_iter().chain(newest).find(is_newest);
+                let has_it = |acceptor| recorded.get(&acceptor) == Some(&number);
+                if let Some(rosters) =
+                    newest.take_if(|it| it.now.number == number && is_quorum(&it.now, has_it))
+                {
                     self.settled.fetch_max(number, SeqCst);
                     return rosters;
                 }
             }
-            replies.push(ask(place, Some(pause_since(began))));
+            replies.push(ask(place, is_relayed, Some(pause_since(began))));
         }
     }
 }

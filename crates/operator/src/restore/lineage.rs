@@ -74,7 +74,7 @@ pub(super) async fn begin(
     }
     if wanted.revision > Revision::ZERO && found.is_some_and(|found| found.stage == Some(Stage::New)) {
         progress.report(
-            "warning: this cluster was formed before, by --new-cluster or `synod admin form`, and has served its empty store: restart \
+            "warning: this cluster was formed before the restore, and has served its empty store: restart \
              the clients that may have read that",
         );
     }
@@ -86,6 +86,7 @@ pub(super) async fn begin(
         }
         Err(RestoreError::Refused(Refusal::OtherBackup { backup })) => backup,
         Err(RestoreError::Refused(Refusal::Unsound)) => {
+            progress.report("warning: below cluster version 4, clients can disturb a restore: keep the applications stopped until it ends");
             id_under_way(client, id_of(wanted.checksum, wanted.skip), progress).await?
         }
         Err(error) => return Err(error.into()),

@@ -300,6 +300,7 @@ impl Succession {
     }
 }
 
+/// Whether a delay exceeds three times the other by the margin.
 fn is_far_slower(delay_ms: u64, other_ms: u64, times: Timeouts) -> bool {
     delay_ms > other_ms.saturating_mul(3).saturating_add(margin_ms(times))
 }

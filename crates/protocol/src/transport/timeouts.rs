@@ -101,8 +101,10 @@ impl Timeouts {
     pub fn new(election_timeout_ms: u64, trips: RoundTrips) -> Timeouts {
         let RoundTrips { quorum_ms, farthest_ms } = trips;
         let fraction = |of: u64| (election_timeout_ms / of).max(1);
+        // More patience with a leader is no reason to work more slowly.
+        let pace = |of: u64| fraction(of).min(1_000 / of);
         Timeouts {
-            heartbeat_ms: fraction(6),
+            heartbeat_ms: pace(6),
             // Acceptors hear a new leader only a round trip after their promises.
             election_timeout_ms: election_timeout_ms + 2 * farthest_ms,
             step_down_ms: election_timeout_ms + 2 * quorum_ms,
@@ -110,11 +112,11 @@ impl Timeouts {
             election_jitter_ms: 2 * fraction(5) + 2 * quorum_ms,
             probe_ms: fraction(5),
             resend_ms: 2 * fraction(5) + quorum_ms,
-            heal_ms: fraction(12) + farthest_ms,
+            heal_ms: pace(12) + farthest_ms,
             subscribe_ms: 2 * fraction(5),
             catch_up_ms: fraction(6) + farthest_ms,
             settle_ms: fraction(6) + quorum_ms,
-            busy_retry_ms: fraction(12),
+            busy_retry_ms: pace(12),
             round_trip_ms: quorum_ms,
         }
     }

@@ -133,9 +133,12 @@ impl Topology<'_> {
     /// Whether its linearizable reads must.
     pub(crate) fn owes_reads(&self, client: NodeId) -> bool {
         let quorum = self.ledger.newest().now.quorums.phase1();
+        let has_quorum = |learner: LearnerId| self.acceptors_of(Link::Open, learner) >= quorum;
         let can_read = |learner: LearnerId| {
-            self.has(Link::Open, client, learner) && self.acceptors_of(Link::Open, learner) >= quorum
+            let is_relayed =
+                self.learners.keys().any(|peer| self.has(Link::Open, learner, *peer) && has_quorum(*peer));
+            self.has(Link::Open, client, learner) && (has_quorum(learner) || is_relayed)
         };
-        self.serves(Link::Open) && self.current(Link::Open).into_iter().any(can_read)
+        self.serves(Link::Choked) && self.current(Link::Open).into_iter().any(can_read)
     }
 }

@@ -104,7 +104,7 @@ async fn an_import_of_a_whole_etcd_keeps_its_revisions_and_says_when_they_are_tw
     assert!(lines.any(|line| line.contains("TWO STORES NOW")));
     let (code, printed) = compare();
     assert!(code == 1 && printed.contains("own: only in Synod"), "{printed}");
-    assert!(import.wait().unwrap().success());
+    assert_eq!(import.wait().unwrap().code(), Some(1));
     assert!(lines.last().unwrap().contains("THEY ARE TWO STORES"));
 }
 
@@ -147,7 +147,11 @@ async fn an_import_logs_in_over_tls_and_goes_on_after_breaks() {
         return;
     }
     let mut import = command("synod-gateway");
-    import.args(["--lifeline", "import", &url, "--resume"]).args(access).arg("--cluster").arg(&daemons.file);
+    import
+        .args(["--lifeline", "import", &url, "--resume", "--discard-synod-writes"])
+        .args(access)
+        .arg("--cluster")
+        .arg(&daemons.file);
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");

@@ -64,7 +64,9 @@ async fn d14_no_key_or_lease_is_lost_at_the_edge_of_a_page() {
     operate(&other, &["import", "--add-prefix=k05"], &lines).await;
     assert_eq!(contents(&there).await.len(), 10);
     let mut import = command("synod-gateway");
-    import.args(["--lifeline", "import", gateway.address(), "--resume", "--cluster"]).arg(&other.file);
+    import
+        .args(["--lifeline", "import", gateway.address(), "--resume", "--discard-synod-writes", "--cluster"])
+        .arg(&other.file);
     let mut import = import.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(import.stdout.take().unwrap()).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("level: ")), "it becomes level");

@@ -1,10 +1,8 @@
 //! A table of clients' chains, subjects and usages, against Synod and a real etcd. Synod gives none
 //! more than etcd does, and less only where the manual says so.
 
-use std::process::Command;
-
 use super::scene::{CA, HOST, HTTPS, LEAF, Scene, showing};
-use super::{Process, until};
+use super::until;
 use Outcome::{Other, Refused, Root, Stricter};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -28,6 +26,7 @@ const TABLE: &[(&str, Outcome)] = &[
     ("LEAF extendedKeyUsage=serverAuth", Refused),
     ("LEAF 1.2.3.4=critical,ASN1:NULL", Refused),
     ("LEAF > LEAF", Refused),
+    ("CA > LEAF certificatePolicies=critical,1.2.3.4", Stricter("certificatePolicies")),
     ("keyUsage=keyCertSign > LEAF", Refused),
     ("CA -days=-1 > LEAF", Refused),
     ("CA keyUsage=digitalSignature > LEAF", Refused),
@@ -117,14 +116,7 @@ fn a7_no_certificate_gets_more_than_from_etcd() {
 
     let flags = format!("{HTTPS} --trusted-ca-file trusted --client-cert-auth");
     let synod = scene.start(&flags);
-    let flags = format!(
-        "{} --advertise-client-urls https://@1 --listen-peer-urls http://@2 --initial-advertise-peer-urls http://@2 \
-         --initial-cluster default=http://@2",
-        flags.replace("@0", "@1")
-    );
-    let mut etcd = Command::new("etcd");
-    etcd.args(scene.expand(&flags).split(' ')).current_dir(&scene.folder);
-    let _etcd = Process::start(&mut etcd, scene.folder.join("etcd.log"));
+    let _etcd = scene.start_etcd(&flags);
     let urls = ["https://@0", "https://@1"];
     for url in urls.map(|url| showing(url, "host")) {
         until("both to serve", || scene.range(&url) == Some(0));

@@ -114,6 +114,18 @@ impl Scene {
         member
     }
 
+    /// Starts a real etcd with these flags for TLS, but at `@1`.
+    pub(super) fn start_etcd(&self, flags: &str) -> Process {
+        let flags = format!(
+            "{} --advertise-client-urls https://@1 --listen-peer-urls http://@2 --initial-advertise-peer-urls http://@2 \
+             --initial-cluster default=http://@2",
+            flags.replace("@0", "@1")
+        );
+        let mut etcd = Command::new("etcd");
+        etcd.args(self.expand(&flags).split(' ')).current_dir(&self.folder);
+        Process::start(&mut etcd, self.folder.join("etcd.log"))
+    }
+
     /// What `look` sees of a new cluster with the `shared` flags, and of one with `more` too.
     pub(super) fn both<T>(&self, shared: &str, more: &str, look: impl Fn(&Process) -> T) -> [T; 2] {
         ["", more].map(|more| look(&self.start(&format!("{shared} {more}"))))

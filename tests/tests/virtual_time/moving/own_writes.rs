@@ -7,7 +7,8 @@ use synod_gateway::import::Import;
 use tokio::time::{sleep, timeout};
 
 use super::{IMPORTER, Move, Running, SECOND, revision};
-use crate::for_seeds;
+use crate::gateway::server::Gateway;
+use crate::{Daemons, for_seeds};
 
 async fn prepare(site: &Move, prefix: &'static str, resumes: bool) -> Import {
     let source = EtcdClient::connect(site.etcd.address()).await.unwrap();
@@ -45,7 +46,7 @@ async fn lose_the_end(
 }
 
 #[test]
-fn only_a_resumed_import_undoes_what_clients_wrote_before_its_copy_began() {
+fn only_an_import_that_is_told_so_undoes_what_clients_wrote_before_its_copy_began() {
     for_seeds(async || {
         for (prefix, is_used) in [("", false), ("", true), ("k/", false)] {
             let site = Move::prepare("").await;
@@ -57,9 +58,11 @@ fn only_a_resumed_import_undoes_what_clients_wrote_before_its_copy_began() {
             let mut import = prepare(&site, prefix, false).await;
             let written = site.new.put("k/own", "").await.unwrap().value;
             expect_refusal(&site, import.run()).await;
+            let error = prepare(&site, prefix, true).await.run().await.unwrap_err().to_string();
+            assert!(error.contains("would delete 1 keys"), "{error}");
             assert_eq!(revision(&site.new).await, written, "a refused import changes Synod");
 
-            let import = site.import(prefix, true);
+            let import = site.import_with(prefix, true, Import::discard_synod_writes);
             site.wait_for("k/copied").await;
             import.stop().await;
             assert!(site.is_same(false).await);
@@ -132,5 +135,48 @@ fn an_import_writes_anew_over_its_own_copy_if_etcd_has_compacted_that() {
             assert!(site.is_same(false).await);
             assert!(revision(&site.new).await > revision(&site.old).await, "it hasn't written anew");
         }
+    });
+}
+
+#[test]
+fn a_resumed_import_undoes_no_kind_of_write_and_takes_no_other_source() {
+    for_seeds(async || {
+        for (case, words) in
+            ["delete 1 keys", "overwrite 1 ", "overwrite 1 ", "another etcd"].into_iter().enumerate()
+        {
+            let mut site = Move::prepare("").await;
+            site.old.put("k/copied", "").await.unwrap();
+            let import = site.import("", false);
+            site.wait_for("k/copied").await;
+            import.stop().await;
+            match case {
+                0 => _ = site.new.put("k/own", "").await.unwrap(),
+                1 => _ = site.new.put("k/copied", "own").await.unwrap(),
+                2 => _ = site.new.delete("k/copied").await.unwrap(),
+                _ => {
+                    site.from = Daemons::formed("other", (1, 1, 1)).await;
+                    site.etcd = Gateway::start(&site.from).await;
+                }
+            }
+            let before = revision(&site.new).await;
+            let ended = timeout(40 * SECOND, prepare(&site, "", true).await.run()).await;
+            assert_eq!(revision(&site.new).await, before, "case {case}: it changes Synod");
+            let error = ended.expect("the import goes on").unwrap_err().to_string();
+            assert!(error.contains(words), "{error}");
+        }
+    });
+}
+
+#[test]
+fn an_import_takes_any_of_several_endpoints_and_knows_when_it_is_complete() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        site.old.put("k", "").await.unwrap();
+        let source = EtcdClient::connect(&format!("127.0.0.1:1,{}", site.etcd.address())).await.unwrap();
+        let mut import =
+            Import::prepare_with(site.to.cluster.clone(), source, "".into(), false).await.unwrap();
+        assert!(!import.is_complete());
+        import.run_until(site.wait_for("k")).await.unwrap();
+        assert!(import.is_complete());
     });
 }

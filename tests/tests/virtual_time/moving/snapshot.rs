@@ -1,23 +1,30 @@
 //! The move with a snapshot.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::PathBuf;
 
-use futures::stream;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use flate2::read::GzEncoder;
 use hyper::Request;
 use serde_json::Value;
 use synod::restore::{RestoreError, restore};
 use synod_client::rights::{Access, RightsChange};
-use synod_gateway::api::etcdserverpb::SnapshotResponse;
-use synod_protocol::LearnerId;
+use synod_protocol::{AcceptorId, LearnerId};
 
 use super::*;
 use crate::http;
 
 async fn save(site: &Move) -> PathBuf {
-    let etcd = EtcdClient::connect(site.etcd.address()).await.unwrap();
-    let parts = etcd.stream::<_, SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", stream::iter([()]));
-    let parts: Vec<_> = parts.await.unwrap().map_ok(|part| part.blob).try_collect().await.unwrap();
+    let lines =
+        http::text(http::send(site.etcd.address(), Request::post("/v3/maintenance/snapshot"), "{}").await)
+            .await;
+    let blob = |line: &str| {
+        BASE64_STANDARD
+            .decode(line.parse::<Value>().unwrap()["result"]["blob"].as_str().expect(line))
+            .unwrap()
+    };
+    let parts = Vec::from_iter(lines.lines().map(blob));
     let file = site.from.folder.join("etcd.db");
     fs::write(&file, parts.concat()).unwrap();
     file
@@ -58,14 +65,16 @@ fn a_snapshot_keeps_revisions_leases_and_rights_and_waiters_their_watches() {
         // A gateway that starts before its learner.
         site.to.hosts.stop(LearnerId(1));
         let late = Gateway::start(&site.to).await;
-        let (answer, ()) = tokio::join!(
+        let (later, ()) = tokio::join!(
             http::send(late.address(), Request::post("/v3/kv/range"), r#"{"key": "YQ=="}"#),
             async {
                 sleep(SECOND).await;
                 site.to.hosts.start(LearnerId(1));
             }
         );
-        assert!(http::text(answer).await.contains(r#""raft_term":"10485"#));
+        let later: Value = http::text(later).await.parse().unwrap();
+        let term = |answer: &Value| answer["header"]["raft_term"].as_str().unwrap().parse::<u64>().unwrap();
+        assert!(term(&later).abs_diff(term(&answer)) < 9, "{later} after {answer}");
 
         let older = gateway.ask("kv/range", json!({"key": "holder", "revision": held.0 + 1})).await;
         assert!(older.to_string().contains("compacted"), "{older}");
@@ -104,5 +113,25 @@ fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_writ
         }
         assert!(lines.contains("too long: large "), "{lines}");
         assert_eq!(site.new.put("first", "").await.unwrap().value, Revision(1));
+    });
+}
+
+#[test]
+fn the_last_survivor_gives_a_snapshot_that_says_that_it_is_stale_and_may_be_packed() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        site.old.put("kept", "").await.unwrap();
+        site.from.hosts.stop(AcceptorId(1));
+        sleep(15 * SECOND).await;
+        let file = save(&site).await;
+        let mut packed = Vec::new();
+        GzEncoder::new(File::open(&file).unwrap(), Default::default()).read_to_end(&mut packed).unwrap();
+        fs::write(&file, packed).unwrap();
+        let mut lines = String::new();
+        restore(&site.new, &site.to.cluster.limits, File::open(&file).unwrap(), |line| lines += line)
+            .await
+            .unwrap();
+        assert!(lines.contains("stale") && lines.contains("--bump-revision"), "{lines}");
+        assert!(site.new.get("kept").await.unwrap().value.is_some());
     });
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::etcds::{found, hosts};
+use super::etcds::{error_of, found, hosts};
+use super::peer_port::switch_logins_on;
 use super::until;
 use crate::for_seeds;
 
@@ -50,5 +51,48 @@ fn a_retention_of_revisions_keeps_that_many() {
             all[0].call("kv/range", json!({"key": "a", "revision": revision})).await["header"].is_object()
         };
         assert_eq!([has(3).await, has(4).await], [false, true]);
+    });
+}
+
+#[test]
+fn tokens_of_jwt_outlive_all_members_but_not_their_file() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let file = crate::seeds::folder().join("jwt.key");
+        std::fs::create_dir_all(crate::seeds::folder()).unwrap();
+        std::fs::write(&file, "one").unwrap();
+        found(&all, &format!("--auth-token jwt,priv-key={},ttl=1h", file.display())).await;
+        let token = switch_logins_on(&all[0]).await;
+        let expect = async |error: &str| {
+            for member in &all {
+                member.ready().await;
+                let answer =
+                    member.call_within(Duration::from_secs(9), &token, "kv/range", json!({"key": "a"})).await;
+                assert_eq!(error_of(&answer), error);
+            }
+        };
+        all.iter().for_each(|member| member.restart(""));
+        expect("").await;
+        std::fs::write(&file, "another").unwrap();
+        for member in &all {
+            expect("").await;
+            member.restart("");
+        }
+        sleep(Duration::from_secs(10)).await;
+        expect("16 invalid auth token").await;
+    });
+}
+
+#[test]
+fn a_long_election_timeout_does_not_slow_a_removal() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        found(&all, "--election-timeout 10000").await;
+        for member in &all[1..] {
+            sleep(Duration::from_secs(10)).await;
+            let (id, began) = (all[0].id_of(member).await, Instant::now());
+            assert_eq!(all[0].change("remove", id).await, "");
+            assert!(began.elapsed().as_secs() < 2, "{:?} of virtual time", began.elapsed());
+        }
     });
 }

@@ -32,7 +32,7 @@ async fn reads(client: &Client) -> bool {
 }
 
 /// Returns root's token.
-async fn switch_logins_on(member: &Etcd) -> String {
+pub(super) async fn switch_logins_on(member: &Etcd) -> String {
     let root = json!({"name": "root", "password": "word"});
     member.call("auth/user/add", root.clone()).await;
     member.call("auth/user/grant", json!({"user": "root", "role": "root"})).await;
@@ -109,5 +109,52 @@ fn a7_an_unlisted_observer_is_an_outsider() {
         let end = async { while let Ok::<Received<ToLearner>, _>(_) = open.reader.receive().await {} };
         timeout(2 * SECOND, end).await.expect("its connection stays open");
         assert!(dial(bare_file(&all[0])).await.is_err() && dial(all[0].file()).await.is_ok());
+    });
+}
+
+#[test]
+fn a7_a_replaced_key_loses_its_open_connections() {
+    for_several_seeds(1, async || {
+        let all = hosts::<3>();
+        found(&all, "").await;
+        switch_logins_on(&all[0]).await;
+        let mut old = bare_file(&all[0]);
+        old.set_member_key(KeySource::Own(all[0].file().member_key().unwrap()));
+        sleep(2 * SECOND).await;
+        all[0].kill();
+        let holder = client(old);
+        assert!(reads(&holder).await);
+        std::fs::remove_file(all[0].directory().join("member/member.key")).unwrap();
+        all[0].restart("");
+        all[0].ready().await;
+        sleep(3 * SECOND).await;
+        assert!(!reads(&holder).await, "A7: an open connection outlasts its key");
+    });
+}
+
+#[test]
+fn a_member_at_a_mistyped_url_still_gives_the_quorum_for_a_login() {
+    for_several_seeds(1, async || {
+        let all = hosts::<3>();
+        let [first, second, third] = &all;
+        found(&all, "").await;
+        let id = first.id_of(first).await["ID"].take();
+        switch_logins_on(first).await;
+        let update = async |at: &Etcd, url: String| {
+            until("the update", async || {
+                let login = at.call("auth/authenticate", json!({"name": "root", "password": "word"})).await;
+                let (token, ask) =
+                    (login["token"].as_str().unwrap_or_default(), json!({"ID": id, "peerURLs": [url]}));
+                at.call_within(9 * SECOND, token, "cluster/member/update", ask).await["header"].is_object()
+            })
+            .await;
+        };
+        update(third, first.peer_url().replace("2380", "3000")).await;
+        sleep(3 * SECOND).await;
+        all.iter().for_each(Etcd::kill);
+        first.restart("");
+        second.restart("");
+        update(first, first.peer_url()).await;
+        second.ready().await;
     });
 }

@@ -46,28 +46,21 @@ pub(super) async fn read(
     descriptor: &MessageDescriptor,
 ) -> Result<Bytes, Status> {
     let unreadable = || Status::invalid_argument("the request can't be read, or is too large");
-    let (mut json, mut reservation, mut bytes) = (Vec::new(), ctx.limiter.empty_reservation(), 0);
-    let (announced, mut admission) = (body.size_hint().lower(), Ok(()));
-    // The rest of a refused request is read and dropped, because many clients read the response
-    // only after they have sent everything.
-    while let Some(frame) = body.frame().await.filter(|_| bytes <= 4 * MAX_BYTES) {
+    let (mut json, mut reservation) = (Vec::new(), ctx.limiter.empty_reservation());
+    let announced = body.size_hint().lower();
+    while let Some(frame) = body.frame().await {
         let data = frame.map_err(|_| unreadable())?.into_data().unwrap_or_default();
-        bytes += data.len();
+        let bytes = json.len() + data.len();
         if announced.max(bytes as u64) > MAX_BYTES as u64 {
-            admission = Err(unreadable());
-        } else if bytes > LARGE_MESSAGE_BYTES && admission.is_ok() {
-            admission = ctx
-                .authorize_large_request()
-                .await
-                .and_then(|()| reservation.grow(2 * data.len()))
-                .map_err(Status::from);
+            return Err(unreadable());
         }
-        if admission.is_ok() {
-            json.extend_from_slice(&data);
+        if bytes > LARGE_MESSAGE_BYTES {
+            ctx.authorize_large_request().await?;
+            reservation.grow(2 * data.len())?;
         }
+        json.extend_from_slice(&data);
     }
-    admission?;
-    ctx.limiter.take_turn(bytes).await;
+    ctx.limiter.take_turn(json.len()).await;
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip") {
         (json, reservation) = decompress(&json, MAX_BYTES, &ctx.limiter, Some(ctx)).await?;
         // The transcoded messages are a second copy.

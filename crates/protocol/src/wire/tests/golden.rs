@@ -195,6 +195,8 @@ fn controls() -> Vec<Control> {
         Control::LinkProbed(7, 1),
         Control::Members(Box::new(Members { cluster: Some(ClusterId(7)), rosters: Default::default() })),
         Control::AlsoAt(p2.into(), "h:1".into()),
+        Control::AskReadSlot(7, 1),
+        Control::ReadSlot(7, Slot(5), None),
     ]
 }
 

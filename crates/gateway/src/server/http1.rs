@@ -1,0 +1,128 @@
+//! Serves HTTP/1 with hyper. Each frame of a response is one chunk, however large: some clients
+//! take each chunk of a watch for one answer.
+
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tonic::body::Body;
+
+use crate::read_progress::ReadProgress;
+use crate::server::rules::IDLE_TIMEOUT;
+use crate::server::unread;
+use crate::util::lock;
+
+/// Maximum size of a request's head, and of what waits to be written before a stream pauses.
+const BUFFER_BYTES: usize = 64 << 10;
+/// Maximum number of a request's headers.
+const MAX_HEADERS: usize = 100;
+
+/// Serves a connection until it ends.
+pub(super) async fn serve<F: Future<Output = Response<Body>>>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut stopping: watch::Receiver<()>,
+    handle: impl Fn(Box<Request<Body>>) -> F,
+) -> hyper::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        let (head, body) = request.into_parts();
+        let shared = Arc::new(Mutex::new(body));
+        let response = handle(Box::new(Request::from_parts(head, Body::new(LentBody(Arc::clone(&shared))))));
+        async move {
+            let mut response = response.await;
+            if let Some(Ok(mut rest)) = Arc::into_inner(shared).map(Mutex::into_inner)
+                && !rest.is_end_stream()
+            {
+                let drain = async move { while let Some(Ok(_)) = rest.frame().await {} };
+                unread::discard(drain, unread::PATIENCE).await;
+            }
+            let progress = response.extensions_mut().remove();
+            Ok::<_, Infallible>(response.map(|inner| Tracked { inner, progress }))
+        }
+    });
+    let mut http = Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    // A client that closes its side has given up: its call is cancelled.
+    http.max_buf_size(BUFFER_BYTES).max_headers(MAX_HEADERS).half_close(false);
+    // Otherwise hyper would copy each chunk at once, and hide the client's progress.
+    http.writev(true);
+    let mut served = pin!(http.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        biased;
+        result = &mut served => return result,
+        _changed = stopping.changed() => served.as_mut().graceful_shutdown(),
+    }
+    served.await
+}
+
+/// The body of a request, which the connection takes back when the call drops it.
+struct LentBody(Arc<Mutex<Incoming>>);
+
+impl hyper::body::Body for LentBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        Pin::new(&mut *lock(&self.0)).poll_frame(context)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        lock(&self.0).size_hint()
+    }
+}
+
+/// The body of a response, or one chunk of it, that notes when the connection takes its bytes.
+struct Tracked<T> {
+    inner: T,
+    progress: Option<ReadProgress>,
+}
+
+impl hyper::body::Body for Tracked<Body> {
+    type Data = Tracked<Bytes>;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
+        let frame = ready!(Pin::new(&mut self.inner).poll_frame(context)?);
+        Poll::Ready(
+            frame.map(|frame| Ok(frame.map_data(|inner| Tracked { inner, progress: self.progress.clone() }))),
+        )
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+impl Buf for Tracked<Bytes> {
+    fn remaining(&self) -> usize {
+        self.inner.remaining()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.inner.chunk()
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.inner.advance(count);
+        self.progress.iter().for_each(ReadProgress::note);
+    }
+}
