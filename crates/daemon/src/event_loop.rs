@@ -397,9 +397,13 @@ where
             if let HostCommand::Open { node, .. } | HostCommand::HangUp(node) = order {
                 self.recorder.link_changed(node, matches!(order, HostCommand::Open { .. }));
             }
-            self.transport.execute(order, |dialed| Introduction {
-                starts: self.starts.clone(),
-                ..self.process.network.introduction(dialed)
+            self.transport.execute(order, |dialed| {
+                let network = &self.process.network;
+                let mut own = Introduction { starts: self.starts.clone(), ..network.introduction(dialed) };
+                if let (None, Some(vote)) = (dialed, self.process.role.votes_for()) {
+                    own.has_quorum = vote.is_ok_and(|leader| network.is_connected(leader));
+                }
+                own
             });
         }
         if let Some(controls) = self.process.controls() {

@@ -64,7 +64,8 @@ pub struct Introduction {
     pub cluster: Option<ClusterId>,
     /// The members of its current roster.
     pub layout: Layout,
-    /// Whether it is connected to a quorum of acceptors; an acceptor, to any member.
+    /// Whether it is connected to a quorum of acceptors; an acceptor, to any member. An acceptor's
+    /// reply says whether a leader gets its votes.
     pub has_quorum: bool,
     /// From a caller: whether it has dialed an address of its current roster.
     pub lists_receiver: bool,

@@ -4,7 +4,9 @@
 //! Proposers and learners *adopt* the cluster that they mean (`neighbours.rs`) at each start, once
 //! a Phase-1 quorum of acceptors, by its own newest roster, claims to be a part of it. Until
 //! then they take part in nothing. It is a Phase-1 quorum because they need one for anything they
-//! do, and because two formations of the same acceptors can't both have a majority.
+//! do, and because two formations of the same acceptors can't both have a majority. One that
+//! knows its cluster already also takes an acceptor's word that it hears a leader, which has such a
+//! quorum. So it serves through a relay after a restart, as it did before.
 //!
 //! A client that connects before that is *early*: its hello names no cluster. If it has outlived a
 //! restore, it holds a session of the former cluster, whose id may be somebody else's in this one.
@@ -49,6 +51,8 @@ pub(super) struct Adoption {
     candidates: BTreeMap<ClusterId, (Rosters, BTreeMap<AcceptorId, DiskId>)>,
     /// The candidates that mustn't be adopted, because this process doesn't mean them (S13).
     barred: Vec<ClusterId>,
+    /// The cluster of this process's data, once an acceptor has said that it has a leader.
+    led: Option<ClusterId>,
     /// What each acceptor has said of its directory with its latest hello.
     starts: BTreeMap<NodeId, Starts>,
     /// The journal positions seen of each disk.
@@ -119,6 +123,11 @@ impl Adoption {
         self.positions.clone()
     }
 
+    /// An acceptor hears a leader of the cluster to which this process's data belongs.
+    pub(super) fn on_led(&mut self, own: ClusterId) {
+        self.led = Some(own);
+    }
+
     /// The next hello of `node` comes from a directory with these starts.
     pub(super) fn expect_starts(&mut self, node: NodeId, starts: Starts) {
         self.starts.insert(node, starts);
@@ -173,7 +182,8 @@ impl Adoption {
     pub(super) fn try_adopt(&mut self, cluster: ClusterId) -> Verdict {
         let Some((rosters, acceptors)) = self.candidates.get(&cluster) else { return Verdict::Waiting };
         let voters: Vec<Voter> = acceptors.iter().map(|(id, disk)| (*id, *disk)).collect();
-        if !rosters.is_phase1(&voters) || self.barred.contains(&cluster) {
+        let is_led = self.led == Some(cluster) && rosters.now.is_known() && !voters.is_empty();
+        if !(is_led || rosters.is_phase1(&voters)) || self.barred.contains(&cluster) {
             return Verdict::Waiting;
         }
         let rosters = rosters.clone();

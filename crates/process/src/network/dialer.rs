@@ -447,6 +447,13 @@ impl Network {
     pub fn on_introduction(&mut self, connection: ConnectionId, introduction: &Introduction) {
         if let Some(handshake) = self.handshakes.get(connection) {
             self.neighbours.record(handshake.to, &handshake.address, introduction.profile());
+            if matches!(handshake.to, NodeId::Acceptor(_))
+                && introduction.has_quorum
+                && let Some(own) =
+                    introduction.cluster.filter(|theirs| Some(*theirs) == self.neighbours.stored())
+            {
+                self.adoption.on_led(own);
+            }
             if matches!(handshake.purpose, Purpose::Link(_)) {
                 self.adoption.expect_starts(handshake.to, introduction.starts.clone());
             }
