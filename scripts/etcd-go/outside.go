@@ -18,6 +18,7 @@ type Cluster struct {
 	Addresses []string // where clients connect
 	Peers     []string // where members connect
 	Processes []*os.Process
+	commands  [][]string
 	folder    string
 }
 
@@ -59,7 +60,8 @@ func Start(program string, members int, scheme string, flags ...string) *Cluster
 		server := exec.Command(program, append(flags, "--name", name, "--data-dir", cluster.folder+"/"+name,
 			"--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer,
 			"--initial-advertise-peer-urls", peer, "--initial-cluster", strings.Join(all, ","))...)
-		cluster.launch(server, said)
+		cluster.commands = append(cluster.commands, server.Args)
+		cluster.Processes = append(cluster.Processes, launch(server, said))
 	}
 	cluster.awaitReady(said)
 	return cluster
@@ -69,18 +71,17 @@ func Start(program string, members int, scheme string, flags ...string) *Cluster
 func StartFloor(program string, addresses int) *Cluster {
 	cluster := &Cluster{Addresses: free(addresses)}
 	said := make(chan string)
-	cluster.launch(exec.Command(program, cluster.Addresses...), said)
+	cluster.Processes = append(cluster.Processes, launch(exec.Command(program, cluster.Addresses...), said))
 	cluster.awaitReady(said)
 	return cluster
 }
 
 // Starts a server, and sends what it has printed once it is ready or has ended.
-func (cluster *Cluster) launch(server *exec.Cmd, said chan<- string) {
+func launch(server *exec.Cmd, said chan<- string) *os.Process {
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	output := Must(server.StdoutPipe())
 	server.Stderr = server.Stdout
 	Must(0, server.Start())
-	cluster.Processes = append(cluster.Processes, server.Process)
 	go func() {
 		text := ""
 		for lines := bufio.NewScanner(output); !strings.Contains(text, ready) && lines.Scan(); {
@@ -89,6 +90,24 @@ func (cluster *Cluster) launch(server *exec.Cmd, said chan<- string) {
 		said <- text
 		io.Copy(io.Discard, output)
 	}()
+	return server.Process
+}
+
+// Directory is a member's data directory.
+func (cluster *Cluster) Directory(member int) string {
+	return fmt.Sprintf("%s/m%d", cluster.folder, member)
+}
+
+// Kill ends a member at once.
+func (cluster *Cluster) Kill(member int) {
+	cluster.Processes[member].Kill()
+	cluster.Processes[member].Wait()
+}
+
+// Restart starts a killed member with further flags, and doesn't wait for it.
+func (cluster *Cluster) Restart(member int, flags ...string) {
+	command := cluster.commands[member]
+	cluster.Processes[member] = launch(exec.Command(command[0], append(slices.Clone(command[1:]), flags...)...), make(chan string, 1))
 }
 
 func (cluster *Cluster) awaitReady(said <-chan string) {

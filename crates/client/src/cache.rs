@@ -9,6 +9,8 @@ use std::convert::Infallible;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,7 +50,7 @@ pub struct Cache<C = Raw> {
     /// The number of updates that [`Cache::changed`] has reported.
     seen_updates: u64,
     /// Asks the task to confirm the copy at once.
-    confirm: Arc<Notify>,
+    confirm: Arc<Confirmations>,
     _task: Arc<JoinSet<()>>,
 }
 
@@ -63,15 +65,36 @@ pub struct CacheSnapshot<C = Raw> {
 /// The value and the revision of each whole key. Clones share all that hasn't changed.
 type Values = OrdMap<Bytes, (Bytes, Revision)>;
 
+/// The requests to confirm a copy.
+#[derive(Default)]
+struct Confirmations {
+    wanted: Notify,
+    /// It orders requests and reads. A clock may show the same time for both.
+    count: AtomicU64,
+}
+
+impl Confirmations {
+    fn now(&self) -> Moment {
+        Moment { time: Instant::now(), requests: self.count.load(SeqCst) }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Moment {
+    time: Instant,
+    /// The number of requests before it.
+    requests: u64,
+}
+
 struct Contents {
     keys: Values,
     revision: Revision,
     /// How often `keys` has changed.
     updates: u64,
     /// The copy has every write that was acknowledged before this time.
-    confirmed_at: Instant,
+    confirmed_at: Moment,
     /// The latest refusal of the task's calls since it listed the keys, and when that came.
-    refusal: Option<(CallError, Instant)>,
+    refusal: Option<(CallError, Moment)>,
 }
 
 impl<C: Codec> Namespace<C> {
@@ -88,9 +111,10 @@ impl<C: Codec> Namespace<C> {
     /// # }
     /// ```
     pub async fn cache(&self) -> Result<Cache<C>, Error> {
-        let sender = fifo_watch::Sender::new(list(self.client(), self.keys()).await?);
+        let confirm = Arc::new(Confirmations::default());
+        let sender = fifo_watch::Sender::new(list(self.client(), self.keys(), confirm.now()).await?);
         let copy = sender.subscribe();
-        let (confirm, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let mut task = JoinSet::new();
         let client = self.client().with_deadline(DEFAULT_DEADLINE);
         let reflector = Reflector { client, keys: self.keys(), copy: sender, confirm: Arc::clone(&confirm) };
         self.client().background().runtime().spawn_in(&mut task, reflector.run());
@@ -137,7 +161,7 @@ impl<C: Codec> Cache<C> {
     /// an outage, while the client's runtime is blocked, and if the user may no longer read the
     /// keys.
     pub fn staleness(&self) -> Duration {
-        self.copy.borrow().confirmed_at.elapsed()
+        self.copy.borrow().confirmed_at.time.elapsed()
     }
 
     /// Whether the [staleness](Cache::staleness) exceeds 3 seconds, or the client is closed.
@@ -158,10 +182,11 @@ impl<C: Codec> Cache<C> {
     /// the deadline. This is cancel-safe.
     pub async fn sync(&self) -> Result<(), Error> {
         let called_at = Instant::now();
-        self.confirm.notify_one();
+        let earlier = self.confirm.count.fetch_add(1, SeqCst);
+        self.confirm.wanted.notify_one();
         let result = |copy: &Contents| match &copy.refusal {
-            _ if copy.confirmed_at > called_at => Some(Ok(())),
-            Some((error, at)) if *at > called_at && !error.is_transient() => Some(Err(error.clone())),
+            _ if copy.confirmed_at.requests > earlier => Some(Ok(())),
+            Some((error, at)) if at.requests > earlier && !error.is_transient() => Some(Err(error.clone())),
             _ => None,
         };
         let ended = async { result(&*self.copy.wait_for(|copy| result(copy).is_some()).await.ok()?) };
@@ -171,7 +196,7 @@ impl<C: Codec> Cache<C> {
         }
         let refusal = self.copy.borrow().refusal.clone();
         match refusal {
-            Some((error, at)) if at > called_at => Err(error.into()),
+            Some((error, at)) if at.requests > earlier => Err(error.into()),
             _ => Err(driver.diagnose().await.into()),
         }
     }
@@ -230,8 +255,8 @@ impl<C> fmt::Debug for Cache<C> {
     }
 }
 
-async fn list(client: &Client, keys: KeyRange) -> Result<Contents, CallError> {
-    let (confirmed_at, mut list, mut keys) = (Instant::now(), client.list(keys), Values::new());
+async fn list(client: &Client, keys: KeyRange, confirmed_at: Moment) -> Result<Contents, CallError> {
+    let (mut list, mut keys) = (client.list(keys), Values::new());
     while let Some(found) = list.next().await? {
         keys.insert(found.key, (found.record.value, found.record.stamp.modified));
     }
@@ -249,7 +274,7 @@ struct Reflector {
     client: Client,
     keys: KeyRange,
     copy: fifo_watch::Sender<Contents>,
-    confirm: Arc<Notify>,
+    confirm: Arc<Confirmations>,
 }
 
 impl Reflector {
@@ -259,7 +284,7 @@ impl Reflector {
         while error != Failure::Closed.into() {
             debug!(%error, "a cache lists its keys again");
             if matches!(error, CallError::Failed(Failure::Refused(_) | Failure::Mismatch { .. })) {
-                self.copy.send_modify(|copy| copy.refusal = Some((error, Instant::now())));
+                self.copy.send_modify(|copy| copy.refusal = Some((error, self.confirm.now())));
             }
             self.client.background().pause_before_retry().await;
             let Err(next) = self.list_and_follow().await;
@@ -268,7 +293,7 @@ impl Reflector {
     }
 
     async fn list_and_follow(&self) -> Result<Infallible, CallError> {
-        let listed = list(&self.client, self.keys.clone()).await?;
+        let listed = list(&self.client, self.keys.clone(), self.confirm.now()).await?;
         self.copy.send_modify(|copy| {
             *copy = Contents { updates: copy.updates + u64::from(copy.keys != listed.keys), ..listed };
         });
@@ -282,7 +307,7 @@ impl Reflector {
         let mut partial: Vec<WatchEvent> = Vec::new();
         // Either a read of the cluster's revision is due, or the watch must reach its result.
         let mut read = pin!(self.read_revision().fuse());
-        let mut target: Option<(Instant, Revision)> = None;
+        let mut target: Option<(Moment, Revision)> = None;
         loop {
             let events = tokio::select! {
                 biased;
@@ -316,10 +341,10 @@ impl Reflector {
     }
 
     /// Waits until a confirmation is due. Returns the cluster's revision, and when its read began.
-    async fn read_revision(&self) -> (Instant, Revision) {
-        let _is_due = tokio::time::timeout(CONFIRM_INTERVAL, self.confirm.notified()).await;
+    async fn read_revision(&self) -> (Moment, Revision) {
+        let _is_due = tokio::time::timeout(CONFIRM_INTERVAL, self.confirm.wanted.notified()).await;
         loop {
-            let began_at = Instant::now();
+            let began_at = self.confirm.now();
             match self.client.driver().query(RangeQuery::read_barrier(0)).await {
                 Ok(Response::Part(page)) => return (began_at, page.revision),
                 // If the failure lasts, the watch reports it too.

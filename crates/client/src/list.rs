@@ -36,6 +36,8 @@ pub struct List {
     is_complete: bool,
     /// Whether keys and values may stay slices of the frame in which they arrived.
     shares_frames: bool,
+    /// Whether further values may be zeros of their length.
+    needs_only_sizes: bool,
     /// The slot at which the first page was read.
     slot: Slot,
 }
@@ -74,6 +76,7 @@ impl List {
             is_complete: false,
             slot: Slot::ZERO,
             shares_frames: false,
+            needs_only_sizes: false,
         }
     }
 
@@ -241,6 +244,14 @@ impl List {
         List { shares_frames: true, ..self }
     }
 
+    /// Lets a list without a limit show further values as zeros of their length, which saves
+    /// reading them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needing_only_sizes(self) -> List {
+        List { needs_only_sizes: true, ..self }
+    }
+
     /// The slot at which its first page was read.
     #[doc(hidden)]
     pub fn slot(&self) -> Slot {
@@ -301,6 +312,7 @@ impl List {
         // Learners index only the present keys of a lease, so earlier ones are filtered here.
         let filter = self.lease.filter(|_| self.has_revision);
         let query = match self.lease {
+            None if self.needs_only_sizes => self.query.clone().with_sizes(),
             None => self.query.clone(),
             Some(_) if filter.is_some() => {
                 RangeQuery { want: QueryKind::Keys, limit: u64::MAX, ..self.query.clone() }
@@ -326,6 +338,10 @@ impl List {
             Ok(first.value)
         };
         let Response::Part(mut page) = response? else { return Err(Failure::Closed.into()) };
+        if self.needs_only_sizes && fill_with_zeros(&mut page.found).is_none() {
+            self.needs_only_sizes = false;
+            return Ok(0);
+        }
         if !self.shares_frames && page.found.first().is_some_and(|first| !first.key.is_unique()) {
             for KeyValue { key, record } in &mut page.found {
                 *key = Bytes::copy_from_slice(key);
@@ -343,4 +359,17 @@ impl List {
         self.buffered.extend(page.found);
         Ok(page.count)
     }
+}
+
+/// Replaces sizes by as many zeros. `None` if the learner's release sends none.
+fn fill_with_zeros(found: &mut [KeyValue]) -> Option<()> {
+    let mut zeros = Bytes::new();
+    for KeyValue { record, .. } in found {
+        let size = u32::from_le_bytes(record.value[..].try_into().ok()?) as usize;
+        if zeros.len() < size {
+            zeros = vec![0; size.next_power_of_two()].into();
+        }
+        record.value = zeros.slice(..size);
+    }
+    Some(())
 }

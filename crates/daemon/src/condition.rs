@@ -100,6 +100,7 @@ impl Examiner {
                 Some(NotReady.because("it is catching up"))
             }
             Status::Learner(status) if status.full => Some(Unreliable.because("its disk has no room for checkpoints")),
+            Status::Learner(_) if role.is_unsaved() => Some(NotReady.because("the state that it has fetched isn't on its disk yet")),
             Status::Proposer(_) | Status::Learner(_) => None,
         };
         let is_cut_off = !matches!(status, Status::Acceptor(_)) && reached < quorums.phase1();

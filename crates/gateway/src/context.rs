@@ -138,6 +138,13 @@ impl CallContext {
         Ok(list.revision().unwrap_or_default())
     }
 
+    /// The same as its learner knows it, without a quorum.
+    pub(crate) async fn local_revision_soon(&self, keys: KeyRange) -> Option<Revision> {
+        let mut list = self.client.with_deadline(QUORUM_TIMEOUT).list(keys).with(Consistency::Stale).limit(0);
+        list.next().await.ok()?;
+        list.revision()
+    }
+
     /// Whether the client has asked to fail rather than wait for a leader. Fails if it has, and
     /// there is no leader.
     pub(crate) fn needs_leader(&self, headers: &HeaderMap) -> Result<bool, EtcdError> {

@@ -90,16 +90,16 @@ impl PollRegistry {
         if let Some(poll) = lock(&self.0).get(position).and_then(Weak::upgrade) {
             return Ok(poll);
         }
-        let changes = position.watch(client)?;
+        let mut changes = position.watch(client)?;
         let poll = Arc::new_cyclic(|poll| {
             let registration =
                 Registration { registry: Arc::clone(self), position: position.clone(), poll: poll.clone() };
             let ((finish, outcome), (report, progress)) =
                 (watch::channel(None), watch::channel(position.cursor));
             let progress_request = Arc::new(Notify::new());
-            let run = await_changes(changes, Arc::clone(&progress_request), report);
+            let requested = Arc::clone(&progress_request);
             let task = host::spawn(async move {
-                let outcome = run.await;
+                let outcome = await_changes(&mut changes, &requested, report).await;
                 drop(registration);
                 finish.send_replace(Some(outcome));
             });
@@ -112,8 +112,8 @@ impl PollRegistry {
 
 /// Polls until there are changes, and reports progress on request meanwhile.
 async fn await_changes(
-    mut changes: synod_client::Watch,
-    progress_request: Arc<Notify>,
+    changes: &mut synod_client::Watch,
+    progress_request: &Notify,
     progress: watch::Sender<WatchCursor>,
 ) -> Outcome {
     loop {

@@ -143,10 +143,10 @@ impl WatchSession {
 
     async fn handle_requests(&mut self, requests: Vec<RequestUnion>) -> Result<(), EtcdError> {
         self.reap_ended();
-        let mut refreshed = None;
         let starts_now =
             requests.iter().any(|it| matches!(it, RequestUnion::CreateRequest(it) if it.start_revision == 0));
         let hull = hull_of_new_watches(&requests);
+        let mut refreshed = self.begin_locally(&requests, &hull).await.map(|()| false);
         let mut cancelled = Vec::new();
         for request in requests {
             if !matches!(request, RequestUnion::CancelRequest(_)) {
@@ -196,6 +196,25 @@ impl WatchSession {
             let response = WatchResponse { header, watch_id: id, canceled: true, ..WatchResponse::default() };
             let _closed = self.sender.send(Ok(vec![response]), Charge::None).await;
         }
+    }
+
+    /// Watches that name their starts need no quorum, if their learner lets the caller read `keys`,
+    /// and has all that this client can have seen here.
+    async fn begin_locally(&mut self, requests: &[RequestUnion], keys: &KeyRange) -> Option<()> {
+        let mut latest_start = None;
+        for request in requests {
+            match request {
+                RequestUnion::CreateRequest(create) if create.start_revision > 0 => {
+                    latest_start = latest_start.max(Some(create.start_revision))
+                }
+                RequestUnion::CreateRequest(_) | RequestUnion::ProgressRequest(_) => return None,
+                RequestUnion::CancelRequest(_) => {}
+            }
+        }
+        let seen = etcd_revision(self.ctx.membership.poller().high_water().get()).max(latest_start? - 1);
+        self.revision =
+            self.ctx.local_revision_soon(keys.clone()).await.filter(|local| etcd_revision(*local) >= seen)?;
+        Some(())
     }
 
     /// Reads the newest revision, however long no learner answers. Returns whether permissions may
@@ -258,7 +277,7 @@ impl WatchSession {
         let (ctx, origin) = (Arc::clone(&self.ctx), self.origin.clone());
         let watcher = Watcher::new(id, create, keys, self.revision, ctx, origin, self.sender.clone());
         let after = watcher.after();
-        let watch = watcher.run(self.revision, received);
+        let watch = Box::new(watcher).run(self.revision, received);
         let task = self.tasks.spawn(host::inherit(futures::FutureExt::map(watch, move |()| {
             drop(reservation);
             id

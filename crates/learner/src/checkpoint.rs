@@ -28,6 +28,8 @@ const INTERVAL_ELECTION_TIMEOUTS: u64 = 40;
 /// A checkpoint has all leases, leased keys and sessions, changed or not. Each this many of them
 /// delay a timed checkpoint by one more interval, which bounds the cost per second.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
+/// How much faster than other checkpoints that of a peer's snapshot may be written.
+const HURRY_FACTOR: u64 = 64;
 
 /// A checkpoint that must be made durable.
 #[derive(Clone, Debug)]
@@ -82,6 +84,8 @@ pub(crate) struct Checkpoints {
     stage: Stage,
     /// Whether a peer's snapshot was installed since the last checkpoint.
     has_installed: bool,
+    /// Whether the last such snapshot is in no durable checkpoint yet.
+    is_unsaved: bool,
     /// The retries of a checkpoint that found the disk full.
     backoff: DiskFullBackoff,
     /// Whether the storage is full, so that nothing is applied until a checkpoint is durable.
@@ -106,6 +110,7 @@ impl Checkpoints {
             upgraded_at: Slot::ZERO,
             stage: Stage::Idle,
             has_installed: false,
+            is_unsaved: false,
             backoff: DiskFullBackoff::default(),
             is_storage_full: false,
         }
@@ -186,6 +191,12 @@ impl Checkpoints {
     /// A snapshot was installed, which is not on disk yet.
     pub(crate) fn on_installed(&mut self) {
         self.has_installed = true;
+        self.is_unsaved = true;
+    }
+
+    /// Whether a restart would lose a peer's snapshot, so that this learner is no copy (S8).
+    pub(crate) fn is_unsaved(&self) -> bool {
+        self.is_unsaved
     }
 
     /// The cluster version rises at `slot`, in a state with this revision. A checkpoint in the new
@@ -276,10 +287,10 @@ impl Checkpoints {
     /// Bytes in a second at which the checkpoint under way should be written. Once the next
     /// checkpoint is due, the rate rises with the log that has come since: by a quarter for each
     /// quarter of an interval. So the log that acceptors must keep grows only with the square root
-    /// of the state's size. While this learner joins, the rate is halved: no client waits for it.
-    pub(crate) fn bytes_per_s(&self, is_joining: bool, tuning: &Tuning) -> u64 {
-        if is_joining {
-            return tuning.checkpoint_bytes_per_s.div_ceil(2);
+    /// of the state's size. A peer's snapshot is hurried: until it is saved, a copy is missing.
+    pub(crate) fn bytes_per_s(&self, tuning: &Tuning) -> u64 {
+        if self.is_unsaved {
+            return tuning.checkpoint_bytes_per_s.saturating_mul(HURRY_FACTOR);
         }
         let quarters = self.since_bytes / (self.interval_bytes(tuning) / 4).max(1);
         tuning.checkpoint_bytes_per_s.saturating_mul(4 + quarters.saturating_sub(4)) / 4
@@ -306,6 +317,7 @@ impl Checkpoints {
         // If a snapshot was installed meanwhile, the new storage doesn't know this checkpoint.
         if !self.has_installed {
             machine.checkpoint_done();
+            self.is_unsaved = false;
         }
         if self.backoff.on_success() {
             info!(%slot, "there is space for checkpoints again");

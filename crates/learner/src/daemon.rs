@@ -82,6 +82,9 @@ pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Fa
             }
             warn_of_small_disk(&writer);
             let mut learner = Learner::recovered(config, recovered.machine, recovered.cluster);
+            if !setup.settings.has_join_rate {
+                learner.join_by_load();
+            }
             let history = HistoryThread::open(data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(data_dir, &mut learner).map_err(Failure::fatal)?;
             let restart = RestartFiles::open(data_dir, &mut learner);
@@ -105,6 +108,9 @@ pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Fa
                 );
             }
             let mut learner = Learner::recovered(config, opened.machine, opened.cluster);
+            if !setup.settings.has_join_rate {
+                learner.join_by_load();
+            }
             let history = HistoryThread::open(data_dir, &mut learner, retention).map_err(Failure::fatal)?;
             let divergence = DivergenceFile::open(data_dir, &mut learner).map_err(Failure::fatal)?;
             let restart = RestartFiles::open(data_dir, &mut learner);

@@ -173,9 +173,15 @@ impl<S: Storage> Learner<S> {
         self.checkpoints.is_writing()
     }
 
+    /// Lets a join go as fast as the clients' load allows.
+    #[doc(hidden)]
+    pub fn join_by_load(&mut self) {
+        self.snapshot_receiver.follow_load();
+    }
+
     /// The rate limit of the checkpoint that is being written, in bytes per second.
     pub fn checkpoint_bytes_per_s(&self) -> u64 {
-        self.checkpoints.bytes_per_s(self.snapshot_receiver.is_joining(), &self.state.config.tuning)
+        self.checkpoints.bytes_per_s(&self.state.config.tuning)
     }
 
     /// The checkpoint is durable up to `synced`. `None` means that the disk was full.

@@ -583,6 +583,10 @@ impl<S: Storage> Role for Learner<S> {
         self.stall().map(|stall| StallReport::new(stall.name(), stall.to_string()))
     }
 
+    fn is_unsaved(&self) -> bool {
+        self.checkpoints.is_unsaved()
+    }
+
     fn is_out_of_quota(&self) -> bool {
         self.state.machine.authorizer().is_out_of_quota()
     }

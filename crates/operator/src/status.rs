@@ -5,6 +5,7 @@ mod belonging;
 pub(crate) mod diagnosis;
 mod disks;
 mod health;
+pub(crate) mod hosts;
 mod table;
 mod tolerance;
 pub(crate) mod versions;
@@ -169,6 +170,8 @@ struct Answer {
     profile: Option<Profile>,
     /// The address of a duplicate process with its id.
     namesake: Option<SocketAddr>,
+    /// The time since its start.
+    uptime: Duration,
 }
 
 /// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
@@ -177,6 +180,14 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let replies = StatusPoller::members_and_observers(&everybody, STATUS_TIMEOUT).once(query_process).await;
     let profiles =
         replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
+    // Peers dial a process that has just started only after their backoff.
+    let grace = Duration::from_millis(3 * cluster.tuning.reconnect_max_ms);
+    let starting = Vec::from_iter(
+        replies
+            .iter()
+            .filter(|(_, reply)| reply.as_ref().is_ok_and(|it| it.uptime < grace))
+            .map(|(node, _)| *node),
+    );
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
@@ -233,17 +244,23 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         }
     };
     belonging.drop_explained(&mut reports);
+    for (node, report) in &mut reports {
+        report
+            .symptoms
+            .retain(|it| !it.peer().is_some_and(|peer| starting.contains(node) || starting.contains(&peer)));
+    }
     let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
     (status, diagnosis)
 }
 
 async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let status = connection.status().await?;
-    let health = connection.counters().await?.into();
+    let counters = connection.counters().await?;
     let report = connection.health().await.ok().flatten();
     Ok(Answer {
         status,
-        health,
+        uptime: Duration::from_micros(counters.now_us),
+        health: counters.into(),
         report,
         cluster: connection.cluster(),
         profile: connection.profile(),

@@ -123,6 +123,12 @@ pub trait Role {
         None
     }
 
+    /// Whether it has fetched a state that isn't on its disk yet. It is only for display.
+    #[doc(hidden)]
+    fn is_unsaved(&self) -> bool {
+        false
+    }
+
     /// Whether the size quota has refused a write that still wouldn't fit. It is only for display.
     #[doc(hidden)]
     fn is_out_of_quota(&self) -> bool {

@@ -220,6 +220,14 @@ pub trait Snapshot: Clone + Send + 'static {
         None
     }
 
+    /// This snapshot for a scan that needs only the lengths of values. An engine on disk then shows
+    /// zeros in their place, and doesn't read them.
+    #[doc(hidden)]
+    #[must_use]
+    fn without_values(self) -> Self {
+        self
+    }
+
     /// As [`Storage::count`].
     fn count(&self, _keys: KeyRange<&[u8]>) -> Option<u64> {
         None

@@ -16,7 +16,7 @@ use synod_supervisor::resource_usage::{Size, SizeLimits};
 use synod_supervisor::scenario::demo::{self, Demo};
 use synod_supervisor::scenario::soak::{self, Soak};
 use synod_supervisor::scenario::{self, Scenario};
-use synod_supervisor::supervision::{Supervisor, form_cluster, predates_rosters, start_gateways};
+use synod_supervisor::supervision::{Supervisor, announce, form_cluster, predates_rosters, start_gateways};
 use synod_supervisor::timeline::Verbosity;
 use synod_supervisor::torture::{self, Torture};
 
@@ -337,8 +337,9 @@ async fn up(
         Supervisor::start(&local, local.programs(), Verbosity::Everything).context("nothing was started")?;
     let is_found = user_cluster.is_some() && flags.data_dir.is_none() && flags.cluster.is_none();
     let flag = if is_found { String::new() } else { format!(" --cluster {}", local.cluster_file.display()) };
-    tokio::spawn(announce_when_ready(supervisor.clone(), flag));
-    let supervised = stop.run_until_requested(supervise(&supervisor, &local, forming, chaos, seconds)).await;
+    let synod = format!("synod{flag}");
+    let supervised =
+        stop.run_until_requested(supervise(&supervisor, &local, synod, forming, chaos, seconds)).await;
     let counts = supervisor.counts();
     let killed = supervisor.stop().await;
     supervised.transpose()?;
@@ -352,15 +353,10 @@ async fn up(
     Ok(if killed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// `flag` is what `synod` needs to find this cluster.
-async fn announce_when_ready(supervisor: Supervisor, flag: String) {
-    supervisor.wait_for(|state| state.leader().filter(|_| state.down().is_empty())).await;
-    println!("ready: synod{flag} put greeting hello");
-}
-
 async fn supervise(
     supervisor: &Supervisor,
     local: &LocalCluster,
+    synod: String,
     forming: bool,
     chaos: Option<(u64, Chaos)>,
     seconds: Option<u64>,
@@ -368,6 +364,7 @@ async fn supervise(
     if forming || predates_rosters(supervisor).await {
         form_cluster(supervisor, local).await?;
     }
+    tokio::spawn(announce(supervisor.clone(), local.clone(), synod));
     let _gateways = start_gateways(supervisor, local).await?;
     let end = async {
         match seconds {

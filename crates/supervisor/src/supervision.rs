@@ -7,6 +7,7 @@
 mod fleet;
 mod formation;
 mod gateways;
+mod readiness;
 mod restart_backoff;
 mod status_poller;
 mod supervisor;
@@ -14,6 +15,8 @@ mod supervisor;
 pub use fleet::{Fleet, ProcessCounts};
 pub use formation::{form_cluster, predates_rosters};
 pub use gateways::start_gateways;
+#[doc(hidden)]
+pub use readiness::announce;
 pub use restart_backoff::{Backoff, Restart};
 pub use status_poller::{LeaderTracker, Observation, serves, start_polling};
 pub use supervisor::{ClusterState, Supervisor};

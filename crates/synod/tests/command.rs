@@ -185,12 +185,12 @@ async fn top_without_a_terminal_names_status() {
 }
 
 #[tokio::test]
-async fn admin_form_reports_each_step_and_refuses_a_lost_disk() {
+async fn admin_form_reports_its_result_first_and_refuses_a_lost_disk() {
     let cluster = cluster("form").await;
     cluster.fake.state().formations.insert(AcceptorId(2), prepared(77, 5));
     let formed = cluster.synod(&["admin", "form"], b"").await;
     assert_eq!((code(&formed), formed.stdout.len()), (0, 0));
-    assert!(messages(&formed).contains("a1: prepared") && messages(&formed).contains("\nformed: cluster"));
+    assert!(messages(&formed).starts_with("formed: cluster") && messages(&formed).lines().count() == 2);
     let again = cluster.synod(&["admin", "form"], b"").await;
     assert!(code(&again) == 0 && messages(&again).contains("already formed"), "{}", messages(&again));
     cluster.fake.state().formations.insert(AcceptorId(3), Formation::Empty);
@@ -273,7 +273,7 @@ async fn workload_prints_one_object() {
     assert_eq!(value["verification"]["keys"], 8);
     assert_eq!(output.stdout.iter().filter(|byte| **byte == b'\n').count(), 1);
     cluster.fake.state().leader = 0;
-    let arguments = ["--deadline-ms", "100", "workload", "--put", "100", "--get", "0", "--delete", "0"];
+    let arguments = ["--deadline-ms", "100", "workload", "--put", "100"];
     let output = cluster
         .synod(&[&arguments[..], &["--seconds", "1", "--keys", "1", "--clients", "1"]].concat(), b"")
         .await;

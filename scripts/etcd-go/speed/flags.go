@@ -42,6 +42,10 @@ var (
 	largeBytes  = positive("large-bytes", 100_000, "the size of a value in large and large-gets")
 	watchers    = positive("watchers", 400, "watchers in fan-out")
 
+	dayKeys    = positive("day-keys", 300_000, "day: the keys of the store")
+	dayBytes   = positive("day-bytes", 5000, "day: the size of their values")
+	overwrites = flag.Uint("overwrites", 0, "day: how often the store is overwritten and compacted at the end")
+
 	scale        = flag.Float64("scale", 1, "steady, restart: multiplies all counts and rates")
 	pods         = flag.Uint("pods", 0, "steady, restart: the number of pods (default 30000 and 150000)")
 	podBytes     = positive("pod-bytes", 10_000, "steady, restart: the size of a pod")
@@ -86,6 +90,7 @@ func usage() {
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "others", "the cases from one-serializable to connections")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "all", "workloads, and the cases with a modest caller")
 	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "idle", "the servers' CPU and disk writes at rest")
+	fmt.Fprintf(os.Stderr, "  %-22s %s\n", "day", "a large store is loaded, counted, listed and saved, and members restart and are replaced")
 	for _, one := range allScenarios {
 		fmt.Fprintf(os.Stderr, "  %-22s %s\n", one.name, one.title)
 	}
@@ -99,7 +104,7 @@ func refuse(format string, values ...any) {
 	os.Exit(2)
 }
 
-func parseCases() (workloads []workload, scenarios []scenario, hasIdle bool) {
+func parseCases() (workloads []workload, scenarios []scenario, others []func([]*side)) {
 	all := allWorkloads()
 	for _, one := range strings.Split(*cases, ",") {
 		name, callers, hasCallers := strings.Cut(one, ":")
@@ -113,7 +118,9 @@ func parseCases() (workloads []workload, scenarios []scenario, hasIdle bool) {
 		case one == "others":
 			workloads = append(workloads, otherWorkloads()...)
 		case one == "idle":
-			hasIdle = true
+			others = append(others, compareIdle)
+		case one == "day":
+			others = append(others, compareDays)
 		case one == "all":
 			workloads = append(append(workloads, mainWorkloads()...), modestWorkloads...)
 		case at < 0:
@@ -127,7 +134,7 @@ func parseCases() (workloads []workload, scenarios []scenario, hasIdle bool) {
 			workloads = append(workloads, w)
 		}
 	}
-	return workloads, scenarios, hasIdle
+	return workloads, scenarios, others
 }
 
 func parseSides() (sides []*side) {

@@ -19,7 +19,7 @@ import (
 func main() {
 	flag.Usage = usage
 	flag.Parse()
-	workloads, scenarios, hasIdle := parseCases()
+	workloads, scenarios, others := parseCases()
 	sides := parseSides()
 	checkFlags(scenarios)
 	if *engine != "" {
@@ -49,8 +49,8 @@ func main() {
 	go func() { exit(bench.AwaitShortage(scratch)) }()
 
 	ok := len(workloads) == 0 || compare(sides, workloads)
-	if hasIdle {
-		compareIdle(sides)
+	for _, one := range others {
+		one(sides)
 	}
 	for _, one := range scenarios {
 		ok = one.compare(sides) && ok

@@ -252,3 +252,23 @@ async fn what_cannot_start_is_said_before_anything_starts() {
     refused(&["up"], &daemons.file, &[address, &node.to_string(), "ss -ltnp"]);
     assert!(binary("synod-supervisor").is_file());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn up_tells_of_lost_directories_and_forms_no_cluster_over_a_learners_data() {
+    let daemons = Daemons::prepare("supervisor-losses", (3, 1, 1), "");
+    for (lost, words) in [
+        ("", &["ready: "][..]),
+        ("a1", &["change --replace a1`", "ready: "]),
+        ("a1 a2 a3", &["admin recover"]),
+    ] {
+        lost.split_whitespace()
+            .for_each(|id| std::fs::remove_dir_all(daemons.folder.join("data").join(id)).unwrap());
+        let mut supervisor = Supervisor::start(&daemons, &["up"]);
+        for word in words {
+            daemons.wait_for(word, async |_| supervisor.printed().contains(word).then_some(())).await;
+        }
+        assert_eq!(supervisor.printed().contains("ready: "), words.contains(&"ready: "));
+        supervisor.signal(Signal::TERM);
+        tokio::task::block_in_place(|| supervisor.child.wait().unwrap());
+    }
+}

@@ -3,10 +3,12 @@
 //! | key | value |
 //! |---|---|
 //! | `0` | the checkpoint's header: format, number of keys, number of metadata chunks |
+//! | `0`, `0` | the seal of the [key index](super::key_index) |
+//! | `0`, `1`, key | an entry of that index: created, modified, version, length of the value |
 //! | `1`, number | a metadata chunk: a chunk of the snapshot without its keys |
 //! | `2`, key | a record: checksum, created, modified, version, value |
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use synod_protocol::Revision;
 use synod_protocol::command::KeyMetadata;
 use synod_store::{Record, RecordRef};
@@ -16,8 +18,8 @@ use super::error::EngineError;
 
 /// The tree's key for the checkpoint header.
 pub(super) const HEADER_KEY: [u8; 1] = [0];
-/// The first byte of the tree's key of a record.
-pub(super) const RECORDS: u8 = 2;
+/// What precedes the key of a record.
+pub(super) const RECORDS: &[u8] = &[2];
 /// Bytes of the longest key: the tree's limit, less our first byte.
 pub(super) const MAX_KEY_BYTES: u64 = 65_534;
 
@@ -33,10 +35,7 @@ pub(super) fn metadata_key(number: u32) -> [u8; 5] {
 
 /// The tree's key for a record.
 pub(super) fn record_key(key: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + key.len());
-    bytes.push(RECORDS);
-    bytes.extend_from_slice(key);
-    bytes
+    [RECORDS, key].concat()
 }
 
 /// The header of the checkpoint that the tree holds.
@@ -84,16 +83,21 @@ pub(super) fn encode(key: &[u8], record: RecordRef<'_>) -> Vec<u8> {
 /// Decodes the record of `key`, and verifies its checksum. The error omits the key, because errors
 /// end up in logs.
 pub(super) fn decode(key: &[u8], bytes: &[u8]) -> Result<Record, EngineError> {
+    borrow(key, bytes).map(RecordRef::to_record)
+}
+
+/// Like [`decode`], without a copy.
+pub(super) fn borrow<'a>(key: &[u8], bytes: &'a [u8]) -> Result<RecordRef<'a>, EngineError> {
     read(key, bytes).ok_or_else(|| EngineError::Damaged("the checksum of a record differs".into()))
 }
 
-fn read(key: &[u8], mut bytes: &[u8]) -> Option<Record> {
+fn read<'a>(key: &[u8], mut bytes: &'a [u8]) -> Option<RecordRef<'a>> {
     if bytes.len() < HEADER_BYTES || bytes.get_u64_le() != checksum(key, bytes) {
         return None;
     }
     let (created, modified) = (Revision(bytes.get_u64_le()), Revision(bytes.get_u64_le()));
     let stamp = KeyMetadata { created, modified, version: bytes.get_u64_le() };
-    Some(Record { stamp, value: Bytes::copy_from_slice(bytes), lease: None })
+    Some(RecordRef { stamp, value: bytes })
 }
 
 fn checksum(key: &[u8], rest: &[u8]) -> u64 {
@@ -113,7 +117,7 @@ mod tests {
         let stamp = KeyMetadata { created: Revision(1), modified: Revision(7), version: 3 };
         let record = Record { stamp, value: "value".into(), lease: None };
         let bytes = encode(b"key", RecordRef::of(&record));
-        assert_eq!(read(b"key", &bytes), Some(record));
+        assert_eq!(read(b"key", &bytes), Some(RecordRef::of(&record)));
         assert_eq!(read(b"kez", &bytes), None, "a record of another key");
         for bit in 0..8 * bytes.len() {
             let mut damaged = bytes.clone();

@@ -5,11 +5,14 @@ use std::ops::Bound;
 use std::path::Path;
 
 use bytes::Bytes;
+use lsm_tree::InternalValue;
+use synod_protocol::message::KeyRange;
 use synod_protocol::metamorphic::Cap;
 use synod_store::{Cursor, RecordRef, StateSnapshot};
 
 use super::encoding::{self, CheckpointHeader};
 use super::error::EngineError;
+use super::key_index;
 use super::overlay::Overlay;
 use super::snapshot::DiskSnapshot;
 use super::tables::Tables;
@@ -40,6 +43,7 @@ impl Flusher {
     /// contains these writes too. After any other failure, the process must end (S3).
     pub fn write_checkpoint(&self, snapshot: &StateSnapshot<DiskSnapshot>) -> Result<(), EngineError> {
         let frozen = snapshot.keys().frozen_overlay();
+        self.marking_corruption(self.complete_index())?;
         let metadata_chunks = metadata_chunks(snapshot);
         let header = CheckpointHeader { keys: snapshot.key_count(), chunks: metadata_chunks.len() as u32 };
         // If the last checkpoint had more metadata chunks, the extra ones stay in the tree. They
@@ -47,10 +51,38 @@ impl Flusher {
         let chunks = (0..)
             .zip(&metadata_chunks)
             .map(|(number, chunk)| (encoding::metadata_key(number).into(), Some(chunk.to_vec())));
-        let head = std::iter::once((encoding::HEADER_KEY.into(), Some(header.bytes()))).chain(chunks);
         let tables = self.tree.tables();
-        let writes = |overlay| writes(overlay, &tables, &self.tree);
-        self.marking_corruption(self.tree.write(head.chain(frozen.into_iter().flat_map(writes))))
+        let header = (encoding::HEADER_KEY.into(), Some(header.bytes()));
+        let seal = tables
+            .is_indexed()
+            .then(|| (key_index::SEAL_KEY.into(), Some(key_index::seal(&metadata_chunks))));
+        let indexed = frozen.filter(|_| tables.is_indexed()).into_iter();
+        let index = indexed.flat_map(|overlay| writes(overlay, key_index::PREFIX, &tables, &self.tree));
+        let records =
+            frozen.into_iter().flat_map(|overlay| writes(overlay, encoding::RECORDS, &tables, &self.tree));
+        self.marking_corruption(
+            self.tree.write([header].into_iter().chain(seal).chain(index).chain(chunks).chain(records)),
+        )
+    }
+
+    /// Makes the key index from the records, unless it fits them. It can wait for free space.
+    fn complete_index(&self) -> Result<(), EngineError> {
+        let (tree, tables) = (&self.tree, self.tree.tables());
+        if tables.is_indexed() || !tree.can_index() {
+            return Ok(());
+        }
+        let entries = present(encoding::RECORDS, vec![KeyRange::all()], &tables, tree).map(|entry| {
+            let key = &entry.key.user_key[encoding::RECORDS.len()..];
+            let record = encoding::borrow(key, &entry.value).unwrap_or_else(|error| tree.fail_stop(error));
+            ([key_index::PREFIX, key].concat(), Some(key_index::encode(record)))
+        });
+        let outdated = present(key_index::PREFIX, vec![KeyRange::all()], &tables, tree)
+            .map(|entry| entry.key.user_key.to_vec());
+        let mut all = with_deletes(entries, outdated).peekable();
+        match if all.peek().is_some() { tree.write(all) } else { Ok(()) } {
+            Err(error) if error.is_no_space() => Ok(()),
+            written => written.map(|()| tree.set_indexed(true)),
+        }
     }
 
     /// Merges tables if necessary. Blocks. If the disk is full, the store is unchanged. Returns
@@ -59,9 +91,11 @@ impl Flusher {
         self.marking_corruption(self.tree.compact())
     }
 
-    /// Writes an overlay to the tree before the first checkpoint.
+    /// Writes an overlay to the tree before the first checkpoint. Without their index, the tables
+    /// of sorted keys don't overlap, and need no merge.
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
-        self.tree.write(writes(overlay, &self.tree.tables(), &self.tree))?;
+        self.tree.set_indexed(false);
+        self.tree.write(writes(overlay, encoding::RECORDS, &self.tree.tables(), &self.tree))?;
         match self.tree.compact() {
             Err(error) if error.is_no_space() => Ok(()),
             done => done.map(drop),
@@ -73,35 +107,61 @@ impl Flusher {
     }
 }
 
-/// The overlay's writes, sorted by key. The tombstones for its cleared ranges are generated while
-/// they are written, so they take no memory.
-fn writes(overlay: &Overlay, tables: &Tables, tree: &Tree) -> impl Iterator<Item = Write> {
-    let entries = overlay.entries().map(|(key, record)| {
-        let value = record.as_ref().map(|record| encoding::encode(key, RecordRef::of(record)));
-        (encoding::record_key(key), value)
+/// The overlay's writes to the records or the index, sorted by key. The tombstones for its cleared
+/// ranges are generated while they are written, so they take no memory.
+fn writes(
+    overlay: &Overlay,
+    prefix: &'static [u8],
+    tables: &Tables,
+    tree: &Tree,
+) -> impl Iterator<Item = Write> {
+    let entries = overlay.entries().map(move |(key, record)| {
+        let encode = |record| {
+            if prefix == key_index::PREFIX {
+                key_index::encode(record)
+            } else {
+                encoding::encode(key, record)
+            }
+        };
+        ([prefix, key].concat(), record.as_ref().map(RecordRef::of).map(encode))
     });
-    let (mut entries, mut cleared) = (entries.peekable(), cleared(overlay, tables, tree).peekable());
+    let source = if tables.is_indexed() { key_index::PREFIX } else { encoding::RECORDS };
+    let cleared = present(source, overlay.cleared().to_vec(), tables, tree);
+    with_deletes(entries, cleared.map(move |entry| [prefix, &entry.key.user_key[source.len()..]].concat()))
+}
+
+/// These entries, and a tombstone for each `deleted` key that has none. All are in order.
+fn with_deletes(
+    entries: impl Iterator<Item = Write>,
+    deleted: impl Iterator<Item = Vec<u8>>,
+) -> impl Iterator<Item = Write> {
+    let (mut entries, mut deleted) = (entries.peekable(), deleted.peekable());
     std::iter::from_fn(move || {
-        if let Some(key) = cleared.next_if(|key| entries.peek().is_none_or(|(next, _)| key < next)) {
+        if let Some(key) = deleted.next_if(|key| entries.peek().is_none_or(|(next, _)| key < next)) {
             return Some((key, None));
         }
-        entries.next().inspect(|(key, _)| drop(cleared.next_if_eq(key)))
+        entries.next().inspect(|(key, _)| drop(deleted.next_if_eq(key)))
     })
 }
 
-/// The tree's keys that have a record in the overlay's cleared ranges, in order.
-fn cleared(overlay: &Overlay, tables: &Tables, tree: &Tree) -> impl Iterator<Item = Vec<u8>> {
-    let (mut ranges, mut last) = (overlay.cleared().to_vec(), Vec::new());
+/// The newest entry of each key that exists in these ranges under this prefix, in order.
+fn present(
+    prefix: &'static [u8],
+    mut ranges: Vec<KeyRange>,
+    tables: &Tables,
+    tree: &Tree,
+) -> impl Iterator<Item = InternalValue> {
     ranges.sort();
     let within = ranges.into_iter().flat_map(move |keys| {
-        let entries = tables.entries(Bound::Included(encoding::record_key(&keys.first).into()));
-        let found = entries.map(move |entry| entry.unwrap_or_else(|error| tree.fail_stop(error)).key);
-        found.take_while(move |key| keys.contains(&key.user_key[1..]))
+        let entries = tables.entries_under(prefix, Bound::Included(&keys.first));
+        let found = entries.map(move |entry| entry.unwrap_or_else(|error| tree.fail_stop(error)));
+        found.take_while(move |entry| keys.contains(&entry.key.user_key[prefix.len()..]))
     });
     // Ranges may overlap, and only the first entry of a key counts.
-    within.filter_map(move |key| {
-        last = (key.user_key[..] > last[..]).then(|| key.user_key.to_vec())?;
-        (!key.is_tombstone()).then(|| last.clone())
+    let mut last = Vec::new();
+    within.filter_map(move |entry| {
+        last = (entry.key.user_key[..] > last[..]).then(|| entry.key.user_key.to_vec())?;
+        (!entry.key.is_tombstone()).then_some(entry)
     })
 }
 

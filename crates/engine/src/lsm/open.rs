@@ -7,6 +7,7 @@ use synod_store::{SnapshotLoader, StateMachine};
 
 use super::encoding::{self, CheckpointHeader};
 use super::error::EngineError;
+use super::key_index;
 use super::options::Options;
 use super::storage::DiskStorage;
 use super::tree::Tree;
@@ -22,7 +23,7 @@ pub fn open(
     if limits.key_bytes > max {
         return Err(EngineError::KeysTooLong { key_bytes: limits.key_bytes, most: max });
     }
-    let tree = Tree::open(folder, options)?;
+    let tree = Tree::open(folder, options, limits.key_bytes <= key_index::MAX_KEY_BYTES)?;
     let Some(header) = tree.get(&encoding::HEADER_KEY)? else {
         // Keys without a checkpoint belong to a state that was never finished.
         tree.clear()?;
@@ -34,6 +35,9 @@ pub fn open(
         let missing = || EngineError::Damaged(format!("metadata chunk {number} is missing"));
         metadata_chunks.push(tree.get(&encoding::metadata_key(number))?.ok_or_else(missing)?);
     }
+    tree.set_indexed(
+        tree.get(&key_index::SEAL_KEY)?.is_some_and(|seal| *seal == key_index::seal(&metadata_chunks)),
+    );
     let mut loader =
         SnapshotLoader::with_stored_keys(limits, DiskStorage::new(tree, Some(header.keys), options));
     for chunk in metadata_chunks {

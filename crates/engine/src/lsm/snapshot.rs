@@ -1,21 +1,15 @@
-//! Snapshots of the disk engine, and the merge iterator that reads the overlay, the frozen overlay
-//! and the tree as one ordered map.
-//!
-//! If several sources have a key, the newest wins. The iterator yields tombstones too, so that each
-//! of its steps takes bounded time.
+//! Snapshots of the disk engine.
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::iter::Peekable;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use synod_protocol::message::KeyRange;
 use synod_store::{Record, RecordRef, Snapshot};
 
 use super::empty_ranges::EmptyRanges;
-use super::encoding;
+use super::merge::{Entry, MergeIterator};
 use super::overlay::Overlay;
 use super::tables::Tables;
 use super::tree::Tree;
@@ -29,6 +23,8 @@ pub struct DiskSnapshot {
     live: Overlay,
     frozen: Option<Overlay>,
     len: u64,
+    /// Whether scans read the key index.
+    uses_index: bool,
 }
 
 impl DiskSnapshot {
@@ -40,7 +36,28 @@ impl DiskSnapshot {
         frozen: Option<Overlay>,
         len: u64,
     ) -> DiskSnapshot {
-        DiskSnapshot { tree: tree.clone(), tables: tree.tables(), empty_ranges, live, frozen, len }
+        DiskSnapshot {
+            tree: tree.clone(),
+            tables: tree.tables(),
+            empty_ranges,
+            live,
+            frozen,
+            len,
+            uses_index: false,
+        }
+    }
+
+    fn merged<'a>(&'a self, first: Bound<&'a [u8]>) -> MergeIterator<'a> {
+        MergeIterator::new(
+            (&self.live, self.frozen.as_ref()),
+            (&self.tree, &self.tables),
+            self.uses_index,
+            first,
+        )
+    }
+
+    fn record_of<'a>(&self, entry: &'a Entry<'_>, zeros: &'a mut Vec<u8>) -> Option<RecordRef<'a>> {
+        entry.record(zeros).unwrap_or_else(|error| self.tree.fail_stop(error))
     }
 
     /// The tree of the storage from which the snapshot was taken.
@@ -76,22 +93,30 @@ impl Snapshot for DiskSnapshot {
     where
         V: FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     {
-        let (mut merged, mut last_key) = (MergeIterator::new(self, first), None);
+        let mut merged = self.merged(first);
+        let mut last: Option<Entry<'_>> = None;
+        let mut zeros = Vec::new();
         loop {
-            let (key, record) = merged.next().filter(|(key, _)| end.is_none_or(|end| key[..] < *end))?;
+            let entry = merged.next().filter(|entry| end.is_none_or(|end| entry.key() < end))?;
             let read_bytes = merged.read_bytes;
-            if read_bytes > max_bytes && last_key.is_some() {
-                return last_key;
+            if read_bytes > max_bytes
+                && let Some(last) = last
+            {
+                return Some(Bytes::copy_from_slice(last.key()));
             }
-            if let Some(record) = record {
-                visit(&key, RecordRef::of(&record)).continue_value()?;
-            } else if let Some(range) = self.empty_ranges.containing(&key) {
-                merged = MergeIterator::new(self, Bound::Included(range.end.as_deref()?));
-                (merged.read_bytes, last_key) = (read_bytes, None);
+            if let Some(record) = self.record_of(&entry, &mut zeros) {
+                visit(entry.key(), record).continue_value()?;
+            } else if let Some(range) = self.empty_ranges.containing(entry.key()) {
+                merged = self.merged(Bound::Included(range.end.as_deref()?));
+                (merged.read_bytes, last) = (read_bytes, None);
                 continue;
             }
-            last_key = Some(key);
+            last = Some(entry);
         }
+    }
+
+    fn without_values(self) -> DiskSnapshot {
+        DiskSnapshot { uses_index: self.tables.is_indexed(), ..self }
     }
 
     fn mark(&self) -> DiskSnapshot {
@@ -109,9 +134,10 @@ impl Snapshot for DiskSnapshot {
         V: FnMut(&[u8], Option<RecordRef<'_>>) -> ControlFlow<()>,
     {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let live = |(key, record): (Bytes, Option<Record>)| Some((key, record?));
-        let [mut newer, mut older] =
-            [self, older].map(|keys| MergeIterator::new(keys, after).filter_map(live).peekable());
+        let live = |entry: Entry<'_>| {
+            Some((entry.key().to_vec(), self.record_of(&entry, &mut Vec::new())?.to_record()))
+        };
+        let [mut newer, mut older] = [self, older].map(|keys| keys.merged(after).filter_map(live).peekable());
         loop {
             let order = match (newer.peek(), older.peek()) {
                 (None, None) => return,
@@ -135,86 +161,5 @@ impl Snapshot for DiskSnapshot {
 
     fn len(&self) -> u64 {
         self.len
-    }
-}
-
-type Entries<'a> = Peekable<Box<dyn Iterator<Item = (Bytes, Option<Record>)> + 'a>>;
-
-/// The fixed cost of one entry, expressed as bytes read.
-const ENTRY_BYTES: usize = 128;
-
-/// Yields keys in order, each with its record, or with `None` for a tombstone.
-struct MergeIterator<'a> {
-    /// The newest first.
-    sources: [Entries<'a>; 3],
-    /// About how many bytes it has read, older records included.
-    read_bytes: u64,
-}
-
-impl<'a> MergeIterator<'a> {
-    /// From `first` on.
-    fn new(snapshot: &'a DiskSnapshot, first: Bound<&'a [u8]>) -> MergeIterator<'a> {
-        let owned = |(key, record): (&Bytes, &Option<Record>)| (key.clone(), record.clone());
-        let live: Box<dyn Iterator<Item = _>> = Box::new(snapshot.live.from(first).map(owned));
-        let cleared = snapshot.live.cleared().iter();
-        let frozen = outside(cleared.clone(), first, move |first| {
-            snapshot.frozen.iter().flat_map(move |overlay| overlay.from(first)).map(owned)
-        });
-        let cleared = cleared.chain(snapshot.frozen.as_ref().map_or(&[][..], Overlay::cleared));
-        let tree = outside(cleared, first, |first| tree_entries(snapshot, first));
-        MergeIterator { sources: [live.peekable(), frozen.peekable(), tree.peekable()], read_bytes: 0 }
-    }
-}
-
-/// The entries from `first` on. It jumps over the `cleared` ranges.
-fn outside<'a, I: Iterator<Item = (Bytes, Option<Record>)> + 'a>(
-    cleared: impl Iterator<Item = &'a KeyRange> + Clone + 'a,
-    first: Bound<&'a [u8]>,
-    from: impl Fn(Bound<&'a [u8]>) -> I + 'a,
-) -> Box<dyn Iterator<Item = I::Item> + 'a> {
-    let mut entries = Some(from(first));
-    Box::new(std::iter::from_fn(move || {
-        loop {
-            let entry = entries.as_mut()?.next()?;
-            let Some(keys) = cleared.clone().find(|keys| keys.contains(&entry.0)) else { return Some(entry) };
-            entries = keys.end.as_deref().map(|end| from(Bound::Included(end)));
-        }
-    }))
-}
-
-fn tree_entries(
-    snapshot: &DiskSnapshot,
-    first: Bound<&[u8]>,
-) -> impl Iterator<Item = (Bytes, Option<Record>)> {
-    let first = match first {
-        Bound::Unbounded => Bound::Included(vec![encoding::RECORDS]),
-        Bound::Included(_) | Bound::Excluded(_) => first.map(encoding::record_key),
-    };
-    // Records are the last entries of the tree.
-    let tables = &*snapshot.tables;
-    tables.entries(first.map(Into::into)).map(|found| {
-        let decoded = found.and_then(|entry| {
-            let key = Bytes::copy_from_slice(&entry.key.user_key[1..]);
-            let record = (!entry.key.is_tombstone()).then(|| encoding::decode(&key, &entry.value));
-            Ok((key, record.transpose()?))
-        });
-        decoded.unwrap_or_else(|error| snapshot.tree.fail_stop(error))
-    })
-}
-
-impl Iterator for MergeIterator<'_> {
-    type Item = (Bytes, Option<Record>);
-
-    fn next(&mut self) -> Option<(Bytes, Option<Record>)> {
-        let smallest = self.sources.iter_mut().filter_map(|overlay| Some(&overlay.peek()?.0)).min()?.clone();
-        let mut newest = None;
-        for overlay in &mut self.sources {
-            while let Some((key, record)) = overlay.next_if(|(key, _)| *key == smallest) {
-                let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
-                self.read_bytes += (ENTRY_BYTES + key.len() + value_bytes) as u64;
-                newest = newest.or(Some(record));
-            }
-        }
-        Some((smallest, newest.flatten()))
     }
 }

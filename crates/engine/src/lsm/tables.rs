@@ -17,8 +17,11 @@ use super::encoding;
 use super::error::{EngineError, retry_read};
 use super::parallel_io::drop_in_background;
 
-/// Runs of tables, the newest first. The tables of a run are in order, and share no keys.
-pub(super) struct Tables(Vec<Vec<Table>>);
+pub(super) struct Tables {
+    /// The newest first. The tables of a run are in order, and share no keys.
+    runs: Vec<Vec<Table>>,
+    is_indexed: bool,
+}
 
 /// The tables of a run that may have `key` or later ones.
 fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
@@ -26,13 +29,19 @@ fn from<'a>(run: &'a [Table], key: &[u8]) -> &'a [Table] {
 }
 
 impl Tables {
-    pub(super) fn of(tree: &AnyTree) -> Tables {
+    pub(super) fn of(tree: &AnyTree, is_indexed: bool) -> Tables {
         let version = tree.current_version();
-        Tables(version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect())
+        let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
+        Tables { runs, is_indexed }
+    }
+
+    /// Whether the [key index](super::key_index) fits the records.
+    pub(super) fn is_indexed(&self) -> bool {
+        self.is_indexed
     }
 
     fn all(&self) -> impl Iterator<Item = &Table> {
-        self.0.iter().flatten()
+        self.runs.iter().flatten()
     }
 
     /// How much space they take on disk.
@@ -49,7 +58,8 @@ impl Tables {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
-        let (hash, nearest) = (Filter::get_hash(key), self.0.iter().filter_map(|run| from(run, key).first()));
+        let (hash, nearest) =
+            (Filter::get_hash(key), self.runs.iter().filter_map(|run| from(run, key).first()));
         for table in nearest.filter(|table| table.metadata.key_range.contains_key(key)) {
             if let Some(entry) = table.get(key, SeqNo::MAX, hash)? {
                 return Ok((!entry.key.is_tombstone()).then_some(entry.value));
@@ -67,10 +77,7 @@ impl Tables {
 
     /// All entries from `first` on, in order. A key may have several, of which the first is the
     /// newest. After a failed read, the scan resumes after the last key.
-    pub(super) fn entries(
-        &self,
-        mut first: Bound<UserKey>,
-    ) -> impl Iterator<Item = Result<InternalValue, EngineError>> {
+    fn entries(&self, mut first: Bound<UserKey>) -> impl Iterator<Item = Result<InternalValue, EngineError>> {
         let mut rest = None;
         let mut next = move || {
             let found = rest.get_or_insert_with(|| self.merged(first.clone())).next();
@@ -80,8 +87,20 @@ impl Tables {
         std::iter::from_fn(move || retry_read(&mut next).transpose())
     }
 
+    /// Like [`Tables::entries`], for the users' keys from `first` on that follow this prefix.
+    pub(super) fn entries_under<'a>(
+        &'a self,
+        prefix: &'static [u8],
+        first: Bound<&[u8]>,
+    ) -> impl Iterator<Item = Result<InternalValue, EngineError>> + use<'a> {
+        let first = if first == Bound::Unbounded { Bound::Included(&[][..]) } else { first };
+        self.entries(first.map(|key| [prefix, key].concat().into())).take_while(move |found| {
+            found.as_ref().ok().is_none_or(|entry| entry.key.user_key.starts_with(prefix))
+        })
+    }
+
     fn merged(&self, first: Bound<UserKey>) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> {
-        let runs = self.0.iter().map(|run| {
+        let runs = self.runs.iter().map(|run| {
             let tables = match &first {
                 Bound::Included(key) | Bound::Excluded(key) => from(run, key),
                 Bound::Unbounded => &run[..],
@@ -127,6 +146,6 @@ impl Drop for Tables {
     fn drop(&mut self) {
         let merged = self.all().filter(|table| table.is_deleted.load(Ordering::Relaxed));
         let bytes = merged.map(|table| table.metadata.file_size).sum();
-        drop_in_background(std::mem::take(&mut self.0), bytes);
+        drop_in_background(std::mem::take(&mut self.runs), bytes);
     }
 }

@@ -54,6 +54,8 @@ struct Shared {
     table_bytes: u64,
     /// Locked while the tree is written or compacted.
     write_lock: Mutex<()>,
+    /// Whether every possible key fits into the key index.
+    can_index: bool,
 }
 
 /// A key with its new value, or without one if it was deleted.
@@ -66,7 +68,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Tree {
     /// Opens the tree in `folder`, or creates it. Everything in it is synced when this returns.
-    pub(super) fn open(folder: &Path, options: Options) -> Result<Tree, EngineError> {
+    pub(super) fn open(folder: &Path, options: Options, can_index: bool) -> Result<Tree, EngineError> {
         if let Ok(text) = std::fs::read_to_string(folder.join(CORRUPTION_MARKER)) {
             return Err(EngineError::Damaged(format!("this was found while it was in use: {}", text.trim())));
         }
@@ -102,10 +104,10 @@ impl Tree {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(EngineError::io("sync", path))?;
         }
-        let (tables, write_lock) = (Mutex::new(Arc::new(Tables::of(&tree))), Mutex::default());
+        let (tables, write_lock) = (Mutex::new(Arc::new(Tables::of(&tree, false))), Mutex::default());
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
-        Ok(Tree(Arc::new(Shared { folder, tree, tables, table_bytes, write_lock })))
+        Ok(Tree(Arc::new(Shared { folder, tree, tables, table_bytes, write_lock, can_index })))
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -115,6 +117,16 @@ impl Tree {
     /// How much space the tables take on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.tables().bytes()
+    }
+
+    pub(super) fn can_index(&self) -> bool {
+        self.0.can_index
+    }
+
+    /// Tells readers whether the key index fits the records, from this version of the tree on.
+    pub(super) fn set_indexed(&self, is_indexed: bool) {
+        let _write_lock = lock(&self.0.write_lock);
+        *lock(&self.0.tables) = Arc::new(Tables::of(&self.0.tree, is_indexed));
     }
 
     /// Removes everything.
@@ -198,7 +210,7 @@ impl Tree {
     /// Publishes the tree's current version to readers, and releases older manifests.
     fn publish(&self) -> Result<(), EngineError> {
         let Shared { folder, tree, tables, .. } = &*self.0;
-        let newer = Arc::new(Tables::of(tree));
+        let newer = Arc::new(Tables::of(tree, self.tables().is_indexed()));
         let _older = std::mem::replace(&mut *lock(tables), newer);
         Ok(tree.get_version_history_lock().maintenance(folder, SeqNo::MAX)?)
     }

@@ -19,6 +19,8 @@ const FREELIST_PAGE: u16 = 0x10;
 const BUCKET_FLAG: u32 = 0x01;
 /// The pages that a file starts with: two meta pages, and the freelist, which is empty.
 const HEAD_PAGES: usize = 3;
+/// The most that is allocated ahead for pages.
+const MAX_SPARE_BYTES: usize = 64 << 10;
 
 /// A key and its value.
 pub(crate) type Entry = (Bytes, Bytes);
@@ -30,9 +32,16 @@ pub(crate) struct PageWriter {
     buffer: Vec<u8>,
     /// Bytes of the pages that were taken.
     taken_bytes: u64,
+    /// Whether pages are only counted, so that values need only their lengths.
+    is_dry: bool,
 }
 
 impl PageWriter {
+    /// A writer that only lays a file out.
+    pub(crate) fn dry() -> PageWriter {
+        PageWriter { is_dry: true, ..PageWriter::default() }
+    }
+
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffer.len()
     }
@@ -40,7 +49,8 @@ impl PageWriter {
     /// Takes the pages that were written since the last call.
     pub(crate) fn take(&mut self) -> Bytes {
         self.taken_bytes += self.buffer.len() as u64;
-        std::mem::take(&mut self.buffer).into()
+        let next = Vec::with_capacity(self.buffer.len().min(MAX_SPARE_BYTES) + PAGE_SIZE);
+        std::mem::replace(&mut self.buffer, next).into()
     }
 
     /// Bytes of the file so far, with its head.
@@ -79,25 +89,31 @@ impl PageWriter {
         head.into()
     }
 
-    /// Writes a page, with overflow pages if the nodes don't fit, and returns its number.
-    fn write_page(&mut self, kind: u16, flags: u32, nodes: &[Node]) -> u64 {
+    /// Writes a page, with overflow pages if the nodes don't fit, and returns its number. `data`
+    /// begins with their keys and values.
+    fn write_page(&mut self, kind: u16, flags: u32, nodes: &[Node], data: &[u8]) -> u64 {
         let number = self.file_bytes() / PAGE_SIZE as u64;
-        let pages = (PAGE_HEADER_BYTES + nodes.iter().map(Node::bytes).sum::<usize>()).div_ceil(PAGE_SIZE);
+        let bytes = nodes.iter().map(Node::bytes).sum::<usize>();
+        let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_SIZE);
+        if self.is_dry {
+            self.taken_bytes += (pages * PAGE_SIZE) as u64;
+            return number;
+        }
         let (end, out) = (self.buffer.len() + pages * PAGE_SIZE, &mut self.buffer);
         out.extend(page_header(number, kind, nodes.len(), pages - 1));
         // From an element to its key and value, which follow all elements.
         let mut offset = nodes.len() * ELEMENT_BYTES;
-        for Node { key, value, child } in nodes {
+        for &Node { key_bytes, value_bytes, child } in nodes {
             if kind == LEAF_PAGE {
-                let numbers = [flags, offset as u32, key.len() as u32, value.len() as u32];
+                let numbers = [flags, offset as u32, key_bytes as u32, value_bytes as u32];
                 numbers.into_iter().for_each(|number| out.put_u32_le(number));
             } else {
-                [offset as u32, key.len() as u32].into_iter().for_each(|number| out.put_u32_le(number));
-                out.put_u64_le(*child);
+                [offset as u32, key_bytes as u32].into_iter().for_each(|number| out.put_u32_le(number));
+                out.put_u64_le(child);
             }
-            offset = offset + key.len() + value.len() - ELEMENT_BYTES;
+            offset = offset + key_bytes + value_bytes - ELEMENT_BYTES;
         }
-        nodes.iter().flat_map(|node| [&node.key, &node.value]).for_each(|bytes| out.extend_from_slice(bytes));
+        out.extend_from_slice(&data[..bytes - nodes.len() * ELEMENT_BYTES]);
         out.resize(end, 0);
         number
     }
@@ -115,14 +131,14 @@ fn page_header(page: u64, kind: u16, entries: usize, overflow_pages: usize) -> [
 
 /// An entry of a leaf page, or the first key and the number of a branch page's child.
 struct Node {
-    key: Bytes,
-    value: Bytes,
+    key_bytes: usize,
+    value_bytes: usize,
     child: u64,
 }
 
 impl Node {
     fn bytes(&self) -> usize {
-        ELEMENT_BYTES + self.key.len() + self.value.len()
+        ELEMENT_BYTES + self.key_bytes + self.value_bytes
     }
 }
 
@@ -130,13 +146,15 @@ impl Node {
 #[derive(Default)]
 struct Level {
     nodes: Vec<Node>,
+    /// Their keys and values in a row, unless the writer is dry.
+    data: Vec<u8>,
     bytes: usize,
 }
 
 impl Level {
-    /// Takes the nodes of a page: as many as fit, but at least two, and two must remain. bbolt
+    /// The number of nodes for a page: as many as fit, but at least two, and two must remain. bbolt
     /// panics when it rebalances below a branch page that has only one child.
-    fn take_page(&mut self, min_bytes: usize) -> Option<Vec<Node>> {
+    fn full_page(&self, min_bytes: usize) -> Option<usize> {
         if self.nodes.len() < 4 || PAGE_HEADER_BYTES + self.bytes <= min_bytes {
             return None;
         }
@@ -144,10 +162,7 @@ impl Level {
             *end += node.bytes();
             Some(*end)
         });
-        let count = ends.take_while(|end| *end <= PAGE_SIZE).count().clamp(2, self.nodes.len() - 2);
-        let page: Vec<Node> = self.nodes.drain(..count).collect();
-        self.bytes -= page.iter().map(Node::bytes).sum::<usize>();
-        Some(page)
+        Some(ends.take_while(|end| *end <= PAGE_SIZE).count().clamp(2, self.nodes.len() - 2))
     }
 }
 
@@ -161,47 +176,74 @@ pub(crate) struct TreeWriter {
 }
 
 impl TreeWriter {
-    /// Appends an entry, whose key must be greater than all before.
-    pub(crate) fn push(&mut self, pages: &mut PageWriter, (key, value): Entry) {
-        self.push_node(pages, 0, Node { key, value, child: 0 });
+    /// Appends an entry, whose key must be greater than all before. `write` appends its value.
+    pub(crate) fn push_with(
+        &mut self,
+        pages: &mut PageWriter,
+        key: &[u8],
+        value_bytes: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let data = self.add(0, Node { key_bytes: key.len(), value_bytes, child: 0 });
+        if !pages.is_dry {
+            data.extend_from_slice(key);
+            write(data);
+        }
+        self.write_full_pages(pages, 0, 2 * PAGE_SIZE);
+    }
+
+    fn push(&mut self, pages: &mut PageWriter, (key, value): Entry) {
+        self.push_with(pages, &key, value.len(), |data| data.extend_from_slice(&value));
     }
 
     /// Appends the last entries. Returns the number of the root page.
     pub(crate) fn finish(&mut self, pages: &mut PageWriter, entries: impl IntoIterator<Item = Entry>) -> u64 {
         entries.into_iter().for_each(|entry| self.push(pages, entry));
-        for depth in 0.. {
-            let Some(level) = self.levels.get_mut(depth) else { break };
-            let full: Vec<_> = std::iter::from_fn(|| level.take_page(PAGE_SIZE)).collect();
-            let last = std::mem::take(&mut level.nodes);
-            if full.is_empty() && depth + 1 == self.levels.len() {
-                return self.write_page(pages, depth, &last).child;
+        self.levels.resize_with(self.levels.len().max(1), Level::default);
+        let mut depth = 0;
+        loop {
+            self.write_full_pages(pages, depth, PAGE_SIZE);
+            let is_root = depth + 1 == self.levels.len();
+            let page = self.write_page(pages, depth, self.levels[depth].nodes.len());
+            if is_root {
+                return page;
             }
-            for nodes in full.into_iter().chain([last]) {
-                let parent = self.write_page(pages, depth, &nodes);
-                self.push_node(pages, depth + 1, parent);
-            }
+            depth += 1;
         }
-        self.write_page(pages, 0, &[]).child
     }
 
-    fn push_node(&mut self, pages: &mut PageWriter, depth: usize, node: Node) {
+    /// Returns where the node's key and value go.
+    fn add(&mut self, depth: usize, node: Node) -> &mut Vec<u8> {
         self.levels.resize_with(self.levels.len().max(depth + 1), Level::default);
-        self.levels[depth].bytes += node.bytes();
-        self.levels[depth].nodes.push(node);
-        while let Some(nodes) = self.levels[depth].take_page(2 * PAGE_SIZE) {
-            let parent = self.write_page(pages, depth, &nodes);
-            self.push_node(pages, depth + 1, parent);
+        let level = &mut self.levels[depth];
+        level.bytes += node.bytes();
+        level.nodes.push(node);
+        &mut level.data
+    }
+
+    fn write_full_pages(&mut self, pages: &mut PageWriter, depth: usize, min_bytes: usize) {
+        while let Some(count) = self.levels[depth].full_page(min_bytes) {
+            self.write_page(pages, depth, count);
         }
     }
 
-    /// Returns the page's node for the level above.
-    fn write_page(&self, pages: &mut PageWriter, depth: usize, nodes: &[Node]) -> Node {
-        let child = pages.write_page(if depth == 0 { LEAF_PAGE } else { BRANCH_PAGE }, self.flags, nodes);
-        Node {
-            key: nodes.first().map(|node| node.key.clone()).unwrap_or_default(),
-            value: Bytes::new(),
-            child,
-        }
+    /// Writes the first nodes of a level, and adds their page to the level above. Returns its number.
+    fn write_page(&mut self, pages: &mut PageWriter, depth: usize, count: usize) -> u64 {
+        let Level { nodes, data, bytes } = &mut self.levels[depth];
+        let child = pages.write_page(
+            if depth == 0 { LEAF_PAGE } else { BRANCH_PAGE },
+            self.flags,
+            &nodes[..count],
+            data,
+        );
+        let key_bytes = nodes.first().map_or(0, |first| first.key_bytes);
+        let key = data.get(..key_bytes).unwrap_or_default().to_vec();
+        let written: usize = nodes.drain(..count).map(|node| node.bytes()).sum();
+        *bytes -= written;
+        data.drain(..data.len().min(written - count * ELEMENT_BYTES));
+        self.add(depth + 1, Node { key_bytes, value_bytes: 0, child }).extend(key);
+        self.write_full_pages(pages, depth + 1, 2 * PAGE_SIZE);
+        child
     }
 }
 

@@ -2,9 +2,9 @@
 //! For Synod it is a whole backup too. It has every acknowledged write (S10), unless this member
 //! is cut off: that may be the last survivor, and its file is marked as stale.
 //!
-//! The file is streamed, so its size doesn't matter. Its head names its last pages, so the
-//! state is read twice at one revision: once to lay the file out, and once to send it. Both passes
-//! continue one list, which outlasts a compaction.
+//! The file is streamed, so its size doesn't matter. Its head names its last pages, so a first pass
+//! lays it out from the keys and the sizes of their values, and only the second reads the values.
+//! Both continue one list, which outlasts a compaction.
 //!
 //! etcd sorts its records by the revision that wrote them, but takes a key's revisions from the
 //! record itself. The file is compacted, so a record's place only tells a watch whether it changed
@@ -90,8 +90,13 @@ struct Pass {
 
 impl Pass {
     /// A pass over the key `first`, and the rest of its list.
-    fn new(contents: Arc<Contents>, first: Option<synod_client::KeyValue>, list: List) -> Pass {
-        let (pages, tree) = Default::default();
+    fn new(
+        contents: Arc<Contents>,
+        first: Option<synod_client::KeyValue>,
+        list: List,
+        pages: PageWriter,
+    ) -> Pass {
+        let tree = TreeWriter::default();
         let mut pass = Pass { contents, list, pages, tree, count: 0, latest: Vec::new(), head: None };
         first.into_iter().for_each(|found| pass.push(found));
         pass
@@ -105,7 +110,8 @@ impl Pass {
         if kv.mod_revision == revision {
             return self.latest.push(kv.encode_to_vec().into());
         }
-        self.tree.push(&mut self.pages, (revision_key(revision - 1, self.count), kv.encode_to_vec().into()));
+        let key = revision_key(revision - 1, self.count);
+        self.tree.push_with(&mut self.pages, &key, kv.encoded_len(), |data| kv.encode_raw(data));
         self.count += 1;
     }
 
@@ -125,7 +131,7 @@ impl Pass {
 
     fn finish(&mut self) -> Bytes {
         let Pass { contents, pages, tree, latest, .. } = self;
-        let keys = (0..).map(|number| revision_key(etcd_revision(contents.revision), number));
+        let keys = (0..).map(|number| revision_key(etcd_revision(contents.revision), number).to_vec().into());
         let mut roots = vec![("key", tree.finish(pages, keys.zip(latest.drain(..))))];
         let others = contents.buckets.iter();
         roots.extend(others.map(|(name, entries)| (*name, pages.write_tree(entries.iter().cloned()))));
@@ -156,18 +162,19 @@ impl Sender {
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
         reservation.grow(ctx.streamed_list_bytes()).await?;
-        let mut list = ctx.client.list(KeyRange::all()).with(consistency);
+        let mut list = ctx.client.list(KeyRange::all()).with(consistency).sharing_frames();
         let first = list.next().await?;
         let second_list = list.fork();
         let keeper = ListKeeper::new(ctx.membership.cluster(), &second_list);
         let contents = Contents::read(&ctx, &list, consistency).await?;
         reservation.grow(contents.memory_bytes()).await?;
-        let mut layout = Pass::new(contents.into(), first.clone(), list);
+        let mut layout =
+            Pass::new(contents.into(), first.clone(), list.needing_only_sizes(), PageWriter::dry());
         while layout.next().await?.is_some() {}
         Ok(Sender {
             ctx,
             buffered: BytesMut::from(layout.head.as_deref().unwrap_or_default()),
-            pass: Pass::new(layout.contents, first, second_list),
+            pass: Pass::new(layout.contents, first, second_list, PageWriter::default()),
             head: layout.head,
             checksum: Some(Sha256::new()),
             remaining_bytes: layout.pages.file_bytes(),

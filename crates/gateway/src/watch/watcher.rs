@@ -109,8 +109,13 @@ impl Watcher {
         self.after
     }
 
-    pub(super) async fn run(mut self, now: Revision, mut commands: mpsc::Receiver<WatcherCommand>) {
-        if self.catch_up(now).await.is_err() {
+    /// Most watches are idle, so their rare steps are boxed.
+    pub(super) async fn run(
+        mut self: Box<Self>,
+        now: Revision,
+        mut commands: mpsc::Receiver<WatcherCommand>,
+    ) {
+        if Box::pin(self.catch_up(now)).await.is_err() {
             return;
         }
         let mut is_paused = false;
@@ -120,19 +125,19 @@ impl Watcher {
                 command = commands.recv() => match command {
                     Some(WatcherCommand::Pause(up_to, reply)) => {
                         is_paused = true;
-                        let result = self.advance_to(up_to).await;
+                        let result = Box::pin(self.advance_to(up_to)).await;
                         let _closed = reply.send(self.sent);
                         result
                     }
                     Some(WatcherCommand::Resume) => {
                         is_paused = false;
-                        self.send_all().await
+                        Box::pin(self.send_all()).await
                     }
                     None => return,
                 },
                 changes = self.changes.next_batch(), if !is_paused => self.buffer_and_send(changes).await,
                 () = async { sleep_until(self.notify_at).await }, if !is_paused && self.request.progress_notify => {
-                    self.notify_progress().await
+                    Box::pin(self.notify_progress()).await
                 }
             };
             if result.is_err() {
@@ -175,8 +180,8 @@ impl Watcher {
     /// Sends newly fetched events.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.as_shared(changes)) else {
-            self.buffer(changes).await?;
-            return self.send_all().await;
+            Box::pin(self.buffer(changes)).await?;
+            return Box::pin(self.send_all()).await;
         };
         drop(changes);
         self.ctx.limiter.take_turn(REFETCH_COST_BYTES).await;

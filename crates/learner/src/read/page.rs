@@ -43,8 +43,16 @@ impl<S: Storage> Keys<'_, S> {
         &self,
         KeyRange { first, end }: KeyRange<&[u8]>,
         max_bytes: u64,
+        wants_values: bool,
         visit: &mut dyn FnMut(&[u8], RecordRef<'_>) -> ControlFlow<()>,
     ) -> Option<Bytes> {
+        if S::IS_SLOW && !wants_values {
+            let keys = match self {
+                Keys::Current(machine) => machine.storage().snapshot(),
+                Keys::Snapshot(keys, _) => (*keys).clone(),
+            };
+            return keys.without_values().slice(Bound::Included(first), end, max_bytes, visit);
+        }
         match self {
             Keys::Current(machine) => machine.storage().slice(Bound::Included(first), end, max_bytes, visit),
             Keys::Snapshot(keys, _) => keys.slice(Bound::Included(first), end, max_bytes, visit),
@@ -89,7 +97,8 @@ pub(super) fn build_page<S: Storage>(
     }
     let (leases, mut old_records) = (keys.leases(), old_records.into_iter().peekable());
     let mut is_full = false;
-    let scanned_upto = keys.slice(query.keys.borrowed(), max_bytes, &mut |key, record| {
+    let wants_values = query.want == QueryKind::Records;
+    let scanned_upto = keys.slice(query.keys.borrowed(), max_bytes, wants_values, &mut |key, record| {
         while let Some((earlier, before)) = old_records.next_if(|(earlier, _)| **earlier < *key) {
             if let Some(before) = before
                 && builder.push(&earlier, RecordRef::of(&before), before.lease).is_break()
@@ -146,6 +155,8 @@ impl<'a> PageBuilder<'a> {
         record: RecordRef<'_>,
         lease: Option<LeaseId>,
     ) -> ControlFlow<()> {
+        let size = (record.value.len() as u32).to_le_bytes();
+        let stand_in: &[u8] = if self.query.wants_sizes() { &size } else { &[] };
         let PageBuilder { query: RangeQuery { keys, limit, want, .. }, page, bytes, max_bytes, buffer } =
             self;
         if !keys.contains(key) || page.count == *limit {
@@ -153,7 +164,7 @@ impl<'a> PageBuilder<'a> {
         }
         let max_count =
             if *want == QueryKind::Records { MAX_PAGE_RECORDS.get() } else { MAX_PAGE_KEYS.get() };
-        let value: &[u8] = if *want == QueryKind::Records { record.value } else { &[] };
+        let value: &[u8] = if *want == QueryKind::Records { record.value } else { stand_in };
         let more_bytes = (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
         if page.count == max_count || (*bytes > 0 && *bytes + more_bytes > *max_bytes) {
             page.next = Some(Bytes::copy_from_slice(key));

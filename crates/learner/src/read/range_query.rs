@@ -238,7 +238,7 @@ impl<S: Storage> RangeQueries<S> {
         let tuning = &state.config.tuning;
         let unchanged = unchanged_until(history, &query.keys, revision, state);
         let slice_bytes = UNDO_SCAN_CHUNKS.get() * tuning.chunk_bytes;
-        let wants_values = query.want == QueryKind::Records;
+        let wants_values = query.want == QueryKind::Records || query.wants_sizes();
         let undone =
             self.undo_scans.undo_retained(history, &query.keys, unchanged, slice_bytes, wants_values);
         let Some(old_records) = undone? else { return Ok(None) };

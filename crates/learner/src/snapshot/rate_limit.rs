@@ -9,6 +9,9 @@
 //! bytes are gone when the log has grown by 2 C more. Together the log grows by 8 C / 3, which is
 //! less than the [sender](super::sender) pins.
 //!
+//! Unless the operator has set that rate, the pauses are also no longer than the clients' writes
+//! have earned. So a quiet cluster has its copy back as soon as possible.
+//!
 //! No clock is needed: a pause is a timer's delay. The log's growth is known from the leader, which
 //! streams new values, or reports how many bytes it withholds.
 
@@ -23,6 +26,10 @@ use crate::timer::{Out, Timer};
 const SNAPSHOT_RATIO: (u64, u64) = (3, 2);
 /// Fetch at least 4 bytes of the log while it grows by 3.
 const LOG_RATIO: (u64, u64) = (4, 3);
+/// The pause that each new slot earns, and the most that is saved up. At 500 slots a second, the
+/// whole rate limit applies.
+const PAUSE_MS_PER_SLOT: u64 = 2;
+const MAX_EARNED_MS: u64 = 500;
 
 /// The rate limit of a join, until the learner has caught up with the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,12 +37,20 @@ pub(super) struct JoinRateLimit {
     withheld: Withheld,
     /// Absent unless the learner is joining. Without it, there are no pauses.
     phase: Option<Phase>,
+    /// If pauses must be earned: the milliseconds that are, and the last slot that was counted.
+    earned: Option<(u64, Slot)>,
 }
 
 impl JoinRateLimit {
+    /// Lets joins pause only as far as clients write.
+    pub(super) fn follow_load(&mut self) {
+        self.earned = Some((0, Slot::ZERO));
+    }
+
     /// The learner begins to fetch a snapshot, while the log reaches up to `known`. The rate limit
     /// applies only if it `is_joining`.
     pub(super) fn begin(&mut self, is_joining: bool, known: Slot) {
+        self.earned = self.earned.map(|_| (0, known));
         self.phase = is_joining.then(|| Phase::snapshot(known));
     }
 
@@ -64,13 +79,25 @@ impl JoinRateLimit {
         if let Some(phase) = &mut self.phase {
             phase.on_streamed(chosen.first, &chosen.values);
             phase.on_withheld(withheld_bytes, chosen.prefix);
+            if let Some((ms, counted)) = &mut self.earned
+                && chosen.prefix > *counted
+            {
+                *ms = MAX_EARNED_MS.min(*ms + PAUSE_MS_PER_SLOT * (chosen.prefix.0 - counted.0));
+                *counted = chosen.prefix;
+            }
         }
     }
 
     /// A chunk of `bytes` has come. Returns whether to wait for the timer before the next chunk is
     /// asked for.
     pub(super) fn pause_after(&mut self, bytes: u64, tuning: &Tuning, effects: &mut Out) -> bool {
-        let pause_ms = self.phase.as_mut().and_then(|phase| phase.pause_ms(bytes, tuning));
+        let Some(phase) = &mut self.phase else { return false };
+        let mut pause_ms = phase.pause_ms(bytes, tuning);
+        if let Some((earned_ms, _)) = &mut self.earned {
+            pause_ms = pause_ms.map(|ms| ms.min(*earned_ms)).filter(|ms| *ms > 0);
+            *earned_ms -= pause_ms.unwrap_or(0);
+            phase.is_paused = pause_ms.is_some();
+        }
         if let Some(pause_ms) = pause_ms {
             effects.set_timer(Timer::Pace, Delay::exactly(pause_ms));
         }
@@ -202,6 +229,20 @@ mod tests {
         assert_eq!(phase.pause_ms(1_590, &tuning), None);
         assert_eq!(phase.pause_ms(10, &tuning), Some(2));
         assert_eq!(phase.pause_ms(1_000, &tuning), Some(200));
+    }
+
+    #[test]
+    fn a_join_that_follows_the_load_pauses_only_as_long_as_writes_have_earned() {
+        let mut limit = JoinRateLimit::default();
+        limit.follow_load();
+        limit.begin(true, Slot(9));
+        let pauses = |limit: &mut JoinRateLimit| {
+            (0..9).filter(|_| limit.pause_after(1 << 20, &Tuning::default(), &mut Out::default())).count()
+        };
+        assert_eq!(pauses(&mut limit), 0);
+        limit.earned = Some((40, Slot(29)));
+        assert_eq!(pauses(&mut limit), 2);
+        assert!(!limit.is_paused());
     }
 
     #[test]

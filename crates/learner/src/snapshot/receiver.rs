@@ -128,6 +128,11 @@ impl<S: Storage> SnapshotReceiver<S> {
         self.rate_limit.is_paused()
     }
 
+    /// Lets joins pause only as far as clients write.
+    pub(crate) fn follow_load(&mut self) {
+        self.rate_limit.follow_load();
+    }
+
     /// A chunk of `bytes` of the log has arrived. Returns whether the rate limit delays the next.
     pub(crate) fn pause_after(&mut self, bytes: u64, tuning: &Tuning, effects: &mut Out) -> bool {
         self.rate_limit.pause_after(bytes, tuning, effects)

@@ -290,3 +290,14 @@ fn memory_is_bounded_and_the_window_stays_full() {
     // Colours stay with their ballots when older ones leave the picture.
     assert_eq!((dashboard.ballots[0].name.as_str(), dashboard.ballots[0].number), ("11.p2", 7));
 }
+
+#[test]
+fn a_dead_server_is_one_host() {
+    let tables = synod_protocol::cluster::tables((3, 3, 3), |node| format!("h{}:1", &node.to_string()[1..]));
+    let samples = Samples::new(Cluster::parse(&format!("name = 'x'\n{tables}"), &[]).unwrap());
+    let down = vec![AcceptorId(3).into(), ProposerId(3).into(), LearnerId(3).into()];
+    let mut fake = FakeCluster { samples, down, ..FakeCluster::new() };
+    fake.rounds(4);
+    let reason = "It could be 1, but server h3:1 doesn't answer.";
+    assert_eq!(verdict(&fake.dashboard()), (Severity::Fair, "Working. No more server may fail.", reason));
+}

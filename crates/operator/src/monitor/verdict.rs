@@ -4,6 +4,8 @@
 //! The fault tolerance comes from [`crate::status`]. Here it becomes two sentences, which name each
 //! process that reduces it.
 
+use std::collections::BTreeSet;
+
 use synod_protocol::NodeId;
 use synod_protocol::advice;
 use synod_protocol::message::Status;
@@ -12,6 +14,7 @@ use super::dashboard::{Severity, Verdict};
 use super::description::{counted, duration, join_names};
 use super::events;
 use super::samples::{PollResult, Samples};
+use crate::status::hosts::server_of;
 use crate::status::{AcceptorTolerance, ClusterStatus, assess_with_links};
 
 /// The fault tolerance of one role.
@@ -115,7 +118,15 @@ fn working(samples: &Samples, status: &ClusterStatus) -> Verdict {
     let roles = [acceptors(samples, status), learners(samples, status), proposers(samples)];
     let reduced = || roles.iter().filter(|role| role.more < role.best);
     let worst = reduced().min_by_key(|role| role.more).unwrap_or(&roles[0]);
-    let sentence = match (worst.more, worst.role) {
+    let cluster = &samples.cluster;
+    let are_servers = cluster.nodes().all(|(node, _)| server_of(cluster, node, |_| true).is_some());
+    // A server takes all its roles with it.
+    let spare = if are_servers {
+        (roles.iter().map(|role| role.more).min().unwrap_or(0), "server")
+    } else {
+        (worst.more, worst.role)
+    };
+    let sentence = match spare {
         (0, role) => format!("Working. No more {role} may fail."),
         (1, role) => format!("Working. 1 more {role} may fail."),
         (more, role) => format!("Working. {more} more {role}s may fail."),
@@ -129,9 +140,13 @@ fn working(samples: &Samples, status: &ClusterStatus) -> Verdict {
         );
     }
     let others = reduced().filter(|role| role.role != worst.role).flat_map(|role| &role.reasons);
-    let others: String = others.map(|reasons| format!(" Also, {reasons}.")).collect();
+    let mut said = BTreeSet::from_iter(&worst.reasons);
+    let others: String =
+        others.filter(|reason| said.insert(*reason)).map(|reasons| format!(" Also, {reasons}.")).collect();
     let reasons = worst.reasons.join("; ");
-    of(Severity::Fair, sentence, format!("It could be {}, but {reasons}.{others}", worst.best))
+    let best = if are_servers { roles.iter().map(|role| role.best).min().unwrap_or(0) } else { worst.best };
+    let lead_in = if best > spare.0 { format!("It could be {best}, but") } else { "But".into() };
+    of(Severity::Fair, sentence, format!("{lead_in} {reasons}.{others}"))
 }
 
 fn acceptors(samples: &Samples, status: &ClusterStatus) -> RoleTolerance {
@@ -186,7 +201,14 @@ fn proposers(samples: &Samples) -> RoleTolerance {
 fn silent(samples: &Samples, is_of_role: impl Fn(NodeId) -> bool) -> Vec<String> {
     let silent =
         samples.processes.iter().filter(|(node, process)| is_of_role(**node) && process.status().is_none());
-    silent.map(|(node, _)| node.to_string()).collect()
+    silent.map(|(node, _)| silent_server(samples, *node).unwrap_or_else(|| node.to_string())).collect()
+}
+
+/// The server of this role, if none of its roles answers.
+fn silent_server(samples: &Samples, node: NodeId) -> Option<String> {
+    server_of(&samples.cluster, node, |role| {
+        samples.processes.get(&role).is_some_and(|it| it.status().is_none())
+    })
 }
 
 /// `a3 doesn't answer`, `a3 and a4 don't answer`.

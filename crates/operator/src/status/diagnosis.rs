@@ -10,6 +10,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::Serialize;
 use synod_protocol::{AcceptorId, Cluster, HealthReport, NodeId, Site, Symptom};
 
+use super::hosts::server_of;
 use crate::placement::{SiteTolerance, combine};
 
 /// An acceptor that answers later than this is of no use: calls have this deadline by default.
@@ -93,16 +94,28 @@ impl Diagnosis {
                             "link {node}-{peer}: a round trip takes {round_trip_ms} ms, usually {usual_ms}"
                         )
                     }
-                    (Some(peer), _) => format!("link {node}-{peer}: both run, but don't reach each other"),
+                    (Some(peer), _) => match [node, peer].map(|end| server_of(cluster, end, |_| true)) {
+                        [Some(one), Some(other)] if one != other => format!(
+                            "{} and {} both run, but don't reach each other",
+                            (&one).min(&other),
+                            (&one).max(&other)
+                        ),
+                        _ => format!("link {node}-{peer}: both run, but don't reach each other"),
+                    },
                 };
                 slow.push(finding(symptom.kind(), node, symptom.peer(), text));
             }
         }
         slow.extend(silent.iter().map(|&node| {
-            let part =
-                if matches!(node, NodeId::Proposer(_)) { "its process" } else { "its disk or its process" };
+            let server = server_of(cluster, node, |role| silent.contains(&role));
+            let part = if server.is_some() || matches!(node, NodeId::Proposer(_)) {
+                "its process"
+            } else {
+                "its disk or its process"
+            };
+            let name = server.unwrap_or_else(|| node.to_string());
             let text = format!(
-                "{node} doesn't answer in time: {part} is slow or hangs, or it is cut off; see its log"
+                "{name} doesn't answer in time: {part} is slow or hangs, or it is cut off; see its log"
             );
             finding("silent", node, None, text)
         }));
@@ -135,7 +148,9 @@ impl Display for Diagnosis {
         self.sites.iter().try_for_each(|sites| writeln!(f, "sites      {sites}"))?;
         // The links between two sites fail together, so they share a line.
         let mut lines: Vec<(&Finding, Vec<String>)> = Vec::new();
-        for it in &self.slow {
+        // So do the roles of a server.
+        let mut said = BTreeSet::new();
+        for it in self.slow.iter().filter(|it| said.insert(&it.text)) {
             let is_alike = |first: &Finding| first.kind == it.kind && first.between == it.between;
             match lines
                 .iter_mut()

@@ -1,5 +1,7 @@
 //! The status of a cluster, as text.
 
+use std::collections::BTreeMap;
+
 use synod_protocol::advice;
 use synod_protocol::message::SizeQuota;
 
@@ -41,6 +43,7 @@ impl ClusterStatus {
         if let Some(next_roster) = self.heir {
             writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
         }
+        self.servers(f)?;
         writeln!(f, "acceptors  {}", advice::fitted(&self.acceptors.verdict(), &self.name))?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
         writeln!(f, "may lose   {}", self.spare_disks())?;
@@ -49,6 +52,23 @@ impl ClusterStatus {
         }
         write!(f, "{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
+    }
+
+    /// A line about the addresses that several roles share, if there are any.
+    fn servers(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut servers: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
+        self.processes.iter().for_each(|role| servers.entry(&role.address).or_default().push(role.up));
+        servers.retain(|_, roles| roles.len() > 1);
+        let silent =
+            Vec::from_iter(servers.iter().filter(|(_, up)| !up.contains(&true)).map(|(address, _)| *address));
+        let count = servers.len();
+        match silent.len() {
+            _ if count == 0 => Ok(()),
+            0 => writeln!(f, "servers    {count} of {count} answer"),
+            down => {
+                writeln!(f, "servers    {} of {count} answer, but not {}", count - down, silent.join(", "))
+            }
+        }
     }
 
     fn rows(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

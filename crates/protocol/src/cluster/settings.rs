@@ -22,6 +22,10 @@ pub struct Settings {
     /// 0 if `history_bytes` is given. It has no key of its own.
     #[serde(skip)]
     pub history_s: u64,
+    /// Whether `join_bytes_per_s` is given, and so holds in a quiet cluster too.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_join_rate: bool,
     /// The keys `site` and `priority` in the tables of the members.
     #[serde(skip)]
     pub placement: Placement,
@@ -36,6 +40,7 @@ impl Default for Settings {
         Settings {
             initial_cluster_version: ClusterVersion::NEWEST,
             history_s: 600,
+            has_join_rate: false,
             placement: Placement::default(),
             clamped_tuning: Vec::new(),
         }
@@ -54,7 +59,10 @@ impl Settings {
         let placement = file.placement()?;
         let File { mut settings, mut tuning, limits, .. } = file;
         settings.placement = placement;
-        if tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == "history_bytes") {
+        let is_given =
+            |name: &str| tuning.keys().chain(overrides.iter().map(|it| &it.key)).any(|key| key == name);
+        settings.has_join_rate = is_given("join_bytes_per_s");
+        if is_given("history_bytes") {
             settings.history_s = 0;
         }
         overrides.iter().try_for_each(|setting| apply_override(&mut tuning, setting))?;

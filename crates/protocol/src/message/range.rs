@@ -115,6 +115,23 @@ impl RangeQuery {
         self.limit == 1
     }
 
+    /// This query for all keys of its range, each with the length of its value in the value's place:
+    /// four bytes, little-endian. Releases before 0.1.3 leave those values empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_sizes(self) -> RangeQuery {
+        RangeQuery { want: QueryKind::Keys, limit: RangeQuery::LIMIT_FOR_SIZES, ..self }
+    }
+
+    /// Whether this query is [`RangeQuery::with_sizes`].
+    #[doc(hidden)]
+    pub fn wants_sizes(&self) -> bool {
+        self.want == QueryKind::Keys && self.limit == RangeQuery::LIMIT_FOR_SIZES
+    }
+
+    /// It is far from any limit that a list begins with.
+    const LIMIT_FOR_SIZES: u64 = 0xd51e_5000_0000_0000;
+
     /// Gateway discovery: announces the sender's `card`, its description of itself, and asks for
     /// the cards of all connected gateways. They come as the keys of a [`RangePage`]. The card of
     /// the gateway that left last is prefixed with a zero byte, which no valid card begins with.

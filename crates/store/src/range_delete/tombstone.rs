@@ -121,6 +121,10 @@ impl<T: Snapshot> Snapshot for FilteredSnapshot<T> {
         stopped_at.or(last)
     }
 
+    fn without_values(self) -> Self {
+        FilteredSnapshot { inner: self.inner.without_values(), ..self }
+    }
+
     fn count(&self, keys: KeyRange<&[u8]>) -> Option<u64> {
         self.inner.count(keys).filter(|_| hides_none(&self.tombstones, keys))
     }

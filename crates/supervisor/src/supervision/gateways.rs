@@ -12,7 +12,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use super::supervisor::{ClusterState, Supervisor};
+use super::readiness::is_serving;
+use super::supervisor::Supervisor;
 use crate::local_cluster::{GATEWAY_PROGRAM, LocalCluster};
 
 /// Delay before a gateway that has exited is restarted.
@@ -47,7 +48,7 @@ pub async fn start_gateways(
         let child = child.with_context(|| format!("cannot let etcd's clients in at {address}"))?;
         running.spawn(gateway.keep_running(child));
     }
-    supervisor.wait_for(ClusterState::leader).await;
+    supervisor.wait_for(|state| is_serving(state).then_some(())).await;
     // Programs that start an etcd wait for the beginning of this line.
     println!("ready to serve client requests: etcdctl --endpoints {} put hello world", addresses.join(","));
     Ok(running)

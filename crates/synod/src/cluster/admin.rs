@@ -206,27 +206,24 @@ impl Admin {
         }
         match self.step {
             Step::Form => {
-                // Every step reports every acceptor's state, also if it hasn't changed.
-                let mut printed = std::collections::BTreeSet::new();
-                let report = |acceptor, line: &str| {
-                    if printed.insert((acceptor, line.to_string())) {
-                        eprintln!("{acceptor}: {line}");
-                    }
-                };
+                let mut states = std::collections::BTreeMap::new();
+                let report = |acceptor, line: &str| drop(states.insert(acceptor, line.to_string()));
                 let formed = bootstrap::form_with(
                     &invocation.cluster,
                     &invocation.settings,
                     bootstrap::STARTUP_TIMEOUT,
                     report,
                 )
-                .await?;
+                .await;
+                let formed =
+                    formed.inspect_err(|_| states.iter().for_each(|(id, line)| eprintln!("{id}: {line}")))?;
+                let how = if formed.already { "already formed" } else { "formed" };
+                eprintln!("{how}: cluster {}", formed.cluster);
                 report_spare_disks(&invocation.cluster, formed.already).await;
                 sites::report_tolerance(
                     &invocation.cluster,
                     &sites::known_placement(invocation, &invocation.cluster).await,
                 );
-                let how = if formed.already { "already formed" } else { "formed" };
-                eprintln!("{how}: cluster {}", formed.cluster);
                 Ok(Exit::Ok)
             }
             Step::Members { toml: true } => {
@@ -327,7 +324,7 @@ async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
         true => status::status(cluster).await.spare_disks(),
         false => SpareDisks::new(&cluster.quorums, acceptors, acceptors, learners).describe(learners),
     };
-    eprintln!("may lose {spare}");
+    eprintln!("it survives the loss of {spare}");
 }
 
 fn size(text: &str) -> Result<u64, String> {

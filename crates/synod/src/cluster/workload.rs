@@ -13,7 +13,8 @@ use crate::invocation::Invocation;
 use crate::output::Format;
 
 const ENDS: &str = "\
-Ctrl-C ends it early; a second one at once. Exits with 1 if an answer was wrong, with 3 if no call was answered.";
+Ctrl-C ends it early; a second one at once. Exits with 1 if an answer was wrong, with 3 if no call was answered, or a key couldn't \
+be read back.";
 
 /// Generate load, measure throughput and latency, and check every reply.
 ///
@@ -36,15 +37,15 @@ pub(crate) struct Workload {
     /// Stop earlier, after this many answered calls
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     calls: Option<u64>,
-    /// Percent of puts
-    #[arg(long, default_value_t = 50)]
-    put: u8,
-    /// Percent of gets
-    #[arg(long, default_value_t = 40)]
-    get: u8,
-    /// Percent of deletes; the three must add up to 100
-    #[arg(long, default_value_t = 10)]
-    delete: u8,
+    /// Percent of puts. Shares that you name and that make 100 are the whole mix [default: 50]
+    #[arg(long)]
+    put: Option<u8>,
+    /// Percent of gets [default: 40]
+    #[arg(long)]
+    get: Option<u8>,
+    /// Percent of deletes [default: 10]
+    #[arg(long)]
+    delete: Option<u8>,
     /// Keys in all; each client has at least one
     #[arg(long, default_value_t = 1_000)]
     keys: u32,
@@ -74,19 +75,36 @@ struct Summary {
 }
 
 impl Workload {
+    /// The shares of the calls, if the flags fit together and the cluster's `limit` of a value.
+    fn mix(&self, limit: u64) -> anyhow::Result<Mix> {
+        let Workload { put, get, delete, value_bytes, .. } = *self;
+        ensure!(
+            u64::from(value_bytes) <= limit,
+            "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done"
+        );
+        let sum = |shares: [u8; 3]| shares.map(u32::from).iter().sum::<u32>();
+        let named = [put, get, delete].map(Option::unwrap_or_default);
+        let usual = [put.unwrap_or(50), get.unwrap_or(40), delete.unwrap_or(10)];
+        let [put, get, _] = [named, usual].into_iter().find(|shares| sum(*shares) == 100).with_context(|| {
+            format!("the shares that you name with --put, --get and --delete add up to {}, not to 100; nothing was done", sum(named))
+        })?;
+        Ok(Mix { put, get })
+    }
+
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let sum = u32::from(self.put) + u32::from(self.get) + u32::from(self.delete);
-        let value_limit = invocation.cluster.limits.value_bytes;
-        if let Err(error) = check(sum, self.value_bytes, value_limit) {
-            fail("synod", error.as_ref());
-            return Ok(Exit::Usage);
-        }
+        let mix = match self.mix(invocation.cluster.limits.value_bytes) {
+            Ok(mix) => mix,
+            Err(error) => {
+                fail("synod", error.as_ref());
+                return Ok(Exit::Usage);
+            }
+        };
         let config = Config {
             clients: self.clients as usize,
             sessions: self.sessions as usize,
             duration: Duration::from_secs(self.seconds),
             calls: self.calls,
-            mix: Mix { put: self.put, get: self.get },
+            mix,
             keys: self.keys as usize,
             value_bytes: self.value_bytes as usize,
             seed: self.seed,
@@ -141,21 +159,16 @@ async fn run(
     Summary { report, verification, keys_left, prefix }
 }
 
-fn check(sum: u32, value_bytes: u32, limit: u64) -> anyhow::Result<()> {
-    ensure!(sum == 100, "--put, --get and --delete add up to {sum}, not to 100; nothing was done");
-    ensure!(
-        u64::from(value_bytes) <= limit,
-        "--value-bytes {value_bytes} is more than this cluster's limit of {limit}; nothing was done"
-    );
-    Ok(())
-}
-
 impl Summary {
+    fn unreadable(&self) -> u64 {
+        self.verification.as_ref().map_or(0, |found| found.unreadable)
+    }
+
     fn exit(&self) -> Exit {
         let wrong = self.verification.as_ref().is_some_and(|found| !found.violations.is_empty());
         if wrong || self.report.violations > 0 {
             Exit::Failed
-        } else if self.report.ok == 0 {
+        } else if self.report.ok == 0 || self.unreadable() > 0 {
             Exit::NoQuorum
         } else {
             Exit::Ok
@@ -184,4 +197,10 @@ fn print(summary: &Summary) {
         println!("left behind  {} keys; their names begin with {}/", summary.keys_left, summary.prefix);
     }
     println!("wrong answers  {wrong}");
+    if summary.unreadable() > 0 {
+        println!(
+            "NOT CHECKED  {} keys, which couldn't be read back: see `synod status`",
+            summary.unreadable()
+        );
+    }
 }

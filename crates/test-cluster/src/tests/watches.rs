@@ -152,3 +152,16 @@ async fn a_watch_resumes_after_each_single_change() -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_syncs_within_a_short_deadline_while_the_clock_stands_still() -> Result<(), Error> {
+    let cluster = crate::VirtualCluster::new().await;
+    let keys = cluster.client().with_deadline(Duration::from_millis(500)).namespace("flags/");
+    let cache = keys.cache().await?;
+    for value in ["on", "off"] {
+        keys.put("dark", value).await?;
+        cache.sync().await?;
+        assert_eq!(cache.get("dark")?.unwrap(), value);
+    }
+    Ok(())
+}

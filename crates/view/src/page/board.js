@@ -83,7 +83,7 @@ function Head({ lane, tight, at, hot, act }) {
   return html`<div class=${`head${hot ? " hot" : ""}${tight ? " tight" : ""}`} style=${`top:${at - 21}px${open ? ";z-index:3" : ""}`}>
     <span class="id">${lane.id}</span><span class="says" title=${lane.says.replaceAll("**", "")}>${rich(tight ? says.at(-1) : lane.says)}</span>
     ${act && html`<span class="tools">
-      ${power && !tight && html`<button title=${`${power.text} ${lane.id}`} aria-label=${`${power.text} ${lane.id}`} onClick=${() => act(power.move)}>${POWER}</button>`}
+      ${power && html`<button title=${`${power.text} ${lane.id}`} aria-label=${`${power.text} ${lane.id}`} onClick=${() => act(power.move)}>${POWER}</button>`}
       <button ref=${opener} title=${`More for ${lane.id}`} aria-label=${`More for ${lane.id}`} aria-haspopup="menu" aria-expanded=${open} onClick=${() => setOpen(!open)}>${MORE}</button>
     </span>`}
     ${open && html`<div class="menu" role="menu" ref=${menu} onKeyDown=${step}>

@@ -39,6 +39,7 @@ export function Live({ height, record }) {
           ${scene.allowed_s > 0 ? `Kill and restart: for ${Math.ceil(scene.allowed_s / 60)} min` : "Looking only. Switch on to kill."}</label>`}</p></div>
       <div class="figures">
         <button class="small" id="minute" disabled=${asks} onClick=${() => (setAsks(true), record())}>${asks ? "Asking all processes …" : "Step through this minute"}</button>
+        <span class="cluster" title=${scene.name}><b>${scene.name}</b>cluster</span>
         <span><b>${work.per_s === null ? "–" : grouped(work.per_s)}</b>${work.unit}</span>
         ${work.half_within_us !== null && html`<span><b>${ms(work.half_within_us)}</b>p50 until chosen</span><span><b>${ms(work.most_within_us)}</b>p99</span>`}
         <span><b>${leader ? leader.id : "nobody"}</b>${leader ? `leads, at ${leader.ballot}` : "leads"}</span>

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use synod_engine::{DiskSnapshot, DiskStorage, EngineError, Options, open};
 use synod_protocol::cluster::Limits;
-use synod_protocol::command::{Record, SessionId};
+use synod_protocol::command::{KeyMetadata, Record, SessionId};
 use synod_protocol::message::WatchEvent;
 use synod_protocol::txn::StepResult;
 use synod_protocol::{Revision, Slot, Value};
@@ -79,6 +79,16 @@ fn assert_equal(disk: &StateMachine<DiskStorage>, memory: &StateMachine<MemorySt
         ControlFlow::Continue(())
     });
     assert!(chunks(&disk.snapshot(), 300) == chunks(&memory.snapshot(), 300), "snapshots differ");
+    assert_eq!(sizes(disk.storage().snapshot()), sizes(memory.storage().snapshot()), "the key index differs");
+}
+
+fn sizes(keys: impl Snapshot) -> Vec<(Vec<u8>, KeyMetadata, usize)> {
+    let mut all = Vec::new();
+    keys.without_values().scan(Bound::Unbounded, |key, record| {
+        all.push((key.to_vec(), record.stamp, record.value.len()));
+        ControlFlow::Continue(())
+    });
+    all
 }
 
 /// What changes, and what transactions read.

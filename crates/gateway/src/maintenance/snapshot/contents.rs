@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use synod_client::rights::{Rights, Secret};
 use synod_client::{CallError, Consistency, LeaseInfo, List};
@@ -65,7 +65,7 @@ impl Contents {
                 etcd_revision(revision)
             );
         }
-        let compacted = revision_key(etcd_revision(revision), 0);
+        let compacted = Bytes::copy_from_slice(&revision_key(etcd_revision(revision), 0));
         let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
         let buckets = vec![
             ("alarm", Vec::new()),
@@ -91,12 +91,11 @@ impl Contents {
 }
 
 /// etcd's backend key for a change: its revision, and its index within that revision.
-pub(super) fn revision_key(revision: i64, number: i64) -> Bytes {
-    let mut name = Vec::with_capacity(17);
-    name.put_i64(revision);
-    name.put_u8(b'_');
-    name.put_i64(number);
-    name.into()
+pub(super) fn revision_key(revision: i64, number: i64) -> [u8; 17] {
+    let mut name = [b'_'; 17];
+    name[..8].copy_from_slice(&revision.to_be_bytes());
+    name[9..].copy_from_slice(&number.to_be_bytes());
+    name
 }
 
 fn lease_entry(granted: &LeaseInfo) -> Entry {
