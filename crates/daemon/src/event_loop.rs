@@ -312,9 +312,6 @@ where
                         self.process.network.on_introduction(connection, introduction);
                         self.examiner.on_introduction(now, introduction);
                     }
-                    if other.evidence().is_proven {
-                        self.process.network.on_proven(connection);
-                    }
                     self.transport.on_greeted(connection, from, greeting, other)
                 }
                 Input::Pong(connection) => HostEvent::Answered { connection },

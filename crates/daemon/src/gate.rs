@@ -26,8 +26,6 @@ pub struct Caller {
 pub enum Access {
     /// All that its role or an operator may do.
     Full,
-    /// The same for a role that has proven its id, and so may be out of a callback's reach.
-    Proven,
     /// What a client may do that hasn't logged in.
     Anonymous,
     /// Only this reply. The text is for the log.

@@ -81,6 +81,8 @@ pub struct Import {
     was_exact: bool,
     /// Whether Synod is the copy of another etcd.
     has_other_source: bool,
+    /// Whether clients may have taken over the leases of an earlier import.
+    has_unknown_leases: bool,
     /// Whether it has stopped with all of etcd's changes, and as one store with it.
     is_complete: bool,
 }
@@ -174,6 +176,7 @@ impl Import {
             keys,
             can_administer: lack.is_none(),
             leases,
+            has_unknown_leases: resumes && !matches!(phase, Phase::Load),
             phase,
             baseline,
             has_other_source,
@@ -188,6 +191,7 @@ impl Import {
     pub fn discard_synod_writes(&mut self) {
         self.baseline.waive();
         self.has_other_source = false;
+        self.has_unknown_leases = false;
     }
 
     /// Whether [`Import::run_until`] has ended with a complete copy.
@@ -308,6 +312,10 @@ impl Import {
             "Synod is the copy of another etcd than this one, or of a later state; nothing was changed: check the address. To give up all \
              of Synod's keys for this etcd's, add --discard-synod-writes"
         );
+        if self.has_unknown_leases {
+            survey::check_leases(&self.client, &self.source, &self.keys).await?;
+            self.has_unknown_leases = false;
+        }
         let Import { client, source, keys, leases, phase, baseline, .. } = self;
         match phase {
             Phase::Load => {

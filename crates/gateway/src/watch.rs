@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use synod_client::{CallError, Consistency, Failure, KeyRange, Revision};
 use synod_link::host;
 use synod_protocol::metamorphic::Cap;
@@ -33,7 +33,7 @@ use crate::api::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcdserverpb::watch_request::RequestUnion;
 use crate::api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use response_queue::{Charge, ResponseSender, response_queue};
-use watcher::{Watcher, WatcherCommand, cancel_reason};
+use watcher::{Watcher, WatcherCommand, as_go_prints, cancel_reason};
 
 use crate::context::CallContext;
 use crate::convert::{etcd_revision, key_range};
@@ -109,6 +109,27 @@ pub(crate) fn watch(
         }
     });
     responses
+}
+
+/// Serves a stream whose token isn't valid. As in etcd, each watch is cancelled: after an error of
+/// the stream, Node's client would connect again for ever, without a word.
+pub(crate) fn refuse_all(
+    ctx: &CallContext,
+    requests: Requests<WatchRequest>,
+) -> impl Stream<Item = Result<Vec<WatchResponse>, Status>> + use<> {
+    let refusal = WatchResponse {
+        header: ctx.header(Revision::ZERO),
+        watch_id: NO_WATCH_ID,
+        created: true,
+        canceled: true,
+        cancel_reason: as_go_prints(&EtcdError::BadToken.into()),
+        ..WatchResponse::default()
+    };
+    requests.map_ok(move |request| {
+        Vec::from_iter(
+            matches!(request.request_union, Some(RequestUnion::CreateRequest(_))).then(|| refusal.clone()),
+        )
+    })
 }
 
 fn watched_keys(create: &WatchCreateRequest) -> KeyRange {

@@ -28,7 +28,7 @@ const INTERVAL_ELECTION_TIMEOUTS: u64 = 40;
 /// A checkpoint has all leases, leased keys and sessions, changed or not. Each this many of them
 /// delay a timed checkpoint by one more interval, which bounds the cost per second.
 const ITEMS_PER_INTERVAL: u64 = 20_000;
-/// How much faster than other checkpoints that of a peer's snapshot may be written.
+/// How much faster a checkpoint may be written if it is hurried.
 const HURRY_FACTOR: u64 = 64;
 
 /// A checkpoint that must be made durable.
@@ -176,8 +176,9 @@ impl Checkpoints {
     pub(crate) fn on_acceptor_free_bytes(&mut self, chosen: &Chosen) {
         self.acceptor_free_bytes = chosen.room_bytes;
         self.acceptors_are_full = chosen.acceptors_are_full();
-        if chosen.requests_checkpoint() && self.stage == Stage::Idle && self.since_bytes > 0 {
-            self.is_requested = true;
+        let is_writing = self.stage == Stage::Writing;
+        if chosen.requests_checkpoint() && (is_writing || self.stage == Stage::Idle && self.since_bytes > 0) {
+            self.is_requested |= !is_writing;
             self.requested_above.get_or_insert(self.released);
         }
     }
@@ -287,9 +288,10 @@ impl Checkpoints {
     /// Bytes in a second at which the checkpoint under way should be written. Once the next
     /// checkpoint is due, the rate rises with the log that has come since: by a quarter for each
     /// quarter of an interval. So the log that acceptors must keep grows only with the square root
-    /// of the state's size. A peer's snapshot is hurried: until it is saved, a copy is missing.
+    /// of the state's size. A peer's snapshot is hurried, since a copy is missing until it is
+    /// saved; and so is a checkpoint for which the leader waits.
     pub(crate) fn bytes_per_s(&self, tuning: &Tuning) -> u64 {
-        if self.is_unsaved {
+        if self.is_unsaved || self.requested_above.is_some() {
             return tuning.checkpoint_bytes_per_s.saturating_mul(HURRY_FACTOR);
         }
         let quarters = self.since_bytes / (self.interval_bytes(tuning) / 4).max(1);

@@ -428,7 +428,7 @@ impl<S: Storage> Role for Learner<S> {
         if let (ToLearner::QuorumReadReply { news: Some(news), .. }, NodeId::Acceptor(_)) = (&message, from) {
             self.on_rosters(news, effects);
         }
-        self.snapshot_receiver.redirect_client(from, &message, effects);
+        self.snapshot_receiver.redirect_client(from, &message, self.replication.is_recovering(), effects);
         let state = &self.state;
         match (message, from) {
             (ToLearner::Chosen(chosen), NodeId::Proposer(from)) => self.on_chosen(from, chosen, effects)?,

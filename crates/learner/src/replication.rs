@@ -169,6 +169,12 @@ impl Replication {
         self.lag.handicap()
     }
 
+    /// Whether it is still far behind after its start.
+    #[inline]
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.lag.is_recovering()
+    }
+
     /// Runs the bypass, `elapsed_ms` after the last time, if it `is_wanted`.
     pub(crate) fn bypass<S: Storage>(
         &mut self,

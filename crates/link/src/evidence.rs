@@ -18,8 +18,6 @@ pub struct Evidence {
     pub key: Option<MemberKey>,
     /// The members whose hosts its external certificate names, if it had to name any.
     pub named: Vec<NodeId>,
-    /// Whether the server has found that its key proves its id.
-    pub is_proven: bool,
     pub(crate) socket: Weak<WriteHalf>,
 }
 

@@ -288,12 +288,6 @@ impl PendingLink {
         &self.evidence
     }
 
-    /// Sets [`Evidence::is_proven`].
-    #[doc(hidden)]
-    pub fn set_proven(&mut self) {
-        self.evidence.is_proven = true;
-    }
-
     /// Leaves the caller only the rights of a client that hasn't logged in.
     #[doc(hidden)]
     pub fn set_anonymous(&mut self) {
@@ -340,13 +334,7 @@ impl PendingLink {
 
     fn new((incoming, outgoing): (Reader, Outgoing)) -> PendingLink {
         PendingLink {
-            evidence: Evidence {
-                dialed: None,
-                key: None,
-                named: Vec::new(),
-                is_proven: false,
-                socket: outgoing.socket(),
-            },
+            evidence: Evidence { dialed: None, key: None, named: Vec::new(), socket: outgoing.socket() },
             reader: FrameReader::new(incoming),
             outbox: Outbox::new(outgoing),
             user: None,

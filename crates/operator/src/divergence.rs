@@ -245,6 +245,9 @@ impl Display for Divergence {
                 .try_for_each(|(peer, slot)| write!(f, "; differs from {peer} at slot {slot} or before"))?;
             writeln!(f, "{}", if status.in_doubt { "; serves no client" } else { "" })?;
         }
+        if self.learners.values().all(Result::is_err) {
+            return Ok(());
+        }
         if !self.is_suspected() {
             return writeln!(f, "no learner that answers suspects divergence");
         }

@@ -94,8 +94,6 @@ pub struct Network {
     dials: BTreeMap<NodeId, Dial>,
     handshakes: Handshakes,
     callbacks: Callbacks,
-    /// The latest inbound connection whose caller has proven its id to the host.
-    proven: Option<ConnectionId>,
     version: KnownVersion,
     /// The placement in the cluster file, and the operators' edits of it.
     placement: (Placement, PlacementEdits),
@@ -136,7 +134,6 @@ impl Network {
             dials: BTreeMap::new(),
             handshakes: Handshakes::new(seed),
             callbacks: Callbacks::default(),
-            proven: None,
             version: KnownVersion::default(),
             placement: Default::default(),
             random: Random::new(seed as u64),

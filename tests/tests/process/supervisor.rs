@@ -268,6 +268,12 @@ async fn up_tells_of_lost_directories_and_forms_no_cluster_over_a_learners_data(
             daemons.wait_for(word, async |_| supervisor.printed().contains(word).then_some(())).await;
         }
         assert_eq!(supervisor.printed().contains("ready: "), words.contains(&"ready: "));
+        if lost.is_empty() {
+            daemons.client().put("kept", "").await.unwrap();
+        }
+        let form =
+            command("synod").arg("--cluster").arg(&daemons.file).args(["admin", "form"]).output().unwrap();
+        assert_eq!(form.status.success(), lost.is_empty(), "{form:?}");
         supervisor.signal(Signal::TERM);
         tokio::task::block_in_place(|| supervisor.child.wait().unwrap());
     }

@@ -152,7 +152,8 @@ fn an_import_keeps_every_revision_through_restarts_cuts_and_a_compaction() {
                 if !serves(&site).await {
                     site.old.compact(revision(&site.old).await).await.unwrap();
                 }
-                import = site.import("", true);
+                // A lease may have ended at etcd meanwhile.
+                import = site.import_with("", true, Import::discard_synod_writes);
             }
         }
         let copied = revision(&site.new).await;

@@ -168,7 +168,6 @@ impl Reception {
                             .await
                         {
                             Access::Full => {}
-                            Access::Proven => caller.set_proven(),
                             Access::Anonymous => caller.set_anonymous(),
                             Access::Refused(refusal, why) => {
                                 role.chore(Chore::Refused(format!("{} at {from}: {why}", hello.from)));

@@ -26,11 +26,14 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 /// after its first change, and votes would queue behind the whole history. A file that is removed
 /// earlier never reaches the disk.
 const MAX_REUSE_AGE_S: u64 = 15;
-/// More bytes than this per second are a burst, which is left to the kernel's writeback. Syncing
-/// it would take the disk from the votes while they need it most.
+/// More bytes than this per second are a burst, which isn't synced at once. That would take the
+/// disk from the votes while they need it most.
 const BURST_BYTES: u64 = 8 << 20;
-/// Seconds after which the kernel has written a burst back, so that syncing it costs little.
-const WRITEBACK_S: u64 = 60;
+/// Seconds after which a burst is synced, a segment at a time. Later the kernel would write it all
+/// at once, and no vote would be synced for seconds.
+const BURST_DELAY_S: u64 = 8;
+/// The size on disk at which a burst's segment is closed, since votes wait for its whole sync.
+const BURST_FILE_BYTES: u64 = 16 << 20;
 /// The number of expired segments that one write removes. Removing takes time, in which pages wait.
 const MAX_REMOVALS: usize = 4;
 
@@ -78,6 +81,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
             let last = lock(&self.file_set).files.back().copied();
+            let last = last.filter(|last| !last.is_burst || last.bytes < BURST_FILE_BYTES);
             let mut file =
                 last.filter(|last| last.is_open && last.page_bytes < file_bytes).unwrap_or_else(|| {
                     (*next, *packer) = (*next + 1, Packer::default());
@@ -139,7 +143,10 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// each write. Otherwise the next checkpoint, or the kernel, writes everything at once, and the
     /// votes on the same disk queue behind it.
     pub fn write_back(&self, now_s: u64) -> Result<()> {
-        self.sync_segments(now_s, |file| !file.is_burst && file.synced_bytes + WRITE_BYTES / 2 <= file.bytes)
+        let is_delayed = |file: &Segment| file.is_burst && now_s < file.written_s + BURST_DELAY_S;
+        self.sync_segments(now_s, |file| {
+            !is_delayed(file) && file.synced_bytes + WRITE_BYTES / 2 <= file.bytes
+        })
     }
 
     fn sync_segments(&self, now_s: u64, is_due: impl Fn(&Segment) -> bool) -> Result<()> {
@@ -150,7 +157,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
             }
             let may_skip = self.min_age_s > 0 && file_set.retention.lowest().is_none();
             let is_skipped =
-                |file: &Segment| may_skip && file.is_burst && now_s < file.written_s + WRITEBACK_S;
+                |file: &Segment| may_skip && file.is_burst && now_s < file.written_s + BURST_DELAY_S;
             file_set.files.iter().filter(|file| is_due(file) && !is_skipped(file)).copied().collect()
         };
         let mut disk = self.disk.clone();

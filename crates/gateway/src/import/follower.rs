@@ -376,7 +376,21 @@ impl Follower {
         // An earlier attempt at these steps may have taken effect.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
-            let FollowStep::Change(actions) = &planned.step else { continue };
+            let actions = match &planned.step {
+                FollowStep::Change(actions) => actions,
+                FollowStep::End { lease, unless_renewed_since: Some(_) }
+                    if self.leases.is_held(*lease).await =>
+                {
+                    continue;
+                }
+                FollowStep::End { lease, .. } => {
+                    let mut attached = self.client.list(KeyRange::all()).attached_to(*lease);
+                    while let Some(found) = attached.next().await? {
+                        deleted.push(found.key);
+                    }
+                    continue;
+                }
+            };
             for action in actions {
                 match action {
                     Action::Put { key, value, .. } => drop(puts.insert((key, value))),

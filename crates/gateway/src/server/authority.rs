@@ -55,11 +55,24 @@ pub(crate) struct AuthorityFilter<R> {
     frames: usize,
     /// Set once the client has acknowledged the server's HTTP/2 settings.
     is_established: Arc<AtomicBool>,
+    was_heard: Arc<AtomicBool>,
 }
 
 impl<R> AuthorityFilter<R> {
     pub(crate) fn new(reader: R, is_established: Arc<AtomicBool>) -> AuthorityFilter<R> {
-        AuthorityFilter { reader, bytes: BytesMut::new(), scanned: None, frames: 0, is_established }
+        AuthorityFilter {
+            reader,
+            bytes: BytesMut::new(),
+            scanned: None,
+            frames: 0,
+            is_established,
+            was_heard: Arc::default(),
+        }
+    }
+
+    /// A flag that is set whenever bytes arrive.
+    pub(crate) fn was_heard(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.was_heard)
     }
 
     /// Scans the frames that have arrived, and repairs their headers.
@@ -126,6 +139,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for AuthorityFilter<R> {
                 return Poll::Ready(Ok(()));
             }
             filter.frames = frames;
+            filter.was_heard.store(true, Ordering::Relaxed);
             filter.scan();
         }
     }

@@ -1,6 +1,7 @@
 //! The gateway's HTTP/2 server with nothing behind it, for the floor of the benchmark.
 
 use std::error::Error;
+use std::sync::atomic::AtomicBool;
 
 use hyper::{Request, Response};
 use synod_protocol::tuning::Tuning;
@@ -24,9 +25,17 @@ pub async fn serve_bare<F: Future<Output = Response<Body>> + Send + 'static>(
     let limiter = Limiters::new(&tuning).of(Caller::Address(socket.peer_addr()?.ip()));
     let (_never_stops, stopping) = watch::channel(());
     let (reader, writer) = socket.into_split();
+    let was_heard = AtomicBool::new(false);
     let served = write_batched(writer, |buffer| {
         let stream = tokio::io::join(reader, buffer);
-        http2::serve(stream, &limiter, tuning.held_bytes, &rules, stopping, move |request, _| handle(request))
+        http2::serve(
+            stream,
+            &limiter,
+            tuning.held_bytes,
+            (&rules, &was_heard),
+            stopping,
+            move |request, _| handle(request),
+        )
     });
     Ok(served.await??)
 }

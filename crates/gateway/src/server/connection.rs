@@ -20,6 +20,7 @@ use tonic::body::Body;
 
 use crate::authentication::identity::claimed_user;
 use crate::context::CallContext;
+use crate::error::EtcdError;
 use crate::grpc::Paced;
 use crate::metrics::{Exporter, RpcRecorder};
 use crate::origin::{Origin, Peer};
@@ -33,7 +34,7 @@ use crate::server::inbox::Inbox;
 use crate::server::json;
 use crate::server::origin;
 use crate::server::port::Socket;
-use crate::server::router;
+use crate::server::router::{self, RefusedToken};
 use crate::server::rules::{PortPlan, SubjectCounts};
 use crate::server::write_buffer::{WriteBuffer, write_batched};
 
@@ -134,6 +135,7 @@ impl Connection {
             is_http2 = reader.is_http2() => is_http2?,
             _changed = stopping.changed() => return Ok(()),
         };
+        let was_heard = reader.was_heard();
         let stream = tokio::io::join(reader, writer);
         if is_http2 {
             let held_bytes = self.anonymous.membership.cluster().tuning.held_bytes;
@@ -142,7 +144,7 @@ impl Connection {
                 stream,
                 &self.anonymous.limiter,
                 held_bytes,
-                &self.port.rules,
+                (&self.port.rules, &was_heard),
                 stopping,
                 handle,
             )
@@ -223,6 +225,10 @@ impl Connection {
         {
             return response;
         }
+        // HAProxy's plain `option httpchk` asks so.
+        if request.method() == Method::OPTIONS {
+            return text_response(StatusCode::OK, "text/plain", String::new());
+        }
         let is_served =
             if is_grpc { rules.serves_grpc && (rules.serves_json || !is_web) } else { rules.serves_json };
         if config.only_health || !is_served {
@@ -237,10 +243,16 @@ impl Connection {
             Err(response) => return *response,
         };
         let method = json_method.unwrap_or(request.uri().path().trim_start_matches('/'));
+        let is_watch = method == "etcdserverpb.Watch/Watch";
         let recorder = RpcRecorder::start(method, request.headers());
         let origin = Origin::new(&self.peer, recorder.method());
         let ctx = match self.pool.context_for(&mut request, identity, &self.anonymous).await {
             Ok(ctx) => ctx,
+            Err(error @ EtcdError::BadToken) if is_watch => {
+                origin.log_denial(&claimed_user(identity, request.headers()), &error.into());
+                request.extensions_mut().insert(RefusedToken);
+                Arc::clone(&self.anonymous)
+            }
             Err(error) => {
                 let status = Status::from(error);
                 origin.log_denial(&claimed_user(identity, request.headers()), &status);

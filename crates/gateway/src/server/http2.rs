@@ -7,6 +7,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -76,12 +77,12 @@ pub(super) async fn serve<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limiter: &Arc<CallerLimiter>,
     held_bytes: u64,
-    rules: &PortRules,
+    (rules, was_heard): (&PortRules, &AtomicBool),
     mut stopping: watch::Receiver<()>,
     handle: impl Fn(Box<Request<Body>>, Inbox) -> F,
 ) -> Result<(), h2::Error> {
     let mut connection = settings(held_bytes, rules).handshake(stream).await?;
-    let mut silence = pin!(until_silent(connection.ping_pong(), rules));
+    let mut silence = pin!(until_silent(connection.ping_pong(), rules, was_heard));
     let mut stop = pin!(stopping.changed());
     let mut is_stopping = false;
     loop {
@@ -120,19 +121,26 @@ impl Kind {
         match head.uri.path() {
             _ if head.method == Method::HEAD => Kind::Head,
             "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => Kind::ClientStream,
+            path if path.starts_with("/grpc.") => Kind::ClientStream,
             _ => Kind::Other,
         }
     }
 }
 
-/// Completes when the client doesn't answer a ping.
-async fn until_silent(pings: Option<PingPong>, rules: &PortRules) {
+/// Completes when the client sends nothing after a ping. Its answer may wait behind its data.
+async fn until_silent(pings: Option<PingPong>, rules: &PortRules, was_heard: &AtomicBool) {
     let is_off = rules.ping_interval.is_zero() || rules.ping_timeout.is_zero();
     let (Some(mut pings), false) = (pings, is_off) else { return std::future::pending().await };
     loop {
         sleep(rules.ping_interval).await;
-        if !matches!(timeout(rules.ping_timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
-            return;
+        let mut pong = pin!(pings.ping(Ping::opaque()));
+        loop {
+            was_heard.store(false, Ordering::Relaxed);
+            match timeout(rules.ping_timeout, &mut pong).await {
+                Ok(Ok(_)) => break,
+                Err(_) if was_heard.load(Ordering::Relaxed) => {}
+                Ok(Err(_)) | Err(_) => return,
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
+use hyper::header::WWW_AUTHENTICATE;
 use hyper::{Method, Request, Response, StatusCode};
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
@@ -279,7 +280,13 @@ fn stream_error(status: &Status) -> Value {
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let (text, code) = (json!(status.message()), i32::from(status.code()));
     let json = format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#);
-    text_response(http_code(status.code()), "application/json", json)
+    let mut response = text_response(http_code(status.code()), "application/json", json);
+    if status.code() == Code::Unauthenticated
+        && let Ok(why) = status.message().parse()
+    {
+        response.headers_mut().insert(WWW_AUTHENTICATE, why);
+    }
+    response
 }
 
 fn http_code(code: Code) -> StatusCode {

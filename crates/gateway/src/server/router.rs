@@ -31,6 +31,10 @@ const LASTING_CALL_BYTES: usize = 8 << 10;
 
 type ResponseFuture<'a> = BoxFuture<'a, Result<Response<Body>, Status>>;
 
+/// Marks a stream of watches whose token isn't valid.
+#[derive(Clone, Copy)]
+pub(super) struct RefusedToken;
+
 /// Handles one gRPC call, and charges its memory to the caller.
 pub(crate) async fn dispatch(
     ctx: Arc<CallContext>,
@@ -57,7 +61,13 @@ async fn respond(
         ctx.limiter.reserve(if is_lasting { lasting_call_bytes(&request) } else { SMALL_MESSAGE_BYTES })?;
     // These calls may respond long after their token has become invalid.
     let login = if is_lasting { request.extensions().get::<Login>().cloned() } else { None };
+    let is_refused = is_lasting && request.extensions().get::<RefusedToken>().is_some();
     let reader = RequestReader::new(&ctx.limiter, Some(Arc::clone(ctx)), request, max_bytes);
+    if is_refused {
+        return Ok(
+            reservation.attach_to_response(grpc::streaming(watch::refuse_all(ctx, reader.streaming())))
+        );
+    }
     let response = route(Arc::clone(ctx), reader, origin, Guards { needs_leader, login }).await?;
     if is_lasting {
         return Ok(reservation.attach_to_response(response));

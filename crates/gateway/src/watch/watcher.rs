@@ -42,6 +42,10 @@ pub(super) enum WatcherCommand {
 pub(super) fn cancel_reason(ctx: &CallContext, origin: &Origin, error: EtcdError) -> String {
     let status = Status::from(error);
     origin.log_denial(ctx.user(), &status);
+    as_go_prints(&status)
+}
+
+pub(super) fn as_go_prints(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 

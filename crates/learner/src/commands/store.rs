@@ -81,6 +81,9 @@ fn inspect(directory: &Path, cluster: Option<&Path>) -> Result<Inspection, Strin
         return Ok(Inspection::Disk(owner, verified));
     }
     let names = disk.names().map_err(|error| error.to_string())?;
+    if names.is_empty() {
+        return Err("it is empty, so nothing was verified: is the disk mounted?".into());
+    }
     // Files that were set aside or aren't complete have these words in their names too.
     let is_ours =
         |name: &String| name.contains("checkpoint") || name.contains(STORE_PREFIX) || name == HISTORY_DIR;

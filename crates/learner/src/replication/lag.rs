@@ -32,12 +32,20 @@ pub(super) struct Lag {
     /// Milliseconds without progress, while there was something to apply.
     idle_ms: u64,
     handicap: Handicap,
+    /// Whether it has reached a target in time since its start.
+    has_caught_up: bool,
 }
 
 impl Lag {
     /// The handicap of a leader that has only this learner.
     pub(super) fn handicap(&self) -> Handicap {
         self.handicap
+    }
+
+    /// Whether it is still far behind after its start. Later, a lag may be that of all learners.
+    #[inline]
+    pub(super) fn is_recovering(&self) -> bool {
+        self.handicap != Handicap::None && !self.has_caught_up
     }
 
     /// `elapsed_ms` have passed. Slots up to `known` are chosen. `is_fetching`: bytes of a reply
@@ -55,6 +63,7 @@ impl Lag {
         self.idle_ms = if is_idle { self.idle_ms + elapsed_ms } else { 0 };
         self.target_ms += elapsed_ms;
         if position.applied >= self.target {
+            self.has_caught_up |= self.target > Slot::ZERO && self.handicap == Handicap::None;
             self.target = known;
             self.last_target_ms = std::mem::take(&mut self.target_ms);
         }

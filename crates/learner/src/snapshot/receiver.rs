@@ -166,8 +166,14 @@ impl<S: Storage> SnapshotReceiver<S> {
 
     /// Advises a client that would wait for this learner to try another.
     #[inline]
-    pub(crate) fn redirect_client(&self, from: NodeId, message: &ToLearner, effects: &mut Out) {
-        if (self.needs_snapshot() || self.rate_limit.is_joining())
+    pub(crate) fn redirect_client(
+        &self,
+        from: NodeId,
+        message: &ToLearner,
+        is_recovering: bool,
+        effects: &mut Out,
+    ) {
+        if (is_recovering || self.needs_snapshot() || self.rate_limit.is_joining())
             && let NodeId::Client(client) = from
             && matches!(message, ToLearner::Attach(_) | ToLearner::Read(_) | ToLearner::Look(_))
         {

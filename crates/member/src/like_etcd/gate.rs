@@ -172,12 +172,6 @@ impl PeerGate {
         Ok(true)
     }
 
-    /// Whether the caller is a role with its own member's key.
-    fn is_proven(&self, caller: &Caller) -> bool {
-        let number = self.registry.list().with_role(caller.from).map(|member| member.number);
-        caller.evidence.key.is_some_and(|key| Some(key.number) == number && self.is_known(key))
-    }
-
     /// Whether members of an earlier release may call. Just after their start, roles report a lower
     /// version than their files have.
     fn awaits_upgrade(&self) -> bool {
@@ -300,11 +294,7 @@ impl Gate for PeerGate {
     fn admit(&self, caller: Caller) -> BoxFuture<'_, Access> {
         Box::pin(async move {
             let Some(reason) = self.reason_for(&caller).await else { return Access::Full };
-            let access = match &reason {
-                Reason::Outsider(access) => access.clone(),
-                Reason::Member(_) if self.is_proven(&caller) => Access::Proven,
-                Reason::Member(_) | Reason::Key(_) => Access::Full,
-            };
+            let access = if let Reason::Outsider(access) = &reason { access.clone() } else { Access::Full };
             if !matches!(access, Access::Refused(..)) {
                 lock(&self.admitted).push((caller, reason));
             }

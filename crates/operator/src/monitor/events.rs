@@ -6,6 +6,7 @@
 use super::dashboard::{Activity, ClusterEvent, Gap};
 use super::description::{duration, join_names};
 use super::samples::{Period, Samples};
+use crate::status::hosts::server_of;
 use synod_protocol::NodeId;
 
 /// The maximum number of events. It is large enough that a flapping process doesn't soon hide the
@@ -58,7 +59,16 @@ pub(super) fn happened(samples: &Samples, now: u64) -> Vec<ClusterEvent> {
     events.sort_by_key(|event| std::cmp::Reverse(event.at));
     let happened =
         merge_simultaneous(events).into_iter().take(MAX_EVENTS).map(|Event { at, nodes, description }| {
-            let names: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
+            let mut names = Vec::new();
+            // A leader's event has words of its own.
+            let is_alike = |role| nodes.contains(&role) || matches!(role, NodeId::Proposer(_));
+            for node in &nodes {
+                let server = server_of(&samples.cluster, *node, is_alike).filter(|_| nodes.len() > 1);
+                let name = server.unwrap_or_else(|| node.to_string());
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
             let sentence = format!("{} {description}.", join_names(&names, "and")).trim_start().to_string();
             ClusterEvent { ago_ms: now.saturating_sub(at), sentence }
         });

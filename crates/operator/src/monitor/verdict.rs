@@ -72,6 +72,9 @@ fn broken(samples: &Samples, status: &ClusterStatus, now: u64) -> Option<Verdict
             format!("Is the cluster started? {} at {}: {why}.", first.id, first.address),
         );
     }
+    if let Some(loss) = status.loss_of_acceptors() {
+        return bad("Nothing can be written.", format!("That is because {loss}."));
+    }
     if open == 0 && unformed > 0 {
         let reason = format!("{unformed} of {count} acceptors wait for `synod admin form`.");
         let reason = advice::fitted(&reason, &samples.cluster.name).into();

@@ -7,7 +7,7 @@ use synod_protocol::message::SizeQuota;
 
 use super::diagnosis::Diagnosis;
 use super::health::Summary;
-use super::{ClusterStatus, Leader, Process};
+use super::{ClusterStatus, Leader, Process, State};
 
 impl std::fmt::Display for ClusterStatus {
     /// Renders the status in aligned columns.
@@ -44,7 +44,8 @@ impl ClusterStatus {
             writeln!(f, "members    about to change, from number {} to {next_roster}", self.members)?;
         }
         self.servers(f)?;
-        writeln!(f, "acceptors  {}", advice::fitted(&self.acceptors.verdict(), &self.name))?;
+        let verdict = self.loss_of_acceptors().unwrap_or_else(|| self.acceptors.verdict());
+        writeln!(f, "acceptors  {}", advice::fitted(&verdict, &self.name))?;
         writeln!(f, "learners   {}", self.learners.verdict())?;
         writeln!(f, "may lose   {}", self.spare_disks())?;
         if let Some(total) = self.total {
@@ -52,6 +53,23 @@ impl ClusterStatus {
         }
         write!(f, "{diagnosis}{}{more}", Summary(self, diagnosis))?;
         self.rows(f)
+    }
+
+    /// What to do if no acceptor is formed, although a learner has data: the cluster isn't new.
+    #[doc(hidden)]
+    pub fn loss_of_acceptors(&self) -> Option<String> {
+        let has_data = |it: &&Process| matches!(it.state, Some(State::Learner { applied: 1.., .. }));
+        let empty = self
+            .processes
+            .iter()
+            .filter(|it| matches!(it.state, Some(State::Acceptor { formation: "empty", .. })));
+        let learner =
+            self.processes.iter().find(has_data).filter(|_| empty.count() == self.acceptors.count)?;
+        Some(format!(
+            "all acceptors are empty, but {} has a cluster's data: are their disks mounted? If they are lost, `synod admin recover --save \
+             FILE` saves what is left. A new cluster needs empty learners too",
+            learner.id
+        ))
     }
 
     /// A line about the addresses that several roles share, if there are any.
@@ -66,7 +84,12 @@ impl ClusterStatus {
             _ if count == 0 => Ok(()),
             0 => writeln!(f, "servers    {count} of {count} answer"),
             down => {
-                writeln!(f, "servers    {} of {count} answer, but not {}", count - down, silent.join(", "))
+                writeln!(
+                    f,
+                    "servers    {} of {count} answer; no answer from {}",
+                    count - down,
+                    silent.join(", ")
+                )
             }
         }
     }

@@ -22,12 +22,6 @@ use super::{Network, Notification};
 use crate::host::{ConnectionId, HostCommand};
 
 impl Network {
-    /// The host calls this before it passes on the hello of a caller that has proven its id.
-    #[doc(hidden)]
-    pub fn on_proven(&mut self, connection: ConnectionId) {
-        self.proven = Some(connection);
-    }
-
     /// An inbound connection has sent its greeting.
     pub(crate) fn on_inbound(
         &mut self,
@@ -36,13 +30,12 @@ impl Network {
         address: SocketAddr,
         greeting: Greeting,
     ) {
-        let is_proven = self.proven == Some(connection);
         let reply = match greeting {
             Greeting::Hello(hello) => {
-                return self.on_hello(now, Caller { connection, address, hello, stop: None, is_proven });
+                return self.on_hello(now, Caller { connection, address, hello, stop: None });
             }
             Greeting::Stop(hello, why) if self.is_listed(hello.from) && why.is_for(self.identity()) => {
-                return self.on_hello(now, Caller { connection, address, hello, stop: Some(why), is_proven });
+                return self.on_hello(now, Caller { connection, address, hello, stop: Some(why) });
             }
             Greeting::Stop(hello, why) => {
                 debug!(from = %hello.from, %why, "ignores an order to stop: it is for another disk, outdated, or not from a member");
@@ -152,7 +145,6 @@ impl Network {
                 Some((caller, Verification::Denied)) => {
                     self.refuse(now, &caller, HandshakeRefusal::Namesake { refused_by, from });
                 }
-                Some((caller, Verification::Unreachable)) if caller.is_proven => self.admit(now, caller),
                 Some((caller, Verification::Unreachable)) => {
                     self.refuse(now, &caller, HandshakeRefusal::Unreachable { refused_by, from });
                 }
@@ -186,7 +178,7 @@ impl Network {
         own.iter().map(|attempt| attempt.number).collect()
     }
 
-    fn admit(&mut self, now: Duration, Caller { connection, address, hello, stop, .. }: Caller) {
+    fn admit(&mut self, now: Duration, Caller { connection, address, hello, stop }: Caller) {
         if let Some(why) = stop {
             self.notifications.push_back(Notification::Halt(format!("{} says: {why}", hello.from)));
             return self.close(connection);

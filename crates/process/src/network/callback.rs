@@ -28,8 +28,6 @@ pub(super) struct Caller {
     pub(super) hello: Hello,
     /// Set if the caller only orders this acceptor to stop.
     pub(super) stop: Option<StopOrder>,
-    /// Whether it has shown its member's key. Then only a namesake's denial keeps it out.
-    pub(super) is_proven: bool,
 }
 
 #[derive(Debug)]

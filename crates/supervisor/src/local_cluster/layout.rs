@@ -165,7 +165,7 @@ impl LocalCluster {
         attach(command, &self.gateway_log())
     }
 
-    /// Whether the acceptors must be formed: all data directories are new, or an earlier formation
+    /// Whether the acceptors must be formed: their directories are new and no learner has data, or an earlier formation
     /// didn't finish. If the acceptors run on several hosts, the first acceptor's host forms them.
     /// A marker file keeps the answer in case this process is killed.
     ///
@@ -179,7 +179,11 @@ impl LocalCluster {
         if first.is_some_and(|first| !runs_here(first.into(), self.only)) {
             return Ok(false);
         }
-        let new = self.cluster.nodes().all(|(node, _)| !self.data_dir.join(node.to_string()).exists());
+        let has_files = |id: &synod_protocol::LearnerId| {
+            self.data_dir.join(id.to_string()).read_dir().is_ok_and(|mut all| all.next().is_some())
+        };
+        let new = self.cluster.acceptors.keys().all(|id| !self.data_dir.join(id.to_string()).exists())
+            && !self.cluster.learners.keys().any(has_files);
         if new {
             std::fs::write(
                 self.data_dir.join(FORMING_MARKER),

@@ -2,11 +2,13 @@
 //! means, and the command that mends it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use synod_console::println;
-use synod_protocol::NodeId;
+use synod_operator::membership::current_cluster;
 use synod_protocol::message::{Formation, Status};
+use synod_protocol::{Cluster, NodeId, Slot};
 use tokio::time::{sleep, timeout};
 
 use super::supervisor::{ClusterState, Supervisor};
@@ -32,62 +34,75 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
             timeout(2 * GRACE, supervisor.wait_for(|state| state.down().is_empty().then_some(()))).await;
         let down = Vec::from_iter(serving().await.iter().map(NodeId::to_string));
         if !down.is_empty() {
-            println!("the cluster serves, so far without {}: `{synod} status` says why", down.join(", "));
+            println!(
+                "the cluster serves, so far without {}: see the log, and `{synod} status`",
+                down.join(", ")
+            );
         }
         println!("ready: {synod} put greeting hello");
     };
     let tell = async {
         let mut told = BTreeSet::new();
         loop {
-            let found = supervisor
-                .wait_for(|state| Some(losses(state, &local, &synod)).filter(|found| *found != told))
-                .await;
+            let found =
+                supervisor.wait_for(|state| Some(without_data(state)).filter(|found| *found != told)).await;
             sleep(GRACE).await;
-            let lasting = &found & &losses(&supervisor.state(), &local, &synod);
-            lasting.difference(&told).for_each(|line| println!("{line}"));
+            let members = current_cluster(&local.cluster).await;
+            let state = supervisor.state();
+            let lasting = &found & &without_data(&state);
+            if !lasting.is_subset(&told)
+                && let Some(text) = advice(&lasting, &state, &members, &local.data_dir, &synod)
+            {
+                println!("{text}");
+            }
             told = lasting;
         }
     };
     tokio::join!(ready, tell);
 }
 
-fn losses(state: &ClusterState, local: &LocalCluster, synod: &str) -> BTreeSet<String> {
-    let is_empty =
-        |status: &Status| matches!(status, Status::Acceptor(it) if it.formation == Formation::Empty);
-    let empty = Vec::from_iter(
-        state.statuses.iter().filter(|(_, status)| is_empty(status)).map(|(node, _)| node.to_string()),
-    );
-    let quorums = &local.cluster.quorums;
-    let way_out = || {
-        format!(
-            "If directories were only moved, stop this, and move them back. Otherwise `{synod} admin recover --save rescue.backup` saves \
-             what is left. Then stop this, remove {}, start it again, and run `{synod} restore rescue.backup`",
-            local.data_dir.display()
-        )
+/// The acceptors that are empty, and the learners that need a peer's state.
+fn without_data(state: &ClusterState) -> BTreeSet<NodeId> {
+    let lacks = |status: &Status| match status {
+        Status::Acceptor(acceptor) => acceptor.formation == Formation::Empty,
+        Status::Learner(learner) => learner.transfer.is_some(),
+        Status::Proposer(_) => false,
     };
-    let mut lines = BTreeSet::new();
-    if quorums.count().saturating_sub(empty.len()) >= quorums.phase1().max(quorums.phase2()) {
-        let all = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
-        lines.extend(empty.iter().map(|id| {
-            format!("{id} has an empty directory, so it has forgotten its votes, and doesn't vote: `{synod} admin change {all}` lets it in again")
-        }));
-    } else if local.only.is_some() && empty.len() == quorums.count() {
-        lines.insert("all acceptors are empty: a new cluster is formed by the first acceptor's host".into());
+    state.statuses.iter().filter(|(_, status)| lacks(status)).map(|(node, _)| *node).collect()
+}
+
+/// What to do about the `lost` ones among the present `members`, unless time mends it.
+fn advice(
+    lost: &BTreeSet<NodeId>,
+    state: &ClusterState,
+    members: &Cluster,
+    data_dir: &Path,
+    synod: &str,
+) -> Option<String> {
+    let quorums = &members.quorums;
+    let empty = Vec::from_iter(
+        quorums.acceptors().filter(|id| lost.contains(&(*id).into())).map(|id| id.to_string()),
+    );
+    let has_quorum = quorums.count() - empty.len() >= quorums.phase1().max(quorums.phase2());
+    let (names, dir) = (empty.join(", "), data_dir.display());
+    let finding = if empty.len() == quorums.count()
+        && state.learners().all(|(_, it)| it.applied == Slot::ZERO)
+    {
+        return Some(format!(
+            "all acceptors are empty: are their disks mounted? If the cluster is new, run `{synod} admin form`"
+        ));
+    } else if !has_quorum && !is_serving(state) {
+        format!("the directories of {names} are empty, so no quorum is left")
+    } else if members.learners.keys().all(|id| lost.contains(&(*id).into())) {
+        "every learner lacks keys that the acceptors have dropped".into()
     } else {
-        lines.insert(format!(
-            "the directories of {} are empty, so no quorum is left, and nothing is served. {}",
-            empty.join(", "),
-            way_out()
-        ));
-    }
-    let fetching = state
-        .learners()
-        .filter(|(id, status)| local.cluster.learners.contains_key(id) && status.transfer.is_some());
-    if fetching.count() == local.cluster.learners.len() {
-        lines.insert(format!(
-            "every learner lacks keys that the acceptors have dropped, so nothing is served; name any backup in the recovery. {}",
-            way_out()
-        ));
-    }
-    lines
+        let flags = Vec::from_iter(empty.iter().map(|id| format!("--replace {id}"))).join(" ");
+        return (!empty.is_empty()).then(|| format!("{names}: empty, with all votes forgotten, and so without a vote; `{synod} admin change {flags}` mends that"));
+    };
+    let old = (1..).map(|number| format!("{dir}.old{number}")).find(|old| !Path::new(old).exists())?;
+    Some(format!(
+        "{finding}, and nothing is served. If directories were only moved: stop this, remove the new ones that it has made in their \
+         place, and move them back. Otherwise stop this, run `mv {dir} {old}`, and start it again. Then this brings back what is \
+         left, and takes any backup as a further path: `{synod} admin recover {old}/[al][0-9]*`"
+    ))
 }

@@ -64,9 +64,9 @@ impl Report {
         stats.back_after_ms = stats.back_after_ms.max(ms(back_after));
     }
 
-    /// Whether no check failed, and some call was answered.
+    /// Whether no check failed, some fault has struck, and some call was answered.
     pub(super) fn passed(&self) -> bool {
-        self.failures.is_empty() && self.calls.ok > 0
+        self.failures.is_empty() && self.calls.ok > 0 && !self.faults.is_empty()
     }
 
     /// Writes `report.md` and `report.json`.
@@ -112,6 +112,7 @@ mod tests {
         let mut report = Report { seed: 7, seconds: 90.0, rounds: 2, ..Report::default() };
         assert!(!report.passed(), "no call was answered");
         report.calls.ok = 10;
+        assert!(!report.passed(), "there was no fault");
         let gaps = |writes, reads| Gaps {
             writes: Duration::from_millis(writes),
             reads: Duration::from_millis(reads),

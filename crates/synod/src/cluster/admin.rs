@@ -206,6 +206,9 @@ impl Admin {
         }
         match self.step {
             Step::Form => {
+                if let Some(loss) = status::status(&invocation.cluster).await.loss_of_acceptors() {
+                    anyhow::bail!("nothing was formed: {loss}");
+                }
                 let mut states = std::collections::BTreeMap::new();
                 let report = |acceptor, line: &str| drop(states.insert(acceptor, line.to_string()));
                 let formed = bootstrap::form_with(

@@ -19,7 +19,7 @@ const ROUTES: &str = "kv/put kv/range kv/txn kv/deleterange kv/compaction lease/
     auth/user/list auth/user/changepw auth/user/grant auth/user/revoke auth/role/add auth/role/get auth/role/list auth/role/grant \
     auth/role/revoke auth/role/delete auth/user/delete lock/lock lock/unlock election/campaign election/proclaim election/leader \
     election/resign nothing";
-/// These never end, or would change all that follows, so they only get refusals.
+/// These never end, or would change all that follows, so they get no well-formed POST.
 const OTHER_ROUTES: &str = "watch election/observe auth/enable auth/disable";
 const PAGES: &str = "health version metrics nothing";
 const METHODS: &str = "KV/Put KV/Range KV/DeleteRange KV/Nothing Auth/UserGet";
@@ -179,6 +179,12 @@ fn every_route_answers_in_http_as_etcds_does() {
         both.call(class, options);
     }
     both.post("bad token", "kv/put kv/range", "-H authorization:old.1 --limit-rate 500k", body);
+    for url in URLS {
+        assert!(both.scene.curl(&format!("-XOPTIONS {url}/")).0, "{url} fails a proxy's check");
+        let watch =
+            format!(r#"-m 1 -H authorization:old.1 -d {{"create_request":{{"key":"aw=="}}}} {url}/v3/watch"#);
+        until("a watch to be cancelled", || both.scene.curl(&watch).1.contains(r#""canceled":true"#));
+    }
     assert!(both.differences.is_empty(), "{:#?}", both.differences);
 }
 

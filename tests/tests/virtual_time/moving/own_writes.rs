@@ -180,3 +180,40 @@ fn an_import_takes_any_of_several_endpoints_and_knows_when_it_is_complete() {
         assert!(import.is_complete());
     });
 }
+
+#[test]
+fn a_resumed_import_knows_a_rebuilt_etcd_a_moved_holder_and_writes_over_later_copies() {
+    for_seeds(async || {
+        for case in 0..4 {
+            let mut site = Move::prepare("").await;
+            let lease = site.old.grant(600 * SECOND).await.unwrap();
+            site.old.put("flag", "off").await.unwrap();
+            let import = site.import("", false);
+            site.wait_for("flag").await;
+            match case {
+                0 => {}
+                1 => _ = site.old.put_leased("lock", "", lease).await.unwrap(),
+                2 => _ = site.old.put("token", "").await.unwrap(),
+                _ => _ = site.old.put("flag", "on").await.unwrap(),
+            }
+            import.stop().await;
+            match case {
+                0 => {
+                    site.from.nodes().into_iter().for_each(|node| site.from.hosts.wipe(node));
+                    site.from = site.from.serving().await;
+                    site.etcd = Gateway::start(&site.from).await;
+                    site.from.client().put("other", "").await.unwrap();
+                    site.from.client().delete("other").await.unwrap();
+                }
+                1 => _ = site.old.revoke(lease).await.unwrap(),
+                2 => _ = site.new.delete("token").await.unwrap(),
+                _ => _ = site.new.put("flag", "off").await.unwrap(),
+            }
+            let before = revision(&site.new).await;
+            let ended = timeout(40 * SECOND, prepare(&site, "", true).await.run()).await;
+            assert_eq!(revision(&site.new).await, before, "case {case}: it changes Synod");
+            let error = ended.expect("the import goes on").unwrap_err().to_string();
+            assert!(error.contains("the copy would delete"), "case {case}: {error}");
+        }
+    });
+}

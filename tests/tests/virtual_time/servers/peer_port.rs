@@ -133,28 +133,15 @@ fn a7_a_replaced_key_loses_its_open_connections() {
 }
 
 #[test]
-fn a_member_at_a_mistyped_url_still_gives_the_quorum_for_a_login() {
+fn s12_a_members_key_gives_no_quorum_to_its_directory_at_another_address() {
     for_several_seeds(1, async || {
         let all = hosts::<3>();
-        let [first, second, third] = &all;
         found(&all, "").await;
-        let id = first.id_of(first).await["ID"].take();
-        switch_logins_on(first).await;
-        let update = async |at: &Etcd, url: String| {
-            until("the update", async || {
-                let login = at.call("auth/authenticate", json!({"name": "root", "password": "word"})).await;
-                let (token, ask) =
-                    (login["token"].as_str().unwrap_or_default(), json!({"ID": id, "peerURLs": [url]}));
-                at.call_within(9 * SECOND, token, "cluster/member/update", ask).await["header"].is_object()
-            })
-            .await;
-        };
-        update(third, first.peer_url().replace("2380", "3000")).await;
         sleep(3 * SECOND).await;
-        all.iter().for_each(Etcd::kill);
-        first.restart("");
-        second.restart("");
-        update(first, first.peer_url()).await;
-        second.ready().await;
+        all[1].kill();
+        all[0].restart(&format!("--listen-peer-urls {}", all[0].peer_url().replace("2380", "3000")));
+        sleep(10 * SECOND).await;
+        let answer = all[0].call("kv/put", json!({"key": "a"})).await;
+        assert!(answer["header"].is_null(), "S12: what may be a copy votes: {answer}");
     });
 }
