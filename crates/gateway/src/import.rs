@@ -163,7 +163,7 @@ impl Import {
                 if first.checksum == copy::load_id(source_id, etcd_revision(first.revision))
                     && source::header(&source, &keys, 0).await?.revision >= etcd_revision(first.revision)
                 {
-                    baseline.claim_until(first.revision);
+                    baseline.set_first_copy(etcd_revision(first.revision));
                 } else {
                     has_other_source = is_whole;
                 }

@@ -197,7 +197,8 @@ impl<D: Disk> Journal<D> {
     /// [`Journal::release`].
     ///
     /// # Errors
-    /// [`Error::Damaged`] if the disk doesn't return what was written (I12). Any error except a [failed read](Error::failed_read) ends this journal.
+    /// [`Error::Damaged`] if the disk doesn't return what was written (I12). Any error except a
+    /// [failed read](Error::failed_read) ends this journal.
     pub fn read(&mut self, location: BatchLocation) -> Result<Vec<Bytes>, Error> {
         self.check_poison()?;
         match self.read_batch(location) {

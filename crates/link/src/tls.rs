@@ -225,7 +225,10 @@ fn load(file: &Path, authority: Option<&Path>, name: Option<&str>) -> Result<Cre
         return Err(refuse(file, why));
     }
     let tls13 = [&TLS13];
-    let verifier = trust.clone().map_or_else(WebPkiClientVerifier::no_client_auth, |trust| trust);
+    let verifier: Arc<dyn ClientCertVerifier> = match &trust {
+        Some(trust) => trust.clone(),
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
     // Report here what peers would refuse, since the error is clearer on this side.
     let is_holders = |name: &str| has_name(&chain[0], name) || user_under(&chain[0], name).is_some();
     if let Some(name) = name.filter(|name| !is_holders(name)) {

@@ -149,8 +149,8 @@ pub enum Control {
     /// An operator says that this member may be at this address, which no quorum can record yet.
     #[doc(hidden)]
     AlsoAt(NodeId, String),
-    /// A learner whose quorum read of this round gets no quorum asks a peer to make one. It adds the
-    /// number of its roster.
+    /// A learner whose quorum read of this round gets no quorum asks a peer to make one. It adds
+    /// the number of its roster.
     #[doc(hidden)]
     AskReadSlot(u64, u64),
     /// That round, and the slot that the peer's own, later round has found (S10). The rosters come

@@ -106,7 +106,8 @@ tuning! {
     /// up to 4 KiB.
     checkpoint_bytes = 256 << 20, 1, 1..=HUGE;
     /// Bytes of a peer's snapshot that a new learner fetches in a second, and half as many of the
-    /// log after it; more if the log grows quickly. Unless this is set, it holds only in a busy cluster.
+    /// log after it; more if the log grows quickly. Unless this is set, it holds only in a busy
+    /// cluster.
     join_bytes_per_s = 32 << 20, 1, 64 << 10..=HUGE;
     /// Bytes of a checkpoint that a learner writes in a second; more once the log has grown by
     /// another checkpoint_bytes.

@@ -4,6 +4,8 @@ mod calls;
 mod errors;
 mod handles;
 mod ranges;
+#[path = "../../client/src/recipes/counter/rate_limiter.rs"]
+mod rate_limiter;
 mod transactions;
 mod virtual_time;
 mod watches;

@@ -57,39 +57,7 @@ impl Counter {
     /// transaction create the key with a lease, and count by the key's version:
     ///
     /// ```
-    /// use std::time::Duration;
-    /// use synod_client::txn::{Action, Comparison, Predicate, Txn};
-    /// use synod_client::{CallError, Client, Consistency, KeyRange};
-    ///
-    /// /// Admits two calls in each window of ten seconds.
-    /// async fn admit(client: &Client, key: &'static str) -> Result<bool, CallError> {
-    ///     loop {
-    ///         let found = client.record(key, Consistency::Linearizable).await?.value.record;
-    ///         let (seen, lease) = match found {
-    ///             Some(record) if record.stamp.version >= 2 => return Ok(false),
-    ///             Some(record) => (record.stamp.modified, record.lease),
-    ///             None => (Default::default(), Some(client.grant(Duration::from_secs(10)).await?)),
-    ///         };
-    ///         let count = Txn::new()
-    ///             .when(KeyRange::one(key), Predicate::Modified(Comparison::Equal, seen))
-    ///             .then(Action::Put { key: key.into(), value: "".into(), lease });
-    ///         if client.txn(count).await?.value.held {
-    ///             return Ok(true);
-    ///         }
-    ///     }
-    /// }
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), CallError> {
-    /// # let cluster = synod_test_cluster::VirtualCluster::new().await;
-    /// # let client = cluster.client();
-    /// for _window in 0..3 {
-    ///     for is_admitted in [true, true, false] {
-    ///         assert_eq!(admit(&client, "uploads/ann").await?, is_admitted);
-    ///     }
-    ///     tokio::time::sleep(Duration::from_secs(12)).await;
-    /// }
-    /// # Ok(())
-    /// # }
+    #[doc = include_str!("counter/rate_limiter.rs")]
     /// ```
     pub async fn add(&self, delta: i64) -> Result<i64, RecipeError> {
         let background = self.client.background();

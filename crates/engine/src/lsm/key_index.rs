@@ -2,8 +2,8 @@
 //! lists of keys read only this, so they cost by the keys.
 //!
 //! It is derived from the records, and lies where releases before 0.1.3 never look. So they can use
-//! a store that has it, but leave it outdated. Its *seal* names the checkpoint that it fits. Without
-//! the right seal, scans read the records, and the next checkpoint makes the index anew.
+//! a store that has it, but leave it outdated. Its *seal* names the checkpoint that it fits.
+//! Without the right seal, scans read the records, and the next checkpoint makes the index anew.
 
 use bytes::{Buf, BufMut};
 use synod_protocol::Revision;

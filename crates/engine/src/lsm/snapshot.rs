@@ -50,7 +50,7 @@ impl DiskSnapshot {
     fn merged<'a>(&'a self, first: Bound<&'a [u8]>) -> MergeIterator<'a> {
         MergeIterator::new(
             (&self.live, self.frozen.as_ref()),
-            (&self.tree, &self.tables),
+            (&self.tree, &*self.tables),
             self.uses_index,
             first,
         )

@@ -37,6 +37,8 @@ pub(super) struct Baseline {
     is_waived: bool,
     /// Every record up to this revision is the import's.
     own_until: Revision,
+    /// etcd's revision that an earlier import has loaded; 0 if none has.
+    first_copy: i64,
     /// The revisions to which the import has asked Synod to skip.
     skips: Vec<Revision>,
     /// For the hash of each key, those of the import's last two values: a put may have failed.
@@ -50,7 +52,7 @@ pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
 impl Baseline {
     pub(super) fn set_start(&mut self, start: Start) {
         if let Start::Exact(Some(revision)) = start {
-            self.claim_until(revision);
+            self.own_until = revision;
         }
         self.start = start;
     }
@@ -71,8 +73,12 @@ impl Baseline {
         self.own_until = revision;
     }
 
-    pub(super) fn own_until(&self) -> Revision {
-        self.own_until
+    pub(super) fn set_first_copy(&mut self, revision: i64) {
+        self.first_copy = revision;
+    }
+
+    pub(super) fn first_copy(&self) -> i64 {
+        self.first_copy
     }
 
     /// Notes that the import is about to move Synod to `revision`, without changing a key.

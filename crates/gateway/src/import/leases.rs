@@ -212,9 +212,14 @@ impl LeaseCopies {
         self.is_own(lease) && self.copies.lock().await.get(&lease).is_some_and(|copy| copy.is_outdated)
     }
 
-    /// Ends a copy that has no keys.
+    /// Whether the import may end this lease, to which it has attached no key: a client may have.
+    async fn is_unused(&self, lease: LeaseId) -> Result<bool> {
+        Ok(self.is_own(lease) && self.client.granted(lease).await?.is_some_and(|info| info.keys == 0))
+    }
+
+    /// Ends a copy that has none of etcd's keys. One with a client's is left to its holder.
     pub(super) async fn revoke(&self, lease: LeaseId) -> Result<()> {
-        if self.is_own(lease) {
+        if self.is_unused(lease).await? {
             self.client.revoke(lease).await?;
         }
         self.release(lease).await;
@@ -329,7 +334,7 @@ impl LeaseCopies {
         let expired = self.select(|id, copy| copy.fate == Fate::Expired && !has_keys(id)).await;
         for_each(revoked, |lease| self.revoke(lease)).await?;
         for lease in expired {
-            if self.can_prolong && self.is_own(lease) {
+            if self.can_prolong && self.is_unused(lease).await? {
                 let steps = vec![FollowStep::End { lease, unless_renewed_since: Some(Slot::ZERO) }];
                 let _or_left_to_synod = self.follow(AdminCommand::Follow { after: None, steps }).await;
             }

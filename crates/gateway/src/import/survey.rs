@@ -1,23 +1,23 @@
 //! Before a resumed import changes anything: would it undo what a client has written at Synod?
 //!
-//! Nothing in a record says who wrote it. So each one that differs from etcd's is looked up in
-//! etcd's history. It may go if etcd has had that value at the very same revision. A copy without
-//! etcd's revisions may be replaced, but not deleted, if etcd has had that value at all. Of any
-//! other, the import can't tell.
+//! Nothing in a record says who wrote it, and an etcd that was set up anew may have the old id. So
+//! a record may be deleted only if etcd's history has that value at the very same revision. It may
+//! also be replaced if the first copy had it; and in a copy without revisions, if etcd has had that
+//! value at all. A key mustn't come back that Synod's history shows as deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use synod_client::{Client, Consistency, KeyRange, Revision};
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
 use synod_operator::text::{escape, excerpt};
 use tokio::time::timeout;
 
 use super::baseline::{ADVICE, Baseline, fingerprint};
 use super::leases::for_each;
 use super::source::{self, Page, Pages};
-use crate::api::etcdserverpb::WatchCreateRequest;
+use crate::api::etcdserverpb::{KeyValue, WatchCreateRequest};
 use crate::convert::etcd_revision;
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
@@ -36,7 +36,7 @@ enum Doubt {
         value: u64,
         revision: i64,
     },
-    /// It was probably copied, and Synod doesn't have it.
+    /// It was copied, and has been deleted at Synod.
     Revive,
 }
 
@@ -48,14 +48,7 @@ pub(super) async fn check(
     baseline: &mut Baseline,
 ) -> Result<()> {
     let revision = source::header(source, keys, 0).await?.revision;
-    let was_exact = baseline.own_until() > Revision::ZERO;
-    let mut doubts = loop {
-        match find_doubts(client, source, Pages::new(keys, revision), (revision, was_exact), baseline).await?
-        {
-            Some(doubts) => break doubts,
-            None => baseline.claim_until(Revision::ZERO),
-        }
-    };
+    let mut doubts = find_doubts(client, source, keys, revision, baseline).await?;
     if !doubts.is_empty() {
         consult_history(source, keys, revision, &mut doubts, baseline).await?;
     }
@@ -83,68 +76,79 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     let Some(example) = held.first() else { return Ok(()) };
     bail!(
         "the copy would delete the keys of {} leases that have ended at etcd, and that clients may hold at Synod, such as {}; nothing was \
-         changed. Those that nobody holds expire by themselves. {ADVICE}",
+         changed. Once one expires at Synod, the copy loses etcd's revisions. {ADVICE}",
         held.len(),
         excerpt(&escape(example))
     )
 }
 
-/// `None` if etcd, whose revision is `last`, shows no trace of the first copy that `baseline` claims,
-/// or contradicts it. One that was set up anew with the same flags has the same id.
+/// Compares Synod with etcd at its revision `last`.
 async fn find_doubts(
     client: &Client,
     source: &EtcdClient,
-    mut pages: Pages,
-    (last, was_exact): (i64, bool),
+    keys: &KeyRange,
+    last: i64,
     baseline: &mut Baseline,
-) -> Result<Option<BTreeMap<Bytes, Doubt>>> {
-    let first_copy = etcd_revision(baseline.own_until());
-    let own = etcd_revision(client.record("", Consistency::Linearizable).await?.value.revision);
-    let has_revisions = was_exact && own < last + RAISED_BY;
-    let mut is_confirmed = baseline.own_until() == Revision::ZERO;
+) -> Result<BTreeMap<Bytes, Doubt>> {
+    let first_copy = baseline.first_copy();
+    let deleted = deleted_at_synod(client, keys).await?;
+    let mut pages = Pages::new(keys, last);
     let mut doubts = BTreeMap::new();
-    // The keys that only etcd has, with the revisions that created them; and how far the copy had come.
-    let mut missing = Vec::new();
-    let (mut copied_revision, mut copied_key) = (first_copy, Bytes::new());
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
         let mut theirs = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
         while let Some(found) = local.next().await? {
             let value = fingerprint(&found.record.value);
-            let revision = etcd_revision(found.record.stamp.modified);
+            let [created, revision] =
+                [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
+            let is_of_first_copy = |kv: &KeyValue| {
+                kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
+            };
             match theirs.remove(&found.key) {
-                Some(kv) if kv.value == found.record.value => {
-                    is_confirmed |= kv.mod_revision == revision || revision > last;
-                    copied_revision = copied_revision.max(kv.mod_revision);
-                    if !baseline.is_own(&found) {
-                        baseline.claim(&kv.key, &kv.value);
-                    }
-                    copied_key = found.key;
-                }
-                Some(kv) if kv.mod_revision.max(revision) <= first_copy => return Ok(None),
                 _ if baseline.is_own(&found) => {}
-                Some(_) => drop(doubts.insert(
-                    found.key,
-                    Doubt::Replace { value, revision: has_revisions.then_some(revision) },
-                )),
+                Some(kv) if kv.value == found.record.value || is_of_first_copy(&kv) => {
+                    baseline.claim(&found.key, &found.record.value)
+                }
+                Some(_) => {
+                    let revision = (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
+                    doubts.insert(found.key, Doubt::Replace { value, revision });
+                }
                 None => drop(doubts.insert(found.key, Doubt::Delete { value, revision })),
             }
         }
         // The copy of a lease expires while no import runs.
-        missing.extend(
-            theirs
-                .values()
-                .filter(|kv| kv.lease == 0)
-                .map(|kv| (Bytes::copy_from_slice(&kv.key), kv.create_revision)),
-        );
+        theirs.retain(|key, kv| {
+            kv.lease == 0
+                && (kv.mod_revision <= first_copy
+                    || deleted.get(&fingerprint(key)) == Some(&fingerprint(&kv.value)))
+        });
+        doubts.extend(theirs.keys().map(|key| (Bytes::copy_from_slice(key), Doubt::Revive)));
     }
-    let was_copied = |(key, created): &(Bytes, i64)| {
-        *created <= first_copy
-            || if has_revisions { *created < own } else { *created <= copied_revision && *key < copied_key }
-    };
-    doubts.extend(missing.into_iter().filter(was_copied).map(|(key, _)| (key, Doubt::Revive)));
-    // No history removes a doubt about a missing key, so the import stops anyway.
-    Ok((is_confirmed || doubts.values().any(|doubt| matches!(doubt, Doubt::Revive))).then_some(doubts))
+    Ok(doubts)
+}
+
+/// The hashes of the keys that Synod's history shows as deleted, and of their last values.
+async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<HashMap<u64, u64>> {
+    let last = client.record("", Consistency::Linearizable).await?.value.revision;
+    let mut reached = Revision::ZERO;
+    let mut changes = client.watch(keys.clone()).after(reached);
+    let mut deleted = HashMap::new();
+    while reached < last {
+        match changes.next_batch(true).await {
+            Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > reached => {
+                reached = oldest;
+                changes = client.watch(keys.clone()).after(reached);
+            }
+            events => {
+                let deletes = events?.into_iter().filter(|event| event.after.is_none());
+                deleted.extend(
+                    deletes.filter_map(|it| Some((fingerprint(&it.key), fingerprint(&it.before?.value)))),
+                );
+                reached = changes.cursor().unwrap_or_default().revision;
+            }
+        }
+    }
+    Ok(deleted)
 }
 
 /// Removes the doubts about records that etcd has replaced or deleted up to the revision `last`.
@@ -155,8 +159,7 @@ async fn consult_history(
     doubts: &mut BTreeMap<Bytes, Doubt>,
     baseline: &mut Baseline,
 ) -> Result<()> {
-    let mut reached =
-        oldest_revision(source, keys, etcd_revision(baseline.own_until()).min(last), last).await?;
+    let mut reached = oldest_revision(source, keys, baseline.first_copy().min(last).max(1), last).await?;
     let (key, range_end) = etcd_key_range(keys);
     let request = WatchCreateRequest {
         key,

@@ -227,7 +227,8 @@ impl TreeWriter {
         }
     }
 
-    /// Writes the first nodes of a level, and adds their page to the level above. Returns its number.
+    /// Writes the first nodes of a level, and adds their page to the level above. Returns its
+    /// number.
     fn write_page(&mut self, pages: &mut PageWriter, depth: usize, count: usize) -> u64 {
         let Level { nodes, data, bytes } = &mut self.levels[depth];
         let child = pages.write_page(

@@ -417,3 +417,34 @@ fn while_nobody_writes_a_round_asks_a_quorum_and_the_others_if_that_is_silent() 
     assert_eq!(answers(&answer(&mut driver, 5, INCARNATION + 3, 2), C7).len(), 1);
     assert_eq!(rounds(&driver.receive(C7, reads(&[4]))).len(), 5);
 }
+
+fn from_l2(driver: &mut Driver, control: Control) -> Sent {
+    driver.run(|learner, effects| learner.on_control(LearnerId(2).into(), control, effects).unwrap())
+}
+
+#[test]
+fn s10_a_peers_answer_ends_only_the_round_that_asked_for_it() {
+    let (mut driver, _) = with_old();
+    let ask = |peer, round| (LearnerId(peer).into(), Control::AskReadSlot(INCARNATION + round, 1));
+    let reply = |round, slot| Control::ReadSlot(INCARNATION + round, Slot(slot), None);
+    driver.receive(C7, reads(&[1]));
+    driver.fire(Timer::Round);
+    assert_eq!(driver.controls, [ask(2, 1), ask(3, 1)]);
+    assert_eq!(answers(&from_l2(&mut driver, reply(1, 2)), C7), [(1, 2, some("old"))]);
+    driver.receive(C7, reads(&[2]));
+    assert_eq!(driver.controls, [ask(2, 2)], "its relay is asked at once");
+    assert_eq!(answers(&from_l2(&mut driver, reply(1, 2)), C7), [], "S10: an old answer counts");
+    assert_eq!(answers(&from_l2(&mut driver, reply(2, 3)), C7), [], "S10: the slot isn't applied");
+    assert_eq!(answers(&driver.choose(3, &[filler(3)]), C7), [(2, 3, some("old"))]);
+}
+
+#[test]
+fn s10_a_peer_gets_the_slot_of_a_round_that_began_after_it_asked() {
+    let (mut driver, _) = with_old();
+    driver.receive(C7, reads(&[1]));
+    from_l2(&mut driver, Control::AskReadSlot(77, 1));
+    (1..=3).for_each(|acceptor| _ = answer(&mut driver, acceptor, INCARNATION + 1, 2));
+    assert_eq!(driver.controls, [], "S10");
+    (1..=3).for_each(|acceptor| _ = answer(&mut driver, acceptor, INCARNATION + 2, 9));
+    assert_eq!(driver.controls, [(LearnerId(2).into(), Control::ReadSlot(77, Slot(9), None))]);
+}

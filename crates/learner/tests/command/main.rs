@@ -111,10 +111,10 @@ fn a_sound_directory_passes_and_one_in_use_or_with_other_limits_is_not_read() {
 }
 
 #[test]
-fn an_empty_directory_is_sound_and_a_missing_or_foreign_one_is_not_read() {
+fn an_empty_missing_or_foreign_directory_is_not_called_sound() {
     let dir = TestDir::new("verify-empty");
     let (code, text) = dir.verify();
-    assert!(code == 0 && text.contains("no checkpoint"), "{text}");
+    assert!(code == 2 && text.contains("nothing was verified"), "{text}");
     std::fs::write(dir.data().join("segment-0000000000000001"), "an acceptor's").unwrap();
     let (code, text) = dir.verify();
     assert!(code == 2 && text.contains("segment-0000000000000001"), "{text}");

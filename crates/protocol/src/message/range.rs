@@ -115,8 +115,8 @@ impl RangeQuery {
         self.limit == 1
     }
 
-    /// This query for all keys of its range, each with the length of its value in the value's place:
-    /// four bytes, little-endian. Releases before 0.1.3 leave those values empty.
+    /// This query for all keys of its range, each with the length of its value in the value's
+    /// place: four bytes, little-endian. Releases before 0.1.3 leave those values empty.
     #[doc(hidden)]
     #[must_use]
     pub fn with_sizes(self) -> RangeQuery {

@@ -165,9 +165,9 @@ impl LocalCluster {
         attach(command, &self.gateway_log())
     }
 
-    /// Whether the acceptors must be formed: their directories are new and no learner has data, or an earlier formation
-    /// didn't finish. If the acceptors run on several hosts, the first acceptor's host forms them.
-    /// A marker file keeps the answer in case this process is killed.
+    /// Whether the acceptors must be formed: their directories are new and no learner has data, or
+    /// an earlier formation didn't finish. If the acceptors run on several hosts, the first
+    /// acceptor's host forms them. A marker file keeps the answer in case this process is killed.
     ///
     /// # Errors
     /// If the marker can't be written.

@@ -49,13 +49,15 @@ pub async fn announce(supervisor: Supervisor, local: LocalCluster, synod: String
             sleep(GRACE).await;
             let members = current_cluster(&local.cluster).await;
             let state = supervisor.state();
-            let lasting = &found & &without_data(&state);
-            if !lasting.is_subset(&told)
-                && let Some(text) = advice(&lasting, &state, &members, &local.data_dir, &synod)
+            if found != without_data(&state) {
+                continue;
+            }
+            if !found.is_subset(&told)
+                && let Some(text) = advice(&found, &state, &members, &local.data_dir, &synod)
             {
                 println!("{text}");
             }
-            told = lasting;
+            told = found;
         }
     };
     tokio::join!(ready, tell);
@@ -102,7 +104,7 @@ fn advice(
     let old = (1..).map(|number| format!("{dir}.old{number}")).find(|old| !Path::new(old).exists())?;
     Some(format!(
         "{finding}, and nothing is served. If directories were only moved: stop this, remove the new ones that it has made in their \
-         place, and move them back. Otherwise stop this, run `mv {dir} {old}`, and start it again. Then this brings back what is \
+         place, and move them back. Otherwise stop this and all clients, run `mv {dir} {old}`, and start it again. BEFORE ANY WRITE, this brings back what is \
          left, and takes any backup as a further path: `{synod} admin recover {old}/[al][0-9]*`"
     ))
 }

@@ -247,3 +247,19 @@ async fn a_learner_that_starts_later_has_the_engine_that_was_asked_for() {
     drop(cluster);
     std::fs::remove_dir_all(directory).unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_documented_rate_limiter_is_reset_in_every_window() {
+    let cluster = VirtualCluster::new().await;
+    let client = cluster.client();
+    for window in 0..3 {
+        for is_admitted in [true, true, false] {
+            assert_eq!(
+                super::rate_limiter::admit(&client, "uploads").await,
+                Ok(is_admitted),
+                "window {window}"
+            );
+        }
+        sleep(Duration::from_secs(12)).await;
+    }
+}

@@ -217,3 +217,26 @@ fn a_resumed_import_knows_a_rebuilt_etcd_a_moved_holder_and_writes_over_later_co
         }
     });
 }
+
+#[test]
+fn an_import_ends_no_lease_with_a_clients_key_and_revives_no_key_of_a_prefix() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        let lease = site.old.grant(600 * SECOND).await.unwrap();
+        site.old.put_leased("k/leased", "", lease).await.unwrap();
+        site.old.put("k/token", "").await.unwrap();
+        let import = site.import("k/", false);
+        site.wait_for("k/token").await;
+        site.new.put_leased("mine", "", lease).await.unwrap();
+        site.old.revoke(lease).await.unwrap();
+        sleep(20 * SECOND).await;
+        import.stop().await;
+        assert_eq!(
+            Vec::from_iter(super::all(&site.new).await.into_iter().map(|it| it.key)),
+            ["k/token", "mine"]
+        );
+        site.new.delete("k/token").await.unwrap();
+        let ended = timeout(40 * SECOND, prepare(&site, "k/", true).await.run()).await;
+        assert!(ended.expect("the import goes on").unwrap_err().to_string().contains("such as k/token"));
+    });
+}

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde_json::json;
 use synod_client::{Client, Consistency, Options};
-use synod_link::Received;
 use synod_protocol::member_key::{KeySource, MemberKey};
 use synod_protocol::message::ToLearner;
 use synod_protocol::transport::handshake::Hello;
@@ -106,7 +105,7 @@ fn a7_an_unlisted_observer_is_an_outsider() {
         };
         let mut open = dial(bare_file(&all[0])).await.unwrap();
         switch_logins_on(&all[0]).await;
-        let end = async { while let Ok::<Received<ToLearner>, _>(_) = open.reader.receive().await {} };
+        let end = async { while open.reader.receive::<ToLearner>().await.is_ok() {} };
         timeout(2 * SECOND, end).await.expect("its connection stays open");
         assert!(dial(bare_file(&all[0])).await.is_err() && dial(all[0].file()).await.is_ok());
     });

@@ -144,12 +144,11 @@ impl Journaled {
         }
     }
 
-    /// Removes each segment, except the last one. Its loss loses the newest batches, and only other
-    /// acceptors can know of them (S12).
+    /// Removes each segment, the newest too.
     pub(crate) fn every_missing_segment(&self) {
         let segments = self.segments();
         assert!(segments.len() > 2, "{segments:?}");
-        for name in &segments[..segments.len() - 1] {
+        for name in &segments {
             let mut damaged = self.disk.copy();
             damaged.remove(name).unwrap();
             assert_eq!(self.recover(&damaged, false, name), ReplayResult::Refused, "{name}");
