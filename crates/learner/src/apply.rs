@@ -98,8 +98,11 @@ impl<S: Storage> ApplyLoop<'_, S> {
     #[inline]
     fn may_apply(&mut self, effects: &mut Out) -> bool {
         let stall = Stall::find(self.state, self.replication, self.tombstones, self.history);
-        // The reasons before `StorageFull` leave open whether the storage is full.
-        if !matches!(stall, Some(Stall::TombstoneCollection | Stall::UnsupportedClusterVersion)) {
+        // These reasons leave open whether the storage is full.
+        if !matches!(
+            stall,
+            Some(Stall::TombstoneCollection | Stall::StorageScarce | Stall::UnsupportedClusterVersion)
+        ) {
             self.checkpoints.set_storage_full(stall == Some(Stall::StorageFull), &self.state.machine);
         }
         if stall == Some(Stall::MissingLeaseOwners) {

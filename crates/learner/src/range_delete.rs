@@ -5,7 +5,8 @@
 //! keys are then collected a part at a time, between other slots. The caller waits for their
 //! [number](results); checkpoints and new snapshots wait for the end. Later changes can't enter the
 //! history before the deleted keys, so they wait in memory, and writes are rate-limited to bound
-//! that memory (I14). The same timer ends a pause for a congested history store.
+//! that memory (I14). The same timer ends a pause for a congested history store, and paces
+//! writers while the storage is short of memory.
 
 mod results;
 
@@ -41,8 +42,8 @@ pub(crate) struct TombstoneCollector {
     has_applied: bool,
     /// Bytes of slots that ticks have granted, on top of the initial allowance.
     granted_bytes: u64,
-    /// After a collection, while the storage is short of memory: bytes of slots that were applied
-    /// ahead of the rate limit.
+    /// While the storage is short of memory: bytes of slots that were applied ahead of
+    /// the rate limit.
     burst_bytes: u64,
     /// Requests for a new snapshot, which wait until all tombstones are collected.
     deferred_fetches: BTreeMap<NodeId, SnapshotFetch>,

@@ -201,10 +201,19 @@ fn make_one(
     now: SystemTime,
     authority: &Issuer<'_, KeyPair>,
 ) -> Result<(), CertificatesError> {
-    let text = certificate(names.into(), now, authority)
-        .map_err(|error| CertificatesError::Refused { name: names[0].clone(), error })?;
+    let issue = |at: SystemTime| {
+        certificate(names.into(), at, authority)
+            .map_err(|error| CertificatesError::Refused { name: names[0].clone(), error })
+    };
+    let text = issue(now)?;
     let (trusted, copy) = (directory.join(CA_FILE), path.with_file_name(CA_FILE));
-    inspect::verify(&text, &trusted, now).map_err(|why| CertificatesError::NoAuthority {
+    let mut verdict = inspect::verify(&text, &trusted, now);
+    // A backdated certificate may be older than its authority, which must be valid when it is used.
+    let present = SystemTime::now();
+    if verdict.is_err() && now < present {
+        verdict = inspect::verify(&issue(present)?, &trusted, present);
+    }
+    verdict.map_err(|why| CertificatesError::NoAuthority {
         directory: directory.into(),
         why: format!("what its ca.key signs would be refused ({why})"),
     })?;

@@ -113,8 +113,8 @@ pub trait Storage {
         false
     }
 
-    /// The free bytes until the storage is full, if they are running short while a checkpoint must
-    /// delete abandoned records. Such a checkpoint may take long.
+    /// The free bytes until the storage is full, if they are running short. Writers should then
+    /// slow down, since a checkpoint may take long.
     fn scarce_bytes(&self) -> Option<u64> {
         None
     }

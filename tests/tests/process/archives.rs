@@ -53,6 +53,11 @@ async fn replace(daemons: &mut Daemons) {
     daemons.form().await;
 }
 
+/// This output, and then what `--at` says on standard error.
+fn at_revision(output: &str, own: u64) -> String {
+    format!("{output}--at means Synod's revision {own}, which is etcd:{} for etcd's clients\n", own + 1)
+}
+
 #[tokio::test]
 async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_history() {
     let mut daemons =
@@ -80,8 +85,8 @@ async fn i23_a_moment_at_which_the_archiver_was_away_is_restored_as_another_hist
     let mut running = archiver(&daemons, &[]).await;
     assert!(ended(&synod(&daemons, &["archive", path]).await, 1).contains("another `synod archive`"));
     assert!(alone(&daemons, "verify-backup archive", 0).contains("revisions 1 to 203"));
-    assert_eq!(alone(&daemons, "get --backup archive --at 102 gone", 0), "soon");
-    assert_eq!(alone(&daemons, "list --backup archive --at 50 --count", 0), "50\n");
+    assert_eq!(alone(&daemons, "get --backup archive --at 102 gone", 0), at_revision("soon", 102));
+    assert_eq!(alone(&daemons, "list --backup archive --at 50 --count", 0), at_revision("50\n", 50));
     for (at, why) in [("0", "begins"), ("2001-01-01", "begins"), ("204", "ends"), ("2999-01-01", "ends")] {
         assert!(alone(&daemons, &format!("list --backup archive --at {at}"), 1).contains(why));
     }
@@ -140,7 +145,7 @@ async fn old_files_go_once_they_are_carried_and_a_missing_or_damaged_one_is_foun
     for why in ["is damaged", "after revision 1 are missing"] {
         assert!(alone(&daemons, "get --backup far k", 1).contains(why));
         assert!(alone(&daemons, "verify-backup far", 1).contains(why));
-        assert_eq!(alone(&daemons, "get --backup far --at 1 k", 0), "1");
+        assert_eq!(alone(&daemons, "get --backup far --at 1 k", 0), at_revision("1", 1));
         let _gone = fs::remove_file(second);
     }
 }

@@ -220,10 +220,8 @@ impl Storage for DiskStorage {
     }
 
     fn scarce_bytes(&self) -> Option<u64> {
-        let clears =
-            std::iter::once(&self.live).chain(&self.frozen).any(|overlay| !overlay.cleared().is_empty());
         let free_bytes = self.max_overlay_bytes.saturating_sub(self.overlay_bytes());
-        (clears && free_bytes < self.max_overlay_bytes / 2).then_some(free_bytes)
+        (free_bytes < self.max_overlay_bytes / 2).then_some(free_bytes)
     }
 
     fn wants_checkpoint(&self) -> bool {

@@ -11,14 +11,14 @@ use crate::range_delete::{MAX_DEFERRED_BYTES, TombstoneCollector};
 use crate::replication::Replication;
 use crate::state::State;
 
-/// Why a learner applies no slots at the moment. If several reasons hold, the first is given.
+/// Why a learner applies no slots at the moment. If several reasons hold, one is given.
 ///
 /// A missing slot is no stall: the status shows it as a known slot above the applied one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Stall {
-    /// Writes are rate-limited while the keys under a range tombstone are collected, or afterwards
-    /// while the storage is short of memory (I14). The next collection tick lets more slots in.
+    /// Writes are rate-limited while the keys under a range tombstone are collected (I14). The next
+    /// collection tick lets more slots in.
     TombstoneCollection,
     /// The cluster version is newer than this release supports (S7). It takes an upgrade.
     UnsupportedClusterVersion,
@@ -33,6 +33,9 @@ pub enum Stall {
     /// Too much of the history waits to be written (I14, I23). It ends when the disk has caught up,
     /// is full, or has made no progress for a while.
     HistoryWriter,
+    /// Writes are rate-limited, so that the storage doesn't fill up before a checkpoint is durable
+    /// (I14). The next tick lets more slots in.
+    StorageScarce,
 }
 
 impl Stall {
@@ -45,7 +48,8 @@ impl Stall {
         history: &LocalHistory,
     ) -> Option<Stall> {
         if tombstones.throttles_writes() {
-            Some(Stall::TombstoneCollection)
+            let is_collected = state.machine.storage().is_collected();
+            Some(if is_collected { Stall::StorageScarce } else { Stall::TombstoneCollection })
         } else if state.version > Some(ClusterVersion::NEWEST) {
             Some(Stall::UnsupportedClusterVersion)
         } else if state.machine.storage().is_full() {
@@ -72,6 +76,7 @@ impl Stall {
             Stall::HistoryBacklog => "history_backlog",
             Stall::MissingLeaseOwners => "missing_lease_owners",
             Stall::HistoryWriter => "history_writer",
+            Stall::StorageScarce => "storage_scarce",
         }
     }
 }
@@ -86,6 +91,7 @@ impl fmt::Display for Stall {
             Stall::HistoryBacklog => "too many changes wait for a range delete",
             Stall::MissingLeaseOwners => "the state lacks the lease owners that the next slot needs",
             Stall::HistoryWriter => "the disk writes the history too slowly",
+            Stall::StorageScarce => "writes are rate-limited until a checkpoint is durable",
         })
     }
 }

@@ -134,6 +134,7 @@ fn i14_while_memory_is_scarce_slots_are_applied_one_by_one() {
             });
         assert!(released.timers.iter().any(|order| matches!(order, TimerCommand::Set(Timer::Removed, _))));
         ticks += 1;
+        assert!(ticks > 1 || learner.stall() == Some(Stall::StorageScarce));
         assert!(ticks < 60, "it stands still");
     }
     assert!(ticks > 20, "all came at once");
