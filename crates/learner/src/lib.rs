@@ -248,6 +248,9 @@ impl<S: Storage> Learner<S> {
     /// Collects a part of a range tombstone, and serves whatever has waited for that.
     fn on_collection_timer(&mut self, effects: &mut Out) {
         let chunk_bytes = self.state.config.tuning.chunk_bytes;
+        if self.checkpoints.is_disk_full() {
+            self.tombstones.on_disk_full();
+        }
         let fetches = self.tombstones.on_tick(&mut self.state.machine, &mut self.history, chunk_bytes);
         self.tombstones.results_mut().send_completed(&self.sessions, &mut self.outbox, &self.state, effects);
         for (from, fetch) in fetches {

@@ -69,6 +69,12 @@ impl TombstoneCollector {
         }
     }
 
+    /// Lets the next slots in at once. Pacing bridges the time until a checkpoint is durable; if
+    /// the disk refuses checkpoints, it would only hide that the storage fills up.
+    pub(crate) fn on_disk_full(&mut self) {
+        self.burst_bytes = 0;
+    }
+
     /// A snapshot was installed, which has no tombstones.
     pub(crate) fn on_installed(&mut self) {
         *self = TombstoneCollector::default();
@@ -114,8 +120,7 @@ impl TombstoneCollector {
     /// Sets the timer, unless it is set.
     pub(crate) fn ensure_timer(&mut self, history: &LocalHistory, effects: &mut Out) {
         if !std::mem::replace(&mut self.is_timer_set, true) {
-            let delay_ms = if history.is_store_backlogged() { BACKLOGGED_TICK_MS } else { TICK_MS };
-            effects.set_timer(Timer::Removed, Delay::exactly(delay_ms));
+            effects.set_timer(Timer::Removed, Delay::exactly(tick_ms(history)));
         }
     }
 
@@ -138,7 +143,7 @@ impl TombstoneCollector {
         if let Some(count) = history.record_collection(machine, max_bytes) {
             self.results.on_counted(count);
         }
-        self.grant(machine.storage().scarce_bytes());
+        self.grant(machine.storage().scarce_bytes(), tick_ms(history));
         if !machine.storage().is_collected() {
             return BTreeMap::new();
         }
@@ -148,8 +153,8 @@ impl TombstoneCollector {
 
     /// Grants slots a small share of the memory that is left, so writers slow down but don't stop.
     /// A slot defers about twice its bytes: the new values and the old ones.
-    fn grant(&mut self, scarce_bytes: Option<u64>) {
-        let share_bytes = scarce_bytes.map_or(u64::MAX, |bytes| (bytes / 2_048).max(1 << 10));
+    fn grant(&mut self, scarce_bytes: Option<u64>, elapsed_ms: u64) {
+        let share_bytes = scarce_bytes.map_or(u64::MAX, |bytes| (bytes / 2_048).max(1 << 10) * elapsed_ms);
         self.burst_bytes = self.burst_bytes.saturating_sub(share_bytes);
         if self.throttles_writes() {
             self.granted_bytes += (MAX_DEFERRED_BYTES.get() / 3 - self.granted_bytes) / 512;
@@ -166,4 +171,8 @@ impl TombstoneCollector {
     pub(crate) fn assert_invariants(&self) {
         self.results.assert_invariants();
     }
+}
+
+fn tick_ms(history: &LocalHistory) -> u64 {
+    if history.is_store_backlogged() { BACKLOGGED_TICK_MS } else { TICK_MS }
 }
