@@ -145,18 +145,17 @@ impl Import {
             None => Phase::Resume,
         };
         let source_id = source::header(&source, &keys, 0).await?.cluster_id;
+        let found =
+            if matches!(phase, Phase::Load) { Vec::new() } else { client.leases().await.unwrap_or_default() };
+        let found = found.iter().map(|info| info.lease);
         // A resumed import takes the leases for its own copies.
-        let foreign = if resumes || matches!(phase, Phase::Load) {
-            Vec::new()
-        } else {
-            client.leases().await.unwrap_or_default()
-        };
-        let foreign = foreign.iter().map(|info| info.lease).collect();
+        let foreign = found.clone().filter(|_| !resumes).collect();
         let leases = Arc::new(LeaseCopies::new(client.clone(), lack.is_none(), is_whole, foreign));
         let mut baseline = Baseline::default();
         let mut has_other_source = false;
         if resumes {
             baseline.set_start(Start::Unknown);
+            baseline.set_leases(found.collect());
             if !matches!(phase, Phase::Load)
                 && let Some(first) = destination::imported(&client).await
             {
@@ -247,7 +246,7 @@ impl Import {
                 let _tried = timeout(PAUSE, leases.renew_all()).await;
                 let rest = if !is_level {
                     "ETCD MAY HAVE LATER CHANGES: `synod-gateway compare` shows them, and --resume copies them"
-                } else if self.was_exact && !follower.is_exact() {
+                } else if follower.has_diverged() {
                     "THEY ARE TWO STORES: `synod-gateway compare` shows what differs"
                 } else {
                     self.is_complete = true;

@@ -3,12 +3,12 @@
 //! An outage may hold a copy up at any step and for any time, while Synod serves. So the whole
 //! store is checked before anything is changed, and each record again just before it goes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use synod_client::txn::Action;
-use synod_client::{Client, Consistency, KeyRange, KeyValue, Revision};
+use synod_client::{Client, Consistency, KeyRange, KeyValue, LeaseId, Revision};
 use synod_operator::text::{escape, excerpt};
 use synod_protocol::wire;
 
@@ -43,6 +43,10 @@ pub(super) struct Baseline {
     skips: Vec<Revision>,
     /// For the hash of each key, those of the import's last two values: a put may have failed.
     copied: HashMap<u64, [u64; 2]>,
+    /// Whether `copied` has every key that any import has left at Synod.
+    has_all_keys: bool,
+    /// The leases that Synod had when the import was resumed.
+    leases: BTreeSet<LeaseId>,
 }
 
 pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
@@ -79,6 +83,24 @@ impl Baseline {
 
     pub(super) fn first_copy(&self) -> i64 {
         self.first_copy
+    }
+
+    pub(super) fn set_leases(&mut self, leases: BTreeSet<LeaseId>) {
+        self.leases = leases;
+    }
+
+    pub(super) fn had_lease(&self, lease: LeaseId) -> bool {
+        self.leases.contains(&lease)
+    }
+
+    /// Notes that every key has been compared or written anew.
+    pub(super) fn on_overwritten(&mut self) {
+        self.has_all_keys = true;
+    }
+
+    /// False if the import knows that it never wrote this key, or has deleted it itself.
+    pub(super) fn may_have_copied(&self, key: &Bytes) -> bool {
+        !self.has_all_keys || self.copied.contains_key(&fingerprint(key))
     }
 
     /// Notes that the import is about to move Synod to `revision`, without changing a key.

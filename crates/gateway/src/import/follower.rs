@@ -59,6 +59,8 @@ pub(super) struct Follower {
     /// While the copy is exact: Synod's revision before the pending steps.
     exact: Option<Revision>,
     baseline: Baseline,
+    /// Whether it has said that etcd's changes overwrite those of Synod's clients.
+    has_diverged: bool,
 }
 
 fn size(action: &Action<Bytes>) -> usize {
@@ -123,6 +125,7 @@ impl Follower {
             pending: VecDeque::new(),
             exact,
             baseline,
+            has_diverged: false,
         }
     }
 
@@ -142,6 +145,11 @@ impl Follower {
 
     pub(super) fn is_exact(&self) -> bool {
         self.exact.is_some()
+    }
+
+    /// Whether it has found that the two stores have gone apart.
+    pub(super) fn has_diverged(&self) -> bool {
+        self.has_diverged
     }
 
     /// The revision at which an exact copy has left Synod.
@@ -355,7 +363,7 @@ impl Follower {
             }
             let count = self.batch_length();
             if !self.is_exact() && !self.baseline.is_waived() {
-                self.check_deletes(count).await?;
+                self.check_steps(count).await?;
             }
             match self.send(count).await {
                 Ok(taken) => self.on_taken(taken).await,
@@ -370,8 +378,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Fails if one of the first `count` steps would delete a key that a client has written.
-    async fn check_deletes(&self, count: usize) -> Result<()> {
+    /// Fails if one of the first `count` steps would delete a key that a client has written, and
+    /// warns of the first such key that is overwritten.
+    async fn check_steps(&mut self, count: usize) -> Result<()> {
         let mut deleted = Vec::new();
         // An earlier attempt at these steps may have taken effect.
         let mut puts = BTreeSet::new();
@@ -399,16 +408,27 @@ impl Follower {
                 }
             }
         }
-        let puts = &puts;
-        let check = |key: Bytes| async move {
-            match self.client.record(key.clone(), Consistency::Linearizable).await?.value.record {
-                Some(record) if !puts.contains(&(&key, &record.value)) => {
-                    self.baseline.check_record(&synod_client::KeyValue { key, record })
-                }
-                Some(_) | None => Ok(()),
-            }
+        let (puts, client, baseline) = (&puts, &self.client, &self.baseline);
+        let foreign = |key: Bytes| async move {
+            let record = client.record(key.clone(), Consistency::Linearizable).await?.value.record;
+            let earlier = record.filter(|record| !puts.contains(&(&key, &record.value)));
+            Ok(earlier.map(|record| synod_client::KeyValue { key, record }).filter(|it| !baseline.is_own(it)))
         };
-        for_each(deleted, check).await.map(drop)
+        for_each(deleted, foreign)
+            .await?
+            .iter()
+            .flatten()
+            .try_for_each(|found| baseline.check_record(found))?;
+        let replaced = Vec::from_iter(puts.iter().filter(|_| !self.has_diverged).map(|put| put.0.clone()));
+        if let Some(found) = for_each(replaced, foreign).await?.iter().flatten().next() {
+            self.has_diverged = true;
+            println!(
+                "WARNING: a client has written {} at Synod. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
+                 Synod's; stop the clients of one of them",
+                excerpt(&escape(&found.key))
+            );
+        }
+        Ok(())
     }
 
     /// How many of the pending steps the next command carries.
@@ -514,6 +534,7 @@ impl Follower {
     fn diverge(&mut self, reason: &str) {
         let Some(last) = self.exact.take() else { return };
         self.baseline.claim_until(last);
+        self.has_diverged = true;
         println!(
             "WARNING: {reason}. THEY ARE TWO STORES NOW: their revisions are the same only up to {}. etcd's changes are still copied, \
              and overwrite Synod's. A client that moves from now on may miss changes or see them twice, and a lock can have a holder \

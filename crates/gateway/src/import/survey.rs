@@ -3,22 +3,25 @@
 //! Nothing in a record says who wrote it, and an etcd that was set up anew may have the old id. So
 //! a record may be deleted only if etcd's history has that value at the very same revision. It may
 //! also be replaced if the first copy had it; and in a copy without revisions, if etcd has had that
-//! value at all. A key mustn't come back that Synod's history shows as deleted.
+//! value at all. A key that Synod has had may come back only if etcd has deleted it too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use synod_client::{CallError, Client, Consistency, Failure, KeyRange, Revision};
+use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Revision};
+use synod_console::println;
 use synod_operator::text::{escape, excerpt};
+use synod_protocol::wire;
 use tokio::time::timeout;
 
 use super::baseline::{ADVICE, Baseline, fingerprint};
 use super::leases::for_each;
 use super::source::{self, Page, Pages};
+use crate::api::etcdserverpb::event::EventType;
 use crate::api::etcdserverpb::{KeyValue, WatchCreateRequest};
-use crate::convert::etcd_revision;
+use crate::convert::{etcd_revision, parse_lease_id};
 use crate::etcd_client::{EtcdClient, etcd_key_range};
 
 /// A watch that is silent for this long has delivered its history.
@@ -26,7 +29,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// Synod's revision is this far above etcd's only if a copy has raised it.
 const RAISED_BY: i64 = 500_000_000;
 
-/// What a copy would do to a key that a client may have changed. Values are given by their hashes.
+/// What a copy would do to a key that a client may have changed. Values are given as [`content`].
 enum Doubt {
     Replace {
         value: u64,
@@ -36,8 +39,26 @@ enum Doubt {
         value: u64,
         revision: i64,
     },
-    /// It was copied, and has been deleted at Synod.
-    Revive,
+    /// It was copied, and a client has deleted it, unless etcd has deleted this value too.
+    Revive {
+        value: Option<u64>,
+    },
+}
+
+/// The last record of a key that Synod has deleted.
+struct Deleted {
+    value: u64,
+    lease: Option<LeaseId>,
+    revision: i64,
+}
+
+/// The hash of what a put sets.
+fn content(value: &Bytes, lease: Option<LeaseId>) -> u64 {
+    wire::hash_of(&(value, lease)) as u64
+}
+
+fn content_of(kv: &KeyValue) -> u64 {
+    content(&kv.value, parse_lease_id(kv.lease))
 }
 
 /// Fails unless all that a copy would change is the import's own. `baseline` learns what is.
@@ -48,14 +69,24 @@ pub(super) async fn check(
     baseline: &mut Baseline,
 ) -> Result<()> {
     let revision = source::header(source, keys, 0).await?.revision;
-    let mut doubts = find_doubts(client, source, keys, revision, baseline).await?;
+    let (mut doubts, unproven) = find_doubts(client, source, keys, revision, baseline).await?;
     if !doubts.is_empty() {
         consult_history(source, keys, revision, &mut doubts, baseline).await?;
     }
-    let Some(example) = doubts.keys().next() else { return Ok(()) };
+    let Some(example) = doubts.keys().next() else {
+        if let Some(example) = unproven.first() {
+            println!(
+                "WARNING: the copy creates {} keys, such as {}, whose lease has ended at Synod, or of which its history says nothing. If \
+                 a client has released or deleted one there, it comes back",
+                unproven.len(),
+                excerpt(&escape(example))
+            );
+        }
+        return Ok(());
+    };
     let deleted = doubts.values().filter(|doubt| matches!(doubt, Doubt::Delete { .. })).count();
     bail!(
-        "the copy would delete {deleted} keys and overwrite {} that clients may have changed at Synod, such as {}; nothing was \
+        "the copy would delete {deleted} keys and overwrite {} that clients may have changed or deleted at Synod, such as {}; nothing was \
          changed, and `synod-gateway compare --without-revisions` lists what differs. {ADVICE}",
         doubts.len() - deleted,
         excerpt(&escape(example))
@@ -82,23 +113,26 @@ pub(super) async fn check_leases(client: &Client, source: &EtcdClient, keys: &Ke
     )
 }
 
-/// Compares Synod with etcd at its revision `last`.
+/// Compares Synod with etcd at its revision `last`. Also returns the keys that Synod lacks, where
+/// nothing shows whether a client has deleted them.
 async fn find_doubts(
     client: &Client,
     source: &EtcdClient,
     keys: &KeyRange,
     last: i64,
     baseline: &mut Baseline,
-) -> Result<BTreeMap<Bytes, Doubt>> {
+) -> Result<(BTreeMap<Bytes, Doubt>, Vec<Bytes>)> {
     let first_copy = baseline.first_copy();
-    let deleted = deleted_at_synod(client, keys).await?;
+    let (deleted, compacted) = deleted_at_synod(client, keys).await?;
+    // Synod's revision as one of etcd's, if they count alike.
+    let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
     let mut pages = Pages::new(keys, last);
-    let mut doubts = BTreeMap::new();
+    let (mut doubts, mut unproven) = (BTreeMap::new(), Vec::new());
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
         let mut theirs = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
         while let Some(found) = local.next().await? {
-            let value = fingerprint(&found.record.value);
+            let value = content(&found.record.value, found.record.lease);
             let [created, revision] =
                 [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
             let is_of_first_copy = |kv: &KeyValue| {
@@ -106,49 +140,64 @@ async fn find_doubts(
             };
             match theirs.remove(&found.key) {
                 _ if baseline.is_own(&found) => {}
-                Some(kv) if kv.value == found.record.value || is_of_first_copy(&kv) => {
+                Some(kv) if content_of(&kv) == value || is_of_first_copy(&kv) => {
                     baseline.claim(&found.key, &found.record.value)
                 }
                 Some(_) => {
-                    let revision = (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
-                    doubts.insert(found.key, Doubt::Replace { value, revision });
+                    drop(doubts.insert(found.key, Doubt::Replace { value, revision: shared(revision) }))
                 }
                 None => drop(doubts.insert(found.key, Doubt::Delete { value, revision })),
             }
         }
-        // The copy of a lease expires while no import runs.
-        theirs.retain(|key, kv| {
-            kv.lease == 0
-                && (kv.mod_revision <= first_copy
-                    || deleted.get(&fingerprint(key)) == Some(&fingerprint(&kv.value)))
-        });
-        doubts.extend(theirs.keys().map(|key| (Bytes::copy_from_slice(key), Doubt::Revive)));
+        for kv in theirs.values().filter(|kv| baseline.may_have_copied(&kv.key)) {
+            let (key, deleted) = (Bytes::copy_from_slice(&kv.key), deleted.get(&fingerprint(&kv.key)));
+            // Synod had the key up to this revision at most.
+            let had_until = shared(deleted.map_or(compacted, |it| it.revision));
+            let lease = deleted.map_or(parse_lease_id(kv.lease), |it| it.lease);
+            let is_later = kv.create_revision > first_copy;
+            if is_later && had_until.map_or(deleted.is_none() && compacted == 0, |it| it < kv.create_revision)
+            {
+                continue;
+            }
+            // The copy of a lease expires while no import runs.
+            if lease.is_some_and(|lease| !baseline.had_lease(lease))
+                || (is_later && deleted.is_none() && had_until.is_none())
+            {
+                unproven.push(key);
+            } else {
+                let value = deleted.filter(|_| had_until.is_none()).map(|it| it.value);
+                doubts.insert(key, Doubt::Revive { value });
+            }
+        }
     }
-    Ok(doubts)
+    Ok((doubts, unproven))
 }
 
-/// The hashes of the keys that Synod's history shows as deleted, and of their last values.
-async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<HashMap<u64, u64>> {
+/// What Synod's history shows as deleted, by the hashes of the keys; and the revision up to which
+/// that history is compacted, or 0.
+async fn deleted_at_synod(client: &Client, keys: &KeyRange) -> Result<(HashMap<u64, Deleted>, i64)> {
     let last = client.record("", Consistency::Linearizable).await?.value.revision;
     let mut reached = Revision::ZERO;
     let mut changes = client.watch(keys.clone()).after(reached);
-    let mut deleted = HashMap::new();
+    let (mut deleted, mut compacted) = (HashMap::new(), 0);
     while reached < last {
         match changes.next_batch(true).await {
             Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > reached => {
-                reached = oldest;
+                (reached, compacted) = (oldest, etcd_revision(oldest));
                 changes = client.watch(keys.clone()).after(reached);
             }
             events => {
                 let deletes = events?.into_iter().filter(|event| event.after.is_none());
-                deleted.extend(
-                    deletes.filter_map(|it| Some((fingerprint(&it.key), fingerprint(&it.before?.value)))),
-                );
+                for (key, record) in deletes.filter_map(|event| Some((event.key, event.before?))) {
+                    let (value, lease) = (content(&record.value, record.lease), record.lease);
+                    let revision = etcd_revision(record.stamp.modified);
+                    deleted.insert(fingerprint(&key), Deleted { value, lease, revision });
+                }
                 reached = changes.cursor().unwrap_or_default().revision;
             }
         }
     }
-    Ok(deleted)
+    Ok((deleted, compacted))
 }
 
 /// Removes the doubts about records that etcd has replaced or deleted up to the revision `last`.
@@ -174,20 +223,22 @@ async fn consult_history(
         && let Ok(response) = timeout(SILENCE, changes.next()).await
         && let Some(response) = response?
     {
-        for (after, before) in
-            response.events.into_iter().filter_map(|event| Some((event.kv?, event.prev_kv)))
+        for (kind, after, before) in
+            response.events.into_iter().filter_map(|event| Some((event.r#type(), event.kv?, event.prev_kv)))
         {
             reached = after.mod_revision - i64::from(response.fragment);
             let Some(before) = before else { continue };
             let was_copied = match doubts.get(&before.key) {
                 Some(Doubt::Replace { value, revision }) => {
-                    *value == fingerprint(&before.value)
-                        && revision.is_none_or(|it| it == before.mod_revision)
+                    *value == content_of(&before) && revision.is_none_or(|it| it == before.mod_revision)
                 }
                 Some(Doubt::Delete { value, revision }) => {
-                    *value == fingerprint(&before.value) && *revision == before.mod_revision
+                    *value == content_of(&before) && *revision == before.mod_revision
                 }
-                Some(Doubt::Revive) | None => false,
+                Some(Doubt::Revive { value }) => {
+                    kind == EventType::Delete && *value == Some(content_of(&before))
+                }
+                None => false,
             };
             if was_copied {
                 doubts.remove(&before.key);

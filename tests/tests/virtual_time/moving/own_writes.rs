@@ -240,3 +240,59 @@ fn an_import_ends_no_lease_with_a_clients_key_and_revives_no_key_of_a_prefix() {
         assert!(ended.expect("the import goes on").unwrap_err().to_string().contains("such as k/token"));
     });
 }
+
+#[test]
+fn a_resumed_import_undoes_no_delete_and_no_change_of_a_lease() {
+    for_seeds(async || {
+        for (case, prefix) in (0..5).map(|case| (case, "")).chain((0..4).map(|case| (case, "k/"))) {
+            let site = Move::prepare("").await;
+            let lease = site.old.grant(600 * SECOND).await.unwrap();
+            site.old.put_leased("k/leased", "", lease).await.unwrap();
+            let import = site.import(prefix, false);
+            site.wait_for("k/leased").await;
+            site.old.put("k/job", "todo").await.unwrap();
+            site.wait_for("k/job").await;
+            import.stop().await;
+            match case {
+                0 => _ = site.new.delete("k/leased").await.unwrap(),
+                1 => _ = site.new.put("k/leased", "").await.unwrap(),
+                _ => {
+                    [&site.new, &site.old][case % 2].put("k/job", "done").await.unwrap();
+                    site.new.delete("k/job").await.unwrap();
+                }
+            }
+            if case == 4 {
+                site.new
+                    .compact(site.new.put_leased("k/leased", "", lease).await.unwrap().value)
+                    .await
+                    .unwrap();
+            }
+            let before = revision(&site.new).await;
+            let ended = timeout(40 * SECOND, prepare(&site, prefix, true).await.run()).await;
+            assert_eq!(revision(&site.new).await, before, "case {case} of {prefix:?}: it changes Synod");
+            assert!(ended.expect("the import goes on").unwrap_err().to_string().contains("overwrite 1 "));
+        }
+    });
+}
+
+#[test]
+fn a_copy_of_a_prefix_knows_its_own_deletes_and_is_incomplete_after_overwriting_a_client() {
+    for_seeds(async || {
+        let site = Move::prepare("").await;
+        site.old.put("k/a", "").await.unwrap();
+        let import = site.import("k/", false);
+        site.wait_for("k/a").await;
+        site.old.delete("k/a").await.unwrap();
+        import.stop().await;
+        site.old.put("k/a", "").await.unwrap();
+        let mut import = prepare(&site, "k/", true).await;
+        let clash = async {
+            site.wait_for("k/a").await;
+            site.new.put("k/a", "own").await.unwrap();
+            site.old.put("k/a", "etcd's").await.unwrap();
+            sleep(5 * SECOND).await;
+        };
+        import.run_until(clash).await.unwrap();
+        assert!(!import.is_complete());
+    });
+}
