@@ -21,10 +21,11 @@ scrape_configs:
           - 127.0.0.1:7301
           - 127.0.0.1:7302
           - 127.0.0.1:7303
-    # If connections are encrypted (`tls` in the cluster file), add this, with your cluster's name:
+    # If connections are encrypted (`tls` in the cluster file), add this, with your cluster's name.
+    # `synod admin certificates keys --user prometheus` makes the certificate.
     # scheme: https
     # tls_config:
     #   ca_file: keys/ca.pem
-    #   cert_file: keys/client.pem
-    #   key_file: keys/client.pem
+    #   cert_file: keys/prometheus/client.pem
+    #   key_file: keys/prometheus/client.pem
     #   server_name: metrics.five-servers.synod.internal

@@ -168,6 +168,10 @@ impl Flags {
                 check_listen(&cluster, address)?;
             }
             synod_link::check_gateway_credentials(&cluster)?;
+        } else if !cluster.gateways.is_empty() && !self.selection.names_gateway() {
+            warn!(
+                "serves no etcd clients, since `gateways` in the cluster file lacks this host: add it there, or set --gateway none"
+            );
         }
         let mut is_new_cluster = self.new_cluster;
         if is_new_cluster && let Err(error) = synod_link::certificate_expiry(&cluster, ClientId(0).into()) {

@@ -35,6 +35,10 @@ impl Selection {
         self.id.is_some() || !self.roles.is_empty()
     }
 
+    pub(crate) fn names_gateway(&self) -> bool {
+        self.gateway.is_some()
+    }
+
     pub(crate) fn listen(&self) -> Option<&str> {
         self.listen.as_deref()
     }

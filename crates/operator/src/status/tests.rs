@@ -135,7 +135,7 @@ fn the_verdict_reports_how_many_more_acceptors_may_fail() {
     let strangers = assessed(vec![open(7), open(7), open(8), Formation::Empty]);
     assert_eq!(
         strangers.acceptors.verdict(),
-        "no quorum: 3 of 5 acceptors needed, 2 up; a4 isn't open, see `synod admin change --replace a4`"
+        "no quorum: 3 of 5 acceptors needed, 2 up; a4 isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`"
     );
 }
 

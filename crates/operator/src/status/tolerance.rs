@@ -115,6 +115,10 @@ pub(super) fn acceptors(
             .filter(|_| !voters.is_empty())
             .map(|Unopened { id, prepared }| match prepared {
                 true => format!("{id} isn't open, see `synod admin form`"),
+                // No acceptor can be admitted without a quorum.
+                false if voters.len() < phase2 || !(electable || has_leader) => {
+                    format!("{id} isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`")
+                }
                 false => format!("{id} isn't open, see `synod admin change --replace {id}`"),
             })
             .collect(),

@@ -120,7 +120,7 @@ fn the_verdict_says_why() {
         ("..---", "no quorum: 3 of 5 acceptors needed, 2 up"),
         (
             "..w--",
-            "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, see `synod admin change --replace a3`",
+            "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open: mount its disk; if the quorum's disks are lost, see `synod admin recover`",
         ),
         ("..p--", "no quorum: 3 of 5 acceptors needed, 2 up; a3 isn't open, see `synod admin form`"),
         ("wwwww", "not formed: 5 of 5 acceptors wait for `synod admin form`"),
