@@ -41,12 +41,25 @@ pub(super) struct Baseline {
     first_copy: i64,
     /// The revisions to which the import has asked Synod to skip.
     skips: Vec<Revision>,
-    /// For the hash of each key, those of the import's last two values: a put may have failed.
-    copied: HashMap<u64, [u64; 2]>,
+    /// What the import has written, by the hash of each key.
+    copied: HashMap<u64, Copied>,
     /// Whether `copied` has every key that any import has left at Synod.
     has_all_keys: bool,
-    /// The leases that Synod had when the import was resumed.
+    /// The leases that Synod had when the import was resumed, until it has copied the keys.
     leases: BTreeSet<LeaseId>,
+}
+
+#[derive(Debug)]
+struct Copied {
+    /// The [`content`] of the last two puts: one may have failed.
+    contents: [u64; 2],
+    /// Whether it may have gone with a lease.
+    is_leased: bool,
+}
+
+/// The hash of what a put sets.
+pub(super) fn content(value: &Bytes, lease: Option<LeaseId>) -> u64 {
+    wire::hash_of(&(value, lease)) as u64
 }
 
 pub(super) fn fingerprint(bytes: &Bytes) -> u64 {
@@ -96,6 +109,7 @@ impl Baseline {
     /// Notes that every key has been compared or written anew.
     pub(super) fn on_overwritten(&mut self) {
         self.has_all_keys = true;
+        self.leases.clear();
     }
 
     /// False if the import knows that it never wrote this key, or has deleted it itself.
@@ -109,19 +123,29 @@ impl Baseline {
     }
 
     /// Notes that this value is etcd's, and that Synod has it or is about to get it.
-    pub(super) fn claim(&mut self, key: &Bytes, value: &Bytes) {
-        let value = fingerprint(value);
-        let known = self.copied.entry(fingerprint(key)).or_insert([value; 2]);
-        if known[1] != value {
-            *known = [known[1], value];
+    pub(super) fn claim(&mut self, key: &Bytes, value: &Bytes, lease: Option<LeaseId>) {
+        let content = content(value, lease);
+        let known = self
+            .copied
+            .entry(fingerprint(key))
+            .or_insert(Copied { contents: [content; 2], is_leased: false });
+        known.is_leased |= lease.is_some();
+        if known.contents[1] != content {
+            known.contents = [known.contents[1], content];
         }
+    }
+
+    /// Whether Synod has this key unless a client has deleted it.
+    pub(super) fn must_exist(&self, key: &Bytes) -> bool {
+        self.copied.get(&fingerprint(key)).is_some_and(|own| !own.is_leased)
     }
 
     /// Notes a change that Synod has taken.
     pub(super) fn on_taken(&mut self, action: &Action<Bytes>) {
         match action {
-            Action::Put { key, value, .. } => {
-                self.copied.insert(fingerprint(key), [fingerprint(value); 2]);
+            Action::Put { key, value, lease } => {
+                self.copied.remove(&fingerprint(key));
+                self.claim(key, value, *lease);
             }
             Action::Delete(keys) => drop(self.copied.remove(&fingerprint(&keys.first))),
             Action::Read(_) | Action::Txn => {}
@@ -149,7 +173,10 @@ impl Baseline {
     pub(super) fn is_own(&self, KeyValue { key, record }: &KeyValue) -> bool {
         self.is_waived
             || record.stamp.modified <= self.own_until
-            || self.copied.get(&fingerprint(key)).is_some_and(|own| own.contains(&fingerprint(&record.value)))
+            || self
+                .copied
+                .get(&fingerprint(key))
+                .is_some_and(|own| own.contents.contains(&content(&record.value, record.lease)))
     }
 
     /// Fails if a client has written this record, which is about to be replaced or deleted.

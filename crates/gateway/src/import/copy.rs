@@ -92,14 +92,14 @@ pub(super) async fn overwrite(
             let same = Action::Put { key: key.clone(), value: record.value.clone(), lease: record.lease };
             if *actions.entry(key.clone()).or_insert(Action::Delete(KeyRange::one(key.clone()))) == same {
                 actions.remove(key);
-                baseline.claim(key, &record.value);
+                baseline.claim(key, &record.value, record.lease);
             } else {
                 baseline.check_record(&found)?;
             }
         }
         for action in actions.values() {
-            if let Action::Put { key, value, .. } = action {
-                baseline.claim(key, value);
+            if let Action::Put { key, value, lease } = action {
+                baseline.claim(key, value, *lease);
             }
         }
         for batch in Vec::from_iter(actions.into_values()).chunks(MAX_CALLS) {
@@ -107,7 +107,10 @@ pub(super) async fn overwrite(
             let results =
                 join_all(batch.iter().map(|action| client.txn(Txn::new().then(action.clone())))).await;
             results.into_iter().try_for_each(|result| result.map(drop))?;
-            batch.iter().for_each(|action| baseline.on_taken(action));
+            batch
+                .iter()
+                .filter(|action| matches!(action, Action::Delete(_)))
+                .for_each(|action| baseline.on_taken(action));
         }
         println!("{progress}");
     }

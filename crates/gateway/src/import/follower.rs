@@ -381,7 +381,7 @@ impl Follower {
     /// Fails if one of the first `count` steps would delete a key that a client has written, and
     /// warns of the first such key that is overwritten.
     async fn check_steps(&mut self, count: usize) -> Result<()> {
-        let mut deleted = Vec::new();
+        let mut deleted = BTreeSet::new();
         // An earlier attempt at these steps may have taken effect.
         let mut puts = BTreeSet::new();
         for planned in self.pending.iter().take(count) {
@@ -395,37 +395,42 @@ impl Follower {
                 FollowStep::End { lease, .. } => {
                     let mut attached = self.client.list(KeyRange::all()).attached_to(*lease);
                     while let Some(found) = attached.next().await? {
-                        deleted.push(found.key);
+                        deleted.insert(found.key);
                     }
                     continue;
                 }
             };
             for action in actions {
                 match action {
-                    Action::Put { key, value, .. } => drop(puts.insert((key, value))),
-                    Action::Delete(keys) => deleted.push(keys.first.clone()),
+                    Action::Put { key, value, lease } => drop(puts.insert((key, value, *lease))),
+                    Action::Delete(keys) => drop(deleted.insert(keys.first.clone())),
                     Action::Read(_) | Action::Txn => {}
                 }
             }
         }
-        let (puts, client, baseline) = (&puts, &self.client, &self.baseline);
-        let foreign = |key: Bytes| async move {
-            let record = client.record(key.clone(), Consistency::Linearizable).await?.value.record;
-            let earlier = record.filter(|record| !puts.contains(&(&key, &record.value)));
-            Ok(earlier.map(|record| synod_client::KeyValue { key, record }).filter(|it| !baseline.is_own(it)))
+        let replaced = puts.iter().filter(|_| !self.has_diverged).map(|put| put.0);
+        let keys = BTreeSet::from_iter(deleted.iter().chain(replaced).cloned());
+        let (puts, deleted, client, baseline) = (&puts, &deleted, &self.client, &self.baseline);
+        let check = |key: Bytes| async move {
+            let is_foreign = match client.record(key.clone(), Consistency::Linearizable).await?.value.record {
+                None => baseline.must_exist(&key) && !deleted.contains(&key),
+                Some(record) if puts.contains(&(&key, &record.value, record.lease)) => false,
+                Some(record) => {
+                    let found = synod_client::KeyValue { key: key.clone(), record };
+                    if deleted.contains(&key) {
+                        baseline.check_record(&found)?;
+                    }
+                    !baseline.is_own(&found)
+                }
+            };
+            Ok(is_foreign.then_some(key))
         };
-        for_each(deleted, foreign)
-            .await?
-            .iter()
-            .flatten()
-            .try_for_each(|found| baseline.check_record(found))?;
-        let replaced = Vec::from_iter(puts.iter().filter(|_| !self.has_diverged).map(|put| put.0.clone()));
-        if let Some(found) = for_each(replaced, foreign).await?.iter().flatten().next() {
+        if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
             self.has_diverged = true;
             println!(
-                "WARNING: a client has written {} at Synod. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
+                "WARNING: a client has changed {} at Synod. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
                  Synod's; stop the clients of one of them",
-                excerpt(&escape(&found.key))
+                excerpt(&escape(key))
             );
         }
         Ok(())

@@ -13,10 +13,9 @@ use bytes::Bytes;
 use synod_client::{CallError, Client, Consistency, Failure, KeyRange, LeaseId, Revision};
 use synod_console::println;
 use synod_operator::text::{escape, excerpt};
-use synod_protocol::wire;
 use tokio::time::timeout;
 
-use super::baseline::{ADVICE, Baseline, fingerprint};
+use super::baseline::{ADVICE, Baseline, content, fingerprint};
 use super::leases::for_each;
 use super::source::{self, Page, Pages};
 use crate::api::etcdserverpb::event::EventType;
@@ -50,11 +49,6 @@ struct Deleted {
     value: u64,
     lease: Option<LeaseId>,
     revision: i64,
-}
-
-/// The hash of what a put sets.
-fn content(value: &Bytes, lease: Option<LeaseId>) -> u64 {
-    wire::hash_of(&(value, lease)) as u64
 }
 
 fn content_of(kv: &KeyValue) -> u64 {
@@ -128,6 +122,7 @@ async fn find_doubts(
     let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
     let mut pages = Pages::new(keys, last);
     let (mut doubts, mut unproven) = (BTreeMap::new(), Vec::new());
+    let (mut forgotten, mut first_created) = (Vec::new(), None);
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
         let mut theirs = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
@@ -135,13 +130,14 @@ async fn find_doubts(
             let value = content(&found.record.value, found.record.lease);
             let [created, revision] =
                 [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
+            first_created = Some(created.min(first_created.unwrap_or(created)));
             let is_of_first_copy = |kv: &KeyValue| {
                 kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
             };
             match theirs.remove(&found.key) {
                 _ if baseline.is_own(&found) => {}
                 Some(kv) if content_of(&kv) == value || is_of_first_copy(&kv) => {
-                    baseline.claim(&found.key, &found.record.value)
+                    baseline.claim(&found.key, &found.record.value, found.record.lease)
                 }
                 Some(_) => {
                     drop(doubts.insert(found.key, Doubt::Replace { value, revision: shared(revision) }))
@@ -160,15 +156,22 @@ async fn find_doubts(
                 continue;
             }
             // The copy of a lease expires while no import runs.
-            if lease.is_some_and(|lease| !baseline.had_lease(lease))
-                || (is_later && deleted.is_none() && had_until.is_none())
-            {
+            if lease.is_some_and(|lease| !baseline.had_lease(lease)) {
                 unproven.push(key);
+            } else if is_later && deleted.is_none() && had_until.is_none() {
+                forgotten.push(key);
             } else {
-                let value = deleted.filter(|_| had_until.is_none()).map(|it| it.value);
+                // A delete at etcd explains nothing if the key may have had that value again since.
+                let is_earlier =
+                    |value: &u64| had_until.is_none() && kv.version == 1 && *value != content_of(kv);
+                let value = deleted.map(|it| it.value).filter(is_earlier);
                 doubts.insert(key, Doubt::Revive { value });
             }
         }
+    }
+    // A copy raises the revision before it writes, which loses no history of its keys.
+    if first_created.is_none_or(|created| created <= compacted) {
+        unproven.append(&mut forgotten);
     }
     Ok((doubts, unproven))
 }
@@ -242,7 +245,7 @@ async fn consult_history(
             };
             if was_copied {
                 doubts.remove(&before.key);
-                baseline.claim(&before.key, &before.value);
+                baseline.claim(&before.key, &before.value, parse_lease_id(before.lease));
             }
         }
     }

@@ -251,6 +251,8 @@ fn a_resumed_import_undoes_no_delete_and_no_change_of_a_lease() {
             let import = site.import(prefix, false);
             site.wait_for("k/leased").await;
             site.old.put("k/job", "todo").await.unwrap();
+            site.old.delete("k/job").await.unwrap();
+            site.old.put("k/job", "todo").await.unwrap();
             site.wait_for("k/job").await;
             import.stop().await;
             match case {
@@ -276,23 +278,35 @@ fn a_resumed_import_undoes_no_delete_and_no_change_of_a_lease() {
 }
 
 #[test]
-fn a_copy_of_a_prefix_knows_its_own_deletes_and_is_incomplete_after_overwriting_a_client() {
+fn a_copy_of_a_prefix_knows_its_own_deletes_and_notices_each_change_of_a_client() {
     for_seeds(async || {
-        let site = Move::prepare("").await;
-        site.old.put("k/a", "").await.unwrap();
-        let import = site.import("k/", false);
-        site.wait_for("k/a").await;
-        site.old.delete("k/a").await.unwrap();
-        import.stop().await;
-        site.old.put("k/a", "").await.unwrap();
-        let mut import = prepare(&site, "k/", true).await;
-        let clash = async {
+        for case in 0..3 {
+            let site = Move::prepare("").await;
+            let lease = site.old.grant(600 * SECOND).await.unwrap();
+            site.old.put_leased("k/leased", "", lease).await.unwrap();
+            site.old.put("k/a", "").await.unwrap();
+            let import = site.import("k/", false);
             site.wait_for("k/a").await;
-            site.new.put("k/a", "own").await.unwrap();
-            site.old.put("k/a", "etcd's").await.unwrap();
-            sleep(5 * SECOND).await;
-        };
-        import.run_until(clash).await.unwrap();
-        assert!(!import.is_complete());
+            sleep(SECOND).await;
+            site.old.delete("k/a").await.unwrap();
+            import.stop().await;
+            site.old.put("k/a", "again").await.unwrap();
+            let mut import = prepare(&site, "k/", true).await;
+            let clash = async {
+                site.wait_for("k/a").await;
+                sleep(SECOND).await;
+                match case {
+                    0 => _ = site.new.put("k/a", "own").await.unwrap(),
+                    1 => _ = site.new.delete("k/a").await.unwrap(),
+                    _ => _ = site.new.put("k/leased", "").await.unwrap(),
+                }
+                site.old.put("k/a", "etcd's").await.unwrap();
+                site.old.revoke(lease).await.unwrap();
+                sleep(5 * SECOND).await;
+            };
+            assert_eq!(import.run_until(clash).await.is_err(), case == 2);
+            assert_eq!(site.new.get("k/leased").await.unwrap().value.is_some(), case == 2);
+            assert!(!import.is_complete(), "case {case}");
+        }
     });
 }
