@@ -107,10 +107,7 @@ pub(super) async fn overwrite(
             let results =
                 join_all(batch.iter().map(|action| client.txn(Txn::new().then(action.clone())))).await;
             results.into_iter().try_for_each(|result| result.map(drop))?;
-            batch
-                .iter()
-                .filter(|action| matches!(action, Action::Delete(_)))
-                .for_each(|action| baseline.on_taken(action));
+            batch.iter().for_each(|action| baseline.on_taken(action));
         }
         println!("{progress}");
     }
