@@ -8,8 +8,8 @@
 #   scripts/etcd-clients.sh sites [FLAGS]   the same client measures both across three sites, under faults; needs root
 #   BIN=target/debug scripts/etcd-clients.sh   with programs that are built already
 #   ONLY=Lease scripts/etcd-clients.sh e2e     of the suites in Go, only the tests whose names match
-# Needs Debian, its packages etcd-client, protobuf-compiler, python3-venv, npm, nginx, haproxy and postgresql, and for Kubernetes
-# its server's programs, which conda-forge has as kubernetes-server.
+# Needs Debian, its packages etcd-client, protobuf-compiler, libprotobuf-dev, python3-venv, npm, nginx, haproxy and postgresql, and
+# for Kubernetes its server's programs, which conda-forge has as kubernetes-server.
 # What is fetched, and what the suites print, is kept in cargo's target directory.
 set -euo pipefail
 

@@ -318,6 +318,7 @@ impl World {
     /// Starts empty processes, and loads the next generation.
     async fn load(&mut self, plan: &Plan, witnesses: &Witnesses) {
         self.stop_all();
+        witnesses.begin_load();
         self.hosts.members().chain([NEWCOMER.into()]).for_each(|node| self.hosts.wipe(node));
         if self.random.random_bool(0.3) {
             self.version = ClusterVersion::NEWEST;

@@ -140,7 +140,7 @@ async fn find_doubts(
                     baseline.claim(&found.key, &found.record.value, found.record.lease)
                 }
                 Some(_) => {
-                    drop(doubts.insert(found.key, Doubt::Replace { value, revision: shared(revision) }))
+                    doubts.insert(found.key, Doubt::Replace { value, revision: shared(revision) });
                 }
                 None => drop(doubts.insert(found.key, Doubt::Delete { value, revision })),
             }

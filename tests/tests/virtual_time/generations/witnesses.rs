@@ -27,6 +27,8 @@ struct Notes {
     /// Each fencing token, with the number of restores without a skip before its call began.
     tokens: Vec<(Revision, u32)>,
     plain_restores: u32,
+    /// Whether the first generation is gone. Only that one has been empty.
+    is_loaded: bool,
 }
 
 #[derive(Clone)]
@@ -67,7 +69,11 @@ impl Witnesses {
                 [("reader", Consistency::Linearizable), ("stale reader", Consistency::Stale)]
             {
                 if let Ok((state, _)) = list_with(&client.with_deadline(4 * INTERVAL), consistency).await {
-                    self.note(who, state);
+                    // A learner that restarts without a checkpoint is back at that empty store.
+                    let is_first_state = state.is_empty() && !self.0.lock().unwrap().is_loaded;
+                    if !(is_first_state && consistency == Consistency::Stale) {
+                        self.note(who, state);
+                    }
                 }
                 sleep(INTERVAL).await;
             }
@@ -127,6 +133,10 @@ impl Witnesses {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    pub(super) fn begin_load(&self) {
+        self.0.lock().unwrap().is_loaded = true;
     }
 
     pub(super) fn pause_writes(&self, hosts: &VirtualCluster, is_paused: bool) {
