@@ -24,13 +24,26 @@ use direct::{Direct, Support};
 /// The file in the directory that is locked while the directory is open.
 pub const LOCK: &str = "LOCK";
 
+/// A file that is unlocked when this is dropped. Closing it isn't enough: a child process that
+/// another thread starts shares the lock until it has executed its program.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LockedFile(pub File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // It fails only where locking has failed too.
+        let _ = self.0.unlock();
+    }
+}
+
 /// A directory that this process has locked exclusively.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    handle: File,
+    handle: LockedFile,
     direct: Support,
-    _lock: File,
+    _lock: LockedFile,
 }
 
 impl Directory {
@@ -43,12 +56,12 @@ impl Directory {
         let path = path.into();
         let failed = |source| Error::Directory { directory: path.clone(), source: Arc::new(source) };
         create_durably(&path)?;
-        let handle = File::open(&path).map_err(failed)?;
+        let handle = LockedFile(File::open(&path).map_err(failed)?);
         // Some file systems can't lock a directory. There the file's lock must do.
-        if let Err(TryLockError::WouldBlock) = handle.try_lock() {
+        if let Err(TryLockError::WouldBlock) = handle.0.try_lock() {
             return Err(locked(&path));
         }
-        let lock = lock_file(&path)?;
+        let lock = LockedFile(lock_file(&path)?);
         Ok(Directory { path, handle, direct: Support::default(), _lock: lock })
     }
 
@@ -190,11 +203,11 @@ impl Disk for Directory {
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
-        self.handle.sync_all()
+        self.handle.0.sync_all()
     }
 
     fn capacity(&self) -> Capacity {
-        rustix::fs::fstatvfs(&self.handle).map_or(Capacity::UNKNOWN, |stats| Capacity {
+        rustix::fs::fstatvfs(&self.handle.0).map_or(Capacity::UNKNOWN, |stats| Capacity {
             total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
             free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
         })
@@ -259,4 +272,15 @@ impl DiskFile for RealFile {
     fn sync(&mut self) -> io::Result<()> {
         self.file.sync_data()
     }
+}
+
+#[test]
+fn a_directory_is_free_again_although_a_child_has_inherited_its_descriptors() {
+    let path = std::env::current_exe().unwrap().with_file_name(format!("inherited-{}", std::process::id()));
+    let directory = Directory::open(&path).unwrap();
+    let _inherited = [&directory.handle, &directory._lock].map(|file| file.0.try_clone().unwrap());
+    assert!(Directory::open(&path).is_err());
+    drop(directory);
+    Directory::open(&path).expect("the lock has outlived its owner");
+    fs::remove_dir_all(path).unwrap();
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{LOCK, RealFile, locked, names};
+use super::{LOCK, LockedFile, RealFile, locked, names};
 use crate::{Capacity, Disk, Error};
 
 /// A directory for tools that read a journal. While it is open, daemons can't open it; other
@@ -14,8 +14,8 @@ use crate::{Capacity, Disk, Error};
 #[derive(Debug)]
 pub struct ReadOnly {
     path: PathBuf,
-    _directory: File,
-    _lock: Option<File>,
+    _directory: LockedFile,
+    _lock: Option<LockedFile>,
 }
 
 impl ReadOnly {
@@ -27,8 +27,8 @@ impl ReadOnly {
         let path = path.into();
         let failed = |source| Error::Directory { directory: path.clone(), source: Arc::new(source) };
         std::fs::read_dir(&path).map_err(failed)?;
-        let _directory = File::open(&path).map_err(failed)?;
-        if let Err(TryLockError::WouldBlock) = _directory.try_lock_shared() {
+        let _directory = LockedFile(File::open(&path).map_err(failed)?);
+        if let Err(TryLockError::WouldBlock) = _directory.0.try_lock_shared() {
             return Err(locked(&path));
         }
         let lock = match File::open(path.join(LOCK)) {
@@ -39,7 +39,7 @@ impl ReadOnly {
             Err(source) => return Err(failed(source)),
         };
         match lock.try_lock_shared() {
-            Ok(()) => Ok(ReadOnly { path, _directory, _lock: Some(lock) }),
+            Ok(()) => Ok(ReadOnly { path, _directory, _lock: Some(LockedFile(lock)) }),
             Err(TryLockError::WouldBlock) => Err(locked(&path)),
             Err(TryLockError::Error(source)) => Err(failed(source)),
         }

@@ -6,10 +6,11 @@
 //! | `member.loading` | the next home, until its cluster is loaded |
 //! | `member.etcd`, `member.replaced`, ... | what was set aside; later ones have a number too |
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use synod_journal::directory::LockedFile;
 use synod_console::local_cluster;
 use synod_operator::membership::parse_node;
 use synod_protocol::Cluster;
@@ -44,7 +45,7 @@ pub(super) const RESCUE_FILE: &str = "recovered";
 /// A data directory that no other member uses.
 pub(super) struct DataDirectory {
     path: PathBuf,
-    _lock: File,
+    _lock: LockedFile,
 }
 
 /// The names of the roles' directories in `path`.
@@ -60,7 +61,7 @@ impl DataDirectory {
         make_directory(&path)?;
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
         let _lock =
-            lock.with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+            lock.map(LockedFile).with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
         let file = Cluster::read(path.join(CLUSTER_FILE));
         let is_foreign = match file {
             Ok(cluster) => cluster.name != LIKE_ETCD,

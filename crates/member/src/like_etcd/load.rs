@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use synod_client::{Client, Options};
 use synod_daemon::Failure;
-use synod_journal::directory::LOCK;
+use synod_journal::directory::{LOCK, LockedFile};
 use synod_link::host;
 use synod_operator::backup::Reader;
 use synod_operator::restore::{self, LoadError, LoadOptions, RestoreError};
@@ -108,7 +108,7 @@ async fn wait_until_closed(home: &Home) {
 /// A role's background threads hold its directory for a moment after it has stopped.
 async fn wait_until_unlocked(directory: &Path) {
     let is_locked =
-        |path: &Path| File::open(path).is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)));
+        |path: &Path| File::open(path).is_ok_and(|it| matches!(LockedFile(it).0.try_lock(), Err(TryLockError::WouldBlock)));
     let mut waiting = Waiting::begin();
     while is_locked(directory) || is_locked(&directory.join(LOCK)) {
         synod_console::still_starting();

@@ -14,6 +14,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
+use synod_journal::directory::LockedFile;
 use synod_link::host;
 use synod_protocol::{Revision, Slot};
 use synod_store::history::{EntryOffset, HistoryPosition, Page, PageHeader};
@@ -108,7 +109,7 @@ pub(super) fn pages(path: &Path) -> Result<(Vec<Page>, Option<ArchiveError>), Ar
 
 /// Creates the directory, and locks it for as long as the returned file is open. Also returns the
 /// archive's id, and removes unfinished bases.
-pub(super) fn lock(directory: &Path) -> Result<(File, u64), ArchiveError> {
+pub(super) fn lock(directory: &Path) -> Result<(LockedFile, u64), ArchiveError> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed(directory))?;
     let path = directory.join("LOCK");
     let mut file = File::options().read(true).append(true).create(true).open(&path).map_err(failed(&path))?;
@@ -126,7 +127,7 @@ pub(super) fn lock(directory: &Path) -> Result<(File, u64), ArchiveError> {
             fs::remove_file(entry.path()).map_err(failed(directory))?;
         }
     }
-    Ok((file, number))
+    Ok((LockedFile(file), number))
 }
 
 pub(super) fn failed(path: &Path) -> impl FnOnce(io::Error) -> ArchiveError {
