@@ -97,8 +97,6 @@ struct FileSet {
     compacted: Revision,
     /// The oldest revision at which a list is under way.
     listed: Option<Revision>,
-    /// A leaky bucket that detects bursts: the second of the last write, and its level in bytes.
-    write_rate: (u64, u64),
     /// The last warning that the disk's size has cut the history short, in seconds since 1970.
     warned_s: Option<u64>,
     backpressure: Backpressure,
@@ -124,8 +122,6 @@ struct Segment {
     created_s: u64,
     /// When its last page was written, in seconds since 1970. `u64::MAX` if that is unknown.
     written_s: u64,
-    /// Whether a part of it was written faster than it should be synced.
-    is_burst: bool,
 }
 
 impl<D: Disk + Clone> HistoryFiles<D> {
@@ -173,7 +169,6 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                     synced_bytes: bytes,
                     created_s: 0,
                     written_s,
-                    is_burst: false,
                 }),
                 None => file_set.dropped.push(number),
             }

@@ -28,6 +28,8 @@ mod foreign_files;
 mod key_index;
 mod manifest;
 mod merge;
+mod merge_hook;
+mod merger;
 mod open;
 mod options;
 mod overlay;
@@ -37,6 +39,7 @@ mod storage;
 mod stores;
 mod tables;
 mod tree;
+mod write_lock;
 
 pub use crate::data_dir::STORE_PREFIX;
 pub use error::EngineError;

@@ -100,6 +100,9 @@ pub fn open(setup: Setup, data_dir: &Path, engine: Engine) -> Result<Service, Fa
             let options = synod_engine::Options::with_cache(config.tuning.engine_cache_bytes);
             let open = |directory| lsm::open_stores(directory, id, config.limits, options);
             let (setup, mut opened) = setup.open_data(data_dir, open)?;
+            if !synod_daemon::host::is_virtual() {
+                opened.stores.merge_in_background();
+            }
             if let Some((renamed, why)) = &opened.set_aside {
                 tracing::warn!(
                     renamed = %renamed.display(),

@@ -26,14 +26,6 @@ const SHORT_LIVED_US: u64 = 60_000_000;
 /// after its first change, and votes would queue behind the whole history. A file that is removed
 /// earlier never reaches the disk.
 const MAX_REUSE_AGE_S: u64 = 15;
-/// More bytes than this per second are a burst, which isn't synced at once. That would take the
-/// disk from the votes while they need it most.
-const BURST_BYTES: u64 = 8 << 20;
-/// Seconds after which a burst is synced, a segment at a time. Later the kernel would write it all
-/// at once, and no vote would be synced for seconds.
-const BURST_DELAY_S: u64 = 8;
-/// The size on disk at which a burst's segment is closed, since votes wait for its whole sync.
-const BURST_FILE_BYTES: u64 = 16 << 20;
 /// The number of expired segments that one write removes. Removing takes time, in which pages wait.
 const MAX_REMOVALS: usize = 4;
 
@@ -81,7 +73,6 @@ impl<D: Disk + Clone> HistoryFiles<D> {
         let mut pages = &*pages.make_contiguous();
         while let Some(page) = pages.first() {
             let last = lock(&self.file_set).files.back().copied();
-            let last = last.filter(|last| !last.is_burst || last.bytes < BURST_FILE_BYTES);
             let mut file =
                 last.filter(|last| last.is_open && last.page_bytes < file_bytes).unwrap_or_else(|| {
                     (*next, *packer) = (*next + 1, Packer::default());
@@ -94,7 +85,6 @@ impl<D: Disk + Clone> HistoryFiles<D> {
                         synced_bytes: 0,
                         created_s: now_s,
                         written_s: now_s,
-                        is_burst: false,
                     }
                 });
             let recycled = lock(&self.file_set).recycled.take_if(|_| file.bytes == 0);
@@ -131,7 +121,7 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// Writes all pages, and makes them durable.
     pub fn sync(&self, now_s: u64) -> Result<()> {
         self.write(now_s)?;
-        self.sync_segments(now_s, |file| file.synced_bytes < file.bytes)?;
+        self.sync_segments(1)?;
         let has_files = {
             let file_set = lock(&self.file_set);
             !file_set.files.is_empty() && !file_set.is_short_lived()
@@ -142,23 +132,23 @@ impl<D: Disk + Clone> HistoryFiles<D> {
     /// Syncs what was written, a megabyte at a time, like RocksDB's `bytes_per_sync`. Call it after
     /// each write. Otherwise the next checkpoint, or the kernel, writes everything at once, and the
     /// votes on the same disk queue behind it.
-    pub fn write_back(&self, now_s: u64) -> Result<()> {
-        let is_delayed = |file: &Segment| file.is_burst && now_s < file.written_s + BURST_DELAY_S;
-        self.sync_segments(now_s, |file| {
-            !is_delayed(file) && file.synced_bytes + WRITE_BYTES / 2 <= file.bytes
-        })
+    pub fn write_back(&self, _now_s: u64) -> Result<()> {
+        self.sync_segments(WRITE_BYTES / 2)
     }
 
-    fn sync_segments(&self, now_s: u64, is_due: impl Fn(&Segment) -> bool) -> Result<()> {
+    /// Syncs the segments with at least so many unsynced bytes.
+    fn sync_segments(&self, min_bytes: u64) -> Result<()> {
         let unsynced: Vec<Segment> = {
             let file_set = lock(&self.file_set);
             if file_set.is_short_lived() {
                 return Ok(());
             }
-            let may_skip = self.min_age_s > 0 && file_set.retention.lowest().is_none();
-            let is_skipped =
-                |file: &Segment| may_skip && file.is_burst && now_s < file.written_s + BURST_DELAY_S;
-            file_set.files.iter().filter(|file| is_due(file) && !is_skipped(file)).copied().collect()
+            file_set
+                .files
+                .iter()
+                .filter(|file| file.synced_bytes + min_bytes <= file.bytes)
+                .copied()
+                .collect()
         };
         let mut disk = self.disk.clone();
         for Segment { number, bytes, .. } in &unsynced {
@@ -283,11 +273,7 @@ impl FileSet {
             }
             (last.bytes, last.page_bytes) = (last.bytes + frame.bytes(), last.page_bytes + bytes);
         }
-        let (second, bytes) = self.write_rate;
-        let drained = now_s.abs_diff(second).saturating_mul(BURST_BYTES);
-        let level = bytes.saturating_sub(drained) + last.bytes - file.bytes;
-        self.write_rate = (now_s, level.min(3 * BURST_BYTES));
-        (last.written_s, last.is_burst) = (now_s, last.is_burst || self.write_rate.1 > BURST_BYTES);
+        last.written_s = now_s;
         self.sparse_index
             .drain(..self.sparse_index.partition_point(|((number, _), _)| *number < self.files[0].number));
         run.iter().for_each(|_| self.pop_pending());

@@ -88,7 +88,12 @@ impl Flusher {
     /// Merges tables if necessary. Blocks. If the disk is full, the store is unchanged. Returns
     /// true if there may be more to do.
     pub fn compact(&self) -> Result<bool, EngineError> {
-        self.marking_corruption(self.tree.compact())
+        self.compact_lazily(0)
+    }
+
+    /// Like [`Flusher::compact`], but uses some of the disk's `free_bytes` to merge less often.
+    pub(super) fn compact_lazily(&self, free_bytes: u64) -> Result<bool, EngineError> {
+        self.marking_corruption(self.tree.compact(free_bytes))
     }
 
     /// Writes an overlay to the tree before the first checkpoint. Without their index, the tables
@@ -96,7 +101,7 @@ impl Flusher {
     pub(super) fn spill(&self, overlay: &Overlay) -> Result<(), EngineError> {
         self.tree.set_indexed(false);
         self.tree.write(writes(overlay, encoding::RECORDS, &self.tree.tables(), &self.tree))?;
-        match self.tree.compact() {
+        match self.tree.compact(0) {
             Err(error) if error.is_no_space() => Ok(()),
             done => done.map(drop),
         }

@@ -20,10 +20,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::EngineError;
 use super::flush::Flusher;
+use super::merger::Merger;
 use super::open::open;
 use super::options::Options;
 use super::snapshot::DiskSnapshot;
 use super::storage::DiskStorage;
+use super::tree::Tree;
 use crate::checkpoint_writer::{CheckpointStep, CheckpointWriter};
 use crate::data_dir::{
     QUARANTINE_PREFIX, STORE_PREFIX, checkpoint_number, create_empty, should_abandon_write, store_number,
@@ -72,6 +74,8 @@ impl OwnerFile {
 
 /// Writes checkpoints of the state into its store.
 pub struct LsmCheckpointWriter {
+    /// `None` if the caller's thread merges. It ends before the directory is unlocked.
+    merger: Option<Merger>,
     directory: Directory,
     learner: LearnerId,
     owner: Option<OwnerFile>,
@@ -162,7 +166,8 @@ pub fn open_stores(
     };
     let cluster = owner.map(|owner| owner.cluster);
     let written = (machine.applied() > Slot::ZERO).then(|| machine.storage().flusher());
-    let stores = LsmCheckpointWriter { directory: locked, learner, owner, written, pending_owner: None };
+    let stores =
+        LsmCheckpointWriter { merger: None, directory: locked, learner, owner, written, pending_owner: None };
     Ok(OpenedDataDir { machine, cluster, stores, folders, set_aside })
 }
 
@@ -267,7 +272,32 @@ fn write_owner(directory: &mut impl Disk, owner: OwnerFile) -> io::Result<()> {
     directory.sync_directory()
 }
 
+/// If the disk is full, the merge after the next checkpoint tries again.
+fn unless_full(merged: Result<bool, EngineError>) -> Result<bool, String> {
+    match merged {
+        Err(error) if !error.is_no_space() => Err(error.to_string()),
+        more => Ok(more.unwrap_or(false)),
+    }
+}
+
 impl LsmCheckpointWriter {
+    /// Lets [`CheckpointWriter::tidy`] return while its merge goes on.
+    #[doc(hidden)]
+    pub fn merge_in_background(&mut self) {
+        self.merger = Some(Merger::default());
+    }
+
+    /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be removed,
+    /// or the disk might lack room to merge a backlog.
+    fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
+        let (Some(merger), Some(merged)) = (&mut self.merger, &self.written) else { return Ok(()) };
+        merger.on_checkpoint();
+        if merged.folder() != tree.folder() || self.directory.capacity().free_bytes < tree.bytes() / 2 * 3 {
+            unless_full(merger.finish())?;
+        }
+        Ok(())
+    }
+
     /// Removes all stores with a lower number. If that fails, the next start removes them.
     fn remove_before(&self, number: u64) {
         let directory = self.directory.path();
@@ -288,10 +318,18 @@ impl CheckpointWriter for LsmCheckpointWriter {
         cluster: ClusterId,
         _is_replaced: bool,
     ) -> Result<CheckpointStep, String> {
+        self.make_way_for(snapshot.keys().tree())?;
         let flusher = self.written.insert(Flusher::new(snapshot.keys().tree().clone()));
         match flusher.write_checkpoint(&snapshot) {
             Err(error) if error.is_no_space() => return Ok(CheckpointStep::Over(None)),
-            written => written.map_err(|error| error.to_string())?,
+            Err(error) => {
+                // A merge may have failed first, and then has the cause.
+                let cause = self.merger.as_mut().and_then(|merger| unless_full(merger.finish()).err());
+                return Err(
+                    cause.map_or_else(|| error.to_string(), |cause| format!("{error}. Its merge: {cause}"))
+                );
+            }
+            Ok(()) => {}
         }
         let number = store_number(flusher.folder()).expect("a store is made in a folder with a number");
         let owner = OwnerFile {
@@ -320,11 +358,11 @@ impl CheckpointWriter for LsmCheckpointWriter {
     }
 
     fn tidy(&mut self) -> Result<bool, String> {
-        match self.written.as_ref().map_or(Ok(false), Flusher::compact) {
-            // If the disk is full, the next checkpoint tries again.
-            Err(error) if !error.is_no_space() => Err(error.to_string()),
-            more => Ok(more.unwrap_or(false)),
-        }
+        let Some(store) = &self.written else { return Ok(false) };
+        unless_full(self.merger.as_mut().map_or_else(
+            || store.compact(),
+            |merger| merger.advance(store, self.directory.capacity().free_bytes),
+        ))
     }
 }
 

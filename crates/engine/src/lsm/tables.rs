@@ -20,6 +20,7 @@ use super::parallel_io::drop_in_background;
 pub(super) struct Tables {
     /// The newest first. The tables of a run are in order, and share no keys.
     runs: Vec<Vec<Table>>,
+    manifest: u64,
     is_indexed: bool,
 }
 
@@ -32,7 +33,16 @@ impl Tables {
     pub(super) fn of(tree: &AnyTree, is_indexed: bool) -> Tables {
         let version = tree.current_version();
         let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
-        Tables { runs, is_indexed }
+        Tables { runs, manifest: version.id(), is_indexed }
+    }
+
+    /// The number of the manifest that lists them.
+    pub(super) fn manifest(&self) -> u64 {
+        self.manifest
+    }
+
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.all().any(|table| table.id() == id)
     }
 
     /// Whether the [key index](super::key_index) fits the records.

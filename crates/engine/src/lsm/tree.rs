@@ -2,12 +2,13 @@
 //!
 //! A manifest lists all tables of the tree, and the file `current` names the manifest. New tables
 //! are synced before `current` names their manifest (S3). So after a crash at any point, the tree
-//! has all of a batch or none of it, and there is no journal to replay. The caller's thread both
-//! writes and compacts, so no failure is lost in the background, and the two never compete for disk
-//! space.
+//! has all of a batch or none of it, and there is no journal to replay.
 
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lsm_tree::compaction::{Leveled, PullDown};
@@ -19,22 +20,34 @@ use synod_journal::io_errors::{ClassifiedError, ErrorClass, is_missing};
 use super::error::{CORRUPTION_MARKER, EngineError, retry_read};
 use super::foreign_files;
 use super::manifest::{self, Manifest};
+use super::merge_hook::MergeHook;
 use super::options::Options;
 use super::tables::Tables;
+use super::write_lock::WriteLock;
 use crate::data_dir::should_abandon_write;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
+/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise a vote on the
+/// same disk would wait for all of it.
+const SYNC_BYTES: u64 = 2 << 20;
 /// The maximum number of compactions after one batch. Each may make another necessary, one level
 /// deeper.
 const MAX_COMPACTIONS: usize = 4;
 /// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
 const MAX_L0_RUNS: usize = 100;
+/// With up to this many level-0 runs, a batch passes a merge at once. For each further one, it first
+/// lets the merge write half a table.
+const FREE_L0_RUNS: usize = 16;
+/// With this many, it waits for the merge's end.
+const STOP_L0_RUNS: usize = 40;
 /// Level 0 is merged within itself while it is smaller than the tree, and than a full table, by
 /// this factor.
 const SMALL_L0_DIVISOR: u64 = 64;
 /// Leveled compaction moves level 0 down once it has this many tables.
 const L0_TABLES: usize = 4;
+/// Under heavy writes it may collect this many, so that the levels below are rewritten less often.
+const WIDE_L0_TABLES: u64 = 16;
 /// A tree of at most this many full tables gets a major compaction if it has many tombstones.
 const FEW_TABLES: u64 = 8;
 /// "Many tombstones" means at least this number, and at least an eighth of all entries.
@@ -53,7 +66,9 @@ struct Shared {
     /// many batches.
     table_bytes: u64,
     /// Locked while the tree is written or compacted.
-    write_lock: Mutex<()>,
+    write_lock: WriteLock,
+    /// The bytes of records that were written since the last sync.
+    unsynced_bytes: AtomicU64,
     /// Whether every possible key fits into the key index.
     can_index: bool,
 }
@@ -80,7 +95,9 @@ impl Tree {
         // A daemon reserves a quarter of its file descriptors for itself, and may have several
         // trees.
         let files = (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 16).clamp(4, MAX_OPEN_FILES);
+        let hook = MergeHook::default();
         let config = Config::new(folder, next.clone(), visible.clone())
+            .with_compaction_filter_factory(Some(Arc::new(hook.clone())))
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
             // Otherwise a read that misses the cache loads a table's whole index.
             .index_block_partitioning_policy(PinningPolicy::all(true))
@@ -104,10 +121,32 @@ impl Tree {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(EngineError::io("sync", path))?;
         }
-        let (tables, write_lock) = (Mutex::new(Arc::new(Tables::of(&tree, false))), Mutex::default());
+        let tables = Mutex::new(Arc::new(Tables::of(&tree, false)));
         let table_bytes = (options.most_overlay_bytes / 4).clamp(16 << 10, 64 << 20);
         let folder = folder.to_path_buf();
-        Ok(Tree(Arc::new(Shared { folder, tree, tables, table_bytes, write_lock, can_index })))
+        let (write_lock, unsynced_bytes) = Default::default();
+        let shared =
+            Arc::new(Shared { folder, tree, tables, table_bytes, write_lock, unsynced_bytes, can_index });
+        let merged = Arc::downgrade(&shared);
+        hook.set(Box::new(move |bytes| {
+            let tree = Tree(merged.upgrade().expect("a merge holds its tree"));
+            tree.0.write_lock.on_merged(bytes)?;
+            tree.on_written(bytes)
+        }));
+        Ok(Tree(shared))
+    }
+
+    /// Syncs the table that is being written from time to time: the newest that readers don't have.
+    fn on_written(&self, bytes: u64) -> io::Result<()> {
+        if self.0.unsynced_bytes.fetch_add(bytes, Relaxed) < SYNC_BYTES {
+            return Ok(());
+        }
+        self.0.unsynced_bytes.store(0, Relaxed);
+        let published = self.tables();
+        let id = (0..self.0.tree.next_table_id()).rfind(|id| !published.contains(*id));
+        // Durability needs only the sync at the table's end.
+        let file = id.and_then(|id| File::open(manifest::table_path(self.folder(), id)).ok());
+        file.map_or(Ok(()), |file| file.sync_data())
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -125,13 +164,13 @@ impl Tree {
 
     /// Tells readers whether the key index fits the records, from this version of the tree on.
     pub(super) fn set_indexed(&self, is_indexed: bool) {
-        let _write_lock = lock(&self.0.write_lock);
+        let _write_lock = self.0.write_lock.exclusive();
         *lock(&self.0.tables) = Arc::new(Tables::of(&self.0.tree, is_indexed));
     }
 
     /// Removes everything.
     pub(super) fn clear(&self) -> Result<(), EngineError> {
-        let _write_lock = lock(&self.0.write_lock);
+        let _write_lock = self.0.write_lock.exclusive();
         if self.0.tree.table_count() > 0 {
             self.modify(|tree| tree.clear())?;
         }
@@ -146,7 +185,10 @@ impl Tree {
     /// ([`EngineError::is_no_space`]), the tree is unchanged and can be used. After any other
     /// failure, the process must end (S3).
     pub(super) fn write(&self, set: impl Iterator<Item = Write>) -> Result<(), EngineError> {
-        let _write_lock = lock(&self.0.write_lock);
+        let _write_lock = self.0.write_lock.for_batch(match self.0.tree.l0_run_count() {
+            STOP_L0_RUNS.. => u64::MAX,
+            runs => runs.saturating_sub(FREE_L0_RUNS) as u64 * self.0.table_bytes / 2,
+        });
         let runs = self.0.tree.l0_run_count();
         if runs >= MAX_L0_RUNS {
             return Err(EngineError::Uncompacted { runs });
@@ -154,6 +196,7 @@ impl Tree {
         self.modify(|tree| {
             let mut ingestion = tree.ingestion()?;
             for (key, value) in set {
+                self.on_written((key.len() + value.as_ref().map_or(0, Vec::len)) as u64)?;
                 match value {
                     Some(value) => ingestion.write(&key, &value)?,
                     None => ingestion.write_tombstone(&key)?,
@@ -164,9 +207,10 @@ impl Tree {
     }
 
     /// Merges tables if necessary, and frees the space of deleted keys. If the disk is full, the
-    /// tree is unchanged. Returns true if there may be more to do.
-    pub(super) fn compact(&self) -> Result<bool, EngineError> {
-        let _write_lock = lock(&self.0.write_lock);
+    /// tree is unchanged. Returns true if there may be more to do. It puts merges off as far as the
+    /// disk's `free_bytes` allow.
+    pub(super) fn compact(&self, free_bytes: u64) -> Result<bool, EngineError> {
+        let write_lock = self.0.write_lock.exclusive();
         let table_bytes = self.0.table_bytes;
         // Dropping dead tables comes first, because it needs no free space.
         let has_dropped = self.drop_dead()?;
@@ -178,9 +222,12 @@ impl Tree {
         if l0_tables >= L0_TABLES && l0_bytes * SMALL_L0_DIVISOR < table_bytes.min(bytes) {
             self.modify(|tree| tree.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
         }
+        write_lock.let_batches_pass();
         for _ in 0..MAX_COMPACTIONS {
             let before = self.0.tree.current_version().id();
-            let leveled = Leveled::default().with_table_target_size(table_bytes);
+            let leveled = Leveled::default()
+                .with_table_target_size(table_bytes)
+                .with_l0_threshold(self.l0_threshold(free_bytes));
             // No older record is kept: snapshots have their own tables.
             self.modify(|tree| tree.compact(Arc::new(leveled), SeqNo::MAX))?;
             if self.0.tree.current_version().id() == before {
@@ -192,6 +239,18 @@ impl Tree {
             }
         }
         Ok(true)
+    }
+
+    /// How many tables level 0 collects. It stays within twice the rest of the tree, and a small part
+    /// of the free space.
+    fn l0_threshold(&self, free_bytes: u64) -> u8 {
+        let table_bytes = self.0.table_bytes;
+        let l0_bytes = self.0.tree.current_version().l0().size();
+        if l0_bytes < table_bytes / 2 {
+            return L0_TABLES as u8;
+        }
+        let allowed_bytes = (2 * (self.bytes() - l0_bytes)).min(free_bytes / 8);
+        allowed_bytes.div_ceil(table_bytes).clamp(L0_TABLES as u64, WIDE_L0_TABLES) as u8
     }
 
     /// Drops a table whose keys are all deleted. Returns false if there is none.
@@ -218,12 +277,25 @@ impl Tree {
     /// Runs `work`, which writes tables. If the disk is full, removes these tables, since they take
     /// space that others may need.
     fn modify(&self, work: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>) -> Result<(), EngineError> {
+        self.0.write_lock.check().map_err(EngineError::io("write", self.folder()))?;
+        self.modify_or_undo(work).inspect_err(|error| {
+            if !error.is_no_space() {
+                self.0.write_lock.set_failed();
+            }
+        })
+    }
+
+    fn modify_or_undo(&self, work: impl FnOnce(&AnyTree) -> lsm_tree::Result<()>) -> Result<(), EngineError> {
         let Shared { folder, tree, .. } = &*self.0;
-        let (first, number) = (tree.next_table_id(), tree.current_version().id());
+        let first = tree.next_table_id();
+        self.0.unsynced_bytes.store(0, Relaxed);
         let Err(error) = work(tree).map_err(EngineError::from) else { return self.publish() };
         if !error.io_error().is_some_and(should_abandon_write) {
             return Err(error);
         }
+        // Batches may have passed, and readers have the last of them.
+        let published = self.tables();
+        let number = published.manifest();
         // If `current` was replaced, these tables are the state already.
         if retry_read(|| manifest::read_current(folder))
             .ok()
@@ -232,7 +304,7 @@ impl Tree {
         {
             return Err(EngineError::Halfway(Box::new(error)));
         }
-        for id in first..tree.next_table_id() {
+        for id in (first..tree.next_table_id()).filter(|id| !published.contains(*id)) {
             let _tried = std::fs::remove_file(manifest::table_path(folder, id));
         }
         Err(error)
@@ -310,3 +382,6 @@ pub fn verify(folder: &Path) -> VerifyReport {
     }
     verified
 }
+
+#[cfg(test)]
+mod tests;

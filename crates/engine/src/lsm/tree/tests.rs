@@ -1,0 +1,112 @@
+//! Batches that pass a merge.
+
+use std::collections::BTreeMap;
+use std::{fs, thread};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::*;
+
+const OPTIONS: Options = Options { cache_bytes: 1 << 20, spill_bytes: 1 << 20, most_overlay_bytes: 1 };
+
+type Model = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+fn folder(name: &str) -> PathBuf {
+    std::env::current_exe().unwrap().with_file_name(format!("tree-{name}-{}", std::process::id()))
+}
+
+fn open(folder: &Path) -> Tree {
+    Tree::open(folder, OPTIONS, true).unwrap()
+}
+
+fn assert_has(tree: &Tree, model: &Model) {
+    for (key, value) in model {
+        assert_eq!(tree.get(key).unwrap().as_deref(), value.as_deref(), "I10: key {key:?}");
+    }
+}
+
+/// Checks what a crash would leave.
+fn assert_opens_with(tree: &Tree, model: &Model) {
+    let image = tree.folder().with_extension("image");
+    for part in ["", manifest::TABLES] {
+        fs::create_dir_all(image.join(part)).unwrap();
+        for file in fs::read_dir(tree.folder().join(part)).unwrap().flatten() {
+            // A merged table may vanish meanwhile.
+            let _ = fs::copy(file.path(), image.join(part).join(file.file_name()));
+        }
+    }
+    assert_has(&open(&image), model);
+    fs::remove_dir_all(image).unwrap();
+}
+
+#[test]
+fn i10_a_batch_that_passes_a_merge_is_newer_than_its_result() {
+    let tree = open(&folder("passed"));
+    let mut model = Model::new();
+    let mut passes = 0;
+    let mut merge = thread::spawn(|| false);
+    for round in 0_u64.. {
+        if round >= 120 && passes >= 10 {
+            break;
+        }
+        assert!(round < 5_000, "no batch passes a merge");
+        // Tiny batches are merged within level 0.
+        let numbers =
+            (0..if round % 40 < 30 { 200 } else { 1 }).map(|it| xxh3_64(&(round << 8 | it).to_le_bytes()));
+        let batch = Model::from_iter(numbers.map(|it| {
+            ((it % 1_000).to_be_bytes().into(), (it % 7 > 0).then(|| round.to_le_bytes().repeat(10)))
+        }));
+        let crash = std::iter::from_fn(|| {
+            if tree.0.write_lock.is_lent() {
+                passes += 1;
+                assert_opens_with(&tree, &model);
+            }
+            None
+        });
+        match tree.write(batch.clone().into_iter().chain(crash)) {
+            Err(EngineError::Uncompacted { .. }) => _ = tree.compact(0).unwrap(),
+            written => written.map(|()| model.extend(batch)).unwrap(),
+        }
+        if merge.is_finished() {
+            assert_has(&tree, &model);
+            let tree = tree.clone();
+            let next = thread::spawn(move || tree.compact(round % 2 * u64::MAX).unwrap());
+            std::mem::replace(&mut merge, next).join().unwrap();
+        }
+    }
+    merge.join().unwrap();
+    assert_opens_with(&tree, &model);
+    fs::remove_dir_all(tree.folder()).unwrap();
+}
+
+#[test]
+fn s3_a_merge_that_fails_leaves_the_batches_that_have_passed_it() {
+    for kind in [io::ErrorKind::StorageFull, io::ErrorKind::Other] {
+        let tree = open(&folder("failed"));
+        let model = Model::from([(b"key".to_vec(), Some(b"value".to_vec()))]);
+        let write = || tree.write(model.clone().into_iter());
+        let error = thread::scope(|scope| {
+            let write_lock = tree.0.write_lock.exclusive();
+            write_lock.let_batches_pass();
+            let merge = tree.modify(|inner| {
+                inner.ingestion()?.write("merged", "")?;
+                let batch = scope.spawn(|| write().unwrap());
+                while !batch.is_finished() {
+                    tree.0.write_lock.on_merged(1)?;
+                    thread::yield_now();
+                }
+                Err(io::Error::from(kind).into())
+            });
+            merge.unwrap_err()
+        });
+        assert_opens_with(&tree, &model);
+        if kind == io::ErrorKind::StorageFull {
+            assert!(error.is_no_space(), "{error}");
+            assert_eq!(fs::read_dir(tree.folder().join(manifest::TABLES)).unwrap().count(), 1);
+            write().unwrap();
+        } else {
+            assert!(write().is_err(), "S3: it writes after a failure");
+        }
+        fs::remove_dir_all(tree.folder()).unwrap();
+    }
+}
