@@ -53,8 +53,8 @@ pub(super) struct Baseline {
 struct Copied {
     /// The [`content`] of the last two puts: one may have failed.
     contents: [u64; 2],
-    /// Whether it may have gone with a lease.
-    is_leased: bool,
+    /// Whether it may have gone since, with a lease that the import has ended.
+    may_be_gone: bool,
 }
 
 /// The hash of what a put sets.
@@ -106,6 +106,11 @@ impl Baseline {
         self.leases.contains(&lease)
     }
 
+    /// Notes that all keys are about to be compared. Those that remain are claimed again.
+    pub(super) fn on_overwriting(&mut self) {
+        self.copied.values_mut().for_each(|own| own.may_be_gone = true);
+    }
+
     /// Notes that every key has been compared or written anew.
     pub(super) fn on_overwritten(&mut self) {
         self.has_all_keys = true;
@@ -128,8 +133,8 @@ impl Baseline {
         let known = self
             .copied
             .entry(fingerprint(key))
-            .or_insert(Copied { contents: [content; 2], is_leased: false });
-        known.is_leased |= lease.is_some();
+            .or_insert(Copied { contents: [content; 2], may_be_gone: false });
+        known.may_be_gone = false;
         if known.contents[1] != content {
             known.contents = [known.contents[1], content];
         }
@@ -137,7 +142,7 @@ impl Baseline {
 
     /// Whether Synod has this key unless a client has deleted it.
     pub(super) fn must_exist(&self, key: &Bytes) -> bool {
-        self.copied.get(&fingerprint(key)).is_some_and(|own| !own.is_leased)
+        self.copied.get(&fingerprint(key)).is_some_and(|own| !own.may_be_gone)
     }
 
     /// Notes a change that Synod has taken.

@@ -80,6 +80,7 @@ pub(super) async fn overwrite(
 ) -> Result<(i64, Attachments)> {
     let revision = source::header(source, keys, 0).await?.revision;
     let (mut pages, mut attachments) = (Pages::new(keys, revision), Attachments::default());
+    baseline.on_overwriting();
     while let Some(Page { keys, kvs, progress }) = pages.next(source).await? {
         kvs.iter().for_each(|kv| attachments.add(kv));
         leases

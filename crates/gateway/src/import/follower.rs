@@ -44,6 +44,8 @@ struct Planned {
     witness: (Bytes, Option<Bytes>),
     /// If the step has ranges that hold only for an exact copy: the changes of single keys.
     singly: Option<Vec<Action<Bytes>>>,
+    /// If the step ends a lease: etcd's deletes of its keys.
+    deletes: Vec<Action<Bytes>>,
 }
 
 #[derive(Debug)]
@@ -100,7 +102,7 @@ pub(super) fn revision_of(event: &Event) -> i64 {
 impl Planned {
     fn change(actions: Vec<Action<Bytes>>) -> Planned {
         let (bytes, witness) = (actions.iter().map(size).sum(), witness(&actions));
-        Planned { step: FollowStep::Change(actions), bytes, witness, singly: None }
+        Planned { step: FollowStep::Change(actions), bytes, witness, singly: None, deletes: Vec::new() }
     }
 }
 
@@ -262,6 +264,7 @@ impl Follower {
                 bytes: ACTION_BYTES,
                 witness: witness(&actions),
                 singly: None,
+                deletes: actions.clone(),
             };
             let planned = match self.leases.fate(source, lease, !fits).await? {
                 Fate::Revoked if !fits && self.leases.is_own(lease) => Some(end(None)),
@@ -397,7 +400,7 @@ impl Follower {
                     while let Some(found) = attached.next().await? {
                         deleted.insert(found.key);
                     }
-                    continue;
+                    &planned.deletes
                 }
             };
             for action in actions {
@@ -466,6 +469,7 @@ impl Follower {
     async fn on_taken(&mut self, count: usize) {
         self.exact = self.exact.map(|before| Revision(before.0 + count as u64));
         for planned in Vec::from_iter(self.pending.drain(..count)) {
+            planned.deletes.iter().for_each(|action| self.baseline.on_taken(action));
             match planned.step {
                 FollowStep::End { lease, .. } => self.leases.release(lease).await,
                 FollowStep::Change(_) if self.is_exact() => {}

@@ -122,7 +122,6 @@ async fn find_doubts(
     let shared = |revision: i64| (first_copy > 0 && revision < last + RAISED_BY).then_some(revision);
     let mut pages = Pages::new(keys, last);
     let (mut doubts, mut unproven) = (BTreeMap::new(), Vec::new());
-    let (mut forgotten, mut first_created) = (Vec::new(), None);
     while let Some(Page { keys, kvs, .. }) = pages.next(source).await? {
         let mut theirs = BTreeMap::from_iter(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
         let mut local = client.list(keys);
@@ -130,7 +129,6 @@ async fn find_doubts(
             let value = content(&found.record.value, found.record.lease);
             let [created, revision] =
                 [found.record.stamp.created, found.record.stamp.modified].map(etcd_revision);
-            first_created = Some(created.min(first_created.unwrap_or(created)));
             let is_of_first_copy = |kv: &KeyValue| {
                 kv.create_revision == created && (revision..kv.mod_revision).contains(&first_copy)
             };
@@ -156,10 +154,9 @@ async fn find_doubts(
                 continue;
             }
             // The copy of a lease expires while no import runs.
-            if lease.is_some_and(|lease| !baseline.had_lease(lease)) {
+            let has_expired = lease.is_some_and(|lease| !baseline.had_lease(lease));
+            if has_expired || (is_later && deleted.is_none() && had_until.is_none()) {
                 unproven.push(key);
-            } else if is_later && deleted.is_none() && had_until.is_none() {
-                forgotten.push(key);
             } else {
                 // A delete at etcd explains nothing if the key may have had that value again since.
                 let is_earlier =
@@ -168,10 +165,6 @@ async fn find_doubts(
                 doubts.insert(key, Doubt::Revive { value });
             }
         }
-    }
-    // A copy raises the revision before it writes, which loses no history of its keys.
-    if first_created.is_none_or(|created| created <= compacted) {
-        unproven.append(&mut forgotten);
     }
     Ok((doubts, unproven))
 }

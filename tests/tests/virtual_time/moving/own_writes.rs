@@ -310,3 +310,33 @@ fn a_copy_of_a_prefix_knows_its_own_deletes_and_notices_each_change_of_a_client(
         }
     });
 }
+
+#[test]
+fn a_copy_of_a_prefix_tells_a_clients_delete_of_a_leased_key_from_the_end_of_its_lease() {
+    for_seeds(async || {
+        for is_clients in [false, true] {
+            let site = Move::prepare("").await;
+            site.old.put("k/a", "").await.unwrap();
+            let mut import = prepare(&site, "k/", false).await;
+            let changes = async {
+                site.wait_for("k/a").await;
+                for pause in [std::time::Duration::ZERO, SECOND] {
+                    let lease = site.old.grant(3 * SECOND).await.unwrap();
+                    site.old.put_leased("k/leased", "", lease).await.unwrap();
+                    sleep(pause).await;
+                    if is_clients {
+                        site.new.delete("k/leased").await.unwrap();
+                    } else if pause.is_zero() {
+                        site.old.revoke(lease).await.unwrap();
+                    } else {
+                        sleep(10 * SECOND).await;
+                    }
+                    site.old.put("k/leased", "again").await.unwrap();
+                    sleep(5 * SECOND).await;
+                }
+            };
+            import.run_until(changes).await.unwrap();
+            assert_eq!(import.is_complete(), !is_clients);
+        }
+    });
+}
