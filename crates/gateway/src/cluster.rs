@@ -71,6 +71,10 @@ impl CallContext {
         Ok(MemberRemoveResponse { header, members })
     }
 
+    pub(crate) async fn lacks_quorum(&self) -> bool {
+        self.admin_client.with_deadline(REFRESH_TIMEOUT).record("", Consistency::Linearizable).await.is_err()
+    }
+
     pub(crate) async fn member_update(
         &self,
         request: MemberUpdateRequest,
@@ -78,12 +82,7 @@ impl CallContext {
         let peer_urls = checked_urls(&request.peer_ur_ls)?;
         // Without this member there may be no quorum to ask for the caller's rights.
         if let Some(registry) = self.membership.registry()
-            && self
-                .admin_client
-                .with_deadline(REFRESH_TIMEOUT)
-                .record("", Consistency::Linearizable)
-                .await
-                .is_err()
+            && self.lacks_quorum().await
             && self.rights_with(Consistency::Stale).await?.1
         {
             reach_moved(registry, request.id, &peer_urls).await;

@@ -125,6 +125,17 @@ pub fn make(cluster: &Cluster, directory: &Path, now: SystemTime) -> Result<Vec<
     Ok([directory.join(CA_FILE)].into_iter().chain(wanted.into_keys()).collect())
 }
 
+/// The name in the directory's certificate for clients, if that is another cluster's.
+#[doc(hidden)]
+pub fn foreign_name(cluster: &Cluster, directory: &Path) -> Option<String> {
+    let (mut names, _) = inspect::names_and_expiry(&directory.join(CLIENT))?;
+    if names.contains(&certified_name(&holder(ClientId(0).into()), &cluster.name)) {
+        None
+    } else {
+        names.pop()
+    }
+}
+
 /// Issues a certificate that grants only the rights of the user's roles. Returns a directory with
 /// all files that the user needs.
 ///

@@ -141,8 +141,14 @@ pub async fn discover(file: &Cluster, timeout: Duration) -> Result<Membership, R
 
 /// Returns the cluster with its current members, or as the file describes it if discovery fails.
 pub async fn current_cluster(file: &Cluster) -> Cluster {
-    let file = &synod_link::affiliated(file);
-    discover(file, SHORT_TIMEOUT).await.map_or_else(|_| file.clone(), |membership| membership.cluster)
+    current_members(file).await.0
+}
+
+/// The same, with the rosters if they are found.
+pub(crate) async fn current_members(file: &Cluster) -> (Cluster, Rosters) {
+    let file = synod_link::affiliated(file);
+    let found = discover(&file, SHORT_TIMEOUT).await;
+    found.map_or_else(|_| (file, Rosters::default()), |found| (found.cluster, found.rosters))
 }
 
 /// Renders the members as a table. `next` is the number of the next roster, if there is one.

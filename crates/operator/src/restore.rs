@@ -109,7 +109,7 @@ pub enum LoadError {
     Form(#[from] FormError),
     /// No acceptor is open, but these learners have the state of an earlier cluster.
     #[error(
-        "no acceptor belongs to a cluster, but {0} still run with an earlier cluster's data, which may be newer than the backup; nothing \
+        "no acceptor belongs to a cluster, but an earlier cluster's data is still at {0}, and may be newer than the backup; nothing \
          was changed; `synod admin recover` can use that data. To give it up, restart them with empty data directories"
     )]
     OldLearners(String),

@@ -1,6 +1,7 @@
 //! The status of a cluster: polls every process once, and works out the leader and how many more
 //! processes may fail.
 
+mod announced;
 mod belonging;
 pub(crate) mod diagnosis;
 mod disks;

@@ -103,6 +103,9 @@ fn no_certificate_is_made_that_would_be_refused() {
         );
     }
     assert!(!at("none").exists());
+    make(&Cluster { name: "other".into(), ..daemons.cluster.clone() }, &at("shared"), days_ago(0)).unwrap();
+    let warns = || synod(&daemons, "admin certificates shared").1.contains("another cluster");
+    assert_eq!([warns(), warns()], [true, false]);
 }
 
 #[tokio::test]

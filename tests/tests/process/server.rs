@@ -80,6 +80,27 @@ fn run(mut program: Command, folder: &Path, arguments: &str) -> (bool, String) {
 }
 
 #[test]
+fn a_server_warns_if_only_other_hosts_have_gateways() {
+    let folder = new_folder("server-without-gateway");
+    let ports = Block::claim();
+    let address = ports.addresses().next().unwrap();
+    let roles = ["acceptors", "proposers", "learners"]
+        .map(|role| format!("[[{role}]]\nid = 1\naddress = {address:?}\n"));
+    let file = format!("name = 'one'\ngateways = ['192.0.2.1:1']\ninsecure = true\n{}", roles.concat());
+    std::fs::write(folder.join("cluster.toml"), file).unwrap();
+    for flag in ["", "--gateway none"] {
+        let line = format!("--cluster cluster.toml --data-dir data {flag}");
+        let server = Process::start(
+            command("synod-server").args(line.split_whitespace()).current_dir(&folder),
+            folder.join("log"),
+        );
+        server.ready();
+        assert_eq!(server.log().contains("serves no etcd clients"), flag.is_empty(), "{}", server.log());
+    }
+    std::fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
 fn a_server_without_a_file_serves_and_outlives_a_damaged_learner() {
     let folder = new_folder("server");
     let ports = Block::claim();

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use synod_journal::directory::LockedFile;
 use synod_console::local_cluster;
+use synod_journal::directory::LockedFile;
 use synod_operator::membership::parse_node;
 use synod_protocol::Cluster;
 use synod_protocol::advice::LIKE_ETCD;
@@ -60,8 +60,9 @@ impl DataDirectory {
         let path = config.data_dir.clone();
         make_directory(&path)?;
         let lock = local_cluster::claim(&path).with_context(|| format!("cannot open {}", path.display()))?;
-        let _lock =
-            lock.map(LockedFile).with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
+        let _lock = lock
+            .map(LockedFile)
+            .with_context(|| format!("another member runs in {}: stop it first", path.display()))?;
         let file = Cluster::read(path.join(CLUSTER_FILE));
         let is_foreign = match file {
             Ok(cluster) => cluster.name != LIKE_ETCD,

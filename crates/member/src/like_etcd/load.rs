@@ -107,8 +107,9 @@ async fn wait_until_closed(home: &Home) {
 
 /// A role's background threads hold its directory for a moment after it has stopped.
 async fn wait_until_unlocked(directory: &Path) {
-    let is_locked =
-        |path: &Path| File::open(path).is_ok_and(|it| matches!(LockedFile(it).0.try_lock(), Err(TryLockError::WouldBlock)));
+    let is_locked = |path: &Path| {
+        File::open(path).is_ok_and(|it| matches!(LockedFile(it).0.try_lock(), Err(TryLockError::WouldBlock)))
+    };
     let mut waiting = Waiting::begin();
     while is_locked(directory) || is_locked(&directory.join(LOCK)) {
         synod_console::still_starting();

@@ -178,11 +178,13 @@ impl Member<'_> {
                  update` at this member's client URL"
             ));
             self.own_roles.probes.set_noticed(acceptor, Some(trouble));
-            if !self.roles.gate.answers_at(&listed, self.config.peer_urls.contains(url)).await {
-                return;
+            let is_advertised = self.config.peer_urls.contains(url);
+            if !self.roles.gate.answers_at(&listed, is_advertised).await {
+                return self.registry.set_misplaced(!is_advertised);
             }
             *confirmed = listed;
         }
+        self.registry.set_misplaced(false);
         self.own_roles.probes.set_noticed(acceptor, None);
     }
 

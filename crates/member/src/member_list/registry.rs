@@ -5,8 +5,8 @@
 //! then is a removed member's disk not needed (M10), and does every later read find the change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -62,6 +62,7 @@ pub struct Registry {
     served: tokio::sync::Mutex<u64>,
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
+    is_misplaced: AtomicBool,
 }
 
 impl Registry {
@@ -77,6 +78,7 @@ impl Registry {
             requests,
             served,
             settled,
+            is_misplaced: AtomicBool::default(),
         }
     }
 
@@ -107,6 +109,15 @@ impl Registry {
     /// This member's entry, unless it was removed.
     pub fn own(&self) -> Option<Entry> {
         self.known.borrow().list.by_number(self.number).cloned()
+    }
+
+    /// Whether this member's flags name another URL than the list, where it doesn't answer.
+    pub fn is_misplaced(&self) -> bool {
+        self.is_misplaced.load(SeqCst)
+    }
+
+    pub(crate) fn set_misplaced(&self, is_misplaced: bool) {
+        self.is_misplaced.store(is_misplaced, SeqCst);
     }
 
     /// Completes a list that isn't replicated with what running gateways say of themselves.

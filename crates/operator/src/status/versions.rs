@@ -1,7 +1,7 @@
 //! The cluster version, and the release that each process and gateway runs. The same replies say
 //! why a learner's apply loop is stalled, and whether the cluster is loading.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use synod_protocol::message::Status;
 use synod_protocol::{Cluster, ClusterVersion, NodeId, Slot, Stage, StallReport, VersionReport};
 
 use super::diagnosis::Diagnosis;
-use super::{ClusterStatus, Process, State, status_of_members};
+use super::{ClusterStatus, Process, State, announced, status_of_members};
 use crate::membership;
 use crate::poller::StatusPoller;
 use crate::restore::how_to_finish;
@@ -130,9 +130,13 @@ async fn query_gateway_cards(mut connection: Connection) -> Result<Vec<Bytes>, R
 
 /// Asks every member and observer for its status and its release.
 pub async fn overview(cluster: &Cluster) -> Overview {
-    let cluster = &membership::current_cluster(cluster).await;
-    let ((status, diagnosis), (mut versions, stalls, loading)) =
-        tokio::join!(status_of_members(cluster), versions_and_stalls(cluster));
+    let (cluster, rosters) = &membership::current_members(cluster).await;
+    let ((status, mut diagnosis), (mut versions, stalls, loading), announced) = tokio::join!(
+        status_of_members(cluster),
+        versions_and_stalls(cluster),
+        announced::troubles(cluster, &rosters.now)
+    );
+    diagnosis.unhealthy.extend(announced);
     // Without a version, nothing is known to wait for an upgrade unless a cluster is formed.
     let mut states = status.processes.iter().filter_map(|process| process.state.as_ref());
     if versions.cluster_version.is_none()
@@ -225,6 +229,15 @@ impl Display for Versions {
             "releases   {}",
             group_by_text(&self.releases, |names, release| format!("{release}: {names}"))
         )?;
+        let numbers =
+            BTreeSet::from_iter(self.releases.values().map(|release| release.split([' ', '+']).next()));
+        if numbers.len() > 2 {
+            writeln!(
+                f,
+                "warning    {} releases run together, and only pairs are tested: replace the oldest one first",
+                numbers.len()
+            )?;
+        }
         match self.cluster_version {
             Some(version) => writeln!(f, "version    cluster version {version}")?,
             None => writeln!(f, "version    no process has recorded a cluster version yet")?,
@@ -270,6 +283,9 @@ impl Overview {
                 defects.push(format!("{id}: {why}"));
             }
         }
+        let announced =
+            self.diagnosis.unhealthy.iter().filter(|(name, _)| processes.iter().all(|it| it.id != **name));
+        defects.extend(announced.map(|(name, why)| format!("{name}: {why}")));
         defects
     }
 }
@@ -308,6 +324,25 @@ impl Display for Overview {
 mod tests {
     use super::*;
     use crate::status::assess;
+
+    #[test]
+    fn a_third_release_gets_a_warning() {
+        let warns = |releases: [&str; 3]| {
+            let versions = Versions {
+                cluster_version: None,
+                newest_cluster_version: ClusterVersion::NEWEST,
+                awaiting_upgrade: Vec::new(),
+                upgrade_blocked_by: BTreeMap::new(),
+                releases: (1..)
+                    .zip(releases)
+                    .map(|(id, release)| (format!("a{id}"), release.into()))
+                    .collect(),
+            };
+            versions.to_string().contains("warning")
+        };
+        assert!(warns(["0.1.1", "0.1.2", "0.1.3"]));
+        assert!(!warns(["0.1.2", "0.1.3 (abc)", "0.1.3"]));
+    }
 
     #[test]
     fn a_stalled_learner_adds_one_line() {

@@ -299,12 +299,19 @@ impl Admin {
             }
             Step::Certificates { directory, user: None } => {
                 let is_new = !directory.join(AUTHORITY_KEY).exists();
+                let replaced = certificates::foreign_name(&invocation.cluster, &directory);
                 let files = certificates::make(&invocation.cluster, &directory, SystemTime::now())?;
                 let names: Vec<_> = files
                     .iter()
                     .filter_map(|file| Some(file.strip_prefix(&directory).ok()?.to_string_lossy()))
                     .collect();
                 eprintln!("made {} in {}", names.join(", "), directory.display());
+                if let Some(name) = replaced {
+                    eprintln!(
+                        "warning: they replace those of another cluster, such as {name:?}. To get those back, run this again with that \
+                         cluster's file, and give each cluster a directory of its own"
+                    );
+                }
                 if is_new {
                     eprintln!(
                         "their authority is new: a cluster that runs already needs the new ca.pem first"

@@ -146,3 +146,19 @@ fn a_member_that_is_not_at_its_listed_url_is_not_healthy() {
         }
     });
 }
+
+#[test]
+fn an_added_member_is_unhealthy_until_it_serves() {
+    for_seeds(async || {
+        for (is_learner, all) in [false, true].into_iter().zip(hosts::<4>().chunks(2)) {
+            let [first, new] = all else { unreachable!() };
+            found(&all[..1], "").await;
+            first.insist("add", json!({"peerURLs": [new.peer_url()], "isLearner": is_learner})).await;
+            assert!(defects(first).await.contains(&new.peer_url()));
+            new.join([first]);
+            until("its health", async || defects(first).await.is_empty()).await;
+            new.kill();
+            assert_ne!(defects(first).await, "");
+        }
+    });
+}

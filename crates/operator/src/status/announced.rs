@@ -1,0 +1,48 @@
+//! The members that `etcdctl member add` has announced, and that have no vote. Only the roster's
+//! annotation names them. One that is to vote is unhealthy until it does; one of etcd's learners is
+//! judged by whether it serves.
+
+use futures::future::join_all;
+use serde::Deserialize;
+use synod_protocol::{AcceptorId, Cluster, LearnerId, Roster};
+
+use super::query_process;
+use crate::rpc::{self, STATUS_TIMEOUT};
+
+#[derive(Default, Deserialize)]
+struct MemberList {
+    members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    id: u64,
+    number: u16,
+    peer_urls: Vec<String>,
+    is_learner: bool,
+}
+
+/// The name of each unhealthy one, and the reason.
+pub(super) async fn troubles(cluster: &Cluster, roster: &Roster) -> Vec<(String, String)> {
+    let list: MemberList =
+        roster.annotation().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let announced = list.members.iter().filter(|member| roster.announces(AcceptorId(member.number)));
+    join_all(announced.map(|member| trouble(cluster, member))).await.into_iter().flatten().collect()
+}
+
+async fn trouble(cluster: &Cluster, member: &Member) -> Option<(String, String)> {
+    let url = member.peer_urls.first()?;
+    let learner = LearnerId(member.number);
+    let mut cluster = cluster.clone();
+    cluster.learners.insert(learner, url.rsplit("://").next()?.trim_end_matches('/').into());
+    let answer = async { query_process(rpc::connect(&cluster, learner.into(), STATUS_TIMEOUT).await?).await };
+    let why = match answer.await {
+        Ok(answer) if member.is_learner => answer.report?.troubles.first()?.reason.clone(),
+        Ok(_) => "it was added, and has no vote yet".into(),
+        Err(_) => format!(
+            "it was added, and doesn't answer: start it, or run `etcdctl member remove {:x}`",
+            member.id
+        ),
+    };
+    Some((format!("the member at {}", url.escape_debug()), why))
+}
