@@ -106,7 +106,7 @@ impl CallContext {
     /// How a login reads this user. A member with a mistyped URL may be needed for the quorum, and
     /// only root can correct that. So it lets root log in by what it knows itself.
     async fn login_consistency(&self, name: &str) -> Result<Consistency, EtcdError> {
-        if self.membership.registry().is_some_and(|registry| registry.is_misplaced())
+        if self.membership.registry().is_some_and(|registry| !registry.unlisted_urls().is_empty())
             && self.lacks_quorum().await
         {
             let rights = self.admin_client.rights_of(name, Consistency::Stale).await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::try_join3;
 use synod_client::Consistency;
 use synod_link::host;
-use synod_member::member_list::{Change, change, checked_urls, reach_moved};
+use synod_member::member_list::{Change, Registry, change, checked_urls, reach_moved};
 use tokio::time::timeout;
 
 use crate::api::etcdserverpb::{
@@ -80,10 +80,15 @@ impl CallContext {
         request: MemberUpdateRequest,
     ) -> Result<MemberUpdateResponse, EtcdError> {
         let peer_urls = checked_urls(&request.peer_ur_ls)?;
-        // Without this member there may be no quorum to ask for the caller's rights.
+        // Without this member there may be no quorum to ask for the caller's rights. Anybody may
+        // have it looked for where its own flags say; only the change of the list needs root.
+        let repeats_flags = |registry: &Registry| {
+            registry.own().is_some_and(|own| own.id == request.id)
+                && peer_urls.iter().all(|url| registry.unlisted_urls().contains(url))
+        };
         if let Some(registry) = self.membership.registry()
             && self.lacks_quorum().await
-            && self.rights_with(Consistency::Stale).await?.1
+            && (repeats_flags(registry) || self.rights_with(Consistency::Stale).await?.1)
         {
             reach_moved(registry, request.id, &peer_urls).await;
         }

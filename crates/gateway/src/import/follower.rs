@@ -431,7 +431,7 @@ impl Follower {
         if let Some(key) = for_each(Vec::from_iter(keys), check).await?.iter().flatten().next() {
             self.has_diverged = true;
             println!(
-                "WARNING: a client has changed {} at Synod. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
+                "WARNING: a client has changed {} at Synod, or its lease has ended there. THEY ARE TWO STORES NOW: etcd's changes are still copied, and overwrite \
                  Synod's; stop the clients of one of them",
                 excerpt(&escape(key))
             );

@@ -35,6 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which generated certificates are renewed.
 const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
+const WITHOUT_LOGIN: &str =
+    "If root can't log in, first send that call to this member without a user: it brings the quorum back";
+
 /// The end of a member that was removed while it ran.
 #[derive(Debug)]
 pub struct Removed;
@@ -175,16 +178,20 @@ impl Member<'_> {
             let url = &own.peer_urls[0];
             let trouble = TroubleKind::Unreliable.because(format!(
                 "it doesn't answer at its listed URL {url}: restart it with --listen-peer-urls for that, or run `etcdctl member \
-                 update` at this member's client URL"
+                 update` at this member's client URL, with the URL that its --initial-advertise-peer-urls must name too. {WITHOUT_LOGIN}"
             ));
             self.own_roles.probes.set_noticed(acceptor, Some(trouble));
             let is_advertised = self.config.peer_urls.contains(url);
             if !self.roles.gate.answers_at(&listed, is_advertised).await {
-                return self.registry.set_misplaced(!is_advertised);
+                return self.registry.set_unlisted_urls(if is_advertised {
+                    &[]
+                } else {
+                    &self.config.peer_urls
+                });
             }
             *confirmed = listed;
         }
-        self.registry.set_misplaced(false);
+        self.registry.set_unlisted_urls(&[]);
         self.own_roles.probes.set_noticed(acceptor, None);
     }
 
@@ -380,7 +387,7 @@ impl Member<'_> {
         let list = self.registry.list();
         match self.registry.own() {
             Some(own) if !list.is_sole_voter(own.number) && list.at(urls).next().is_none() => format!(
-                "{why}; the others look for it at {}: if it has moved, run `etcdctl member update {:x} --peer-urls {}`",
+                "{why}; the others look for it at {}: if it has moved, run `etcdctl member update {:x} --peer-urls {}`. {WITHOUT_LOGIN}",
                 own.peer_urls[0],
                 own.id,
                 urls.join(",")

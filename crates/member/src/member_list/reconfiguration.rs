@@ -58,6 +58,12 @@ pub async fn reach_moved(registry: &Registry, id: u64, peer_urls: &[String]) {
 }
 
 async fn put_in_force(registry: &Registry, change: &Change) -> Result<MemberList, ChangeError> {
+    // The roles may have found a moved member of which this registry knows nothing.
+    if let Change::Update { id, peer_urls } = change
+        && timeout(REPLY_TIMEOUT, registry.settled()).await.is_err()
+    {
+        reach_moved(registry, *id, peer_urls).await;
+    }
     let began = Instant::now();
     let mut request: Option<ReconfigRequest> = None;
     loop {

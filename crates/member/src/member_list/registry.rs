@@ -5,8 +5,8 @@
 //! then is a removed member's disk not needed (M10), and does every later read find the change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub struct Registry {
     served: tokio::sync::Mutex<u64>,
     /// The number of the newest roster that was found settled.
     settled: AtomicU64,
-    is_misplaced: AtomicBool,
+    unlisted_urls: watch::Sender<Vec<String>>,
 }
 
 impl Registry {
@@ -78,7 +78,7 @@ impl Registry {
             requests,
             served,
             settled,
-            is_misplaced: AtomicBool::default(),
+            unlisted_urls: watch::Sender::default(),
         }
     }
 
@@ -111,13 +111,13 @@ impl Registry {
         self.known.borrow().list.by_number(self.number).cloned()
     }
 
-    /// Whether this member's flags name another URL than the list, where it doesn't answer.
-    pub fn is_misplaced(&self) -> bool {
-        self.is_misplaced.load(SeqCst)
+    /// The peer URLs in this member's flags, if the list has another one where it doesn't answer.
+    pub fn unlisted_urls(&self) -> Vec<String> {
+        self.unlisted_urls.borrow().clone()
     }
 
-    pub(crate) fn set_misplaced(&self, is_misplaced: bool) {
-        self.is_misplaced.store(is_misplaced, SeqCst);
+    pub(crate) fn set_unlisted_urls(&self, urls: &[String]) {
+        self.unlisted_urls.send_replace(urls.into());
     }
 
     /// Completes a list that isn't replicated with what running gateways say of themselves.

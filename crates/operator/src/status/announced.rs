@@ -40,7 +40,7 @@ async fn trouble(cluster: &Cluster, member: &Member) -> Option<(String, String)>
         Ok(answer) if member.is_learner => answer.report?.troubles.first()?.reason.clone(),
         Ok(_) => "it was added, and has no vote yet".into(),
         Err(_) => format!(
-            "it was added, and doesn't answer: start it, or run `etcdctl member remove {:x}`",
+            "it was added, and doesn't answer: start it, correct its URL with `etcdctl member update`, or run `etcdctl member remove {:x}`",
             member.id
         ),
     };

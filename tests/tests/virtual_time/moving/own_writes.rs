@@ -336,7 +336,7 @@ fn a_copy_of_a_prefix_tells_a_clients_delete_of_a_leased_key_from_the_end_of_its
                 }
             };
             import.run_until(changes).await.unwrap();
-            assert_eq!(import.is_complete(), !is_clients);
+            assert_eq!(import.is_complete(), !is_clients, "whether the copy is complete");
         }
     });
 }

@@ -85,11 +85,44 @@ fn only_root_logs_in_without_a_quorum_and_only_to_correct_a_mistyped_move() {
         for (at, name, password) in
             [(first, "root", "word"), (second, "app", "word"), (second, "root", "other")]
         {
-            assert_eq!(log_in(at, name, password).await, None);
+            assert_eq!(log_in(at, name, password).await, None, "a login without a quorum");
         }
         let token = log_in(second, "root", "word").await.expect("root can't log in");
         until("the correction", async || update(second, &token, &right).await).await;
         until("a quorum", async || log_in(first, "app", "word").await.is_some()).await;
+    });
+}
+
+#[test]
+fn a_mistyped_move_is_corrected_although_the_member_has_missed_roots_password() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let [first, second, third] = &all;
+        found(&all, "").await;
+        let id = first.id_of(second).await["ID"].take();
+        let token = switch_logins_on(first).await;
+        let [wrong, right] = ["3000", "4000"].map(|port| second.peer_url().replace("2380", port));
+        let update = async |at: &Etcd, token: &str, url: &str| {
+            let ask = json!({"ID": id, "peerURLs": [url]});
+            at.call_within(10 * SECOND, token, "cluster/member/update", ask).await["members"].is_array()
+        };
+        assert!(update(first, &token, &wrong).await);
+        second.terminate().await;
+        let root = json!({"name": "root", "password": "new"});
+        first.call_within(10 * SECOND, &token, "auth/user/changepw", root.clone()).await;
+        third.kill();
+        first.terminate().await;
+        first.restart("");
+        second.restart(&format!("--listen-peer-urls {right} --initial-advertise-peer-urls {right}"));
+        sleep(10 * SECOND).await;
+        let log_in = async || {
+            first.call_within(10 * SECOND, "", "auth/authenticate", root.clone()).await["token"].take()
+        };
+        assert!(!update(first, "", &right).await && log_in().await.is_null());
+        assert!(!update(second, "", &right).await, "only root changes the list");
+        until("a quorum", async || log_in().await.is_string()).await;
+        let token = log_in().await;
+        until("the correction", async || update(first, token.as_str().unwrap(), &right).await).await;
     });
 }
 
