@@ -35,8 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The age at which generated certificates are renewed.
 const CERT_RENEW_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-const WITHOUT_LOGIN: &str =
-    "If root can't log in, first send that call to this member without a user: it brings the quorum back";
+const WITHOUT_LOGIN: &str = "If root can't log in, first send that call to this member without a user: it is refused, but brings the quorum back";
 
 /// The end of a member that was removed while it ran.
 #[derive(Debug)]
