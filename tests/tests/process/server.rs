@@ -86,15 +86,15 @@ fn a_server_warns_if_only_other_hosts_have_gateways() {
     let address = ports.addresses().next().unwrap();
     let roles = ["acceptors", "proposers", "learners"]
         .map(|role| format!("[[{role}]]\nid = 1\naddress = {address:?}\n"));
-    let file = format!("name = 'one'\ngateways = ['192.0.2.1:1']\ninsecure = true\n{}", roles.concat());
+    let file = format!("name = 'one'\ngateways = ['192.0.2.1:1']\n{}", roles.concat());
     std::fs::write(folder.join("cluster.toml"), file).unwrap();
     for flag in ["", "--gateway none"] {
-        let line = format!("--cluster cluster.toml --data-dir data {flag}");
+        let line = format!("--cluster cluster.toml --data-dir data --insecure {flag}");
         let server = Process::start(
             command("synod-server").args(line.split_whitespace()).current_dir(&folder),
             folder.join("log"),
         );
-        server.ready();
+        server.wait_for("listening");
         assert_eq!(server.log().contains("serves no etcd clients"), flag.is_empty(), "{}", server.log());
     }
     std::fs::remove_dir_all(folder).unwrap();
