@@ -146,6 +146,8 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
     expect(&daemons, &["admin", "form"], 0, &[]);
     expect(&daemons, &["put", "key", "before"], 0, &[]);
     restart_all(&mut daemons, true).await;
+    // Without a checkpoint, a version above 3 returns with the log's first slot.
+    expect(&daemons, &["get", "key"], 0, &["before"]);
     expect_min_protocol(&daemons, protocol);
     expect(
         &daemons,

@@ -1,4 +1,4 @@
-//! Merges a store's tables on a thread of its own, so that checkpoints can [pass](super::write_lock).
+//! Merges a store's tables on another thread, so that checkpoints can [pass](super::write_lock).
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};

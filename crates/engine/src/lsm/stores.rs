@@ -287,8 +287,8 @@ impl LsmCheckpointWriter {
         self.merger = Some(Merger::default());
     }
 
-    /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be removed,
-    /// or the disk might lack room to merge a backlog.
+    /// Waits for a merge that a checkpoint of `tree` may not pass: its store is about to be
+    /// removed, or the disk might lack room to merge a backlog.
     fn make_way_for(&mut self, tree: &Tree) -> Result<(), String> {
         let (Some(merger), Some(merged)) = (&mut self.merger, &self.written) else { return Ok(()) };
         merger.on_checkpoint();

@@ -28,16 +28,16 @@ use crate::data_dir::should_abandon_write;
 
 /// The maximum number of table files that are open at once.
 const MAX_OPEN_FILES: u64 = 400;
-/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise a vote on the
-/// same disk would wait for all of it.
+/// A table is synced in parts of this size, like RocksDB's `bytes_per_sync`. Otherwise a vote on
+/// the same disk would wait for all of it.
 const SYNC_BYTES: u64 = 2 << 20;
 /// The maximum number of compactions after one batch. Each may make another necessary, one level
 /// deeper.
 const MAX_COMPACTIONS: usize = 4;
 /// The maximum number of level-0 runs that wait for compaction. A manifest can list 255.
 const MAX_L0_RUNS: usize = 100;
-/// With up to this many level-0 runs, a batch passes a merge at once. For each further one, it first
-/// lets the merge write half a table.
+/// With up to this many level-0 runs, a batch passes a merge at once. For each further one, it
+/// first lets the merge write half a table.
 const FREE_L0_RUNS: usize = 16;
 /// With this many, it waits for the merge's end.
 const STOP_L0_RUNS: usize = 40;
@@ -241,8 +241,8 @@ impl Tree {
         Ok(true)
     }
 
-    /// How many tables level 0 collects. It stays within twice the rest of the tree, and a small part
-    /// of the free space.
+    /// How many tables level 0 collects. It stays within twice the rest of the tree, and a small
+    /// part of the free space.
     fn l0_threshold(&self, free_bytes: u64) -> u8 {
         let table_bytes = self.0.table_bytes;
         let l0_bytes = self.0.tree.current_version().l0().size();
