@@ -3,7 +3,6 @@
 //! The cluster stores the rights and enforces them (A7). The gateway only translates the requests,
 //! hashes passwords and issues tokens; see [`crate::authentication`].
 
-use synod_client::rights::ROOT;
 use synod_client::rights::{Access, Rights, RightsChange, Secret};
 use synod_client::{CallError, Client, Consistency, Failure, Refusal};
 use synod_protocol::command::Operation;
@@ -16,7 +15,7 @@ use crate::api::etcdserverpb as api;
 use crate::api::etcdserverpb::ResponseHeader;
 use crate::authentication::password::{self, UserAdd, UserChangePassword};
 use crate::authentication::token;
-use crate::context::{CallContext, current_revision};
+use crate::context::CallContext;
 use crate::convert::{key_range, parse_enum, permission};
 use crate::error::EtcdError;
 
@@ -71,8 +70,7 @@ impl CallContext {
         &self,
         request: api::AuthenticateRequest,
     ) -> Result<api::AuthenticateResponse, EtcdError> {
-        let consistency = self.login_consistency(&request.name).await?;
-        let rights = self.admin_client.rights_of(&request.name, consistency).await?;
+        let rights = self.admin_client.rights_of(&request.name, Consistency::Linearizable).await?;
         if !rights.login {
             return Err(EtcdError::new(Code::FailedPrecondition, "authentication is not enabled"));
         }
@@ -88,33 +86,14 @@ impl CallContext {
         {
             return Err(auth_failed());
         }
-        if consistency == Consistency::Linearizable {
-            self.logins.bcrypt_cache().record(&self.admin_client, &name, stored, password).await;
-        }
+        self.logins.bcrypt_cache().record(&self.admin_client, &name, stored, password).await;
         // A gateway that has just started must learn the others' keys, and publish its own.
         let poller = self.membership.poller();
         poller.refresh().await;
         let cluster = poller.cluster().await?;
         let token =
             token::issue(&name, &rights, cluster, &poller.key_ring().keys()[0]).ok_or_else(auth_failed)?;
-        Ok(api::AuthenticateResponse {
-            header: self.header(current_revision(&self.admin_client, consistency).await?),
-            token,
-        })
-    }
-
-    /// How a login reads this user. A member with a mistyped URL may be needed for the quorum, and
-    /// only root can correct that. So it lets root log in by what it knows itself.
-    async fn login_consistency(&self, name: &str) -> Result<Consistency, EtcdError> {
-        if self.membership.registry().is_some_and(|registry| !registry.unlisted_urls().is_empty())
-            && self.lacks_quorum().await
-        {
-            let rights = self.admin_client.rights_of(name, Consistency::Stale).await?;
-            if rights.login && rights.users.get(name).is_some_and(|user| user.roles.contains(ROOT)) {
-                return Ok(Consistency::Stale);
-            }
-        }
-        Ok(Consistency::Linearizable)
+        Ok(api::AuthenticateResponse { header: self.header(self.current_revision().await?), token })
     }
 
     pub(crate) async fn user_add(&self, request: UserAdd) -> Result<api::AuthUserAddResponse, EtcdError> {

@@ -71,7 +71,7 @@ impl CallContext {
         Ok(MemberRemoveResponse { header, members })
     }
 
-    pub(crate) async fn lacks_quorum(&self) -> bool {
+    async fn lacks_quorum(&self) -> bool {
         self.admin_client.with_deadline(REFRESH_TIMEOUT).record("", Consistency::Linearizable).await.is_err()
     }
 

@@ -60,40 +60,6 @@ fn a_mistyped_move_of_one_of_two_is_corrected_at_either_member() {
 }
 
 #[test]
-fn only_root_logs_in_without_a_quorum_and_only_to_correct_a_mistyped_move() {
-    for_seeds(async || {
-        let all = hosts::<2>();
-        let [first, second] = &all;
-        found(&all, "").await;
-        let id = first.id_of(second).await["ID"].take();
-        first.call("auth/user/add", json!({"name": "app", "password": "word"})).await;
-        let token = switch_logins_on(first).await;
-        let [wrong, right] = ["3000", "4000"].map(|port| second.peer_url().replace("2380", port));
-        let update = async |at: &Etcd, token: &str, url: &str| {
-            let ask = json!({"ID": id, "peerURLs": [url]});
-            at.call_within(10 * SECOND, token, "cluster/member/update", ask).await["members"].is_array()
-        };
-        let log_in = async |at: &Etcd, name: &str, password: &str| {
-            let ask = json!({"name": name, "password": password});
-            at.call_within(5 * SECOND, "", "auth/authenticate", ask).await["token"].as_str().map(String::from)
-        };
-        assert!(update(first, &token, &wrong).await);
-        sleep(2 * SECOND).await;
-        second.terminate().await;
-        second.restart(&format!("--listen-peer-urls {right} --initial-advertise-peer-urls {right}"));
-        sleep(10 * SECOND).await;
-        for (at, name, password) in
-            [(first, "root", "word"), (second, "app", "word"), (second, "root", "other")]
-        {
-            assert_eq!(log_in(at, name, password).await, None, "a login without a quorum");
-        }
-        let token = log_in(second, "root", "word").await.expect("root can't log in");
-        until("the correction", async || update(second, &token, &right).await).await;
-        until("a quorum", async || log_in(first, "app", "word").await.is_some()).await;
-    });
-}
-
-#[test]
 fn a_mistyped_move_is_corrected_although_the_member_has_missed_roots_password() {
     for_seeds(async || {
         let all = hosts::<3>();
