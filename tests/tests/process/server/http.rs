@@ -72,7 +72,14 @@ impl Comparison {
     }
 
     fn compare(&mut self, class: &str, path: &str, options: &str) {
-        let [ours, theirs] = [0, 1].map(|side| self.observe(side, path, options));
+        let [ours, mut theirs] = [0, 1].map(|side| self.observe(side, path, options));
+        // If etcd refuses a request before its body has arrived, it resets the stream, and curl
+        // may lose the answer. Only etcd is asked again: Synod's first answer must be whole.
+        for _ in 0..20 {
+            if ours != theirs && theirs.ends_with("false") {
+                theirs = self.observe(1, path, options);
+            }
+        }
         if ours != theirs && !is_excused(class, path, [&ours, &theirs], self.is_old) {
             self.differences.insert(format!("{class} /{path}: {ours}; etcd: {theirs}"));
         }
