@@ -89,8 +89,8 @@ impl<T: Tracer> World<T> {
         }
     }
 
-    /// I24: without faults, a proposer with the highest priority among those that run leads.
-    pub(crate) fn await_preferred_leader(&mut self) -> Check {
+    /// Starves the leader in some seeds, and then waits for the preferred one.
+    pub(crate) fn test_succession(&mut self) -> Check {
         if !self.plan.ending.cut.is_empty() {
             return Ok(());
         }
@@ -102,6 +102,11 @@ impl<T: Tracer> World<T> {
             self.run(until, |world| world.ballots.len() > elections)?;
             self.nodes[index].starved_until = 0;
         }
+        self.await_preferred_leader()
+    }
+
+    /// I24: without faults, a proposer with the highest priority among those that run leads.
+    pub(crate) fn await_preferred_leader(&mut self) -> Check {
         let (began, end) = (self.now, self.now + SLACK * self.timeout_us());
         let is_led = self.run(end, |world| world.overlooked().is_none())?;
         self.coverage.add(Happening::LeadTakenBack, u64::from(self.now > began));

@@ -273,7 +273,7 @@ fn lead_on<T: Tracer>(world: &mut World<T>) -> Check {
     }
     // The last connections that the faults broke are made again.
     world.run(world.now + world.timeout_us(), |_| false)?;
-    world.await_preferred_leader()?;
+    world.test_succession()?;
     let elections = world.coverage.count(Happening::Election);
     world.run(world.now + world.timeout_us() / 2, |_| false)?;
     let more = world.coverage.count(Happening::Election) - elections;
