@@ -8,7 +8,9 @@ pub(crate) mod phase1;
 pub(crate) mod pre_vote;
 pub mod safe_value;
 
-use synod_protocol::{Ballot, ProposerId};
+use std::sync::Arc;
+
+use synod_protocol::{Ballot, ProposerId, Roster, Rosters};
 use tracing::info;
 
 use crate::config::Config;
@@ -25,11 +27,19 @@ pub(crate) struct Election {
     highest_ballot: Ballot,
     /// Whether the leader of `highest_ballot` is thought to be alive.
     is_leader_alive: bool,
+    /// The next roster that this proposer's last ballot needed, until another proposer leads.
+    unfinished: Option<Arc<Roster>>,
 }
 
 impl Election {
     pub(crate) fn new() -> Election {
-        Election { last_probe: 0, highest_round: 0, highest_ballot: Ballot::NONE, is_leader_alive: false }
+        Election {
+            last_probe: 0,
+            highest_round: 0,
+            highest_ballot: Ballot::NONE,
+            is_leader_alive: false,
+            unfinished: None,
+        }
     }
 
     pub(crate) fn highest_ballot(&self) -> Ballot {
@@ -66,8 +76,23 @@ impl Election {
     }
 
     /// Records the highest ballot whose leader some acceptor still hears.
-    pub(crate) fn record_live_leader(&mut self, ballot: Option<Ballot>) {
+    pub(crate) fn record_live_leader(&mut self, own: ProposerId, ballot: Option<Ballot>) {
         self.is_leader_alive = ballot == Some(self.highest_ballot);
+        if self.other_leader(own).is_some() {
+            self.unfinished = None;
+        }
+    }
+
+    /// This proposer gives up a ballot that counted quorums in these rosters.
+    pub(crate) fn on_ballot_ended(&mut self, rosters: &Rosters) {
+        self.unfinished = rosters.heir.as_ref().map(|(_, next)| Arc::clone(next));
+    }
+
+    /// The next roster that the next campaign will probably find again. It may differ from the one
+    /// that the pre-vote hears of, since Phase 1 ends with the first quorum.
+    #[inline]
+    pub(crate) fn unfinished_roster(&self, in_force: &Roster) -> Option<&Arc<Roster>> {
+        self.unfinished.as_ref().filter(|next| next.number > in_force.number)
     }
 
     /// This proposer has stopped leading `ballot`. If a higher ballot has deposed it, the proposer

@@ -156,7 +156,7 @@ impl Proposer {
             return ignore_stale(voter.0, "a reply to an earlier probe");
         }
         pre_vote.record_reply(voter, promised, silent);
-        self.election.record_live_leader(pre_vote.live_leader());
+        self.election.record_live_leader(self.config.id, pre_vote.live_leader());
         let precedence =
             || self.handover.precedence(self.config.id, self.election.highest_ballot(), &self.rosters);
         let times = self.config.tuning.times;
@@ -265,16 +265,11 @@ impl Proposer {
     /// Gives up the ballot, and returns to the pre-vote. Queued proposals are refused. Those in
     /// flight aren't, because they may still be chosen (S9).
     fn step_down(&mut self, effects: &mut Out) {
+        use Timer::{Check, Heal, Heartbeat, PrepareTimeout, Resend, Thrifty};
+        self.election.on_ballot_ended(self.phase.rosters(&self.rosters));
         self.rosters = self.rosters().in_force();
         let old = std::mem::replace(&mut self.phase, Phase::PreVote(self.election.next_pre_vote()));
-        let timers = [
-            Timer::Resend,
-            Timer::PrepareTimeout,
-            Timer::Heartbeat,
-            Timer::Heal,
-            Timer::Check,
-            Timer::Thrifty,
-        ];
+        let timers = [Resend, PrepareTimeout, Heartbeat, Heal, Check, Thrifty];
         timers.into_iter().for_each(|timer| effects.cancel_timer(timer));
         if let Phase::Leading(mut leader) = old {
             self.election.on_step_down(leader.ballot);
@@ -778,7 +773,7 @@ impl Role for Proposer {
 
     #[inline]
     fn others(&self) -> Option<&Arc<Roster>> {
-        self.phase.extra_roster(&self.rosters)
+        self.phase.extra_roster(&self.rosters, &self.election)
     }
 
     fn is_routine(&self, timer: Timer) -> bool {

@@ -33,11 +33,18 @@ impl Phase {
 
     /// One more roster to whose members this phase needs connections.
     #[inline]
-    pub(crate) fn extra_roster<'a>(&'a self, known: &'a Rosters) -> Option<&'a Arc<Roster>> {
+    pub(crate) fn extra_roster<'a>(
+        &'a self,
+        known: &'a Rosters,
+        election: &'a Election,
+    ) -> Option<&'a Arc<Roster>> {
         match self {
             Phase::Leading(leader) => leader.extra_roster(),
             // The connections to a next roster stay open, because promises will name it again.
-            Phase::PreVote(_) | Phase::Preparing(_) => known.heir.as_ref().map(|(_, next)| next),
+            // A far member may take longer to dial than a ballot waits for it.
+            Phase::PreVote(_) | Phase::Preparing(_) => {
+                election.unfinished_roster(&known.now).or(known.heir.as_ref().map(|(_, next)| next))
+            }
         }
     }
 

@@ -330,6 +330,32 @@ fn m5_a_candidate_stays_connected_to_the_next_roster() {
     assert_eq!((world.proposer.rosters().heir.as_ref(), world.proposer.others()), (None, Some(&next)));
 }
 
+#[test]
+fn a_leader_that_steps_down_keeps_dialing_the_next_roster_until_it_is_not_needed() {
+    let (mut world, ballot) = inheriting();
+    world.proposer.step_down(&mut Out::default());
+    let is_dialed = |proposer: &Proposer| proposer.others().is_some_and(|next| next.contains(A4));
+    let rival = Ballot { round: ballot.round + 1, proposer: ProposerId(2), life: 1 };
+    let same_members = Roster { number: 2, ..roster(3, 1) };
+    let other_vote =
+        Rosters { heir: Some((rival, Arc::new(same_members.clone()))), ..Rosters::formed(roster(3, 1)) };
+    world.proposer.on_rosters(&other_vote, &mut Out::default());
+    assert!(is_dialed(&world.proposer), "the dial ends with the ballot");
+
+    let mut candidate = world.proposer.clone();
+    candidate.campaign(Slot::FIRST, &mut Out::default());
+    assert!(is_dialed(&candidate));
+
+    let mut outdated = world.proposer.clone();
+    outdated.on_rosters(&Rosters::formed(same_members), &mut Out::default());
+    assert!(!is_dialed(&outdated));
+
+    let probe = world.proposer.election.last_probe();
+    let voter = roster(3, 1).disks.pop_first().unwrap();
+    world.proposer.on_probe_reply(voter, probe, rival, false, &mut Out::default());
+    assert!(!is_dialed(&world.proposer));
+}
+
 /// Otherwise anybody could make up a disk, and the real one would lose its votes.
 #[test]
 fn m3_a_new_disk_must_be_there_even_if_nobody_waits_for_its_slots() {
