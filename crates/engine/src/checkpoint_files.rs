@@ -290,7 +290,11 @@ impl<D: Disk> CheckpointWriter for CheckpointFiles<D> {
         let delta = base.and(older).map(|older| snapshot.delta_since(older));
         match create_empty(&mut self.disk, TEMPORARY_NAME) {
             Ok(file) => {
-                let writer = Writer::begin(file, &header);
+                let mut writer = Writer::begin(file, &header);
+                // The cluster lacks a copy until a peer's snapshot is saved.
+                if is_replaced {
+                    writer.hurry();
+                }
                 self.pending =
                     Some(PendingCheckpoint { writer, header, snapshot, delta, cursor: Cursor::start() });
                 Ok(CheckpointStep::Wrote(0))

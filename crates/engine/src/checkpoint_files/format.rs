@@ -33,6 +33,7 @@ const END_BYTES: usize = 16;
 const PAGE_BYTES: usize = 4 << 10;
 /// The maximum number of bytes that are collected before they are written.
 const BUFFER_BYTES: usize = 64 << 10;
+const HURRIED_BUFFER_BYTES: usize = 2 << 20;
 /// The maximum number of bytes of a chunk. More than the largest record can have.
 const MAX_CHUNK_BYTES: u32 = 1 << 30;
 
@@ -132,13 +133,27 @@ pub(crate) struct Writer<F> {
     chunks: u64,
     /// The tail of the file that has not been written yet.
     buffer: Vec<u8>,
+    /// The size at which it is written.
+    write_bytes: usize,
 }
 
 impl<F: DiskFile> Writer<F> {
     /// Begins a file with its header.
     pub(crate) fn begin(file: F, header: &FileHeader) -> Writer<F> {
         let buffer = header.bytes();
-        Writer { file, number: header.number, offset: HEADER_BYTES as u64, chunks: 0, buffer }
+        Writer {
+            file,
+            number: header.number,
+            offset: HEADER_BYTES as u64,
+            chunks: 0,
+            buffer,
+            write_bytes: BUFFER_BYTES,
+        }
+    }
+
+    /// Waits for the disk less often. Others' syncs may then wait a few milliseconds.
+    pub(crate) fn hurry(&mut self) {
+        self.write_bytes = HURRIED_BUFFER_BYTES;
     }
 
     /// Writes the next chunk.
@@ -147,13 +162,13 @@ impl<F: DiskFile> Writer<F> {
         let length = length.expect("a chunk is bounded, or one record, which the limits bound");
         self.frame(length, bytes);
         self.chunks += 1;
-        if self.buffer.len() < BUFFER_BYTES {
+        if self.buffer.len() < self.write_bytes {
             return Ok(());
         }
         let at = self.offset - self.buffer.len() as u64;
-        let rest = self.buffer.split_off(self.buffer.len() / PAGE_BYTES * PAGE_BYTES);
-        self.file.write_synced_at(at, &mut [IoSlice::new(&self.buffer)])?;
-        self.buffer = rest;
+        let pages = ..self.buffer.len() / PAGE_BYTES * PAGE_BYTES;
+        self.file.write_synced_at(at, &mut [IoSlice::new(&self.buffer[pages])])?;
+        self.buffer.drain(pages);
         Ok(())
     }
 
@@ -272,8 +287,11 @@ mod tests {
         };
         let mut writer = Writer::begin(disk.create("file").unwrap(), &header);
         let lengths = [0, 1, PAGE_BYTES, BUFFER_BYTES - 1, BUFFER_BYTES, 3 * BUFFER_BYTES + 5, 7];
+        let lengths = lengths.into_iter().chain([BUFFER_BYTES, HURRIED_BUFFER_BYTES, BUFFER_BYTES]);
         let chunks: Vec<Vec<u8>> = (1..).zip(lengths).map(|(byte, length)| vec![byte; length]).collect();
-        chunks.iter().for_each(|chunk| writer.chunk(chunk).unwrap());
+        chunks[..7].iter().for_each(|chunk| writer.chunk(chunk).unwrap());
+        writer.hurry();
+        chunks[7..].iter().for_each(|chunk| writer.chunk(chunk).unwrap());
         let bytes = writer.finish().unwrap();
         let mut reader = Reader::open(disk.open("file").unwrap()).unwrap();
         assert_eq!((reader.header(), reader.size()), (&header, bytes));
