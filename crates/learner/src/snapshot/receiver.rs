@@ -9,7 +9,9 @@
 //! is durable before the next checkpoint, so a crash changes nothing. If a peer doesn't reply, the
 //! next peer with a snapshot of the same slot is asked; if there is none, the transfer starts over.
 //! If no learner can help, that is logged once, with what to do. While chunks arrive as a
-//! [transfer](synod_protocol::transport#transfers), none times out, and two are in flight.
+//! [transfer](synod_protocol::transport#transfers), none times out, and two are in flight. On a
+//! quicker link, each chunk that needs no pause adds a request, as in TCP's slow start. So sender,
+//! link and receiver work at the same time.
 //!
 //! The disk engine writes the new state as it arrives. If the disk is full, the receiver stops
 //! asking until there is space (I14). A peer that isn't asked for a while drops its snapshot, and
@@ -35,6 +37,9 @@ use crate::timer::{Out, Timer};
 
 /// The timeout of a request doubles at most this often.
 const MAX_DOUBLINGS: u32 = 3;
+/// The most chunks that are asked for at once, and the same on a narrow link.
+const WINDOW: u64 = 4;
+const NARROW_WINDOW: u64 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct SnapshotReceiver<S> {
@@ -64,6 +69,10 @@ struct Download<S> {
     was_requested: bool,
     /// Whether requests run ahead of `cursor`: each is for the chunk after the last one sent.
     is_pipelined: bool,
+    /// Chunks that were asked of `source`, and haven't come.
+    in_flight: u64,
+    /// Whether a timeout has ended a pipeline, and wasted its chunks. Then no window grows again.
+    has_lost_window: bool,
     /// Whether a chunk has come since the timer was set.
     has_progressed: bool,
     /// Whether it was logged that no peer can help.
@@ -88,6 +97,8 @@ impl<S> Download<S> {
             bytes: 0,
             was_requested: false,
             is_pipelined: false,
+            in_flight: 0,
+            has_lost_window: false,
             has_progressed: false,
             is_stuck_logged: false,
             idle_ms: 0,
@@ -98,8 +109,27 @@ impl<S> Download<S> {
 
     /// Throws away the chunks that have come.
     fn start_over(&mut self) {
-        let Download { source, is_stuck_logged, idle_ms, .. } = *self;
-        *self = Download { source, is_stuck_logged, idle_ms, ..Download::new(self.min_slot) };
+        let Download { source, is_stuck_logged, idle_ms, has_lost_window, .. } = *self;
+        *self =
+            Download { source, is_stuck_logged, idle_ms, has_lost_window, ..Download::new(self.min_slot) };
+    }
+
+    /// Asks for the chunk after the last one that was asked for, if the window has room.
+    fn request_ahead(&mut self, state: &State<S>, effects: &mut Out)
+    where
+        S: Storage,
+    {
+        let (Some(from), Some((slot, _))) = (self.source, &self.building) else { return };
+        let Tuning { peer_queue_bytes, chunk_bytes, .. } = state.config.tuning;
+        // The sender would drop what its queue has no room for.
+        let queued_chunks = (peer_queue_bytes / 2 / chunk_bytes.max(1)).clamp(1, WINDOW);
+        let window = if state.has_transfer(from) { NARROW_WINDOW } else { queued_chunks };
+        // Before cluster version 3, the peer may run a release that needs a cursor.
+        self.is_pipelined = state.version >= Some(ClusterVersion::V3);
+        if self.is_pipelined && self.in_flight < window {
+            self.in_flight += 1;
+            effects.send(from, ToLearner::SnapshotFetch(SnapshotFetch::next_chunk(*slot)));
+        }
     }
 }
 
@@ -249,6 +279,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         if !std::mem::take(&mut download.has_progressed) && !is_arriving {
             download.idle_ms += timeout_ms(download.timeouts, &state.config.tuning);
             download.timeouts = if is_awaited { (download.timeouts + 1).min(MAX_DOUBLINGS) } else { 0 };
+            download.has_lost_window |= download.is_pipelined;
             if was_requested {
                 self.rotate_source(state);
             }
@@ -309,12 +340,10 @@ impl<S: Storage> SnapshotReceiver<S> {
         if !download.is_pipelined {
             let fetch = SnapshotFetch { slot, least: min_slot, cursor: download.cursor.clone() };
             effects.send(from, ToLearner::SnapshotFetch(fetch));
-            // Before cluster version 3, the peer may run a release that needs a cursor.
-            download.is_pipelined =
-                slot.is_some() && state.has_transfer(from) && state.version >= Some(ClusterVersion::V3);
+            download.in_flight = 1;
         }
-        if let Some(slot) = slot.filter(|_| download.is_pipelined) {
-            effects.send(from, ToLearner::SnapshotFetch(SnapshotFetch::next_chunk(slot)));
+        if download.is_pipelined || state.has_transfer(from) {
+            download.request_ahead(state, effects);
         }
     }
 
@@ -387,6 +416,7 @@ impl<S: Storage> SnapshotReceiver<S> {
         }
         download.bytes += chunk.bytes.len() as u64;
         download.timeouts = download.timeouts.saturating_sub(1);
+        download.in_flight = download.in_flight.saturating_sub(1);
         download.is_pipelined &= download.source == Some(from);
         (download.has_progressed, download.idle_ms, download.source) = (true, 0, Some(from));
         if let Some(next) = chunk.next {
@@ -397,6 +427,12 @@ impl<S: Storage> SnapshotReceiver<S> {
                 self.back_off(effects);
             } else if !self.rate_limit.pause_after(chunk.bytes.len() as u64, &state.config.tuning, effects) {
                 self.request_chunk(state, effects);
+                if let Some(download) = &mut self.download
+                    && !download.has_lost_window
+                    && !download.backoff.is_full()
+                {
+                    download.request_ahead(state, effects);
+                }
             }
             return None;
         }

@@ -417,3 +417,53 @@ fn on_a_narrow_link_two_chunks_are_in_flight_and_each_is_sent_once() {
     }
     assert!(driver.applied() == 42 && chunks > 4, "{chunks} chunks");
 }
+
+/// Fetches a whole snapshot in order, and loses the chunk with the number `lost`. Returns how many
+/// requests were open at each chunk.
+fn windows(tune: fn(&mut Tuning), lost: Option<usize>) -> Vec<usize> {
+    let (mut source, _) = sender(2);
+    let (mut driver, _) = behind_after(0, tune);
+    driver.learner.on_cluster_version(ClusterVersion::V3);
+    driver.link(LearnerId(3), false);
+    let mut sent = begin(&mut driver);
+    let mut open = std::collections::VecDeque::new();
+    let mut windows = Vec::new();
+    for _ in 0..200 {
+        if driver.learner.status().transfer.is_none() {
+            assert_eq!(driver.learner.machine(), source.learner.machine());
+            return windows;
+        }
+        open.extend(sent.drain(..).filter_map(|(_, message)| match message {
+            Message::Learner(fetch @ ToLearner::SnapshotFetch(_)) => Some(fetch),
+            _ => None,
+        }));
+        let Some(fetch) = open.pop_front() else {
+            let is_paused = driver.timers.contains_key(&Timer::Pace);
+            sent = driver.fire(if is_paused { Timer::Pace } else { Timer::Transfer });
+            continue;
+        };
+        windows.push(open.len() + 1);
+        if let Some((_, Message::Learner(chunk))) = source.receive(LearnerId(1), fetch).pop()
+            && Some(windows.len()) != lost
+        {
+            sent = driver.receive(LearnerId(2), chunk);
+        }
+    }
+    panic!("it never ends: {windows:?}");
+}
+
+#[test]
+fn the_window_grows_unless_a_rate_limit_a_short_queue_or_a_loss_forbids_it() {
+    assert_eq!(windows(tune, None)[..6], [1, 2, 3, 4, 4, 4], "the window doesn't grow");
+    let limited = |tuning: &mut Tuning| {
+        tune(tuning);
+        tuning.join_bytes_per_s = 1_000;
+    };
+    assert_eq!(windows(limited, None)[..6], [1; 6]);
+    let short_queue = |tuning: &mut Tuning| {
+        tune(tuning);
+        tuning.peer_queue_bytes = 4 * CHUNK;
+    };
+    assert_eq!(windows(short_queue, None)[..4], [1, 2, 2, 2]);
+    assert_eq!(windows(tune, Some(3))[..8], [1, 2, 3, 2, 1, 1, 1, 1]);
+}
