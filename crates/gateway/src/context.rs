@@ -265,6 +265,18 @@ pub(crate) async fn local_revision(client: &Client, poller: &ClusterPoller) -> R
     }
 }
 
+/// Whether a quorum soon confirms that the cluster has reached `revision`. Then the high-water mark
+/// rises to it.
+pub(crate) async fn confirm_revision(client: &Client, poller: &ClusterPoller, revision: Revision) -> bool {
+    let client = client.with_deadline(QUORUM_TIMEOUT);
+    let current = async { Ok(current_revision(&client, Consistency::Linearizable).await?) };
+    let is_reached = poller.while_has_leader(current).await.is_ok_and(|current| current >= revision);
+    if is_reached {
+        poller.high_water().raise(revision);
+    }
+    is_reached
+}
+
 /// The current revision. Reading it needs no rights.
 pub(crate) async fn current_revision(
     client: &Client,

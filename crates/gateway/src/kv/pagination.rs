@@ -13,7 +13,7 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::api::etcdserverpb::range_request::SortTarget;
 use crate::api::etcdserverpb::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
-use crate::context::{CallContext, local_revision};
+use crate::context::{CallContext, confirm_revision, local_revision};
 use crate::convert::{etcd_revision, key_range, key_value, parse_revision, to_i64};
 use crate::count_cache::CountCache;
 use crate::error::EtcdError;
@@ -207,7 +207,10 @@ impl KeyOrderPager {
             let page = self.read_page().await;
             let is_behind = match (parse_revision(start.request.revision), &page) {
                 (None, Ok(_)) => self.cursor.request.revision < etcd_revision(mark),
-                (Some(wanted), Err(EtcdError::Future)) => wanted <= mark,
+                // etcd's STM reads at the revision that another member has just reported.
+                (Some(wanted), Err(EtcdError::Future)) => {
+                    wanted <= mark || confirm_revision(&start.client, start.membership.poller(), wanted).await
+                }
                 _ => false,
             };
             if !is_behind {

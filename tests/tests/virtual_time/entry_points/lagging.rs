@@ -58,3 +58,34 @@ fn a_gateway_s_serializable_reads_see_what_it_has_acknowledged() {
         assert_eq!(created[0]["result"]["header"]["revision"], revision, "a watch goes back: {created:?}");
     });
 }
+
+#[test]
+fn a_serializable_read_waits_for_a_revision_that_is_chosen_but_not_for_others() {
+    for_seeds(async || {
+        let mut site = Site::open(Daemons::prepare("chosen-revision", (1, 1, 1), "")).await;
+        let json = JsonClient::clone(&site.gateways[1]);
+        let writer = site.host(0, DEADLINE).await.library;
+        writer.put("k", "old").await.unwrap();
+        let read = async |revision: u64| {
+            json.ask("kv/range", json!({"key": "k", "revision": revision, "serializable": true})).await
+        };
+        let first = until("a read", async || {
+            json.ask("kv/range", json!({"key": "k"})).await["header"]["revision"]
+                .as_str()?
+                .parse::<u64>()
+                .ok()
+        })
+        .await;
+        sleep(Duration::from_secs(2)).await;
+        site.hears(LearnerId(1), Conditions { delay_ms: 120, ..Conditions::default() });
+        let (written, answer) = tokio::join!(writer.put("k", "new"), async {
+            sleep(Duration::from_millis(60)).await;
+            read(first + 1).await
+        });
+        written.unwrap();
+        assert_eq!(answer["kvs"][0]["version"], "2", "a chosen revision is refused: {answer}");
+        assert_eq!(read(first + 2).await["code"], 11);
+        site.daemons.kill(synod_protocol::AcceptorId(1));
+        assert_eq!(read(first + 2).await["code"], 11);
+    });
+}
