@@ -121,9 +121,9 @@ impl<S> Download<S> {
     {
         let (Some(from), Some((slot, _))) = (self.source, &self.building) else { return };
         let Tuning { peer_queue_bytes, chunk_bytes, .. } = state.config.tuning;
+        let widest = if state.has_transfer(from) { NARROW_WINDOW } else { WINDOW };
         // The sender would drop what its queue has no room for.
-        let queued_chunks = (peer_queue_bytes / 2 / chunk_bytes.max(1)).clamp(1, WINDOW);
-        let window = if state.has_transfer(from) { NARROW_WINDOW } else { queued_chunks };
+        let window = (peer_queue_bytes / chunk_bytes.max(1)).clamp(1, widest);
         // Before cluster version 3, the peer may run a release that needs a cursor.
         self.is_pipelined = state.version >= Some(ClusterVersion::V3);
         if self.is_pipelined && self.in_flight < window {

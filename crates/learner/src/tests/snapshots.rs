@@ -462,7 +462,7 @@ fn the_window_grows_unless_a_rate_limit_a_short_queue_or_a_loss_forbids_it() {
     assert_eq!(windows(limited, None)[..6], [1; 6]);
     let short_queue = |tuning: &mut Tuning| {
         tune(tuning);
-        tuning.peer_queue_bytes = 4 * CHUNK;
+        tuning.peer_queue_bytes = 2 * CHUNK;
     };
     assert_eq!(windows(short_queue, None)[..4], [1, 2, 2, 2]);
     assert_eq!(windows(tune, Some(3))[..8], [1, 2, 3, 2, 1, 1, 1, 1]);
