@@ -597,9 +597,7 @@ impl Network {
         let asked: Vec<NodeId> = if is_suspected_stale || self.is_isolated() {
             self.cluster().nodes().map(|(node, _)| node).filter(|node| *node != self.node).collect()
         } else {
-            let usual =
-                HEAD_START + HELLO_ROUND_TRIPS * Duration::from_millis(self.round_trips().farthest_ms);
-            self.handshakes.hellos_before(now.saturating_sub(usual)).collect()
+            self.handshakes.hellos_before(now.saturating_sub(self.usual_handshake())).collect()
         };
         for node in asked {
             for address in self.membership.addresses(&self.file, node) {
@@ -621,9 +619,16 @@ impl Network {
             < quorums.phase1()
     }
 
-    /// Asks `to` at this address for its roster, unless such a request is pending.
+    /// A handshake that takes longer is overdue.
+    fn usual_handshake(&self) -> Duration {
+        HEAD_START + HELLO_ROUND_TRIPS * Duration::from_millis(self.round_trips().farthest_ms)
+    }
+
+    /// Asks `to` at this address for its roster, unless such a request is pending. One that is long
+    /// overdue doesn't count: a power cut may have swallowed it together with the hello.
     fn fetch_members(&mut self, now: Duration, to: NodeId, address: String) {
-        if !self.handshakes.is_fetching_members(to, &address) {
+        if !self.handshakes.is_fetching_members(to, &address, now.saturating_sub(2 * self.usual_handshake()))
+        {
             self.greet(now, to, address, Greeting::AskRosters { from: self.node }, Purpose::Members);
         }
     }

@@ -104,8 +104,9 @@ impl Handshakes {
         earlier.filter(|it| matches!(it.handshake.purpose, Purpose::Link(_))).map(|it| it.handshake.to)
     }
 
-    pub(super) fn is_fetching_members(&self, to: NodeId, address: &str) -> bool {
-        self.pending.values().any(|Pending { handshake, .. }| {
+    /// Whether a request for the roster is pending that began at `since` or later.
+    pub(super) fn is_fetching_members(&self, to: NodeId, address: &str, since: Duration) -> bool {
+        self.pending.values().filter(|it| it.started_at >= since).any(|Pending { handshake, .. }| {
             handshake.to == to && handshake.purpose == Purpose::Members && handshake.address == address
         })
     }

@@ -187,6 +187,18 @@ fn i15_a_hello_that_a_power_cut_has_swallowed_is_repeated_once_its_acceptor_answ
 }
 
 #[test]
+fn i15_a_swallowed_request_for_the_roster_is_repeated_too() {
+    let mut driver = Driver::new(P1, "file");
+    driver.next_greeting(hello);
+    let requests =
+        std::iter::repeat_with(|| driver.next_greeting(|it| matches!(it, Greeting::AskRosters { .. })));
+    let repeated = requests.filter(|(_, address, _)| address == "file:11").nth(1).unwrap().0;
+    driver.reply(repeated, Greeting::Rosters(driver.network.members()));
+    driver.next_greeting(hello);
+    assert!(driver.now < driver.network.hello_timeout(), "I15: it dials only at {:?}", driver.now);
+}
+
+#[test]
 fn i15_a_silent_hello_is_cut_short_although_a_quorum_seems_connected() {
     for answering in ["file:13", "roster:13"] {
         let mut driver = Driver::of_size(3, P1, "roster");
