@@ -187,6 +187,8 @@ impl<T: Tracer> World<T> {
             self.steps.on_persisted(id, &records, &self.ledger, process.role.durable())?;
             self.ledger.on_persisted(id, &records, &mut self.coverage)?;
             self.coverage.add(Happening::LeaseExpired, self.ledger.check_expired(self.now)?);
+        } else if error.is_some() {
+            self.ledger.on_failed_batch(id, records.clone());
         }
         let error = error.or_else(|| done.as_ref().err().map(ToString::to_string));
         if let Ok(done) = done

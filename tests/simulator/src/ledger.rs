@@ -55,6 +55,8 @@ pub(crate) struct Ledger {
     /// In which rosters the leader of each ballot counts.
     counted: BTreeMap<Ballot, Rosters>,
     votes: BTreeMap<Slot, BTreeMap<Ballot, Ballotted>>,
+    /// Each acceptor's last batch whose write has failed. It may have reached the disk anyway.
+    failed_batches: BTreeMap<AcceptorId, Vec<Record>>,
     /// Each slot's chosen value, and the lowest ballot at which a quorum is known to have voted.
     chosen: BTreeMap<Slot, (Ballot, Value)>,
     /// Each acceptor's durable state, as its successful syncs have made it.
@@ -98,6 +100,7 @@ impl Ledger {
         let reference = StateMachine::new(cluster.limits, MemoryStorage::default());
         Ledger {
             in_force: vec![Rosters::formed(first)],
+            failed_batches: BTreeMap::new(),
             counted: BTreeMap::new(),
             stores: Stores::new(cluster, reference.clone()),
             // Half of it, since the fastest clock runs twice as fast.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::command::Record;
-use synod_protocol::{AcceptorId, Ballot, Slot};
+use synod_protocol::{AcceptorId, Ballot, Slot, Value};
 use synod_recovery::{AcceptorVotes, Ancestry, Base, Choice, compare_states};
 use synod_store::{ArchiveLoader, AssumedSessions, Cursor, MemoryStorage, SnapshotReader, StateMachine};
 
@@ -92,6 +92,18 @@ impl Ledger {
         })
     }
 
+    pub(crate) fn on_failed_batch(&mut self, id: AcceptorId, records: Vec<super::Record>) {
+        self.failed_batches.insert(id, records);
+    }
+
+    /// Whether a survivor has ended while it wrote a vote for this value, above the ballot `lower`.
+    fn was_voting(&self, survivors: &[Survivor], slot: Slot, lower: Ballot, value: &Value) -> bool {
+        survivors.iter().filter_map(|it| self.failed_batches.get(&it.id)).flatten().any(|record| {
+            let super::Record::Voted { ballot, entries, .. } = record else { return false };
+            *ballot > lower && entries.iter().any(|entry| entry.slot == slot && entry.value == *value)
+        })
+    }
+
     pub(crate) fn is_recovery(&self, base: Slot, survivors: &[Survivor], choice: &Choice) -> Check {
         let last = base.plus(choice.values.len() as u64);
         let applied = (base.0 + 1..).map(Slot).zip(&choice.values);
@@ -126,7 +138,12 @@ impl Ledger {
                 let is_as_good = |(ballot, votes): (&Ballot, &super::Ballotted)| {
                     *ballot >= vote.ballot && reported.get(&slot) == Some(&&votes.value)
                 };
-                check(is_chosen(&slot) || self.votes[&slot].iter().any(is_as_good), "I25", || {
+                let is_right = is_chosen(&slot)
+                    || self.votes[&slot].iter().any(is_as_good)
+                    || reported
+                        .get(&slot)
+                        .is_some_and(|value| self.was_voting(survivors, slot, vote.ballot, value));
+                check(is_right, "I25", || {
                     format!("a recovery passes over the vote of {id} for slot {slot} at {:?}", vote.ballot)
                 })?;
             }
