@@ -49,10 +49,6 @@ pub(super) fn draw(seed: u64, plan: &mut Plan) {
     let Tuning { window_bytes, queue_bytes, retained_bytes, .. } = Tuning::default();
     *tuning = Tuning { window_bytes, queue_bytes, retained_bytes, ..tuning.clone() };
     plan.cluster.limits.value_bytes = BULK_BYTES;
-    // It also assumes disks that answer within an election timeout. In tiny steps, the room for one
-    // large value would take hundreds of syncs.
-    let least_step_bytes = (BULK_BYTES / 16).next_multiple_of(plan.journal.block_bytes);
-    plan.journal.prepare_step_bytes = plan.journal.prepare_step_bytes.max(least_step_bytes);
     plan.lasting = Some(*random.pick(&[
         Lasting::ChokedSite,
         Lasting::ChokedSite,
@@ -65,5 +61,11 @@ pub(super) fn draw(seed: u64, plan: &mut Plan) {
         plan.cluster.limits.session_window = BACKLOG_VALUES;
         // What is in flight can't be overtaken.
         (tuning.batch_bytes, tuning.window_bytes) = (BULK_BYTES, 2 * BULK_BYTES);
+    }
+    if plan.lasting == Some(Lasting::AllChoked) {
+        // A leader stays only if disks answer within an election timeout. In tiny steps, the room
+        // for one large value would take hundreds of syncs.
+        let least_step_bytes = (BULK_BYTES / 16).next_multiple_of(plan.journal.block_bytes);
+        plan.journal.prepare_step_bytes = plan.journal.prepare_step_bytes.max(least_step_bytes);
     }
 }
