@@ -32,8 +32,10 @@ impl ClusterVersion {
     pub const V4: ClusterVersion = ClusterVersion(4);
     /// The version of release 0.1.3.
     pub const V5: ClusterVersion = ClusterVersion(5);
+    /// The version of release 0.1.4.
+    pub const V6: ClusterVersion = ClusterVersion(6);
     /// The newest version that this release supports. A new cluster begins with it.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V5;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V6;
 
     /// The version with this number, which may be newer than [`ClusterVersion::NEWEST`].
     pub fn new(number: u32) -> Option<ClusterVersion> {
@@ -53,7 +55,8 @@ impl ClusterVersion {
             (2, NodeId::Proposer(_) | NodeId::Learner(_)) => 14,
             (3, _) => 15,
             (4, _) => 16,
-            (5.., _) => 17,
+            (5, _) => 17,
+            (6.., _) => 18,
         }
     }
 
@@ -85,6 +88,7 @@ impl ClusterVersion {
                 "a guarded peer port with etcd's flags",
                 "passwords for a real etcd in every snapshot",
             ],
+            6 => &["refusal of release 0.1.3"],
             _ => &[],
         }
     }
@@ -131,8 +135,12 @@ impl BatchVersion {
     /// * A put that keeps its key's lease needs no right to the lease's other keys.
     /// * The state has a bcrypt hash beside each password that a gateway has seen.
     pub const V5: BatchVersion = BatchVersion(4);
+    /// Cluster version 6:
+    ///
+    /// * Acceptors, proposers and learners of release 0.1.3 are refused.
+    pub const V6: BatchVersion = BatchVersion(5);
     /// The newest cluster version that this release supports.
-    pub const NEWEST: BatchVersion = BatchVersion::V5;
+    pub const NEWEST: BatchVersion = BatchVersion::V6;
 }
 
 impl From<BatchVersion> for ClusterVersion {
@@ -158,7 +166,12 @@ mod tests {
     #[test]
     fn s7_a_version_admits_the_daemons_of_its_first_release_and_no_older_ones() {
         let daemons: [NodeId; 3] = [AcceptorId(1).into(), ProposerId(1).into(), LearnerId(1).into()];
-        let first_protocols = [(ClusterVersion::V3, 15), (ClusterVersion::V4, 16), (ClusterVersion::V5, 17)];
+        let first_protocols = [
+            (ClusterVersion::V3, 15),
+            (ClusterVersion::V4, 16),
+            (ClusterVersion::V5, 17),
+            (ClusterVersion::V6, 18),
+        ];
         for (version, protocol) in first_protocols {
             assert_eq!(daemons.map(|daemon| version.min_protocol(daemon)), [protocol; 3], "{version}");
             assert_eq!(version.min_protocol(ClientId(1).into()), SUPPORTED_VERSIONS.oldest);

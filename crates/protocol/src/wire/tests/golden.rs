@@ -13,12 +13,13 @@ use commands::commands;
 use messages::{to_acceptors, to_clients, to_learners, to_proposers};
 
 /// The files, from the oldest version to the newest.
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     include_str!("golden/13.txt"),
     include_str!("golden/14.txt"),
     include_str!("golden/15.txt"),
     include_str!("golden/16.txt"),
     include_str!("golden/17.txt"),
+    include_str!("golden/18.txt"),
 ];
 
 /// The comment at the top of each file.
