@@ -175,7 +175,23 @@ where
         recorded: Option<ClusterVersion>,
     ) {
         self.recorded_version = recorded;
+
+        // The file doesn't name its cluster. Beside a cluster's data it is that cluster's. Alone it
+        // may be left from another one, and must not upgrade the cluster that this role will join.
+        let has_cluster = self.process.role.stored_cluster().is_some();
+        let version = if has_cluster { version.max(recorded) } else { version };
         version.into_iter().for_each(|version| self.process.network.raise_cluster_version(version));
+    }
+
+    /// Overwrites a file that was left from before the role had a cluster, as soon as it has one.
+    /// The next start would believe that file.
+    #[cold]
+    fn replace_leftover_version(&mut self, now: Duration) -> Result<(), Failure> {
+        if self.process.role.stored_cluster().is_none() {
+            return Ok(());
+        }
+        self.recorded_version = None;
+        self.keep_cluster_version(now)
     }
 
     /// Enforces a cluster version that has risen, before any message of its batch leaves (S7).
@@ -361,6 +377,9 @@ where
     fn send(&mut self, done: StepOutput) -> Result<(), Failure> {
         if self.version != self.process.network.cluster_version() {
             self.raise_cluster_version(done.at)?;
+        }
+        if self.recorded_version > self.version {
+            self.replace_leftover_version(done.at)?;
         }
         self.execute_commands();
         self.recorder.release(done.at, done.synced_from);

@@ -193,8 +193,8 @@ impl Setup {
         read: impl FnMut(Directory) -> Result<T, E>,
     ) -> Result<(Setup, T), Failure> {
         let (data, version, recovered) = open_data_dir(self.node, self.version, self.lifeline, path, read)?;
-        // The file isn't bound to a cluster, so it must not start an upgrade. Versions from 3 on
-        // come from the role's data, or from peers.
+        // A higher version could start an upgrade, so it counts only once the role has shown that
+        // the directory has a cluster (`EventLoop::resume_cluster_version`).
         let setup = self.at_cluster_version(version.min(Some(ClusterVersion::V2)));
         Ok((Setup { data: Some(data), recorded_version: version, ..setup }, recovered))
     }

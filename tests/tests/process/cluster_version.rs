@@ -151,8 +151,6 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
     expect(&daemons, &["admin", "form"], 0, &[]);
     expect(&daemons, &["put", "key", "before"], 0, &[]);
     restart_all(&mut daemons, true).await;
-    // Without a checkpoint, a version above 3 returns with the log's first slot.
-    expect(&daemons, &["get", "key"], 0, &["before"]);
     expect_min_protocol(&daemons, protocol);
     expect(
         &daemons,
@@ -173,6 +171,37 @@ async fn admits_its_release_until_it_is_upgraded(version: u32, protocol: u32) {
     daemons.wait_until_serving().await;
     expect(&daemons, &["get", "key"], 0, &["before"]);
     expect_min_protocol(&daemons, 18);
+}
+
+#[tokio::test]
+async fn s7_each_role_keeps_the_version_alone_and_a_leftover_file_upgrades_nothing() {
+    let file = |daemons: &Daemons, node: NodeId| daemons.data_dir(node).join("cluster-version");
+    let roles = [AcceptorId(1).into(), NodeId::from(L1)];
+    let mut leftover = None;
+    for version in [6, 5, 4] {
+        let mut daemons =
+            Daemons::prepare("alone", (1, 1, 1), &format!("[settings]\ninitial_cluster_version = {version}"));
+        if let Some(newer) = &leftover {
+            for node in roles {
+                std::fs::create_dir_all(daemons.data_dir(node)).unwrap();
+                std::fs::write(file(&daemons, node), newer).unwrap();
+            }
+        }
+        daemons.start_all();
+        expect(&daemons, &["admin", "form"], 0, &[]);
+        daemons.wait_until_serving().await;
+        expect(&daemons, &["put", "key", "value"], 0, &[]);
+        daemons.kill_all();
+
+        for node in roles {
+            daemons.start(node);
+            let shown =
+                async |daemons: &Daemons| synod::overview(&daemons.cluster).await.versions.cluster_version;
+            assert_eq!(daemons.wait_for("a version", shown).await.number(), version, "S7: {node}");
+            daemons.kill(node);
+        }
+        leftover = std::fs::read(file(&daemons, roles[0])).ok();
+    }
 }
 
 /// Waits until `synod admin divergence` says this of so many learners.

@@ -172,8 +172,7 @@ impl PeerGate {
         Ok(true)
     }
 
-    /// Whether members of an earlier release may call. Just after their start, roles report a lower
-    /// version than their files have.
+    /// Whether members of an earlier release may call. The files tell that before the roles run.
     fn awaits_upgrade(&self) -> bool {
         let recorded = |(node, _)| recorded_cluster_version(&self.home.directory_of(node)).ok().flatten();
         let version = self.home.record.own().roles().into_iter().filter_map(recorded).max();
