@@ -24,7 +24,7 @@ use synod_protocol::message::{
 use synod_protocol::role::Delay;
 use synod_protocol::tuning::Tuning;
 use synod_protocol::value::Entry;
-use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot};
+use synod_protocol::{AcceptorId, Ballot, LearnerId, NodeId, Roster, Rosters, Slot, Voter};
 use tracing::{debug, error, info};
 
 use crate::election::phase1::Phase1Result;
@@ -220,6 +220,9 @@ impl Leader {
         if !up {
             self.healing.on_disconnect(acceptor);
             self.progress.on_disconnect(acceptor);
+            if let Some(call) = self.reconfig.roll_call() {
+                call.on_disconnect(acceptor);
+            }
             self.send_deferred(effects);
         }
     }
@@ -363,6 +366,7 @@ impl Leader {
             }
             self.send_accept(acceptor, Vec::new(), effects);
         }
+        self.send_roll_call(effects);
         for learner in subscribers.all() {
             let withheld_bytes = subscribers.withheld_bytes(learner);
             let chosen = self.chosen_from(self.pipeline.chosen().next(), 0);
@@ -556,6 +560,7 @@ impl Leader {
                     self.send_accept(acceptor, entries, effects);
                 }
             }
+            Transition::RollCallOpened => self.send_roll_call(effects),
             Transition::VoteOpened => self.broadcast_rosters(effects),
             Transition::InForce => {
                 self.pipeline.advance_chosen(self.reconfig.rosters());
@@ -567,6 +572,22 @@ impl Leader {
                 self.reset_thrifty(tuning, effects);
             }
         }
+    }
+
+    /// Sends the probe of a roll call that is under way. Heartbeats repeat it.
+    fn send_roll_call(&mut self, effects: &mut Out) {
+        let Some(probe) = self.reconfig.roll_call().map(|call| call.probe()) else { return };
+        let known = self.rosters().version();
+        for acceptor in self.rosters().acceptors() {
+            effects.send(acceptor, ToAcceptor::Probe { probe, known });
+        }
+    }
+
+    /// Returns whether this reply to a probe counts in a roll call. An acceptor that has promised a
+    /// higher ballot wouldn't vote.
+    pub(crate) fn record_presence(&mut self, voter: Voter, probe: u64, promised: Ballot) -> bool {
+        promised <= self.ballot
+            && self.reconfig.roll_call().is_some_and(|call| call.record_reply(voter, probe))
     }
 
     /// The set of acceptors has changed, so the quorum and the spares are picked anew.

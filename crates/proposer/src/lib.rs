@@ -149,6 +149,11 @@ impl Proposer {
         effects: &mut Out,
     ) {
         self.election.observe(promised);
+        if let Phase::Leading(leader) = &mut self.phase
+            && leader.record_presence(voter, probe, promised)
+        {
+            return leader.advance_reconfig(&self.reports, &self.subscribers, &self.config.tuning, effects);
+        }
         let Phase::PreVote(pre_vote) = &mut self.phase else {
             return ignore_stale(voter.0, "a reply to a probe from before Phase 1");
         };

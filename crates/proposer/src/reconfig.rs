@@ -8,6 +8,7 @@
 //!    barrier, the acceptors of the roster in force are asked to vote for the next roster. A
 //!    Phase-2 quorum of them, at this ballot, puts it in force. If the learners change, this step
 //!    also waits until enough of the next roster's learners have synced up to the barrier (M9).
+//!    Last of all, a quorum of each roster must answer a [`RollCall`].
 //! 4. [`Step::Announce`] (M10). Members are sent the new roster at once, learners too: if this
 //!    leader is lost, other processes find the new acceptors through the learners. A removed
 //!    acceptor stops when it gets the new roster, so it is sent that only once a Phase-2 quorum of
@@ -27,15 +28,18 @@
 //!
 //! This file is a pure state machine. The leader sends the messages that a transition calls for.
 
+mod roll_call;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use synod_protocol::message::{ReconfigProgress, ReconfigReply, ReconfigRequest};
-use synod_protocol::{AcceptorId, Ballot, Roster, Rosters, Slot, Voter};
+use synod_protocol::{AcceptorId, Ballot, Roster, Rosters, Slot, Voter, wire};
 use tracing::{info, warn};
 
 use crate::progress::ProgressTracker;
 use crate::truncation::reports::LearnerReports;
+use roll_call::RollCall;
 
 /// Quorum checks after which the leader aborts a reconfiguration that the operator has stopped
 /// requesting, or stops announcing a new roster to the acceptors of the old one.
@@ -68,8 +72,10 @@ enum Step {
         barrier: Slot,
         /// Whether Phase 1 found votes for the next roster. Then there is no way back (M6).
         is_inherited: bool,
-        /// Quorum checks since this step began.
+        /// Quorum checks since this step, or its roll call, began.
         checks: u64,
+        /// It begins when nothing else is missing for step 3.
+        roll_call: Option<RollCall>,
     },
     /// Step 3: acceptors vote for the next roster. A slot still needs a quorum of both rosters.
     Vote { target: Target, barrier: Slot },
@@ -121,6 +127,8 @@ pub(crate) enum Transition {
     Started,
     /// Step 2 has begun: the slots in flight need the next roster's votes too.
     EnteredJoint,
+    /// A roll call has begun: the acceptors must be probed.
+    RollCallOpened,
     /// Step 3 has begun: the acceptors must be asked for their votes.
     VoteOpened,
     /// Step 4 has begun: votes count in the new roster alone.
@@ -154,6 +162,8 @@ pub(crate) struct Reconfiguration {
     is_removal_pending: bool,
     /// The chosen prefix with which this leadership began. No acceptor has caught up without it.
     initial_prefix: Slot,
+    /// The number of roll calls since the last vote was opened.
+    roll_calls: u64,
 }
 
 impl Reconfiguration {
@@ -163,10 +173,17 @@ impl Reconfiguration {
         let step = found.heir.as_ref().map_or(Step::Idle, |(_, next)| {
             let exempt = next.quorums.acceptors().collect();
             let target = Target { roster: Arc::clone(next), exempt, checks_since_request: 0 };
-            Step::Joint { target, barrier: last_found, is_inherited: true, checks: 0 }
+            Step::Joint { target, barrier: last_found, is_inherited: true, checks: 0, roll_call: None }
         });
         let rosters = Rosters { heir: found.heir.map(|(_, next)| (ballot, next)), ..found };
-        Reconfiguration { ballot, rosters, step, is_removal_pending: false, initial_prefix: chosen }
+        Reconfiguration {
+            ballot,
+            rosters,
+            step,
+            is_removal_pending: false,
+            initial_prefix: chosen,
+            roll_calls: 0,
+        }
     }
 
     /// The rosters in which votes count.
@@ -298,18 +315,33 @@ impl Reconfiguration {
                 }
                 let barrier = input.last_opened;
                 info!(%ballot, number = target.roster.number, %barrier, "counts votes in old and new members");
-                self.enter(Step::Joint { target: target.clone(), barrier, is_inherited: false, checks: 0 });
+                self.enter(Step::Joint {
+                    target: target.clone(),
+                    barrier,
+                    is_inherited: false,
+                    checks: 0,
+                    roll_call: None,
+                });
                 Some(Transition::EnteredJoint)
             }
-            Step::Joint { target, barrier, .. } => {
+            Step::Joint { target, barrier, is_inherited, roll_call, .. } => {
                 let (next, barrier) = (&target.roster, *barrier);
                 let is_held = input.progress.held_by_quorum(next) >= barrier;
                 let is_synced = !self.changes_learners(next) || input.reports.synced_by(next) >= barrier;
                 if !(is_held && is_synced) {
                     return None;
                 }
+
+                // An inherited vote has begun already, so waiting would save nothing.
+                match roll_call {
+                    None if !is_inherited => return Some(self.open_roll_call(target.clone(), barrier)),
+                    Some(call) if !call.has_quorum(&self.rosters) => return None,
+                    Some(_) | None => {}
+                }
+
                 info!(%ballot, number = next.number, "asks acceptors to vote for new members");
                 self.enter(Step::Vote { target: target.clone(), barrier });
+                self.roll_calls = 0;
                 Some(Transition::VoteOpened)
             }
             Step::Vote { target, .. } => {
@@ -326,6 +358,20 @@ impl Reconfiguration {
                 Some(Transition::InForce)
             }
         }
+    }
+
+    fn open_roll_call(&mut self, target: Target, barrier: Slot) -> Transition {
+        self.roll_calls += 1;
+        let probe = wire::hash_of(&(self.ballot, target.roster.number, self.roll_calls)) as u64;
+        let roll_call = Some(RollCall::new(probe));
+        self.enter(Step::Joint { target, barrier, is_inherited: false, checks: 0, roll_call });
+        Transition::RollCallOpened
+    }
+
+    /// The roll call that is under way.
+    pub(crate) fn roll_call(&mut self) -> Option<&mut RollCall> {
+        let Step::Joint { roll_call, .. } = &mut self.step else { return None };
+        roll_call.as_mut()
     }
 
     /// The rosters to send to `acceptor`, if it has recorded only older ones. In step 3 they

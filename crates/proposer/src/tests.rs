@@ -71,6 +71,15 @@ struct World {
 
 type Sent = Vec<(NodeId, Message)>;
 
+/// The receiver and the number of each probe.
+fn probes_in(sent: &Sent) -> Vec<(NodeId, u64)> {
+    let probe = |(to, message): &(NodeId, Message)| match message {
+        Message::Acceptor(ToAcceptor::Probe { probe, .. }) => Some((*to, *probe)),
+        _ => None,
+    };
+    sent.iter().filter_map(probe).collect()
+}
+
 impl World {
     fn step(&mut self, event: impl FnOnce(&mut Proposer, &mut Out)) -> Sent {
         // Control messages and named timers are left out here; the tests of handovers drive them.
@@ -84,7 +93,18 @@ impl World {
         released.messages
     }
 
-    fn message(&mut self, from: NodeId, mut message: ToProposer) -> Sent {
+    /// Delivers a message. If that opens a roll call, all acceptors answer it.
+    fn message(&mut self, from: NodeId, message: ToProposer) -> Sent {
+        let mut sent = self.deliver(from, message);
+        if let Some((ballot, _)) = self.proposer.leadership() {
+            for (to, probe) in probes_in(&sent) {
+                sent.extend(self.deliver(to, reply(probe, ballot, false)));
+            }
+        }
+        sent
+    }
+
+    fn deliver(&mut self, from: NodeId, mut message: ToProposer) -> Sent {
         let reported = match &mut message {
             ToProposer::Promise(promise) => Some(&mut promise.disk.id),
             ToProposer::Accepted(accepted) => Some(&mut accepted.disk.id),

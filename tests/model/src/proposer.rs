@@ -102,12 +102,33 @@ impl ProposerCell {
                 TimerCommand::Cancel(timer) => self.timers.remove(&timer),
             };
         }
-        for (_, message) in &released.messages {
-            if let Message::Acceptor(ToAcceptor::Probe { probe, .. }) = message {
-                self.probe = *probe;
+
+        let mut messages = released.messages;
+        let probe_of = |(_, message): &(NodeId, Message)| {
+            let Message::Acceptor(ToAcceptor::Probe { probe, .. }) = message else { return None };
+            Some(*probe)
+        };
+        match messages.iter().rev().find_map(probe_of) {
+            Some(probe) if self.role.leadership().is_some() => {
+                messages.retain(|sent| probe_of(sent).is_none());
+                messages.extend(self.answer_roll_call(probe));
             }
+            Some(probe) => self.probe = probe,
+            None => {}
         }
-        released.messages
+        messages
+    }
+
+    /// Like a pre-vote, a roll call always succeeds here: safety must not depend on it.
+    fn answer_roll_call(&mut self, probe: u64) -> Vec<(NodeId, Message)> {
+        let mut effects = Out::default();
+        let rosters = self.role.rosters().clone();
+        for (&acceptor, &disk) in rosters.all().flat_map(|roster| &roster.disks) {
+            let reply =
+                ToProposer::ProbeReply { probe, promised: Ballot::NONE, silent: false, disk, news: None };
+            self.role.on_message(acceptor.into(), reply, &mut effects).expect("acceptors answer");
+        }
+        self.take(effects)
     }
 
     fn on_timer(&mut self, timer: Timer, sends: &mut Vec<(NodeId, Message)>) {

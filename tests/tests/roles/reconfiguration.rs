@@ -13,8 +13,8 @@ use synod_protocol::message::{
 use synod_protocol::role::{Effects, NothingToPersist, Persist, Role};
 use synod_protocol::tuning::Tuning;
 use synod_protocol::{
-    AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, ProposerId, QuorumSystem, Roster, Rosters,
-    Slot, SlotRange, Voter,
+    AcceptorId, Ballot, Cluster, ClusterId, DiskId, LearnerId, NodeId, ProposerId, QuorumSystem, Roster,
+    Rosters, Slot, SlotRange, Voter,
 };
 use synod_store::MemoryStorage;
 
@@ -159,7 +159,19 @@ fn accepted(leader: &mut Proposer, ballot: Ballot, from: u16, held: u64, vote: B
     let slots = vec![SlotRange { first: Slot(1), last: Slot(1) }];
     let (disk, held, floor) = (disk(AcceptorId(from)).into(), Slot(held), Slot::FIRST);
     let accepted = Accepted { ballot, disk, slots, held, floor, room_bytes: 1 << 30, known: (1, vote) };
-    hear(leader, AcceptorId(from), ToProposer::Accepted(accepted))
+    let sent = hear(leader, AcceptorId(from), ToProposer::Accepted(accepted));
+    answer_roll_call(leader, ballot, sent)
+}
+
+/// Answers the probes among `sent`, and adds what follows.
+fn answer_roll_call(leader: &mut Proposer, promised: Ballot, mut sent: Sent) -> Sent {
+    for each in sent.clone() {
+        if let (NodeId::Acceptor(id), Message::Acceptor(ToAcceptor::Probe { probe, .. })) = each {
+            let reply = ToProposer::ProbeReply { probe, promised, silent: false, disk: disk(id), news: None };
+            sent.extend(hear(leader, id, reply));
+        }
+    }
+    sent
 }
 
 fn asks_for_votes(sent: &Sent) -> bool {

@@ -112,6 +112,45 @@ fn m2_a_quorum_of_the_old_members_puts_the_next_roster_in_force_and_it_is_announ
     assert_eq!(world.chosen(), 2);
 }
 
+/// A leader that lacks only the roll call, and the number of its probe.
+fn calling_the_roll() -> (World, Ballot, u64) {
+    let (mut world, ballot) = in_joint_step();
+    world.deliver(acceptor(4), accepted(ballot, &[], 1));
+    let sent = world.deliver(acceptor(1), accepted(ballot, &[], 1));
+    assert_eq!(rosters_sent(&sent), [], "votes begin without a roll call");
+    assert_eq!(probes_in(&world.timer(Timer::Heartbeat)), probes_in(&sent), "a probe may be lost");
+    (world, ballot, probes_in(&sent)[0].1)
+}
+
+#[test]
+fn the_vote_begins_only_when_a_quorum_of_both_rosters_has_answered_afresh() {
+    for (present, begins) in [(&[1, 1, 4][..], false), (&[1, 3], false), (&[1, 2], true), (&[1, 3, 4], true)]
+    {
+        let (mut world, ballot, probe) = calling_the_roll();
+        let sent = present.iter().flat_map(|id| world.deliver(acceptor(*id), reply(probe, ballot, false)));
+        assert_eq!(!rosters_sent(&sent.collect()).is_empty(), begins, "{present:?}");
+    }
+}
+
+#[test]
+fn a_roll_call_counts_no_old_reply_no_other_disk_and_nobody_who_has_left() {
+    let (mut world, ballot, probe) = calling_the_roll();
+    world.deliver(acceptor(2), reply(probe, ballot, false));
+    world.step(|proposer, effects| proposer.on_link(acceptor(2), false, effects));
+    let other_disk =
+        ToProposer::ProbeReply { probe, promised: ballot, silent: false, disk: DiskId(99), news: None };
+    for (id, message) in [
+        (1, reply(probe, ballot, false)),
+        (2, accepted(ballot, &[], 1)),
+        (2, reply(world.proposer.election.last_probe(), ballot, false)),
+        (2, reply(probe, Ballot { round: ballot.round + 1, ..ballot }, false)),
+        (2, other_disk),
+    ] {
+        assert_eq!(rosters_sent(&world.deliver(acceptor(id), message.clone())), [], "{message:?}");
+    }
+    assert_ne!(rosters_sent(&world.deliver(acceptor(2), reply(probe, ballot, false))), []);
+}
+
 /// A removed acceptor ends when it is notified. If the leader were lost then, with its other
 /// messages, the next leader would know only the old roster, and might never find a quorum of it.
 #[test]
