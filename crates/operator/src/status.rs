@@ -9,6 +9,7 @@ mod health;
 pub(crate) mod hosts;
 mod table;
 mod tolerance;
+mod unfinished;
 pub(crate) mod versions;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub use table::quota_usage;
 pub(crate) use tolerance::CAUGHT_UP_SLOTS;
 pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, format_thousands};
 use tolerance::{LearnerReport, OpenAcceptor, Unopened};
+use unfinished::UnfinishedChange;
 
 /// Time between two questions to a leader that doesn't reach an acceptor.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -212,19 +214,22 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     // The slots of another cluster say nothing about this one's disks.
     let (mut answers, strangers): (Vec<_>, Vec<_>) =
         answers.into_iter().partition(|(node, ..)| !belonging.is_foreign(*node));
-    let signs = disks::examine(cluster, &mut answers).await;
+    let disks = disks::examine(cluster, &mut answers).await;
     let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
     answers.extend(strangers);
     let order = Vec::from_iter(cluster.nodes().chain(cluster.observers()).map(|(node, _)| node));
     answers.sort_by_key(|(node, ..)| order.iter().position(|listed| listed == node));
     let mut status = assess_members(cluster, answers, &unreached, |node| !belonging.is_foreign(node));
+    if let Some(change) = UnfinishedChange::of(&disks.rosters, &disks.voters) {
+        change.amend(&mut status);
+    }
     status.certificates = crate::certificates::expiry_times(cluster);
     status.mismatch = mismatches * 2 > status.processes.len();
     for (process, other) in status.processes.iter_mut().zip(others) {
         let Some((node, health, namesake)) = other else { continue };
         process.trouble = belonging.problem(node).or(health.disk_problem());
         process.health = Some(health);
-        if let Some(sign) = signs.get(&process.id) {
+        if let Some(sign) = disks.signs.get(&process.id) {
             process.trouble = Some(advice::fitted(sign, &cluster.name).into());
         }
         if let Some(address) = namesake {

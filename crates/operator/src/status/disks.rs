@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use synod_protocol::message::{Formation, PhaseName, Promise, ProposerStatus, Status};
-use synod_protocol::{AcceptorId, Cluster, DiskPositions, NodeId, Rosters, Slot};
+use synod_protocol::{AcceptorId, Cluster, DiskPositions, NodeId, Rosters, Slot, Voter};
 
 use crate::poller::StatusPoller;
 use crate::rpc::{self, STATUS_TIMEOUT};
@@ -14,9 +14,18 @@ use crate::rpc::{self, STATUS_TIMEOUT};
 /// Each process with its address and its status.
 type Answers = [(NodeId, String, Result<Status, String>)];
 
-/// Changes the answers of acceptors that don't count, so that they aren't counted. Returns what is
-/// wrong with each process, by its name.
-pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> BTreeMap<String, String> {
+/// What the acceptors' disks show.
+pub(super) struct Disks {
+    /// What is wrong with each process, by its name.
+    pub(super) signs: BTreeMap<String, String>,
+    /// The newest rosters that any has recorded.
+    pub(super) rosters: Rosters,
+    /// The disks that answer, those of a next roster too.
+    pub(super) voters: Vec<Voter>,
+}
+
+/// Changes the answers of acceptors that don't count, so that they aren't counted.
+pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> Disks {
     let mut signs = ahead_of_leader(cluster, answers).await;
     let clusters = answers.iter().filter_map(|(node, _, answer)| match (node, answer) {
         (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) => Some((*id, status.formation.cluster()?)),
@@ -24,6 +33,8 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> BTreeMa
     });
     let clusters: BTreeMap<_, _> = clusters.collect();
     let heads = heads(cluster, clusters.keys().copied().collect()).await;
+    let mut voters: Vec<Voter> = heads.iter().map(|(id, head)| (*id, head.disk.id)).collect();
+
     for (node, _, answer) in answers {
         let (NodeId::Acceptor(id), Ok(Status::Acceptor(status))) = (*node, answer) else { continue };
         let Some(own) = heads.get(&id) else { continue };
@@ -40,6 +51,7 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> BTreeMa
             && let Some(again) = self::heads(cluster, vec![id]).await.remove(&id)
             && let Some(reached) = known.rolled_back_from(again.disk)
         {
+            voters.retain(|(voter, _)| *voter != id);
             let now = again.disk.position;
             format!("its disk was rolled back from record {reached} to {now}: give it an empty directory")
         } else {
@@ -48,7 +60,29 @@ pub(super) async fn examine(cluster: &Cluster, answers: &mut Answers) -> BTreeMa
         status.formation = Formation::Empty;
         signs.insert(id.to_string(), sign);
     }
-    signs
+
+    let mut rosters = Rosters::default();
+    for head in heads.values() {
+        rosters.merge(&head.rosters);
+    }
+    // A vote is outdated if a process that is no acceptor knows its result.
+    if rosters.now.number < cluster.members {
+        rosters.heir = None;
+    }
+    voters.extend(newcomers(cluster, &rosters, &heads).await);
+    Disks { signs, rosters, voters }
+}
+
+/// The disks of the acceptors that only the next roster has, as far as they answer.
+async fn newcomers(
+    cluster: &Cluster,
+    rosters: &Rosters,
+    asked: &BTreeMap<AcceptorId, Promise>,
+) -> Vec<Voter> {
+    let is_new = |id: &AcceptorId| !rosters.now.contains(*id) && !asked.contains_key(id);
+    let ids = rosters.acceptors().into_iter().filter(is_new).collect();
+    let heads = heads(&cluster.with_rosters(rosters, None), ids).await;
+    heads.into_iter().map(|(id, head)| (id, head.disk.id)).collect()
 }
 
 /// The state of these acceptors, without their votes.

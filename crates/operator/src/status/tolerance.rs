@@ -152,6 +152,8 @@ impl AcceptorTolerance {
                     "nothing new can be chosen: {} ({needed_to_choose} of {count} with room needed, {open} up)",
                     but.join("; ")
                 )
+            } else if open >= needed {
+                format!("no quorum, although {open} of {count} acceptors are up: {}", but.join("; "))
             } else {
                 let but: String = but.iter().map(|problem| format!("; {problem}")).collect();
                 format!("no quorum: {needed} of {count} acceptors needed, {open} up{but}")

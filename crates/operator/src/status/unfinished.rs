@@ -1,0 +1,97 @@
+//! A reconfiguration for which some acceptor has voted, and that isn't known to be in force.
+//!
+//! It can't be taken back, and a leader that finds the vote needs a quorum of both rosters (M5,
+//! M6). So a quorum of the members in force may be up, and yet nothing is served. This module does
+//! no I/O.
+
+use synod_protocol::{AcceptorId, DiskId, Roster, Rosters, Voter};
+
+use super::ClusterStatus;
+
+/// The two rosters of an unfinished reconfiguration, and the disks that answer.
+pub(super) struct UnfinishedChange<'a> {
+    old: &'a Roster,
+    next: &'a Roster,
+    voters: &'a [Voter],
+}
+
+impl<'a> UnfinishedChange<'a> {
+    pub(super) fn of(rosters: &'a Rosters, voters: &'a [Voter]) -> Option<UnfinishedChange<'a>> {
+        let (_, next) = rosters.heir.as_ref()?;
+        Some(UnfinishedChange { old: &rosters.now, next, voters })
+    }
+
+    /// Corrects a status that has counted only the roster in force.
+    pub(super) fn amend(&self, status: &mut ClusterStatus) {
+        // A leader that was elected without finding the vote supersedes it.
+        if status.leader.is_some() && status.heir.is_none() {
+            return;
+        }
+        status.heir = Some(self.next.number);
+        let acceptors = &mut status.acceptors;
+        acceptors.more_failures = acceptors.more_failures.min(self.spare(self.next));
+
+        let needs = Vec::from_iter(
+            [self.need(self.old, self.next, "old"), self.need(self.next, self.old, "new")]
+                .into_iter()
+                .flatten(),
+        );
+        if needs.is_empty() {
+            return;
+        }
+        let rosters = [self.old, self.next];
+        acceptors.electable &= rosters.iter().all(|roster| roster.is_phase1(self.voters));
+        acceptors.quorum &=
+            status.leader.is_some() && rosters.iter().all(|roster| roster.is_phase2(self.voters));
+        acceptors.waiting.push(format!(
+            "the unfinished reconfiguration to members {} needs a quorum of both the old and the new acceptors: start {}, and it \
+             finishes by itself; if that data is lost for good, see `synod admin recover`",
+            self.next.number,
+            needs.join(", and "),
+        ));
+    }
+
+    /// Which acceptors would complete a quorum of `roster`, if it lacks one. `age` tells its disks
+    /// from those of the `other` roster.
+    fn need(&self, roster: &Roster, other: &Roster, age: &str) -> Option<String> {
+        let lacking = quorum(roster).saturating_sub(self.present(roster));
+        if lacking == 0 {
+            return None;
+        }
+        let disks = roster.disks.iter().map(|(id, disk)| (*id, *disk));
+        let mut absent: Vec<Voter> = disks.filter(|voter| !self.voters.contains(voter)).collect();
+
+        // An acceptor runs with one disk at a time, and the other roster may need the one it has.
+        let is_free = |(id, _): &Voter| {
+            self.spare(other) > 0
+                || other.disks.get(id).is_none_or(|disk| !self.voters.contains(&(*id, *disk)))
+        };
+        if absent.iter().filter(|voter| is_free(voter)).count() >= lacking {
+            absent.retain(is_free);
+        }
+
+        let name = |&(id, disk): &(AcceptorId, DiskId)| match other.disks.get(&id) {
+            Some(own) if *own != disk => format!("{id} with its {age} data directory"),
+            Some(_) | None => id.to_string(),
+        };
+        let names = Vec::from_iter(absent.iter().map(name));
+        Some(if names.len() == lacking {
+            names.join(" and ")
+        } else {
+            format!("{lacking} of {}", names.join(", "))
+        })
+    }
+
+    fn present(&self, roster: &Roster) -> usize {
+        self.voters.iter().filter(|voter| roster.is_member(**voter)).count()
+    }
+
+    fn spare(&self, roster: &Roster) -> usize {
+        self.present(roster).saturating_sub(quorum(roster))
+    }
+}
+
+/// How many acceptors it takes to elect a leader, and to choose.
+fn quorum(roster: &Roster) -> usize {
+    roster.quorums.phase1().max(roster.quorums.phase2())
+}
