@@ -7,6 +7,7 @@ mod compaction;
 mod credentials;
 mod edges;
 mod fair_scheduling;
+mod history_start;
 mod kube;
 mod neighbours;
 mod outages;

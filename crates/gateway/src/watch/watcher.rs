@@ -26,6 +26,9 @@ use crate::shared_watch::{Changes, Events, SharedWatch};
 /// Maximum number of batches of history, about 1 MiB each, in a watch's first response.
 const CATCH_UP_BATCHES: Cap<usize> = Cap::size(16, 1..=3);
 
+/// How often the start of a history is sought while that start keeps moving.
+const START_ATTEMPTS: usize = 3;
+
 /// What each response costs its caller in fair scheduling, for the next fetch from the cluster.
 const REFETCH_COST_BYTES: usize = 8 << 10;
 
@@ -181,6 +184,25 @@ impl Watcher {
         read.err().filter(|error| matches!(error, CallError::Failed(Failure::Compacted { .. })))
     }
 
+    /// The first revision from which a watch succeeds, if `oldest` is the first that can be read.
+    ///
+    /// A compaction keeps the changes of its own revision. A history that begins with a state, as
+    /// after a restore, a join or a trim, has only those after it. Learners report both alike, so
+    /// this tries a watch.
+    async fn first_watchable(&self, oldest: Revision) -> Revision {
+        // Nothing is known of another history, so the search begins with the first change of all.
+        let mut first = oldest.max(Revision(1));
+        for _ in 0..START_ATTEMPTS {
+            let mut watch = self.ctx.client.watch(KeyRange::none()).after(Revision(first.0 - 1));
+            match watch.next_batch(true).await {
+                Ok(_) => return first,
+                Err(CallError::Failed(Failure::Compacted { oldest })) if oldest > first => first = oldest,
+                Err(_) => break,
+            }
+        }
+        first.next()
+    }
+
     /// Sends newly fetched events.
     async fn buffer_and_send(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         let Some((tail, charge)) = changes.as_ref().ok().and_then(|changes| self.as_shared(changes)) else {
@@ -214,15 +236,10 @@ impl Watcher {
     async fn buffer(&mut self, changes: Result<Events, CallError>) -> Result<(), Closed> {
         match changes {
             Ok(changes) => self.events.extend_from_slice(&changes.events),
-            Err(CallError::Failed(failure @ Failure::Compacted { oldest })) => {
-                // Another history is reported as a compaction, after which etcd's clients read
-                // everything again.
-                let oldest = if failure == Failure::OTHER_HISTORY {
-                    self.ctx.current_revision().await.unwrap_or(oldest)
-                } else {
-                    oldest
-                };
-                let compact_revision = etcd_revision(oldest);
+            // Another history is reported as a compaction too, after which etcd's clients read
+            // everything again.
+            Err(CallError::Failed(Failure::Compacted { oldest })) => {
+                let compact_revision = etcd_revision(Box::pin(self.first_watchable(oldest)).await);
                 // The header has no revision, since the client has seen none.
                 let header =
                     self.empty_response().header.map(|header| ResponseHeader { revision: 0, ..header });

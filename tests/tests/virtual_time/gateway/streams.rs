@@ -19,7 +19,9 @@ use super::server::Gateway;
 use crate::{Daemons, for_seeds};
 
 /// A stream of watches: a function that sends a request, and one that waits for the next reply.
-async fn watches(etcd: &EtcdClient) -> (impl Fn(RequestUnion), impl AsyncFnMut() -> WatchResponse) {
+pub(super) async fn watches(
+    etcd: &EtcdClient,
+) -> (impl Fn(RequestUnion), impl AsyncFnMut() -> WatchResponse) {
     let (ask, mut asked) = mpsc::unbounded_channel();
     let asked = stream::poll_fn(move |context| asked.poll_recv(context));
     let mut answers = etcd.stream::<_, WatchResponse>("/etcdserverpb.Watch/Watch", asked).await.unwrap();

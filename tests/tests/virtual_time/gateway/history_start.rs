@@ -1,0 +1,129 @@
+//! Wherever a history begins, `compact_revision` is the first revision from which a watch succeeds.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use synod::restore::{LoadOptions, load};
+use synod_client::Revision;
+use synod_gateway::api::etcdserverpb::watch_request::RequestUnion;
+use synod_gateway::api::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use synod_gateway::etcd_client::EtcdClient;
+use synod_protocol::{AcceptorId, LearnerId};
+use tokio::time::sleep;
+
+use super::server::Gateway;
+use super::streams::watches;
+use crate::learners::{wait_for_floor, wait_until_level};
+use crate::{Daemons, for_seeds};
+
+async fn write(daemons: &Daemons, count: usize, bytes: usize) {
+    let client = daemons.client();
+    for number in 0..count {
+        client.put(format!("k{number}"), vec![number as u8; bytes]).await.unwrap();
+    }
+    client.close().await.unwrap();
+}
+
+async fn first_response(etcd: &EtcdClient, start_revision: i64) -> WatchResponse {
+    let (ask, mut hear) = watches(etcd).await;
+    let request =
+        WatchCreateRequest { key: "k".into(), range_end: "l".into(), start_revision, ..Default::default() };
+    ask(RequestUnion::CreateRequest(request));
+    assert!(hear().await.created);
+    hear().await
+}
+
+/// Follows the refusals of watches from these revisions, with and without writes in between.
+async fn expect_start(daemons: &Daemons, refused: &[i64]) {
+    let gateway = Gateway::start(daemons).await;
+    let etcd = EtcdClient::connect(gateway.address()).await.unwrap();
+    for from in refused {
+        let first = first_response(&etcd, *from).await.compact_revision;
+        assert!(first > 0, "a watch from {from} isn't refused");
+        write(daemons, 2, 1).await;
+
+        let served = first_response(&etcd, first).await;
+        assert!(!served.canceled, "D9: a watch from its compact_revision {first} is refused");
+        assert_eq!(served.events[0].kv.as_ref().unwrap().mod_revision, first);
+        assert_eq!(
+            first_response(&etcd, first - 1).await.compact_revision,
+            first,
+            "an earlier change is kept"
+        );
+    }
+}
+
+async fn loaded(file: &Path, skipped_revisions: u64) -> Daemons {
+    let daemons = Daemons::formed("loaded", (1, 1, 2)).await;
+    let mut options = LoadOptions::default();
+    options.restore.skipped_revisions = skipped_revisions;
+    load(&daemons.client(), &daemons.cluster.limits, File::open(file).unwrap(), options, |_| {})
+        .await
+        .unwrap();
+    daemons
+}
+
+#[test]
+fn d9_a_watch_goes_on_from_its_compact_revision_after_a_restore_or_a_recovery() {
+    for_seeds(async || {
+        let mut old = Daemons::formed("old", (3, 1, 1)).await;
+        write(&old, 5, 1).await;
+        let backup = old.folder.join("backup");
+        old.back_up(&backup).await;
+        [2, 3].into_iter().for_each(|id| old.kill(AcceptorId(id)));
+        sleep(Duration::from_secs(3)).await;
+        let rescue = old.folder.join("rescue");
+        synod_recovery::examine(&old.cluster, &[], false).await.unwrap().save(&rescue).unwrap();
+
+        // Revision 500 is one of the lost history.
+        for (file, skipped) in [(&backup, 0), (&backup, 1_000), (&rescue, 0)] {
+            expect_start(&loaded(file, skipped).await, &[500, 1, 2, 500]).await;
+        }
+
+        let compacted = loaded(&backup, 0).await;
+        compacted.client().compact(Revision(5)).await.unwrap();
+        expect_start(&compacted, &[2]).await;
+    });
+}
+
+#[test]
+fn d9_a_watch_goes_on_from_its_compact_revision_after_a_trim_or_a_compaction() {
+    for_seeds(async || {
+        let daemons =
+            Daemons::prepare("trim", (1, 1, 1), "[tuning]\nhistory_bytes = 1048576").serving().await;
+        write(&daemons, 40, 150_000).await;
+        // Each checkpoint trims a little more, until the history is within its budget.
+        for _ in 0..3 {
+            write(&daemons, 1, 1).await;
+            sleep(Duration::from_secs(30)).await;
+        }
+        expect_start(&daemons, &[1, 2]).await;
+
+        daemons.client().compact(Revision(43)).await.unwrap();
+        expect_start(&daemons, &[1, 2]).await;
+    });
+}
+
+#[test]
+fn d9_a_watch_goes_on_from_its_compact_revision_after_all_learners_have_taken_a_snapshot() {
+    for_seeds(async || {
+        let mut daemons = Daemons::formed("snapshots", (1, 1, 2)).await;
+        let learners = [1, 2].map(LearnerId);
+        write(&daemons, 5, 1).await;
+        for learner in learners {
+            wait_until_level(&daemons, learner).await;
+            daemons.stop(learner).await;
+            daemons.start(learner);
+        }
+        wait_for_floor(&daemons, 3).await;
+
+        for learner in learners {
+            daemons.hosts.wipe(learner);
+            daemons.start(learner);
+            wait_until_level(&daemons, LearnerId(2)).await;
+            write(&daemons, 2, 1).await;
+        }
+        expect_start(&daemons, &[1, 2]).await;
+    });
+}
