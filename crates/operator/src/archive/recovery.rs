@@ -155,22 +155,21 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
     for (base, path) in &files.bases {
         backup::verify(File::open(path).map_err(failed(path))?)
             .map_err(|error| ArchiveError::Base(path.clone(), error))?;
-        parts.push((base.spot, RecoveryWindow { base: Some(*base), end: *base }));
+        parts.push((*base, RecoveryWindow { base: Some(*base), end: *base }));
     }
     for (_, path) in &files.changes {
         let (pages, damage) = files::pages(path)?;
         damage.map_or(Ok(()), Err)?;
-        let ends = pages.first().zip(pages.last());
-        parts.extend(
-            ends.map(|(first, last)| {
-                (first.head.from.spot, RecoveryWindow { base: None, end: last.head.to })
-            }),
-        );
+        for run in pages.chunk_by(|page, next| is_continued(page.head.to, next.head.from)) {
+            let end = run[run.len() - 1].head.to;
+            parts.push((run[0].head.from, RecoveryWindow { base: None, end }));
+        }
     }
-    parts.sort_by_key(|(from, _)| *from);
+
+    parts.sort_by_key(|(from, _)| from.spot);
     let mut windows: Vec<RecoveryWindow> = Vec::new();
     for (from, part) in parts {
-        match windows.last_mut().filter(|last| from <= last.end.spot) {
+        match windows.last_mut().filter(|last| is_continued(last.end, from)) {
             Some(last) => {
                 last.base = last.base.or(part.base);
                 last.end = std::cmp::max_by_key(last.end, part.end, |end| (end.spot, end.time_us));
@@ -179,4 +178,11 @@ pub fn verify(directory: &Path) -> Result<Vec<RecoveryWindow>, ArchiveError> {
         }
     }
     Ok(windows)
+}
+
+/// Whether a part that begins at `from` overlaps or continues one that ends at `end`. Slots alone
+/// don't show that: an archiver of an earlier release may have followed a cluster through a
+/// rollback.
+fn is_continued(end: HistoryPosition, from: HistoryPosition) -> bool {
+    from.spot < end.spot || (from.spot == end.spot && from.revision == end.revision)
 }
