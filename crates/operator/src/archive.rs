@@ -7,9 +7,11 @@
 //! And it ships finished files elsewhere. [`recover_to`] reconstructs the state at any recovery
 //! target from such a directory.
 
+mod continuity;
 mod files;
 mod history_stream;
 mod keyless;
+mod page_fetch;
 mod recovery;
 mod retention;
 mod timeline;
@@ -81,9 +83,9 @@ pub enum ArchiveError {
     /// Another archiver holds the directory's lock.
     #[error("another `synod archive` writes to this directory")]
     Locked,
-    /// The directory holds the history of another cluster.
+    /// The directory holds the history of another cluster, or of this one before a rollback.
     #[error(
-        "this archive has another history: each cluster, also a restored one, needs a directory of its own"
+        "this archive has another history: each cluster, also a restored or reverted one, needs a directory of its own"
     )]
     OtherCluster,
     /// The directory has no base backup.
@@ -128,6 +130,8 @@ struct Archiver<'a> {
     reached: Cell<HistoryPosition>,
     /// The position of the last base that this incarnation has taken, and when it was whole.
     last_base: Cell<Option<(EntryOffset, Instant)>>,
+    /// The position of a downloaded base, until a page that was fetched later has reached it.
+    unlinked_base: Cell<Option<EntryOffset>>,
     report: &'a dyn Fn(&str),
 }
 
@@ -150,7 +154,9 @@ pub async fn run(
     let (cluster, reached) =
         (membership.cluster.into(), HistoryPosition::after_slot(Slot::ZERO, Revision::ZERO).into());
     let (id, last_base) = (membership.id, Cell::new(None));
-    let archiver = Archiver { settings, client, cluster, id, number, reached, last_base, report };
+    let unlinked_base = Cell::new(None);
+    let archiver =
+        Archiver { settings, client, cluster, id, number, reached, last_base, unlinked_base, report };
     let (mut learners, mut located_at) = (Source::new(file, Some(id)), None);
     let mut stream = HistoryStream::resume(&archiver, file)?;
     let work = async {
@@ -163,25 +169,49 @@ pub async fn run(
             archiver.repeat(MAINTENANCE_INTERVAL, async || archiver.ship_files().await),
         )
     };
-    tokio::select! {
+    let mut outcome = tokio::select! {
         biased;
-        () = stop => {}
-        result = work => drop(result?),
+        () = stop => Ok(()),
+        result = work => result.map(drop),
+    };
+    if outcome.is_ok() {
+        outcome = archive_last_changes(&mut stream, report).await;
     }
-    // The first attempt may find a connection that a learner has closed meanwhile.
-    let last_changes = async { stream.catch_up(true).await.is_ok() || stream.catch_up(true).await.is_ok() };
-    if timeout(SHUTDOWN_TIMEOUT, last_changes).await != Ok(true) {
-        report("the latest changes may be missing: learners keep them for the next start");
-    }
-    stream.finish_file()?;
-    archiver.last_base.set(None);
-    archiver.ship_files().await?;
+
+    // Even if the cluster has another history by now, the copies get the end of this one.
+    let finished = async {
+        stream.finish_file()?;
+        archiver.last_base.set(None);
+        archiver.ship_files().await
+    };
+    outcome.and(finished.await)?;
     report(&format!("archived up to revision {}", archiver.reached.get().revision));
     Ok(())
 }
 
+/// Catches up once more before a stop. Only another history is an error.
+async fn archive_last_changes(
+    stream: &mut HistoryStream<'_>,
+    report: &dyn Fn(&str),
+) -> Result<(), ArchiveError> {
+    let attempts = async {
+        match stream.catch_up(true).await {
+            outcome @ (Ok(()) | Err(ArchiveError::OtherCluster)) => outcome,
+            // The first attempt may find a connection that a learner has closed meanwhile.
+            Err(_) => stream.catch_up(true).await,
+        }
+    };
+    match timeout(SHUTDOWN_TIMEOUT, attempts).await {
+        Ok(outcome @ (Ok(()) | Err(ArchiveError::OtherCluster))) => outcome,
+        Ok(Err(_)) | Err(_) => {
+            report("the latest changes may be missing: learners keep them for the next start");
+            Ok(())
+        }
+    }
+}
+
 impl Archiver<'_> {
-    /// Runs `work` repeatedly, and waits after an error. Only a foreign cluster is fatal.
+    /// Runs `work` repeatedly, and waits after an error. Only another history is fatal.
     async fn repeat(
         &self,
         pause: Duration,

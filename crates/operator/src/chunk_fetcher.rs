@@ -38,6 +38,8 @@ pub(crate) struct ChunkFetcher {
     /// Timeout for connecting, and then for the next bytes of a reply.
     timeout: Duration,
     pipelines: BTreeMap<LearnerId, Pipeline>,
+    /// How many connections it has opened.
+    connections: u64,
     /// Why learners have put the last request off.
     notices: BTreeMap<LearnerId, String>,
 }
@@ -50,7 +52,7 @@ impl ChunkFetcher {
         timeout: Duration,
     ) -> ChunkFetcher {
         let (pipelines, notices) = Default::default();
-        ChunkFetcher { learners, current: 0, cluster_id, timeout, pipelines, notices }
+        ChunkFetcher { learners, current: 0, cluster_id, timeout, pipelines, connections: 0, notices }
     }
 
     /// Replaces the learners, and turns to the first.
@@ -62,6 +64,12 @@ impl ChunkFetcher {
     /// The learner that gets the next request. There must be at least one.
     pub(crate) fn learner(&self) -> LearnerId {
         self.learners[self.current % self.learners.len()]
+    }
+
+    /// How many connections it has opened. While that stays the same, no chunk comes from a learner
+    /// that has started since.
+    pub(crate) fn connections(&self) -> u64 {
+        self.connections
     }
 
     /// Why `learner` has put the last request off, if it has said so.
@@ -80,7 +88,11 @@ impl ChunkFetcher {
         self.notices.remove(&learner);
         let mut pipeline = match self.pipelines.remove(&learner) {
             Some(pipeline) => pipeline,
-            None => self.connect(cluster, learner).await?,
+            None => {
+                let pipeline = self.connect(cluster, learner).await?;
+                self.connections += 1;
+                pipeline
+            }
         };
         let chunk = request.send(&mut pipeline).await;
         self.notices.extend(pipeline.notice().map(|notice| (learner, notice.into())));

@@ -158,6 +158,11 @@ impl Source {
         self.fetcher.learner()
     }
 
+    /// See [`ChunkFetcher::connections`].
+    pub(crate) fn connections(&self) -> u64 {
+        self.fetcher.connections()
+    }
+
     /// Prefers the other learners from now on.
     pub(crate) fn avoid(&mut self, learner: LearnerId) {
         (self.avoided, self.is_outdated) = (Some(learner), true);

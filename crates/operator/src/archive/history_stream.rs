@@ -9,19 +9,19 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use synod_protocol::message::{HistoryReply, HistoryRequest, Message, ToClient, ToLearner};
+use synod_protocol::message::HistoryReply;
 use synod_protocol::metamorphic::Cap;
 use synod_protocol::{Cluster, Slot};
-use synod_store::history::{EntryOffset, Page, PageHeader};
+use synod_store::history::{EntryOffset, Page};
 use tokio::time::{Instant, timeout};
 
+use super::continuity::Continuity;
 use super::files::{self, CHANGES, OPEN, STATE, failed};
 use super::keyless::KeylessFetcher;
+use super::page_fetch::{PageFetch, page_of};
 use super::{ArchiveError, Archiver, now_us};
 use crate::backup::sync_directory;
-use crate::chunk_fetcher::{ChunkRequest, Pipeline};
 use crate::history::{HistoryUnavailable, Replies};
-use crate::rpc::RpcError;
 use crate::source::Source;
 
 /// The size in bytes at which a file is finished.
@@ -45,34 +45,10 @@ struct OpenFile {
     since: Option<Instant>,
 }
 
-/// The request for the next page.
-struct PageFetch {
-    from: EntryOffset,
-    /// Whether more pages are known to follow, so that they are asked for ahead.
-    is_behind: bool,
-}
-
-impl ChunkRequest for PageFetch {
-    type Chunk = HistoryReply;
-
-    async fn send(&mut self, learner: &mut Pipeline) -> Result<HistoryReply, RpcError> {
-        let message = |request| Message::Learner(ToLearner::Recall(request));
-        let request = message(HistoryRequest::Page { from: self.from });
-        // An empty page that was asked for earlier says nothing about the present.
-        let is_wanted = |reply: &ToClient| {
-            let ToClient::Recalled(HistoryReply::Page(bytes)) = reply else { return false };
-            bytes.len() > PageHeader::BYTES
-                && PageHeader::read(bytes).is_some_and(|it| it.from.spot == self.from)
-        };
-        let ahead = self.is_behind.then(|| message(HistoryRequest::NEXT_PAGE));
-        let reply = learner.request(&request, ahead, is_wanted).await?;
-        Ok(if let ToClient::Recalled(reply) = reply { reply } else { HistoryReply::Later })
-    }
-}
-
 pub(super) struct HistoryStream<'a> {
     archiver: &'a Archiver<'a>,
     learners: Source,
+    continuity: Continuity<'a>,
     open: Option<OpenFile>,
     keyless: KeylessFetcher,
     needs_base: bool,
@@ -110,6 +86,7 @@ impl<'a> HistoryStream<'a> {
         Ok(HistoryStream {
             archiver,
             learners,
+            continuity: Continuity::resume(archiver)?,
             open,
             keyless: KeylessFetcher::new(),
             needs_base,
@@ -124,18 +101,20 @@ impl<'a> HistoryStream<'a> {
     pub(super) async fn catch_up(&mut self, is_last: bool) -> Result<(), ArchiveError> {
         let archiver = self.archiver;
         self.learners.learn_members(&archiver.cluster.borrow());
+        let mut has_new_base = self.needs_base;
         if self.needs_base {
-            self.finish_file()?;
-            self.open = None;
-            archiver.reached.set(archiver.take_base().await?);
-            self.needs_base = false;
+            self.begin_with_base().await?;
         }
         if self.has_reported_start && (is_last || self.keyless.is_due()) {
             let fetch = self.keyless.fetch(self.learners.cluster(), archiver.id, self.learners.learner());
             let _tried = timeout(if is_last { LAST_STATE_TIMEOUT } else { Duration::MAX }, fetch).await;
         }
+
         // Even without a quorum, the history that learners have is worth saving.
         let (requested_us, newest) = (now_us(), archiver.linearizable_slot().await);
+        if let Ok(newest) = newest {
+            self.continuity.check_end(newest)?;
+        }
         let is_caught_up = |page: &Page| newest.as_ref().is_ok_and(|newest| page.head.to.spot.0 > *newest);
         let (min_slot, mut is_behind) = (*newest.as_ref().unwrap_or(&Slot::ZERO), false);
         loop {
@@ -148,10 +127,11 @@ impl<'a> HistoryStream<'a> {
             {
                 self.finish_file()?;
             }
-            let take = |answer: &HistoryReply| {
-                let HistoryReply::Page(bytes) = answer else { return None };
-                Page::read(bytes).filter(|page| is_caught_up(page) || !page.body.is_empty())
+
+            let take = |reply: &HistoryReply| {
+                page_of(reply).filter(|page| is_caught_up(page) || !page.body.is_empty())
             };
+            let unlinked_base = archiver.unlinked_base.get();
             let mut request = PageFetch { from: archiver.reached.get().spot, is_behind };
             let mut page = match self.learners.fetch(&mut request, min_slot, take).await {
                 Ok(page) => page,
@@ -162,17 +142,31 @@ impl<'a> HistoryStream<'a> {
                 }
             };
             self.compacted_since = None;
+
+            // Comparing all keys with a base of a moment ago would only download them again.
+            if has_new_base {
+                self.continuity.trust(&self.learners);
+                has_new_base = false;
+            }
+            self.continuity.check_page(&page, &mut self.learners).await?;
+
             if is_caught_up(&page) {
                 page.head.to.time_us = page.head.to.time_us.max(requested_us);
             }
             page.head.to.time_us = page.head.to.time_us.min(now_us());
             is_behind = true;
             if is_last
+                || unlinked_base.is_some()
                 || self.base_to_ship().is_some()
                 || !page.body.is_empty()
                 || self.written_at.elapsed() >= MAX_HEARTBEAT_INTERVAL.min(self.changed_at.elapsed() / 16)
             {
                 self.append(&page)?;
+            }
+            if unlinked_base.is_some_and(|base| base <= page.head.to.spot)
+                && archiver.unlinked_base.get() == unlinked_base
+            {
+                archiver.unlinked_base.set(None);
             }
             if is_caught_up(&page) {
                 break;
@@ -185,6 +179,18 @@ impl<'a> HistoryStream<'a> {
                 archiver.reached.get().revision
             ));
         }
+        Ok(())
+    }
+
+    /// Takes a base to which no changes lead: the archive's first, or the first after a gap.
+    async fn begin_with_base(&mut self) -> Result<(), ArchiveError> {
+        self.finish_file()?;
+        self.open = None;
+
+        let base = self.archiver.download_base().await?;
+        self.continuity.check_gap().await?;
+        self.archiver.reached.set(self.archiver.add_base(base)?);
+        self.needs_base = false;
         Ok(())
     }
 
@@ -228,6 +234,7 @@ impl<'a> HistoryStream<'a> {
         if !page.body.is_empty() {
             self.changed_at = self.written_at;
             open.since.get_or_insert(self.written_at);
+            self.continuity.on_archived(page);
         }
         self.archiver.reached.set(page.head.to);
         self.save_state()

@@ -9,10 +9,10 @@ use std::time::Duration;
 use synod_store::SnapshotSummary;
 use synod_store::history::HistoryPosition;
 use tokio::process::Command;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::files::{BASE, Files, UNFINISHED, failed, is_open};
-use super::{ArchiveError, Archiver, now_us};
+use super::{ArchiveError, Archiver, POLL_INTERVAL, now_us};
 use crate::backup::{Download, Target, sync_directory};
 use crate::source::Source;
 
@@ -26,31 +26,76 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new base waits to be shipped after the changes that lead up to it.
 const SHIPPING_DELAY: Duration = Duration::from_secs(10);
 
+/// A base that is whole, but not yet part of the archive. Dropping it removes its file.
+pub(super) struct NewBase {
+    path: PathBuf,
+    summary: SnapshotSummary,
+    bytes: u64,
+    /// When it was whole, in microseconds since 1970.
+    time_us: u64,
+}
+
+impl NewBase {
+    /// The position at which the changes after it begin.
+    fn position(&self) -> HistoryPosition {
+        HistoryPosition::after_slot(self.summary.applied, self.summary.revision)
+    }
+}
+
+impl Drop for NewBase {
+    fn drop(&mut self) {
+        // It was renamed, or else the archiver's next start removes it.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
 impl Archiver<'_> {
-    /// Takes a base backup. Returns the position at which the changes after it begin.
-    pub(super) async fn take_base(&self) -> Result<HistoryPosition, ArchiveError> {
+    pub(super) async fn download_base(&self) -> Result<NewBase, ArchiveError> {
         let directory = &self.settings.directory;
         let path = directory.join(format!("{UNFINISHED}{:x}", rand::random::<u32>()));
         let (min_slot, source) =
             (self.linearizable_slot().await?, Source::new(&self.cluster(), Some(self.id)));
         let download = Download::new(source, min_slot, self.report);
         let backup_info = download.run(Target::file(&path, true)?, PROGRESS_INTERVAL).await?;
-        let SnapshotSummary { applied, revision, keys, .. } = backup_info.summary;
-        let name = format!("{}-{:016}-{}-{}.{BASE}", self.prefix(), applied.0, revision.0, now_us());
-        fs::rename(&path, directory.join(name))
+        Ok(NewBase { path, summary: backup_info.summary, bytes: backup_info.bytes, time_us: now_us() })
+    }
+
+    /// Makes a base part of the archive. Returns the position at which the changes after it begin.
+    pub(super) fn add_base(&self, base: NewBase) -> Result<HistoryPosition, ArchiveError> {
+        let directory = &self.settings.directory;
+        let SnapshotSummary { applied, revision, keys, .. } = base.summary;
+        let name = format!("{}-{:016}-{}-{}.{BASE}", self.prefix(), applied.0, revision.0, base.time_us);
+        fs::rename(&base.path, directory.join(name))
             .and_then(|()| sync_directory(directory))
-            .map_err(failed(&path))?;
-        (self.report)(&format!("took a base: revision {revision}, {keys} keys, {} bytes", backup_info.bytes));
-        let position = HistoryPosition::after_slot(applied, revision);
-        self.last_base.set(Some((position.spot, Instant::now())));
-        Ok(position)
+            .map_err(failed(&base.path))?;
+
+        (self.report)(&format!("took a base: revision {revision}, {keys} keys, {} bytes", base.bytes));
+        self.last_base.set(Some((base.position().spot, Instant::now())));
+        Ok(base.position())
     }
 
     /// Removes the files that the retention period doesn't need, and takes a new base if one is
     /// due.
     pub(super) async fn enforce_retention(&self) -> Result<(), ArchiveError> {
-        let (files, keep) = (self.files()?, self.settings.keep.unwrap_or(Duration::MAX));
-        let age = |base: &HistoryPosition| Duration::from_micros(now_us().saturating_sub(base.time_us));
+        self.remove_expired()?;
+        if !self.is_base_due()? {
+            return Ok(());
+        }
+
+        // The base is known to have the archive's history only once the changes have led up to it.
+        let base = self.download_base().await?;
+        self.unlinked_base.set(Some(base.position().spot));
+        while self.unlinked_base.get().is_some() {
+            sleep(POLL_INTERVAL).await;
+            // Those changes may be waiting for room.
+            self.remove_expired()?;
+        }
+        self.add_base(base).map(drop)
+    }
+
+    fn remove_expired(&self) -> Result<(), ArchiveError> {
+        let files = self.files()?;
+        let keep = self.settings.keep.unwrap_or(Duration::MAX);
         if let Some(needed) = files.bases.iter().rposition(|(base, _)| age(base) >= keep) {
             self.remove_before(&files, needed)?;
         }
@@ -60,16 +105,20 @@ impl Archiver<'_> {
             fs::remove_file(path).map_err(failed(path))?;
             let _absent = fs::remove_file(receipt(path));
         }
-        let Some((newest, path)) = files.bases.last() else { return Ok(()) };
+        Ok(())
+    }
+
+    fn is_base_due(&self) -> Result<bool, ArchiveError> {
+        let files = self.files()?;
+        let keep = self.settings.keep.unwrap_or(Duration::MAX);
+        let Some((newest, path)) = files.bases.last() else { return Ok(false) };
+
         let bytes = |path: &Path| path.metadata().map_or(0, |file| file.len());
         let since_bytes: u64 =
             files.changes[files.first_after(*newest)..].iter().map(|(_, path)| bytes(path)).sum();
         let is_due =
             age(newest) >= self.settings.base_every.min(keep) || since_bytes > CHANGES_BYTES.max(bytes(path));
-        if is_due && self.reached.get().revision > newest.revision {
-            self.take_base().await?;
-        }
-        Ok(())
+        Ok(is_due && self.reached.get().revision > newest.revision)
     }
 
     /// Removes the bases before index `base`, then their changes. Stops at the first unshipped
@@ -127,6 +176,10 @@ impl Archiver<'_> {
         }
         Ok(())
     }
+}
+
+fn age(base: &HistoryPosition) -> Duration {
+    Duration::from_micros(now_us().saturating_sub(base.time_us))
 }
 
 fn receipt(path: &Path) -> PathBuf {
