@@ -40,6 +40,12 @@ pub(crate) fn new_host() -> ClientId {
     ClientId(100 + next_number())
 }
 
+/// Replaces the directory `to` with a copy of `from`.
+pub(crate) fn copy(from: &Path, to: &Path) {
+    let _may_be_absent = std::fs::remove_dir_all(to);
+    assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
 impl Daemons {
     /// Lays out so many acceptors, proposers and learners, with `rest` in their cluster file. With
     /// an even seed, the last learner has the disk engine. Starts nothing.

@@ -1,7 +1,7 @@
 //! Generations of a cluster (I25). Each takes writes of users with and without rights, while
 //! leases, the size limit and the members change. Then a disaster strikes, and a restore or a
 //! recovery makes the next one: interrupted at random steps, and run again, also after it has
-//! finished.
+//! finished. Some begin with a [rollback](crate::rollback) of all hosts beside an archiver.
 //!
 //! The [`witnesses`] live through all of it, and the [`ledger`] has what the writers were told.
 
@@ -29,6 +29,7 @@ use synod_recovery::{RecoveryError, Rescue, examine};
 use synod_test_cluster::VirtualCluster;
 use tokio::time::{sleep, timeout};
 
+use crate::rollback::Scene;
 use crate::seeds;
 use ledger::{Keys, Ledger, PREFIX};
 use witnesses::Witnesses;
@@ -54,6 +55,11 @@ fn i25_generations_of_a_cluster_show_only_states_that_existed_and_admit_what_the
             let files = seeds::folder().join(format!("generation-{generation}"));
             fs::create_dir(&files).unwrap();
             witnesses.await_token().await;
+            if world.random.random_bool(0.3) {
+                // A client that had seen the lost history couldn't tell that it is gone.
+                let scene = Scene::draw(&mut world.random);
+                witnesses.miss(&world.hosts, Box::pin(scene.play(&world.hosts, &files))).await;
+            }
             world.live(&files).await;
             world.strike().await;
             let plan = if world.random.random_bool(0.7) {
@@ -92,7 +98,7 @@ struct World {
 
 impl World {
     async fn start(mut random: StdRng) -> World {
-        let version = [2, 3, 4, 5][random.random_range(0..4)];
+        let version = random.random_range(2..=ClusterVersion::NEWEST.number());
         let checkpoint_bytes = [2_000, 20_000, 1 << 28][random.random_range(0..3)];
         let mut builder =
             VirtualCluster::builder().members(3, 1, 2).directory(seeds::folder()).settings(&format!(

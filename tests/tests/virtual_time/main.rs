@@ -51,6 +51,7 @@ mod moving;
 #[path = "../shared/observer.rs"]
 mod observer;
 mod operator;
+mod rollback;
 mod seeds;
 mod servers;
 #[path = "../shared/service.rs"]
@@ -63,6 +64,7 @@ mod steady;
 mod strangers;
 #[path = "../shared/turnover.rs"]
 mod turnover;
+mod unfinished_change;
 
 use daemons::Daemons;
 use seeds::{for_seeds, seed, small_caps};

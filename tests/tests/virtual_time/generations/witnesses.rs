@@ -139,6 +139,15 @@ impl Witnesses {
         self.0.lock().unwrap().is_loaded = true;
     }
 
+    /// Pauses all witnesses during `events`.
+    pub(super) async fn miss(&self, hosts: &VirtualCluster, events: impl Future<Output = ()>) {
+        [READERS, HOLDER].into_iter().for_each(|host| hosts.pause(host));
+        // The lock's lease ends before the events begin.
+        sleep(2 * LOCK_TTL).await;
+        events.await;
+        [READERS, HOLDER].into_iter().for_each(|host| hosts.resume(host));
+    }
+
     pub(super) fn pause_writes(&self, hosts: &VirtualCluster, is_paused: bool) {
         if is_paused { hosts.pause(HOLDER) } else { hosts.resume(HOLDER) }
     }

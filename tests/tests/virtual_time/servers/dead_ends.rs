@@ -9,9 +9,10 @@ use tokio::time::sleep;
 
 use super::condition::leader;
 use super::etcds::{Etcd, error_of, found, hosts};
-use super::mishaps::{LOST_VOTE, copy, damage, restore};
+use super::mishaps::{LOST_VOTE, damage, restore};
 use super::peer_port::switch_logins_on;
 use super::until;
+use crate::daemons::copy;
 use crate::for_seeds;
 
 const FORCE: &str = "--force-new-cluster";

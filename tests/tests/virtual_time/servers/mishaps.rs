@@ -3,8 +3,6 @@
 //! serve.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,6 +14,7 @@ use tokio::time::sleep;
 
 use super::etcds::{Etcd, SEGMENT_BYTES, found, hosts};
 use super::{page, restored, until};
+use crate::daemons::copy;
 use crate::seeds::{folder, for_several_seeds};
 
 pub(super) const LOST_VOTE: &str = "can't vote with this data directory";
@@ -39,11 +38,6 @@ pub(super) const ALL: [Mishap; 8] = [Empty, EmptyAcceptor, Old, Copied, Damaged,
 
 pub(super) fn below(end: usize) -> usize {
     host::random::<u32>() as usize % end
-}
-
-pub(super) fn copy(from: &Path, to: &Path) {
-    let _may_be_absent = fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 pub(super) fn damage(member: &Etcd) {
