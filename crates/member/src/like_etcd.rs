@@ -17,7 +17,9 @@ mod decision;
 mod directory;
 mod etcd_member;
 mod files;
+mod flag_sources;
 pub mod flag_table;
+pub mod flag_types;
 pub mod flags;
 mod gate;
 mod home;
@@ -57,7 +59,7 @@ pub fn run(config: MemberConfig, ports: Box<dyn ClientPorts>, stop: Stop) -> Box
     Box::pin(async move {
         config.warn();
         let directory = DataDirectory::lock(&config)?;
-        let mut start = Start { intent: Intent::of(&config)?, config, directory, ports, stop };
+        let mut start = Start { intent: Intent::of(&config), config, directory, ports, stop };
         loop {
             let decision = decide(start.directory.observe(&start.config), &start.intent);
             if start.carry_out(decision).await?.is_break() {

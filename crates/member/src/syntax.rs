@@ -59,6 +59,11 @@ pub fn socket_path(url: &str) -> Option<&str> {
     url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
 }
 
+/// Whether a URL asks for TLS.
+pub fn is_https(url: &str) -> bool {
+    url.starts_with("https://") || url.starts_with("unixs://")
+}
+
 /// A URL without its scheme.
 pub fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)

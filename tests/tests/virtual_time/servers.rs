@@ -6,6 +6,7 @@ mod cuts;
 mod dead_ends;
 mod earlier;
 mod etcds;
+mod flag_values;
 mod flags;
 mod from_file;
 mod member_calls;

@@ -4,44 +4,53 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
-use synod_member::like_etcd::flags::{Flags, items};
-use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, is_https, listen_address, name, peer_urls, port};
-use synod_member::syntax::duration;
-use synod_operator::text::excerpt;
+use anyhow::{Result, ensure};
+use synod_member::like_etcd::flag_types::{AuthToken, Interval};
+use synod_member::like_etcd::flags::Flags;
+use synod_member::like_etcd::plan::{DEFAULT_CLIENT_URL, listen_address, name, peer_urls, port};
+use synod_member::syntax::is_https;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::Protection;
 
 use crate::membership::signing_keys::{SigningKey, lasting_key};
 use crate::server::ListenConfig;
 use crate::server::rules::{IDLE_TIMEOUT, PortPlan, PortRules, SubjectCounts};
-use crate::settings::{Settings, interval};
+use crate::settings::Settings;
 
 /// gRPC's shortest time between two pings.
 const MIN_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// etcd's default for `--grpc-keepalive-timeout`.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Which of the flags has named a URL.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Clients,
+    Json,
+    Metrics,
+}
+
 /// The gateway's ports. As in etcd, each URL's scheme says whether it uses the certificates in
 /// `keys`.
 pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec<PortPlan>> {
     let (shared, _) = rules(flags);
-    let is_split = !flags.urls("listen-client-http-urls", "")?.is_empty();
+    let is_split = !flags.listen_client_http_urls.0.is_empty();
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
-    for (flag, default) in [
-        ("listen-client-urls", DEFAULT_CLIENT_URL),
-        ("listen-client-http-urls", ""),
-        ("listen-metrics-urls", ""),
+    for (purpose, urls) in [
+        (Purpose::Clients, flags.listen_client_urls.or(DEFAULT_CLIENT_URL)),
+        (Purpose::Json, flags.listen_client_http_urls.0.clone()),
+        (Purpose::Metrics, flags.listen_metrics_urls.0.clone()),
     ] {
-        for raw_url in flags.urls(flag, default)? {
-            let (address, only_health) = (listen_address(&raw_url), flag == "listen-metrics-urls");
+        for raw_url in urls {
+            let address = listen_address(&raw_url);
+            let only_health = purpose == Purpose::Metrics;
             // One socket serves a URL that is listed twice.
-            if port(&address) != "0" && !seen.insert((flag, address.clone(), is_https(&raw_url))) {
+            if port(&address) != "0" && !seen.insert((purpose, address.clone(), is_https(&raw_url))) {
                 continue;
             }
             let (protection, gateway_tls) = (Protection::Insecure, is_https(&raw_url).then(|| keys.into()));
             let mut rules = shared.clone();
-            rules.serves_grpc = flag == "listen-client-urls";
+            rules.serves_grpc = purpose == Purpose::Clients;
             rules.serves_json &= !(is_split && rules.serves_grpc);
             if only_health || is_https(&raw_url) {
                 rules.only_hosts.clear();
@@ -52,7 +61,7 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
     }
     let is_encrypted =
         ports.iter().any(|port| port.config.cluster.gateway_tls.is_some() && !port.config.only_health);
-    for flag in [
+    if let Some(flag) = flags.first_in_use(&[
         "cert-file",
         "key-file",
         "trusted-ca-file",
@@ -60,11 +69,8 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
         "auto-tls",
         "client-crl-file",
         "client-cert-allowed-hostname",
-    ] {
-        ensure!(
-            is_encrypted || !flags.is_on(flag),
-            "--{flag} protects nothing without https:// in --listen-client-urls"
-        );
+    ]) {
+        ensure!(is_encrypted, "--{flag} protects nothing without https:// in --listen-client-urls");
     }
     Ok(ports)
 }
@@ -72,25 +78,23 @@ pub(super) fn ports(flags: &Flags, cluster: &Cluster, keys: &Path) -> Result<Vec
 /// The rules that all ports share, and warnings about values that make no sense.
 pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
     let mut warnings = Vec::new();
-    let mut time = |flag| {
-        duration(flags.get(flag)?).inspect_err(|why| warnings.push(format!("ignores --{flag}: {why}"))).ok()
-    };
-    let ping_interval =
-        time("grpc-keepalive-interval").map(|it| if it.is_zero() { it } else { it.max(MIN_PING_INTERVAL) });
-    let ping_timeout = time("grpc-keepalive-timeout").or(ping_interval.and(Some(DEFAULT_PING_TIMEOUT)));
+    let ping_interval = flags.grpc_keepalive_interval.or_warn(&mut warnings);
+    let ping_interval = ping_interval.map(|it| if it.is_zero() { it } else { it.max(MIN_PING_INTERVAL) });
+    let ping_timeout =
+        flags.grpc_keepalive_timeout.or_warn(&mut warnings).or(ping_interval.and(Some(DEFAULT_PING_TIMEOUT)));
     let max_streams =
-        flags.number("max-concurrent-streams").inspect_err(|why| warnings.push(format!("ignores {why}")));
-    let max_streams = max_streams.unwrap_or_default().and_then(|max| u32::try_from(max).ok());
+        flags.max_concurrent_streams.or_warn(&mut warnings).and_then(|max| u32::try_from(max).ok());
+
     let rules = PortRules {
-        subject_counts: if flags.is_on("client-cert-auth") {
+        subject_counts: if flags.client_cert_auth.is_on() {
             SubjectCounts::InGrpc
         } else {
             SubjectCounts::Never
         },
         serves_grpc: true,
-        serves_json: flags.get("enable-grpc-gateway").is_none() || flags.is_on("enable-grpc-gateway"),
-        only_hosts: flags.list("host-whitelist"),
-        origins: flags.list("cors"),
+        serves_json: flags.enable_grpc_gateway.is_on(),
+        only_hosts: flags.host_whitelist.clone(),
+        origins: flags.cors.clone(),
         ping_interval: ping_interval.unwrap_or(IDLE_TIMEOUT),
         ping_timeout: ping_timeout.unwrap_or(IDLE_TIMEOUT),
         max_streams: max_streams.filter(|max| *max > 0).unwrap_or(u32::MAX),
@@ -100,15 +104,14 @@ pub(super) fn rules(flags: &Flags) -> (PortRules, Vec<String>) {
 }
 
 pub(super) fn settings(flags: &Flags) -> Result<Settings> {
-    let (defaults, flag) = (Settings::default(), "watch-progress-notify-interval");
-    let notify_interval = flags.get(flag).map(interval).transpose();
-    let notify_interval = notify_interval.map_err(|error| anyhow!("--{flag}: {error}"))?;
+    let defaults = Settings::default();
+    let notify_interval = flags.watch_progress_notify_interval.map(|Interval(time)| time);
     Ok(Settings {
         name: Some(name(flags).into()),
-        advertise_client_urls: flags.urls("advertise-client-urls", "")?,
-        peer_urls: peer_urls(flags)?,
-        host_whitelist: flags.list("host-whitelist"),
-        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(defaults.max_txn_ops),
+        advertise_client_urls: flags.advertise_client_urls.0.clone(),
+        peer_urls: peer_urls(flags),
+        host_whitelist: flags.host_whitelist.clone(),
+        max_txn_ops: flags.max_txn_ops.unwrap_or(defaults.max_txn_ops),
         auth_token_ttl: token_ttl(flags)?.unwrap_or(defaults.auth_token_ttl),
         watch_progress_notify_interval: notify_interval.unwrap_or(defaults.watch_progress_notify_interval),
     })
@@ -117,16 +120,11 @@ pub(super) fn settings(flags: &Flags) -> Result<Settings> {
 /// The key that `--auth-token jwt` asks for, or a warning. Clients don't look into tokens, so the
 /// file only serves as a secret.
 pub(super) fn token_key(flags: &Flags) -> Result<Option<SigningKey>, String> {
-    let mut options = items(flags.get("auth-token").unwrap_or_default());
-    if options.next() != Some("jwt") {
-        return Ok(None);
-    }
+    let AuthToken::Jwt { key_file, .. } = &flags.auth_token else { return Ok(None) };
     let warning = |why: String| {
         format!("--auth-token: a restart of all members ends the tokens that this one issues, since {why}")
     };
-    let path = options
-        .find_map(|option| option.strip_prefix("priv-key="))
-        .ok_or_else(|| warning("it has no priv-key".into()))?;
+    let path = key_file.as_ref().ok_or_else(|| warning("it has no priv-key".into()))?;
     match std::fs::read(path) {
         Ok(secret) if secret.trim_ascii().is_empty() => Err(warning(format!("{path} is empty"))),
         Ok(secret) => Ok(Some(lasting_key(secret.trim_ascii()))),
@@ -136,30 +134,25 @@ pub(super) fn token_key(flags: &Flags) -> Result<Option<SigningKey>, String> {
 
 /// Seconds for which a token lasts.
 fn token_ttl(flags: &Flags) -> Result<Option<u64>> {
-    let mut options = items(flags.get("auth-token").unwrap_or("simple"));
-    match options.next().unwrap_or_default() {
-        "simple" => {
-            Ok(flags.number("auth-token-ttl")?.filter(|seconds| *seconds > 0).map(|seconds| seconds as u64))
+    Ok(match flags.auth_token {
+        AuthToken::Simple => {
+            flags.auth_token_ttl.checked()?.filter(|seconds| *seconds > 0).map(|seconds| seconds as u64)
         }
-        "jwt" => {
-            let ttl = options.find_map(|option| option.strip_prefix("ttl=")).map(interval).transpose();
-            Ok(ttl.map_err(|error| anyhow!("--auth-token: {error}"))?.map(|ttl| ttl.as_secs().max(1)))
-        }
-        other => bail!("--auth-token is `simple` or `jwt,...`, not {:?}", excerpt(other)),
-    }
+        AuthToken::Jwt { ttl, .. } => ttl.map(|ttl| ttl.as_secs().max(1)),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(line: &str) -> Flags {
-        Flags::read(&Vec::from_iter(line.split(' ').map(String::from)), std::iter::empty()).unwrap().0
+    fn read(line: &str) -> Result<Flags> {
+        Ok(Flags::read(&Vec::from_iter(line.split(' ').map(String::from)), std::iter::empty())?.0)
     }
 
     #[test]
     fn each_address_gets_one_port_unless_it_is_refused() {
-        let of = |line| ports(&read(line), &Cluster::example((1, 1, 1), ""), Path::new("keys"));
+        let of = |line| ports(&read(line)?, &Cluster::example((1, 1, 1), ""), Path::new("keys"));
         let twice =
             of("--listen-client-urls=http://127.0.0.1:22379,http://localhost:22379 --client-cert-auth=false");
         assert_eq!(
@@ -177,7 +170,7 @@ mod tests {
 
     #[test]
     fn times_are_read_as_by_etcd() {
-        let of = |line: &str| settings(&read(line)).ok();
+        let of = |line: &str| settings(&read(line).ok()?).ok();
         assert_eq!(of("--auth-token-ttl=2").unwrap().auth_token_ttl, 2);
         assert_eq!(of("--auth-token-ttl 0").unwrap().auth_token_ttl, 300);
         assert_eq!(of("--auth-token jwt,priv-key=k,ttl=10m").unwrap().auth_token_ttl, 600);

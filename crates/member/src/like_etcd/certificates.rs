@@ -12,15 +12,15 @@ use anyhow::{Context, Result, bail, ensure};
 use sha2::{Digest, Sha256};
 use synod_link::{ANY_AUTHORITY_FILE, CA_FILE, ExternalCertificates, GATEWAY};
 use synod_operator::certificates;
-use synod_operator::text::excerpt;
 use synod_protocol::Cluster;
 use synod_protocol::cluster::{Protection, is_loopback};
 
 use super::files::write_private;
+use super::flag_types::TlsVersion;
 use super::flags::Flags;
-use super::plan::{exposed_url, is_https};
+use super::plan::exposed_url;
 use crate::member_list::{Entry, MemberList};
-use crate::syntax::address;
+use crate::syntax::{address, is_https};
 
 /// The directories of the certificates, beside the cluster file.
 pub const CLIENT_TLS_DIR: &str = "client-tls";
@@ -61,21 +61,27 @@ impl PeerSecurity {
         let own = list.by_number(number);
         // The addresses that release 0.1.1 has given its roles are in no certificate.
         let is_separate = own.is_some_and(|own| own.separate.is_some());
-        if let (Some(identity), Some(authority), false) =
-            (identity(flags, "peer-")?, path(flags, "peer-trusted-ca-file")?, is_separate)
-        {
+        if let (Some(identity), Some(authority), false) = (
+            identity("peer-", flags.peer_cert_file.as_deref(), flags.peer_key_file.as_deref())?,
+            path("peer-trusted-ca-file", flags.peer_trusted_ca_file.as_deref())?,
+            is_separate,
+        ) {
             return Ok(PeerSecurity::External(Box::new(ExternalCertificates {
                 identity,
-                client_identity: self::identity(flags, "peer-client-")?,
+                client_identity: self::identity(
+                    "peer-client-",
+                    flags.peer_client_cert_file.as_deref(),
+                    flags.peer_client_key_file.as_deref(),
+                )?,
                 authority: Some(authority),
-                revoked: path(flags, "peer-crl-file")?,
-                allowed_common_names: flags.list("peer-cert-allowed-cn"),
-                allowed_hosts: flags.list("peer-cert-allowed-hostname"),
-                skips_callers_hosts: flags.is_on("peer-skip-client-san-verification"),
+                revoked: path("peer-crl-file", flags.peer_crl_file.as_deref())?,
+                allowed_common_names: flags.peer_cert_allowed_cn.clone(),
+                allowed_hosts: flags.peer_cert_allowed_hostname.clone(),
+                skips_callers_hosts: flags.peer_skip_client_san_verification.is_on(),
                 ..algorithms(flags)?
             })));
         }
-        if let Some(flag) = PEER_FLAGS.iter().find(|flag| flags.is_on(flag)) {
+        if let Some(flag) = flags.first_in_use(&PEER_FLAGS) {
             ensure!(
                 is_alone || !is_separate,
                 "a member that release 0.1.1 has made can't use etcd's peer certificates: leave --{flag} out"
@@ -87,22 +93,21 @@ impl PeerSecurity {
             return Ok(PeerSecurity::Private);
         }
         let own_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
-        if flags.is_on("peer-auto-tls")
-            || flags.urls("listen-peer-urls", &own_urls)?.iter().any(|url| is_https(url))
+        if flags.peer_auto_tls.is_on() || flags.listen_peer_urls.or(&own_urls).iter().any(|url| is_https(url))
         {
             let obstacle = if algorithms(flags)?.refuses_tls13 {
                 "peers without certificates of yours use TLS 1.3: leave --tls-max-version out"
-            } else if !flags.is_on("peer-auto-tls") && remote_url(list, number).is_some() {
+            } else if !flags.peer_auto_tls.is_on() && remote_url(list, number).is_some() {
                 "peers with https:// need --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or --peer-auto-tls"
             } else {
                 return Ok(PeerSecurity::FromToken(
-                    flags.get("initial-cluster-token").unwrap_or_default().into(),
+                    flags.initial_cluster_token.as_deref().unwrap_or_default().into(),
                 ));
             };
             ensure!(list.members.len() == 1, obstacle);
             return Ok(PeerSecurity::Private);
         }
-        if (flags.is_on("insecure") || exposed_url(flags).is_some()) && !is_separate {
+        if (flags.insecure.is_on() || exposed_url(flags).is_some()) && !is_separate {
             return Ok(PeerSecurity::Insecure);
         }
         match remote_url(list, number) {
@@ -168,20 +173,22 @@ fn remote_url(list: &MemberList, number: u16) -> Option<&String> {
 
 /// The certificates for etcd's clients. With `--auto-tls`, their identity is left empty.
 pub fn for_clients(flags: &Flags) -> Result<ExternalCertificates> {
-    let identity = identity(flags, "")?;
+    let identity = identity("", flags.cert_file.as_deref(), flags.key_file.as_deref())?;
     ensure!(
-        identity.is_some() || flags.is_on("auto-tls"),
+        identity.is_some() || flags.auto_tls.is_on(),
         "https:// needs --cert-file and --key-file, or --auto-tls"
     );
-    let authority = path(flags, "trusted-ca-file")?;
-    for flag in ["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"] {
-        ensure!(authority.is_some() || !flags.is_on(flag), "--{flag} needs --trusted-ca-file");
+    let authority = path("trusted-ca-file", flags.trusted_ca_file.as_deref())?;
+    if let Some(flag) =
+        flags.first_in_use(&["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"])
+    {
+        ensure!(authority.is_some(), "--{flag} needs --trusted-ca-file");
     }
     Ok(ExternalCertificates {
         identity: identity.unwrap_or_default(),
         authority,
-        revoked: path(flags, "client-crl-file")?,
-        allowed_hosts: flags.list("client-cert-allowed-hostname"),
+        revoked: path("client-crl-file", flags.client_crl_file.as_deref())?,
+        allowed_hosts: flags.client_cert_allowed_hostname.clone(),
         ..algorithms(flags)?
     })
 }
@@ -204,32 +211,24 @@ fn refer_to(external: &ExternalCertificates, directory: &Path) -> Result<()> {
 }
 
 /// The file that a flag names. It must be readable.
-fn path(flags: &Flags, flag: &str) -> Result<Option<PathBuf>> {
+fn path(flag: &str, file: Option<&str>) -> Result<Option<PathBuf>> {
     let check = |path| {
         File::open(path).and_then(|_| std::path::absolute(path)).with_context(|| format!("--{flag} {path}"))
     };
-    flags.get(flag).map(check).transpose()
+    file.map(check).transpose()
 }
 
-fn identity(flags: &Flags, prefix: &str) -> Result<Option<[PathBuf; 2]>> {
-    let certificate = path(flags, &format!("{prefix}cert-file"))?;
-    Ok(certificate.zip(path(flags, &format!("{prefix}key-file"))?).map(Into::into))
+fn identity(prefix: &str, certificate: Option<&str>, key: Option<&str>) -> Result<Option<[PathBuf; 2]>> {
+    let certificate = path(&format!("{prefix}cert-file"), certificate)?;
+    Ok(certificate.zip(path(&format!("{prefix}key-file"), key)?).map(Into::into))
 }
 
 /// The versions of TLS and the cipher suites, for clients and peers alike.
 fn algorithms(flags: &Flags) -> Result<ExternalCertificates> {
-    let version = |flag| match flags.get(flag) {
-        known @ (None | Some("TLS1.2" | "TLS1.3")) => Ok(known),
-        Some(other) => bail!("--{flag} is TLS1.2 or TLS1.3, not {:?}", excerpt(other)),
-    };
-    let cipher_suites = flags.list("cipher-suites");
-    if let Some(unknown) = cipher_suites.iter().find(|name| !ExternalCertificates::is_cipher_suite(name)) {
-        bail!("--cipher-suites: there is no {:?}", excerpt(unknown));
-    }
     Ok(ExternalCertificates {
-        cipher_suites,
-        refuses_tls12: version("tls-min-version")? == Some("TLS1.3"),
-        refuses_tls13: version("tls-max-version")? == Some("TLS1.2"),
+        cipher_suites: flags.cipher_suites.checked()?.unwrap_or_default().0,
+        refuses_tls12: flags.tls_min_version.checked()? == Some(TlsVersion::Tls13),
+        refuses_tls13: flags.tls_max_version.checked()? == Some(TlsVersion::Tls12),
         ..ExternalCertificates::default()
     })
 }
@@ -273,9 +272,10 @@ mod tests {
         };
         let two = |scheme| format!("--name a --initial-cluster a={scheme}://one:1,b={scheme}://two:1");
         for flag in PEER_FLAGS {
-            assert_eq!(security(&format!("--{flag} /dev/null")), Ok(PeerSecurity::Private));
+            let value = if flag == "peer-client-cert-auth" { "true" } else { "/dev/null" };
+            assert_eq!(security(&format!("--{flag} {value}")), Ok(PeerSecurity::Private));
             assert!(
-                security(&format!("{} --peer-auto-tls --{flag} /dev/null", two("https")))
+                security(&format!("{} --peer-auto-tls --{flag} {value}", two("https")))
                     .unwrap_err()
                     .contains(flag)
             );

@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use synod_client::{Client, Consistency};
-use synod_operator::text::excerpt;
 use synod_protocol::Revision;
 use tokio::time::{Instant, sleep};
 
+use super::flag_types::{CompactionMode, Retention};
 use super::flags::Flags;
 use crate::gateway::Gateway;
-use crate::syntax::interval;
 
 /// The longest time between two compactions, which is etcd's for a number of revisions.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
+const HOUR_NS: u64 = 3_600_000_000_000;
 /// Stands for "until it is compacted".
 const TEN_YEARS_S: u64 = 10 * 365 * 24 * 3_600;
 
@@ -29,21 +29,21 @@ pub(super) enum AutoCompaction {
 impl AutoCompaction {
     /// As in etcd, a plain number means hours or revisions, and 0 switches it off.
     pub(super) fn of(flags: &Flags) -> Result<Option<AutoCompaction>> {
-        let flag = "auto-compaction-retention";
-        let text = flags.get(flag).unwrap_or("0");
-        if text.starts_with('0') && !text.contains(|digit| ('1'..='9').contains(&digit)) {
-            return Ok(None);
-        }
-        Ok(match flags.get("auto-compaction-mode").unwrap_or("periodic") {
-            "revision" => flags.number(flag)?.map(|count| AutoCompaction::Revisions(count as u64)),
-            "periodic" => {
-                let unit = if text.parse::<u64>().is_ok() { "h" } else { "" };
-                Some(AutoCompaction::Periodic(
-                    interval(&format!("{text}{unit}")).map_err(|why| anyhow!("--{flag}: {why}"))?,
-                ))
+        let counts_revisions =
+            || flags.auto_compaction_mode.checked().map(|mode| mode == Some(CompactionMode::Revision));
+        Ok(Some(match flags.auto_compaction_retention {
+            Retention::All => return Ok(None),
+            Retention::Count(count) if counts_revisions()? => AutoCompaction::Revisions(count),
+            Retention::Count(hours) => {
+                AutoCompaction::Periodic(Duration::from_nanos(hours.saturating_mul(HOUR_NS)))
             }
-            other => bail!("--auto-compaction-mode is `periodic` or `revision`, not {:?}", excerpt(other)),
-        })
+            Retention::Time(_) if counts_revisions()? => {
+                bail!(
+                    "--auto-compaction-retention: a duration is no number of revisions; use --auto-compaction-mode periodic"
+                )
+            }
+            Retention::Time(time) => AutoCompaction::Periodic(time),
+        }))
     }
 
     /// Seconds for which learners keep changes that aren't compacted, however large they are.

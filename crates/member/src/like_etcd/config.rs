@@ -10,6 +10,7 @@ use synod_protocol::cluster::Override;
 use tracing::{info, warn};
 
 use super::compaction::AutoCompaction;
+use super::flag_types::{ClusterState, LogLevel, LogStyle, QuotaBytes};
 use super::flags::Flags;
 use super::log_outputs::LogOutputs;
 use super::plan;
@@ -45,29 +46,27 @@ impl MemberConfig {
         let environment = variables.iter().map(|(name, value)| (name.into(), value.into()));
         let (mut overrides, _unknown) =
             synod_daemon::tuning_overrides(&[], &BTreeSet::new(), environment).map_err(Failure::from)?;
-        match flags.number("election-timeout") {
-            Ok(None | Some(0)) => {}
+        if let Some(ms @ 1..) = flags.election_timeout.or_warn(&mut warnings) {
             // Synod's own variable comes later, and so takes precedence.
-            Ok(Some(ms)) => overrides.insert(
+            overrides.insert(
                 0,
                 Override {
                     source_name: "--election-timeout".into(),
                     key: "election_timeout_ms".into(),
                     value: ms.clamp(5, 50_000).to_string(),
                 },
-            ),
-            Err(error) => warnings.push(format!("ignores {error}")),
+            );
         }
-        let data_dir =
-            flags.get("data-dir").map_or_else(|| format!("{}.etcd", plan::name(&flags)), Into::into);
+
+        let data_dir = flags.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", plan::name(&flags)));
         Ok(MemberConfig {
             data_dir: std::path::absolute(data_dir)?,
-            joins: plan::joins(&flags)?,
-            peer_urls: plan::peer_urls(&flags)?,
+            joins: flags.initial_cluster_state == Some(ClusterState::Existing),
+            peer_urls: plan::peer_urls(&flags),
             overrides,
             engine: choice(variables, "SYNOD_ENGINE")?.unwrap_or(Engine::Memory),
-            max_learners: flags.number("max-learners")?.unwrap_or(1),
-            quota_bytes: plan::quota_bytes(&flags)?,
+            max_learners: flags.max_learners.unwrap_or(1),
+            quota_bytes: flags.quota_backend_bytes.map_or(0, |QuotaBytes(bytes)| bytes),
             compaction: AutoCompaction::of(&flags)?,
             flags,
             warnings,
@@ -76,14 +75,15 @@ impl MemberConfig {
 
     /// Starts the log of the process.
     pub fn begin_logging(&mut self, variables: &BTreeMap<String, String>) -> Result<()> {
-        // Synod's own level `debug` has lines for each message, which etcd's users don't expect.
-        let level = match self.flags.get("log-level") {
-            Some("warn") => "warn",
-            Some("error" | "panic" | "fatal") => "error",
-            Some(_) | None => "info",
+        let level = match self.flags.log_level.or_warn(&mut self.warnings) {
+            Some(LogLevel::Info) | None => "info",
+            Some(LogLevel::Warn) => "warn",
+            Some(LogLevel::Error) => "error",
         };
-        let asked =
-            if self.flags.get("log-format") == Some("json") { LogFormat::Json } else { LogFormat::Text };
+        let asked = match self.flags.log_format.or_warn(&mut self.warnings) {
+            Some(LogStyle::Text) | None => LogFormat::Text,
+            Some(LogStyle::Json) => LogFormat::Json,
+        };
         let format = choice(variables, "SYNOD_LOG_FORMAT")?.unwrap_or(asked);
         let mut outputs = LogOutputs::open(&self.flags, &mut self.warnings);
         if !outputs.is_only_stderr() {
@@ -95,13 +95,13 @@ impl MemberConfig {
     /// Logs the flags that aren't obeyed, and those that are a risk.
     pub(super) fn warn(&self) {
         self.warnings.iter().for_each(|warning| warn!("{warning}"));
-        self.flags.meaningless().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));
+        self.flags.meaningless.iter().for_each(|(name, why)| info!("--{name} has no meaning here. {why}"));
         if let Some(url) = plan::exposed_url(&self.flags) {
             warn!(
                 "other hosts can reach {url}, and it isn't encrypted: whoever is on that network can read values and passwords, and \
                  pose as a member at a peer URL without certificates"
             );
-        } else if self.flags.is_on("insecure") {
+        } else if self.flags.insecure.is_on() {
             warn!(
                 "--insecure: whoever reaches a peer URL without certificates can pose as a member, and read and change everything"
             );
@@ -109,7 +109,7 @@ impl MemberConfig {
     }
 
     pub(super) fn forces_new_cluster(&self) -> bool {
-        self.flags.is_on("force-new-cluster")
+        self.flags.force_new_cluster.is_on()
     }
 }
 

@@ -4,7 +4,7 @@
 //! Some decisions only prepare another. The directory is observed again after them, so a start that
 //! follows a crash takes the same way as one that has had none.
 
-use anyhow::{Error, Result};
+use anyhow::Error;
 
 use super::config::MemberConfig;
 use super::etcd_member::RestoredMember;
@@ -58,16 +58,16 @@ pub(super) struct Intent {
 }
 
 impl Intent {
-    pub(super) fn of(config: &MemberConfig) -> Result<Intent> {
-        Ok(Intent {
+    pub(super) fn of(config: &MemberConfig) -> Intent {
+        Intent {
             joins: config.joins,
             forces: config.forces_new_cluster(),
             name: plan::name(&config.flags).into(),
             peer_urls: config.peer_urls.clone(),
-            value_bytes: plan::value_bytes(&config.flags)?,
+            value_bytes: plan::value_bytes(&config.flags),
             formation: Record::of_flags(config).ok().map(|record| record.formation),
             has_lost_vote: false,
-        })
+        }
     }
 
     /// Whether `--force-new-cluster` has work. It drops others only once, since units keep it.

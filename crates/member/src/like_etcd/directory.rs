@@ -91,7 +91,7 @@ impl DataDirectory {
 
     /// What it holds. This changes nothing.
     pub(super) fn observe(&self, config: &MemberConfig) -> Found {
-        let content = match RestoredMember::read(&self.member(), config.flags.get("wal-dir")) {
+        let content = match RestoredMember::read(&self.member(), config.flags.wal_dir.as_deref()) {
             Ok(Some(restored)) => Content::Restored(restored),
             Ok(None) => self.own_content(config).unwrap_or_else(Content::Unreadable),
             Err(why) => Content::UsedByEtcd(why),

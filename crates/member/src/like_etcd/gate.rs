@@ -16,7 +16,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::Result;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use sha2::{Digest, Sha256};
@@ -34,7 +33,7 @@ use super::flags::Flags;
 use super::home::Home;
 use super::plan;
 use crate::member_list::{Entry, Registry};
-use crate::syntax::socket_path;
+use crate::syntax::{is_https, socket_path};
 
 /// Time between two reviews of the open connections.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -87,12 +86,10 @@ impl PeerGate {
         home: Home,
         cluster: Cluster,
         registry: Arc<Registry>,
-    ) -> Result<PeerGate> {
-        let mut urls = plan::client_urls(flags)?;
-        urls.retain(|url| {
-            socket_path(url).is_none() && !(plan::is_https(url) && flags.get("trusted-ca-file").is_some())
-        });
-        Ok(PeerGate {
+    ) -> PeerGate {
+        let mut urls = plan::client_urls(flags);
+        urls.retain(|url| socket_path(url).is_none() && !(is_https(url) && flags.trusted_ca_file.is_some()));
+        PeerGate {
             client: Client::connect(cluster.clone(), Options { deadline: QUORUM_TIMEOUT }),
             has_authority: matches!(security, PeerSecurity::External(_)),
             open_ports: urls.iter().map(|url| plan::listen_address(url)).collect(),
@@ -101,7 +98,7 @@ impl PeerGate {
             home,
             cluster,
             registry,
-        })
+        }
     }
 
     /// What the record keeps, so that the directory of a member that is down can be used.

@@ -141,7 +141,7 @@ impl Record {
         Ok(Record {
             format: FORMAT,
             number,
-            value_bytes: plan::value_bytes(&config.flags)?,
+            value_bytes: plan::value_bytes(&config.flags),
             formation: wire::hash_of(&(list.annotation(), content)) as u64,
             known: Known { list, ..Known::default() },
             was_forced: config.forces_new_cluster(),

@@ -48,7 +48,7 @@ fn position(list: &MemberList, url: &str) -> Option<usize> {
 /// Opens such a directory. Until its list is replicated, `--initial-cluster` names the members.
 pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     let mut record = Record::read(path)?.map_or_else(|| first_record(config, path), Ok)?;
-    let listed = plan::listed_members(&config.flags)?;
+    let listed = config.flags.initial_cluster.clone();
     let list = &mut record.known.list;
     if !record.known.is_replicated && listed.len() == list.members.len() {
         let found: Option<Vec<usize>> =
@@ -66,8 +66,8 @@ pub(super) fn open(config: &MemberConfig, path: &Path) -> Result<Home> {
     let own = record.known.list.by_number_mut(record.number).expect("a record's list has its member");
     own.name = plan::name(&config.flags).into();
     if is_alone && own.separate.is_some() {
-        own.peer_urls = plan::peer_urls(&config.flags)?;
-        let listen = config.flags.urls("listen-peer-urls", &own.peer_urls[0])?.remove(0);
+        own.peer_urls = plan::peer_urls(&config.flags);
+        let listen = config.flags.listen_peer_urls.or(&own.peer_urls[0]).remove(0);
         own.separate = Some(if port(&listen) == "0" || socket_path(&listen).is_some() {
             at_port(&std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string())
         } else {
@@ -90,7 +90,7 @@ fn first_record(config: &MemberConfig, path: &Path) -> Result<Record> {
     let has_data =
         |member: &Entry| member.roles().iter().any(|(node, _)| path.join(node.to_string()).exists());
     let by_url =
-        position(&list, &plan::peer_urls(&config.flags)?[0]).or((list.members.len() == 1).then_some(0));
+        position(&list, &plan::peer_urls(&config.flags)[0]).or((list.members.len() == 1).then_some(0));
     let index = list.members.iter().position(has_data).or(by_url);
     let index = index.context(
         "the cluster in --data-dir has no member at this peer URL: name its members with --initial-cluster",

@@ -59,7 +59,7 @@ impl Source {
         let mut record = match self {
             Source::Snapshot(restored) => {
                 let database = restored.database.clone();
-                let value_bytes = plan::value_bytes(&config.flags)?;
+                let value_bytes = plan::value_bytes(&config.flags);
                 let content = host::spawn_blocking(move || content_hash(&database, value_bytes)).await?;
                 let content = content.map_err(|why| {
                     Failure::data(format!("{}: {why:#}; nothing was changed", restored.database.display()))
@@ -123,7 +123,7 @@ fn restored_members(config: &MemberConfig, restored: &RestoredMember) -> Result<
     if config.forces_new_cluster() {
         members.retain(|member| member.id == restored.member_id);
     } else if matches!(&members[..], [only] if only.name == "default" && only.peer_urls == [DEFAULT_PEER_URL])
-        && plan::listed_members(&config.flags)?.len() > 1
+        && config.flags.initial_cluster.len() > 1
         && !config.joins
     {
         return plan::first_members(&config.flags);

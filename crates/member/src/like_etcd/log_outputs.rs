@@ -6,27 +6,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
-
+use super::flag_types::Rotation;
 use super::flags::Flags;
 
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The size at which etcd rotates a file by default, in MiB.
 const DEFAULT_MAX_SIZE: u64 = 100;
-
-/// `--log-rotation-config-json`.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default)]
-struct Rotation {
-    /// In MiB; 0 for the default.
-    maxsize: u64,
-    /// In days; 0 for no limit.
-    maxage: u32,
-    /// 0 for no limit.
-    maxbackups: usize,
-    compress: bool,
-}
 
 #[derive(Debug)]
 enum Output {
@@ -49,19 +35,17 @@ fn open(path: &Path) -> io::Result<File> {
 impl LogOutputs {
     /// Opens the files. What doesn't work adds to `warnings`, and prevents no start.
     pub(super) fn open(flags: &Flags, warnings: &mut Vec<String>) -> LogOutputs {
-        let rotation = flags.is_on("enable-log-rotation").then(|| {
-            let json = flags.get("log-rotation-config-json").unwrap_or("{}").to_lowercase();
-            serde_json::from_str::<Rotation>(&json)
-                .inspect_err(|error| warnings.push(format!("ignores --log-rotation-config-json: {error}")))
-                .unwrap_or_default()
-        });
+        let rotation = flags
+            .enable_log_rotation
+            .is_on()
+            .then(|| flags.log_rotation_config_json.or_warn(warnings).unwrap_or_default());
         if rotation.is_some_and(|rotation| rotation.compress) {
             warnings.push("--log-rotation-config-json: rotated files aren't compressed".into());
         }
         let mut outputs = Vec::new();
         let mut uses_stderr = false;
-        for name in flags.list(if flags.get("log-outputs").is_some() { "log-outputs" } else { "log-output" })
-        {
+        let names = if flags.log_outputs.is_empty() { &flags.log_output } else { &flags.log_outputs };
+        for name in names {
             match name.trim_start_matches("file://") {
                 "default" | "stderr" | "systemd/journal" => uses_stderr = true,
                 "stdout" => outputs.push(Output::Stdout),

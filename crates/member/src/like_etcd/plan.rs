@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use synod_operator::text::excerpt;
 use synod_protocol::cluster::is_loopback;
 use synod_protocol::wire;
 
-use super::flags::{Flags, items};
+use super::flags::Flags;
 use crate::member_list::{Entry, MemberList};
-use crate::syntax::{address, host, is_connectable, socket_path, url};
+use crate::syntax::{address, host, is_connectable, socket_path};
 
 /// etcd's default request size, and the largest that a cluster supports.
 const VALUE_BYTES: (u64, u64) = (3 << 19, 4 << 20);
@@ -19,65 +19,43 @@ pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 /// etcd's default client URL.
 pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 
-pub fn is_https(url: &str) -> bool {
-    url.starts_with("https://") || url.starts_with("unixs://")
-}
-
 pub fn port(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(_, port)| port)
 }
 
 pub fn name(flags: &Flags) -> &str {
-    flags.get("name").unwrap_or("default")
+    flags.name.as_deref().unwrap_or("default")
 }
 
 /// The URLs at which it listens for clients' calls.
-pub(super) fn client_urls(flags: &Flags) -> Result<Vec<String>> {
-    Ok([flags.urls("listen-client-urls", DEFAULT_CLIENT_URL)?, flags.urls("listen-client-http-urls", "")?]
-        .concat())
+pub(super) fn client_urls(flags: &Flags) -> Vec<String> {
+    [flags.listen_client_urls.or(DEFAULT_CLIENT_URL), flags.listen_client_http_urls.0.clone()].concat()
 }
 
 /// A client URL without TLS that other hosts can reach. With that, the operator has decided to
 /// trust the network.
 pub(super) fn exposed_url(flags: &Flags) -> Option<String> {
     client_urls(flags)
-        .ok()?
         .into_iter()
         .find(|url| url.starts_with("http://") && !is_loopback(&listen_address(url)))
 }
 
 /// The URLs at which the others reach this member.
-pub fn peer_urls(flags: &Flags) -> Result<Vec<String>> {
-    let listed = listed_members(flags)?.into_iter().find(|member| member.name == name(flags));
+pub fn peer_urls(flags: &Flags) -> Vec<String> {
+    let listed = flags.initial_cluster.iter().find(|member| member.name == name(flags));
     let default =
-        listed.map_or_else(|| flags.urls("listen-peer-urls", DEFAULT_PEER_URL), |own| Ok(own.peer_urls))?;
-    flags.urls("initial-advertise-peer-urls", &default.join(","))
-}
-
-/// The members of `--initial-cluster`, in its order, without numbers.
-pub(super) fn listed_members(flags: &Flags) -> Result<Vec<Entry>> {
-    let mut members: Vec<Entry> = Vec::new();
-    for member in items(flags.get("initial-cluster").unwrap_or_default()) {
-        let malformed =
-            || anyhow!("--initial-cluster: {:?} isn't like name=http://127.0.0.1:2380", excerpt(member));
-        let (name, raw_url) = member.split_once('=').ok_or_else(malformed)?;
-        let url = url(raw_url).map_err(|_| malformed())?;
-        match members.iter_mut().find(|known| known.name == name) {
-            Some(known) => known.peer_urls.push(url),
-            None => members.push(Entry { name: name.into(), peer_urls: vec![url], ..Entry::default() }),
-        }
-    }
-    Ok(members)
+        listed.map_or_else(|| flags.listen_peer_urls.or(DEFAULT_PEER_URL), |own| own.peer_urls.clone());
+    flags.initial_advertise_peer_urls.or(&default.join(","))
 }
 
 /// The members of a new cluster, and this one's number. As in etcd, their ids and the cluster's
 /// follow from the peer URLs and the token.
 pub(super) fn first_members(flags: &Flags) -> Result<(MemberList, u16)> {
-    let mut members = listed_members(flags)?;
+    let mut members = flags.initial_cluster.clone();
     if members.is_empty() {
-        members.push(Entry { name: name(flags).into(), peer_urls: peer_urls(flags)?, ..Entry::default() });
+        members.push(Entry { name: name(flags).into(), peer_urls: peer_urls(flags), ..Entry::default() });
     }
-    let token = flags.get("initial-cluster-token").unwrap_or("etcd-cluster");
+    let token = flags.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
     for member in &mut members {
         member.id = wire::hash_of(&(token, BTreeSet::from_iter(&member.peer_urls))) as u64;
     }
@@ -109,27 +87,9 @@ pub(super) fn founders(cluster_id: u64, mut members: Vec<Entry>, own: u64) -> Re
     Ok((list, number))
 }
 
-/// Whether a member without data joins a running cluster.
-pub(super) fn joins(flags: &Flags) -> Result<bool> {
-    match flags.get("initial-cluster-state").unwrap_or("new") {
-        "new" => Ok(false),
-        "existing" => Ok(true),
-        other => bail!("--initial-cluster-state is `new` or `existing`, not {:?}", excerpt(other)),
-    }
-}
-
 /// The largest value of a new cluster.
-pub(super) fn value_bytes(flags: &Flags) -> Result<u64> {
-    Ok((flags.number("max-request-bytes")?.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1))
-}
-
-/// The size quota, or 0 for none.
-pub(super) fn quota_bytes(flags: &Flags) -> Result<u64> {
-    let flag = "quota-backend-bytes";
-    if flags.get(flag).is_some_and(|text| text.parse().is_ok_and(|bytes: i64| bytes < 0)) {
-        return Ok(0);
-    }
-    Ok(flags.number(flag)?.unwrap_or(0) as u64)
+pub(super) fn value_bytes(flags: &Flags) -> u64 {
+    (flags.max_request_bytes.unwrap_or(0) as u64).clamp(VALUE_BYTES.0, VALUE_BYTES.1)
 }
 
 /// The address that means the same interfaces as this URL does in etcd.

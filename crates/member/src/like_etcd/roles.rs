@@ -29,7 +29,7 @@ use super::loss::{Others, lost_vote};
 use super::plan;
 use crate::composition::{Calls, Composition, Waiting, open_port};
 use crate::member_list::{MemberList, Registry};
-use crate::syntax::{address, is_connectable, socket_path};
+use crate::syntax::{address, is_connectable, is_https, socket_path};
 
 /// How long a process may take to reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,7 +66,7 @@ impl MemberRoles {
             home.record.known.list.by_number_mut(number).map(|own| own.peer_urls = urls)
         };
         if is_alone {
-            set_urls(&mut home, plan::peer_urls(&config.flags)?);
+            set_urls(&mut home, plan::peer_urls(&config.flags));
         }
         let security = PeerSecurity::of(&config.flags, &home.record.known.list, number)?;
         let ports = open_ports(config, &home).await?;
@@ -74,7 +74,7 @@ impl MemberRoles {
             let local = local_address(ports[0].port.address()).to_string();
             let url = &home.record.own().peer_urls[0];
             if !is_connectable(url) || socket_path(url).is_some() {
-                let scheme = if plan::is_https(url) { "https" } else { "http" };
+                let scheme = if is_https(url) { "https" } else { "http" };
                 set_urls(&mut home, vec![format!("{scheme}://{local}")]);
             }
             home.local_address = (!matches!(security, PeerSecurity::External(_))).then_some(local);
@@ -97,7 +97,7 @@ impl MemberRoles {
             &affiliation.attached_to(&cluster),
             &settings,
             ports,
-            &config.flags.list("host-whitelist"),
+            &config.flags.host_whitelist,
             config.engine,
         );
         server.roles().admit_hosts_of(everybody);
@@ -110,7 +110,7 @@ impl MemberRoles {
             home.clone(),
             own.clone(),
             Arc::clone(&registry),
-        )?);
+        ));
         server.roles().set_gate(gate.clone());
         let roles = MemberRoles { server, home, security, cluster, settings, registry, gate };
         roles.start_role(AcceptorId);
@@ -285,7 +285,7 @@ async fn open_ports(config: &MemberConfig, home: &Home) -> Result<Vec<RolePort>>
         default = format!("http://127.0.0.1:{}", plan::port(&own.peer_urls[0]).parse().unwrap_or(0_u16));
     }
     let mut seen = BTreeSet::new();
-    for url in config.flags.urls("listen-peer-urls", &default)? {
+    for url in config.flags.listen_peer_urls.or(&default) {
         // Peers don't connect to files, but the `synod` command needs a port.
         let address =
             if socket_path(&url).is_some() { "127.0.0.1:0".into() } else { plan::listen_address(&url) };

@@ -73,7 +73,7 @@ pub(super) async fn serve(
         );
     }
     let limit = home.record.value_bytes;
-    if config.flags.number("max-request-bytes")?.is_some_and(|wanted| wanted as u64 != limit) {
+    if config.flags.max_request_bytes.is_some_and(|wanted| wanted as u64 != limit) {
         warn!("--max-request-bytes is {limit} here: 1.5 to 4 MiB, fixed at the first start");
     }
     let roles = MemberRoles::start(config, home).await?;
@@ -319,7 +319,7 @@ impl Member<'_> {
 
     async fn serve_clients(&self) -> Result<Infallible> {
         let MemberRoles { server, home, .. } = self.roles;
-        let quota_bytes = self.config.flags.get("quota-backend-bytes").map(|_| self.config.quota_bytes);
+        let quota_bytes = self.config.flags.quota_backend_bytes.map(|_| self.config.quota_bytes);
         let mut own =
             Entry { name: plan::name(&self.config.flags).into(), quota_bytes, ..home.record.own().clone() };
         if !own.is_admitted && !own.is_learner {

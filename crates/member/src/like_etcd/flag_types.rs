@@ -1,0 +1,377 @@
+//! The types of etcd's flags, each with its syntax.
+//!
+//! Only a boolean may have quotation marks around it, as Docker's env files leave them. In a name
+//! or a path they are part of the text, as they are for etcd.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use synod_link::ExternalCertificates;
+use synod_operator::text::excerpt;
+
+use crate::member_list::Entry;
+use crate::syntax::{duration, interval, url};
+
+/// The spellings of Go's flags, and of YAML 1.1.
+const TRUE: [&str; 6] = ["true", "t", "1", "yes", "y", "on"];
+const FALSE: [&str; 6] = ["false", "f", "0", "no", "n", "off"];
+
+/// A value that its flag doesn't take.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("--{flag}: {why}")]
+pub struct BadValue {
+    flag: &'static str,
+    why: String,
+}
+
+/// A flag with a value that isn't empty.
+#[derive(Clone, Copy)]
+pub(super) struct Given<'a> {
+    pub(super) flag: &'static str,
+    pub(super) text: &'a str,
+}
+
+impl Given<'_> {
+    fn bad(self, mut why: String) -> BadValue {
+        if inside_quotes(self.text).is_some() {
+            why += "; its quotation marks have reached the program, so leave them out";
+        }
+        BadValue { flag: self.flag, why }
+    }
+
+    fn is_not(self, wanted: &str) -> BadValue {
+        self.bad(format!("{:?} is {wanted}", excerpt(self.text)))
+    }
+
+    fn choose<T: Copy>(self, choices: &[(&str, T)]) -> Result<T, BadValue> {
+        let chosen = choices.iter().find(|(word, _)| *word == self.text);
+        chosen.map(|(_, value)| *value).ok_or_else(|| {
+            let words = Vec::from_iter(choices.iter().map(|(word, _)| *word));
+            self.is_not(&format!("not `{}`", words.join("` or `")))
+        })
+    }
+}
+
+/// The type of a flag. One that isn't given has the type's default.
+pub(super) trait FlagType: Sized {
+    /// What `--help` and the manual call it.
+    const NAME: &'static str;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue>;
+}
+
+impl<T: FlagType> FlagType for Option<T> {
+    const NAME: &'static str = T::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        T::parse(given).map(Some)
+    }
+}
+
+/// A flag whose bad value doesn't end every start: it only tunes, or counts only beside another.
+#[derive(Clone, Debug)]
+pub struct Tolerated<T>(Option<Result<T, BadValue>>);
+
+impl<T: Clone> Tolerated<T> {
+    /// The value, where the start depends on it.
+    pub fn checked(&self) -> Result<Option<T>, BadValue> {
+        self.0.clone().transpose()
+    }
+
+    /// The value. A bad one counts as none, and adds to `warnings`.
+    pub fn or_warn(&self, warnings: &mut Vec<String>) -> Option<T> {
+        self.checked().inspect_err(|bad| warnings.push(format!("ignores {bad}"))).unwrap_or_default()
+    }
+}
+
+impl<T> Default for Tolerated<T> {
+    fn default() -> Self {
+        Tolerated(None)
+    }
+}
+
+impl<T: FlagType> FlagType for Tolerated<T> {
+    const NAME: &'static str = T::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        Ok(Tolerated(Some(T::parse(given))))
+    }
+}
+
+/// The text between a pair of quotation marks that surrounds all of it.
+pub(super) fn inside_quotes(text: &str) -> Option<&str> {
+    ['"', '\''].into_iter().find_map(|mark| text.trim().strip_prefix(mark)?.strip_suffix(mark))
+}
+
+/// The text without the spaces and quotation marks around it.
+pub(super) fn bare(mut text: &str) -> &str {
+    while let Some(inner) = inside_quotes(text) {
+        text = inner;
+    }
+    text.trim()
+}
+
+/// Whether the text is a word for false, with nothing around it.
+pub(super) fn is_plain_false(text: &str) -> bool {
+    FALSE.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+/// Whether a value of any type asks for nothing.
+pub(super) fn is_off(text: &str) -> bool {
+    bare(text).is_empty() || is_plain_false(bare(text))
+}
+
+/// A boolean with its default.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Switch<const DEFAULT: bool = false>(Option<bool>);
+
+impl<const DEFAULT: bool> Switch<DEFAULT> {
+    pub fn is_on(self) -> bool {
+        self.0.unwrap_or(DEFAULT)
+    }
+}
+
+impl<const DEFAULT: bool> FlagType for Switch<DEFAULT> {
+    const NAME: &'static str = "boolean";
+
+    fn parse(Given { flag, text }: Given<'_>) -> Result<Self, BadValue> {
+        match bare(text) {
+            "" => Ok(Switch(None)),
+            word if is_plain_false(word) => Ok(Switch(Some(false))),
+            word if TRUE.iter().any(|known| word.eq_ignore_ascii_case(known)) => Ok(Switch(Some(true))),
+            _ => {
+                Err(BadValue { flag, why: format!("{:?} is no boolean: write true or false", excerpt(text)) })
+            }
+        }
+    }
+}
+
+impl FlagType for String {
+    const NAME: &'static str = "text";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        Ok(given.text.into())
+    }
+}
+
+/// The items of a list with commas. Empty ones are skipped, as after a last comma.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+impl FlagType for Vec<String> {
+    const NAME: &'static str = "list";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        Ok(items(given.text).map(Into::into).collect())
+    }
+}
+
+impl FlagType for usize {
+    const NAME: &'static str = "number";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        given.text.parse().map_err(|_| given.is_not("no number of plain digits"))
+    }
+}
+
+/// A size quota in bytes, or 0 for none, which a negative number means too.
+#[derive(Clone, Copy, Debug)]
+pub struct QuotaBytes(pub u64);
+
+impl FlagType for QuotaBytes {
+    const NAME: &'static str = usize::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        let is_negative = given.text.parse().is_ok_and(|bytes: i64| bytes < 0);
+        Ok(QuotaBytes(if is_negative { 0 } else { usize::parse(given)? as u64 }))
+    }
+}
+
+impl FlagType for Duration {
+    const NAME: &'static str = "duration";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        duration(given.text).map_err(|why| given.bad(why))
+    }
+}
+
+/// A duration within the bounds of an [`interval`].
+#[derive(Clone, Copy, Debug)]
+pub struct Interval(pub Duration);
+
+impl FlagType for Interval {
+    const NAME: &'static str = Duration::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        interval(given.text).map(Interval).map_err(|why| given.bad(why))
+    }
+}
+
+/// Any number of normalized URLs.
+#[derive(Clone, Debug, Default)]
+pub struct Urls(pub Vec<String>);
+
+impl FlagType for Urls {
+    const NAME: &'static str = "URLs";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        items(given.text).map(url).collect::<Result<_, _>>().map(Urls).map_err(|why| given.bad(why))
+    }
+}
+
+/// URLs of which a member needs at least one, so that there is a default.
+#[derive(Clone, Debug, Default)]
+pub struct NeededUrls(Option<Vec<String>>);
+
+impl NeededUrls {
+    /// The given URLs, or else those of this list with commas.
+    pub fn or(&self, default: &str) -> Vec<String> {
+        let normalized = |text: &str| url(text).unwrap_or_else(|_| text.to_string());
+        self.0.clone().unwrap_or_else(|| items(default).map(normalized).collect())
+    }
+}
+
+impl FlagType for NeededUrls {
+    const NAME: &'static str = Urls::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        let Urls(urls) = Urls::parse(given)?;
+        if urls.is_empty() { Err(given.bad("it names no URL".into())) } else { Ok(NeededUrls(Some(urls))) }
+    }
+}
+
+/// Members in the order of the flag, without numbers.
+impl FlagType for Vec<Entry> {
+    const NAME: &'static str = "list of NAME=URL";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        let mut members: Vec<Entry> = Vec::new();
+        for member in items(given.text) {
+            let malformed =
+                || given.bad(format!("{:?} isn't like name=http://127.0.0.1:2380", excerpt(member)));
+            let (name, raw_url) = member.split_once('=').ok_or_else(malformed)?;
+            let url = url(raw_url).map_err(|_| malformed())?;
+
+            match members.iter_mut().find(|known| known.name == name) {
+                Some(known) => known.peer_urls.push(url),
+                None => members.push(Entry { name: name.into(), peer_urls: vec![url], ..Entry::default() }),
+            }
+        }
+        Ok(members)
+    }
+}
+
+/// Defines an enum whose variants are chosen by these words.
+macro_rules! choice {
+    ($name:ident { $($variant:ident: $($word:literal)|+),* }) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name {
+            $($variant),*
+        }
+
+        impl FlagType for $name {
+            const NAME: &'static str = "choice";
+
+            fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+                given.choose(&[$($(($word, $name::$variant)),+),*])
+            }
+        }
+    };
+}
+
+choice!(ClusterState { New: "new", Existing: "existing" });
+choice!(CompactionMode { Periodic: "periodic", Revision: "revision" });
+choice!(TlsVersion { Tls12: "TLS1.2", Tls13: "TLS1.3" });
+choice!(LogStyle { Text: "console" | "text", Json: "json" });
+// Synod's own level `debug` has lines for each message, which etcd's users don't expect.
+choice!(LogLevel { Info: "debug" | "info", Warn: "warn", Error: "error" | "panic" | "fatal" });
+
+/// Go's names of cipher suites.
+#[derive(Clone, Debug, Default)]
+pub struct CipherSuites(pub Vec<String>);
+
+impl FlagType for CipherSuites {
+    const NAME: &'static str = Vec::<String>::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        match items(given.text).find(|name| !ExternalCertificates::is_cipher_suite(name)) {
+            Some(unknown) => Err(given.bad(format!("there is no {:?}", excerpt(unknown)))),
+            None => FlagType::parse(given).map(CipherSuites),
+        }
+    }
+}
+
+/// How much history automatic compaction leaves.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Retention {
+    #[default]
+    All,
+    /// Hours or revisions, as the mode says.
+    Count(u64),
+    Time(Duration),
+}
+
+impl FlagType for Retention {
+    const NAME: &'static str = "number or duration";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        // As in etcd, zero of any unit switches it off.
+        if given.text.starts_with('0') && !given.text.contains(|digit| ('1'..='9').contains(&digit)) {
+            return Ok(Retention::All);
+        }
+
+        match given.text.parse() {
+            Ok(count) => Ok(Retention::Count(count)),
+            Err(_) => Interval::parse(given).map(|Interval(time)| Retention::Time(time)),
+        }
+    }
+}
+
+/// The kind of login tokens, with the options that count here.
+#[derive(Clone, Debug, Default)]
+pub enum AuthToken {
+    #[default]
+    Simple,
+    Jwt {
+        key_file: Option<String>,
+        ttl: Option<Duration>,
+    },
+}
+
+impl FlagType for AuthToken {
+    const NAME: &'static str = Vec::<String>::NAME;
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        let option = |prefix: &str| items(given.text).find_map(|option| option.strip_prefix(prefix));
+        match items(given.text).next() {
+            Some("simple") => Ok(AuthToken::Simple),
+            Some("jwt") => Ok(AuthToken::Jwt {
+                key_file: option("priv-key=").map(Into::into),
+                ttl: option("ttl=").map(interval).transpose().map_err(|why| given.bad(why))?,
+            }),
+            Some(_) | None => Err(given.is_not("not `simple` or `jwt,...`")),
+        }
+    }
+}
+
+/// When log files are rotated, and which are kept.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Rotation {
+    /// In MiB; 0 for the default.
+    pub(super) maxsize: u64,
+    /// In days; 0 for no limit.
+    pub(super) maxage: u32,
+    /// 0 for no limit.
+    pub(super) maxbackups: usize,
+    pub(super) compress: bool,
+}
+
+impl FlagType for Rotation {
+    const NAME: &'static str = "JSON";
+
+    fn parse(given: Given<'_>) -> Result<Self, BadValue> {
+        serde_json::from_str(&given.text.to_lowercase()).map_err(|error| given.bad(error.to_string()))
+    }
+}

@@ -1,0 +1,145 @@
+//! Each type of etcd's flags as people write it: in arguments, variables and the config file.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use synod_gateway::like_etcd::MemberConfig;
+use synod_gateway::like_etcd::flag_table::{Flags, TABLE, Treatment};
+use synod_tests::new_folder;
+
+const TLS: &str =
+    "listen-client-urls=https://localhost:1 cert-file=/dev/null key-file=/dev/null trusted-ca-file=/dev/null";
+const PEER_TLS: &str = "peer-cert-file=/dev/null peer-key-file=/dev/null peer-trusted-ca-file=/dev/null";
+
+/// The typed flags as text, or why a member refuses them.
+type Outcome = Result<String, String>;
+
+fn read(arguments: &[String], variables: BTreeMap<String, String>) -> Outcome {
+    MemberConfig::read(arguments, &variables).map_err(|error| format!("{error:#}"))?;
+    Ok(format!("{:?}", Flags::read(arguments, variables.into_iter()).unwrap().0))
+}
+
+fn read_file(text: &str) -> Outcome {
+    let folder = new_folder(&format!("flag-values-{:?}", std::thread::current().id()));
+    let file = folder.join("etcd.yml");
+    std::fs::write(&file, text).unwrap();
+    let outcome = read(&[format!("--config-file={}", file.display())], BTreeMap::new());
+    std::fs::remove_dir_all(folder).unwrap();
+    outcome
+}
+
+/// Gives a flag this value beside the `others`, in each way. All must have the same outcome.
+fn given(others: &str, flag: &str, value: &str) -> Outcome {
+    let others = others.split(' ').filter_map(|other| other.split_once('='));
+    let all = BTreeMap::from_iter(others.chain([(flag, value)]));
+    let joined = Vec::from_iter(all.iter().map(|(flag, value)| format!("--{flag}={value}")));
+    let apart = Vec::from_iter(all.iter().flat_map(|(flag, value)| [format!("-{flag}"), value.to_string()]));
+    let variable = |flag: &str| format!("ETCD_{}", flag.to_uppercase().replace('-', "_"));
+    let variables = all.iter().map(|(flag, value)| (variable(flag), value.to_string())).collect();
+
+    let outcome = read(&joined, BTreeMap::new());
+    for other in [read(&apart, BTreeMap::new()), read(&[], variables), read_file(&json!(all).to_string())] {
+        assert_eq!(other, outcome, "{flag}={value:?}");
+    }
+    outcome
+}
+
+fn assert_refused(others: &str, flag: &str, value: &str) {
+    let outcome = given(others, flag, value);
+    assert!(
+        outcome.as_ref().is_err_and(|why| why.contains(&format!("--{flag}:"))),
+        "{flag}={value:?}: {outcome:?}"
+    );
+}
+
+#[test]
+fn a_boolean_is_true_false_unset_or_refused() {
+    let flag = "force-new-cluster";
+    for (words, meaning) in
+        [("true t 1 yes y on", "Some(true)"), ("false f 0 no n off", "Some(false)"), ("", "None")]
+    {
+        for word in words.split(' ').flat_map(|word| [word.to_string(), word.to_uppercase()]) {
+            let plain = given("", flag, &word).unwrap();
+            assert!(plain.contains(&format!("force_new_cluster: Switch({meaning})")), "{word}: {plain}");
+            for form in ["\"_\"", "'_'", " _ ", "_\r", "\" _\"\r"] {
+                let value = form.replace('_', &word);
+                assert_eq!(given("", flag, &value).unwrap(), plain, "{value:?}");
+                assert_eq!(read_file(&format!("{flag}: {value}\n")).unwrap(), plain, "{value:?}");
+            }
+        }
+    }
+
+    let typed = TABLE.iter().flat_map(|row| row.names().zip(row.types));
+    for flag in typed.filter(|(_, kind)| **kind == "boolean").map(|(flag, _)| flag).chain(["insecure"]) {
+        for value in ["flase", "false # why", "\"false", "'false\"", "2", "${FORCE}", "“false”"] {
+            assert_refused(TLS, flag, value);
+        }
+    }
+}
+
+#[test]
+fn a_quoted_false_is_refused_only_where_it_would_end_a_protection() {
+    for (flag, protected, indifferent) in [
+        ("client-cert-auth", TLS, ""),
+        ("auto-tls", "listen-client-urls=https://localhost:1", TLS),
+        ("peer-client-cert-auth", "", PEER_TLS),
+        ("peer-auto-tls", "", PEER_TLS),
+    ] {
+        for value in ["\"false\"", "'0'", "off\r", "\"\""] {
+            assert_refused(protected, flag, value);
+            given(indifferent, flag, value).unwrap();
+        }
+        given(protected, flag, "\"true\"").unwrap();
+        given(TLS, flag, "False").unwrap();
+    }
+}
+
+#[test]
+fn each_other_type_is_read_or_refused_by_its_flags_name() {
+    for (flag, value, meaning, bad) in [
+        ("name", "'no' 1", "Some(\"'no' 1\")", ""),
+        ("cors", " a, b,", "[\"a\", \"b\"]", ""),
+        ("max-txn-ops", "+1024", "Some(1024)", "1,024 1k -1 \"5\""),
+        ("quota-backend-bytes", "-1", "QuotaBytes(0)", "8GB 8e9"),
+        ("watch-progress-notify-interval", "1m0.5s", "60.5s", "1d 5sec"),
+        (
+            "listen-peer-urls",
+            "http://[::1]:7/, http://:8",
+            "[\"http://[::1]:7\", \"http://0.0.0.0:8\"]",
+            ", localhost:1",
+        ),
+        ("advertise-client-urls", "unix://a:1,", "[\"unix://a:1\"]", "\"http://localhost:1\""),
+        (
+            "initial-cluster",
+            "a=http://a:1, a=http://a:2",
+            "[\"http://a:1\", \"http://a:2\"]",
+            "http://a:1 a=a",
+        ),
+        ("initial-cluster-state", "existing", "Some(Existing)", "exists \"new\""),
+        ("tls-min-version", "TLS1.3", "Tls13", "1.3"),
+        ("cipher-suites", "TLS_AES_128_GCM_SHA256,", "[\"TLS_AES_128_GCM_SHA256\"]", "AES"),
+        ("auto-compaction-retention", "8", "Count(8)", "1d"),
+        ("auto-compaction-retention", "0h", "retention: All", ""),
+        ("auth-token", "jwt,ttl=10m", "ttl: Some(600s)", "none jwt,ttl=x"),
+        ("log-rotation-config-json", "{\"MaxSize\": 7}", "maxsize: 7", ""),
+    ] {
+        let typed = given(TLS, flag, value).unwrap();
+        assert!(typed.contains(meaning), "{flag}: {typed}");
+        bad.split_whitespace().for_each(|value| assert_refused(TLS, flag, value));
+    }
+}
+
+#[test]
+fn a_flag_on_which_the_start_does_not_depend_takes_any_value() {
+    let ignored = TABLE.iter().filter(|row| !matches!(row.treatment, Treatment::Obeyed | Treatment::Refused));
+    let tolerated = "version election-timeout grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
+                     log-level log-format log-rotation-config-json tls-min-version cipher-suites auto-compaction-mode \
+                     auth-token-ttl";
+    for flag in ignored.flat_map(|row| row.names()).chain(tolerated.split(' ')) {
+        given("auth-token=jwt", flag, "v3.5 # why").unwrap();
+    }
+    given("", "proxy", "\"off\"").unwrap();
+    given("", "trusted-ca-file", "off").unwrap();
+    assert_refused("", "auth-token-ttl", "5m");
+    assert_refused("auto-compaction-retention=1", "auto-compaction-mode", "daily");
+}
