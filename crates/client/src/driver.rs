@@ -227,6 +227,11 @@ impl Driver {
             Request::WaitForCounts(longer) => self.session.wait_for_counts(longer),
             Request::LeaveIdleSessions => self.session.leave_idle_sessions(),
             Request::AttachTo(cluster, learner) => self.attach_to(*cluster, learner, now),
+            Request::Attachment(reply_to) => {
+                // The caller may have gone.
+                let _ =
+                    reply_to.send(self.session.attached_learner().map(|it| (Arc::clone(&self.cluster), it)));
+            }
             Request::CancelDroppedWatches => self.has_dropped_watches = true,
             Request::WatchProgress(keys) => _ = self.progress_requests.insert(keys),
             Request::Close(reply_to, deadline) => self.session.close(reply_to, now + deadline),

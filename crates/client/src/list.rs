@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangeQuery};
+use synod_protocol::message::{Consistency, KeyRange, KeyValue, QueryKind, RangePage, RangeQuery};
 use synod_protocol::{LeaseId, Revision, Slot};
 
 use crate::client::Client;
@@ -250,6 +250,16 @@ impl List {
     #[must_use]
     pub fn needing_only_sizes(self) -> List {
         List { needs_only_sizes: true, ..self }
+    }
+
+    /// Continues a list whose first page was fetched on another connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beginning_with(mut self, page: RangePage) -> List {
+        self.has_begun = true;
+        self.is_complete = !self.query.next_page(&page);
+        self.buffered.extend(page.found);
+        self
     }
 
     /// The slot at which its first page was read.

@@ -13,6 +13,7 @@ mod etcd_snapshot;
 mod gateway_facts;
 mod reader;
 mod snapshot_transfer;
+mod state_at_slot;
 mod target;
 
 use std::io;
@@ -39,6 +40,8 @@ pub use gateway_facts::GatewayFacts;
 pub use reader::Unpacked;
 pub use reader::{ReadError, Reader, Verified, verify};
 use snapshot_transfer::{ChunkReply, SnapshotTransfer};
+#[doc(hidden)]
+pub use state_at_slot::{StateAtSlot, StateFetch, StateFetchError};
 pub use target::Target;
 pub(crate) use target::sync_directory;
 

@@ -52,6 +52,7 @@ pub(super) enum Request {
     WaitForCounts(Duration),
     LeaveIdleSessions,
     AttachTo(Box<Cluster>, LearnerId),
+    Attachment(oneshot::Sender<Option<(Arc<Cluster>, LearnerId)>>),
     Close(ReplySender, Duration),
 }
 
@@ -248,6 +249,13 @@ impl DriverHandle {
     /// See [`Client::attach_to`](crate::Client::attach_to).
     pub(crate) fn attach_to(&self, cluster: Cluster, learner: LearnerId) {
         let _closed = self.requests.send(Request::AttachTo(Box::new(cluster), learner));
+    }
+
+    /// The current members and the attached learner, if there is one.
+    pub(crate) async fn attachment(&self) -> Option<(Arc<Cluster>, LearnerId)> {
+        let (reply_to, reply) = oneshot::channel();
+        self.requests.send(Request::Attachment(reply_to)).ok()?;
+        reply.await.ok()?
     }
 
     /// Waits for the calls in flight, and ends the session in the cluster.

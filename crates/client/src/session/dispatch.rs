@@ -93,6 +93,10 @@ impl<T> Session<T> {
         }
     }
 
+    pub(crate) fn attached_learner(&self) -> Option<LearnerId> {
+        self.router.attached_learner()
+    }
+
     /// Moves to `learner`, if that is a member.
     pub(crate) fn attach_to(&mut self, learner: LearnerId, now: Duration) {
         if let Some(failover) = self.router.move_to(learner, now, &mut self.effects) {

@@ -296,7 +296,6 @@ impl Router {
 
 /// The attached learner.
 impl Router {
-    #[cfg(test)]
     pub(super) fn attached_learner(&self) -> Option<LearnerId> {
         self.learner.current()
     }

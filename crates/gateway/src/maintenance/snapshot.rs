@@ -1,6 +1,7 @@
 //! The Snapshot call: all keys, leases and users in a file that `etcdctl snapshot restore` accepts.
 //! For Synod it is a whole backup too. It has every acknowledged write (S10), unless this member
-//! is cut off: that may be the last survivor, and its file is marked as stale.
+//! is cut off: that may be the last survivor, and its file is marked as stale. Either way, all of
+//! it is the state of one slot.
 //!
 //! The file is streamed, so its size doesn't matter. Its head names its last pages, so a first pass
 //! lays it out from the keys and the sizes of their values, and only the second reads the values.
@@ -12,6 +13,7 @@
 //! their keys, and nothing has to be sorted.
 
 mod contents;
+mod moment;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, stream};
 use prost::Message;
 use sha2::{Digest, Sha256};
-use synod_client::{CallError, Consistency, KeyRange, List};
+use synod_client::{CallError, Consistency, List};
 use synod_protocol::metamorphic::Cap;
 use tokio::time::sleep;
 use tonic::Status;
@@ -35,6 +37,7 @@ use crate::maintenance::bbolt::{PageWriter, TreeWriter};
 use crate::membership::poller::POLL_INTERVAL;
 use crate::version::CLUSTER_VERSION;
 use contents::{Contents, revision_key};
+use moment::Moment;
 
 /// How long a member must have reached neither a leader nor a quorum to give a stale snapshot.
 const CUT_OFF_TIME: Duration = Duration::from_secs(5);
@@ -104,9 +107,6 @@ impl Pass {
 
     fn push(&mut self, found: synod_client::KeyValue) {
         let (kv, revision) = (key_value(found), etcd_revision(self.contents.revision));
-        if kv.lease != 0 && !self.contents.leases.contains(&kv.lease) {
-            return;
-        }
         if kv.mod_revision == revision {
             return self.latest.push(kv.encode_to_vec().into());
         }
@@ -162,12 +162,12 @@ impl Sender {
     async fn begin(ctx: Arc<CallContext>, consistency: Consistency) -> Result<Sender, EtcdError> {
         let mut reservation = ctx.limiter.download_reservation();
         reservation.grow(ctx.streamed_list_bytes()).await?;
-        let mut list = ctx.client.list(KeyRange::all()).with(consistency).sharing_frames();
-        let first = list.next().await?;
+
+        let Moment { state, first, list, keeper } = Moment::read(&ctx, consistency).await?;
         let second_list = list.fork();
-        let keeper = ListKeeper::new(ctx.membership.cluster(), &second_list);
-        let contents = Contents::read(&ctx, &list, consistency).await?;
+        let contents = Contents::of(&ctx, state, consistency);
         reservation.grow(contents.memory_bytes()).await?;
+
         let mut layout =
             Pass::new(contents.into(), first.clone(), list.needing_only_sizes(), PageWriter::dry());
         while layout.next().await?.is_some() {}

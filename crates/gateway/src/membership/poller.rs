@@ -26,7 +26,7 @@ use synod_operator::{PollHandler, StatusPoller};
 use synod_protocol::message::{PhaseName, Status};
 use synod_protocol::{
     Ballot, ClientId, Cluster, ClusterId, Freshness, Lineage, NodeId, PlacementEdits, ProposerId, Revision,
-    Slot, Stage, Trouble, TroubleKind,
+    Stage, Trouble, TroubleKind,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -90,8 +90,6 @@ struct LearnerReports {
     edits: PlacementEdits,
     /// Bytes of keys and values.
     bytes: u64,
-    /// The applied slot and the size quota of each learner.
-    quotas: BTreeMap<NodeId, (Slot, Option<u64>)>,
     /// The cluster of each connected learner.
     clusters: BTreeMap<NodeId, ClusterId>,
     /// The troubles of each connected learner.
@@ -334,16 +332,6 @@ impl ClusterPoller {
         }
     }
 
-    /// The size quota at the connected learner that has come furthest.
-    pub(crate) fn quota_bytes(&self) -> Option<u64> {
-        let reports = self.reports.borrow();
-        reports.clusters.keys().filter_map(|learner| reports.quotas.get(learner)).max()?.1
-    }
-
-    pub(crate) fn lineage(&self) -> Option<Lineage> {
-        self.reports.borrow().lineage
-    }
-
     /// Whether its probes fail, and it has seen no proposer lead for this long.
     pub(crate) fn is_cut_off_for(&self, time: Duration) -> bool {
         !self.has_leader() && self.leader_seen_at.borrow().elapsed() >= time
@@ -513,7 +501,6 @@ impl Polls<'_> {
         match status {
             Status::Learner(learner) => poller.reports.send_modify(|reports| {
                 reports.bytes = learner.bytes;
-                reports.quotas.insert(node, (learner.applied, learner.total.map(|quota| quota.most_bytes)));
                 freshness.inspect(|freshness| poller.on_freshness(reports, cluster, *freshness));
                 cards.iter().for_each(|card| poller.keys.merge(card));
                 poller.epoch.fetch_add(reports.merge_cards(cards).into(), Ordering::Relaxed);

@@ -39,7 +39,7 @@ impl SnapshotTransfer {
     }
 
     /// The request to send.
-    fn request(&self) -> SnapshotFetch {
+    pub(super) fn request(&self) -> SnapshotFetch {
         SnapshotFetch { slot: self.slot, least: self.least, cursor: self.cursor.clone() }
     }
 
@@ -48,7 +48,7 @@ impl SnapshotTransfer {
     }
 
     /// Classifies a reply, and advances the cursor if it is the expected chunk.
-    fn on_reply(&mut self, reply: ToClient) -> ChunkReply {
+    pub(super) fn on_reply(&mut self, reply: ToClient) -> ChunkReply {
         match reply {
             ToClient::SnapshotChunk(chunk) if self.is_next(&chunk) && chunk.is_intact() => {
                 (self.slot, self.cursor) = (Some(chunk.slot), chunk.next.clone().unwrap_or_default());

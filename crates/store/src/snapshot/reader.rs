@@ -102,6 +102,12 @@ impl SnapshotReader {
         self.0.applied()
     }
 
+    /// The revision of the state; known after the first chunk.
+    #[doc(hidden)]
+    pub fn revision(&self) -> Revision {
+        self.0.apply_state().revision
+    }
+
     /// A summary of the snapshot. An error if the last chunk is missing.
     pub fn finish(self) -> Result<SnapshotSummary, SnapshotError> {
         let machine = self.0.finish()?;

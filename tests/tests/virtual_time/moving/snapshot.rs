@@ -10,6 +10,7 @@ use hyper::Request;
 use serde_json::Value;
 use synod::restore::{RestoreError, restore};
 use synod_client::rights::{Access, RightsChange};
+use synod_operator::backup::Reader;
 use synod_protocol::{AcceptorId, LearnerId};
 
 use super::*;
@@ -90,6 +91,67 @@ fn a_snapshot_keeps_revisions_leases_and_rights_and_waiters_their_watches() {
     });
 }
 
+/// Takes turns at keys, leases and users, and compacts each revision at once.
+async fn change_everything(client: &Client, writer: u64) {
+    for round in 1_u64.. {
+        let lease = LeaseId((writer << 32 | round).try_into().unwrap());
+        client.grant_as(lease, 600 * SECOND).await.unwrap();
+        client.put_leased(format!("{writer}/leased"), "", lease).await.unwrap();
+        let user = format!("{writer}/{round}");
+        client.change_rights(RightsChange::AddUser { user, password: None }).await.unwrap();
+        client.revoke(lease).await.unwrap();
+        let done = client.put(format!("{writer}/done"), round.to_string()).await.unwrap();
+        client.compact(done.value).await.unwrap();
+    }
+}
+
+#[test]
+fn a_snapshot_is_one_moment_while_keys_leases_and_users_change() {
+    const WRITERS: u64 = 3;
+    for_several_seeds(2, async || {
+        let _caps = small_caps();
+        let site = Move::prepare("").await;
+        let check = async || {
+            let mut reader = Reader::open(&save(&site).await).unwrap();
+            let keys = std::iter::from_fn(|| reader.records().unwrap()).flatten();
+            let keys = std::collections::BTreeMap::from_iter(keys);
+
+            // Each writer must be between two of its steps, which tells how many revisions it took.
+            let mut revisions = 0;
+            for writer in 0..WRITERS {
+                let key = |name| keys.get(format!("{writer}/{name}").as_bytes());
+                let done = key("done").map_or(0, |record| record.stamp.version);
+                let leases = reader.leases().into_keys().map(|lease| lease.0.get());
+                let leases = Vec::from_iter(
+                    leases.filter(|id| id >> 32 == writer).map(|id| id - (writer << 32) - done),
+                );
+                let users = reader.rights().users.keys().filter(|it| it.starts_with(&format!("{writer}/")));
+                let in_this_round = match (&leases[..], key("leased").is_some(), users.count() as u64 - done)
+                {
+                    ([] | [1], false, 0) => 0,
+                    ([1], true, 0 | 1) => 1,
+                    ([], false, 1) => 2,
+                    other => panic!("a state that never was: {other:?}"),
+                };
+                revisions += 3 * done + in_this_round;
+            }
+            assert_eq!(
+                reader.finish().unwrap().summary.revision,
+                Revision(revisions),
+                "a state that never was"
+            );
+            revisions
+        };
+
+        assert_eq!(check().await, 0);
+        tokio::select! {
+            biased;
+            _ = futures::future::join_all((0..WRITERS).map(|writer| change_everything(&site.old, writer))) => {}
+            () = async { while check().await < 200 {} } => {}
+        }
+    });
+}
+
 #[test]
 fn a_snapshot_that_is_damaged_or_does_not_fit_is_refused_before_anything_is_written() {
     for_seeds(async || {
@@ -131,7 +193,7 @@ fn the_last_survivor_gives_a_snapshot_that_says_that_it_is_stale_and_may_be_pack
         restore(&site.new, &site.to.cluster.limits, File::open(&file).unwrap(), |line| lines += line)
             .await
             .unwrap();
-        assert!(lines.contains("stale") && lines.contains("--bump-revision"), "{lines}");
+        assert!(lines.contains("stale") && lines.contains("--bump-revision 2000000000000"), "{lines}");
         assert!(site.new.get("kept").await.unwrap().value.is_some());
     });
 }

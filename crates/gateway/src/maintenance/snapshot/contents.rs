@@ -1,13 +1,13 @@
 //! The buckets of a snapshot beside that of the keys: etcd's, and one that only Synod reads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use synod_client::rights::{Rights, Secret};
-use synod_client::{CallError, Consistency, LeaseInfo, List};
-use synod_operator::backup::GatewayFacts;
-use synod_protocol::{Revision, wire};
+use synod_client::Consistency;
+use synod_client::rights::{EtcdPassword, Rights, Secret};
+use synod_operator::backup::{GatewayFacts, StateAtSlot};
+use synod_protocol::{LeaseId, Revision, wire};
 use tracing::warn;
 
 use crate::api::authpb::{Role, User, UserAddOptions};
@@ -23,40 +23,25 @@ const MAX_LOGGED_USERS: usize = 100;
 /// What a file has beside the keys.
 pub(super) struct Contents {
     pub(super) revision: Revision,
-    /// The ids of the leases. A key whose lease has ended since the revision is left out, since it
-    /// would never expire in etcd.
-    pub(super) leases: BTreeSet<i64>,
     pub(super) buckets: Vec<(&'static str, Vec<Entry>)>,
 }
 
 impl Contents {
-    /// Reads what belongs to a `list` that has begun.
-    pub(super) async fn read(
-        ctx: &CallContext,
-        list: &List,
-        consistency: Consistency,
-    ) -> Result<Contents, CallError> {
-        let revision = list.revision().unwrap_or_default();
-        let job = ctx.limiter.begin_job().await;
-        let leases = ctx.client.read_leases(consistency).await?;
-        let rights = Rights { seal: None, ..ctx.admin_client.rights_with(consistency).await? };
-        let [auth, roles, users] =
-            auth_buckets(bcrypt_hashes(ctx, &rights, consistency).await?, rights.clone());
-        drop(job);
-        let poller = ctx.membership.poller();
-        poller.refresh().await;
+    pub(super) fn of(ctx: &CallContext, state: StateAtSlot, consistency: Consistency) -> Contents {
+        let StateAtSlot { cluster, slot, revision, leases, rights, etcd_passwords, quota_bytes, lineage } =
+            state;
+        let rights = Rights { seal: None, ..rights };
+        let [auth, roles, users] = auth_buckets(bcrypt_hashes(ctx, &rights, etcd_passwords), rights.clone());
+
+        let odd_ttls = leases.iter().filter(|(_, ttl_ms)| *ttl_ms % 1_000 != 0);
         let facts = GatewayFacts {
             revision,
-            slot: list.slot(),
-            cluster: poller.cluster().await.ok(),
-            lineage: poller.lineage().map(|lineage| wire::encode_opaque(&lineage).into()),
+            slot,
+            cluster,
+            lineage: lineage.map(|lineage| wire::encode_opaque(&lineage).into()),
             is_stale: consistency == Consistency::Stale,
-            quota_bytes: poller.quota_bytes(),
-            odd_ttls: leases
-                .iter()
-                .filter(|it| it.ttl_ms % 1_000 != 0)
-                .map(|it| (it.lease, it.ttl_ms))
-                .collect(),
+            quota_bytes,
+            odd_ttls: odd_ttls.map(|(lease, ttl_ms)| (*lease, *ttl_ms)).collect(),
             rights,
         };
         if facts.is_stale {
@@ -65,6 +50,7 @@ impl Contents {
                 etcd_revision(revision)
             );
         }
+
         let compacted = Bytes::copy_from_slice(&revision_key(etcd_revision(revision), 0));
         let meta = ["finishedCompactRev", "scheduledCompactRev"].map(|name| (name.into(), compacted.clone()));
         let buckets = vec![
@@ -72,15 +58,15 @@ impl Contents {
             ("auth", auth),
             ("authRoles", roles),
             ("authUsers", users),
+            // It must stay empty: a restore knows by its entries that etcd has run on the file.
             ("cluster", Vec::new()),
-            ("lease", leases.iter().map(lease_entry).collect()),
+            ("lease", leases.into_iter().map(lease_entry).collect()),
             ("members", Vec::new()),
             ("members_removed", Vec::new()),
             ("meta", meta.into()),
             (GatewayFacts::BUCKET, vec![(GatewayFacts::KEY.into(), wire::encode_opaque(&facts))]),
         ];
-        let leases = leases.iter().map(|info| etcd_lease_id(Some(info.lease))).collect();
-        Ok(Contents { revision, leases, buckets })
+        Contents { revision, buckets }
     }
 
     /// The memory that the buckets take, here and as pages.
@@ -98,25 +84,20 @@ pub(super) fn revision_key(revision: i64, number: i64) -> [u8; 17] {
     name
 }
 
-fn lease_entry(granted: &LeaseInfo) -> Entry {
-    let id = etcd_lease_id(Some(granted.lease));
-    let lease = leasepb::Lease { id, ttl: granted.ttl_ms.div_ceil(1_000).cast_signed(), remaining_ttl: 0 };
+fn lease_entry((lease, ttl_ms): (LeaseId, u64)) -> Entry {
+    let id = etcd_lease_id(Some(lease));
+    let lease = leasepb::Lease { id, ttl: ttl_ms.div_ceil(1_000).cast_signed(), remaining_ttl: 0 };
     (Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into())
 }
 
 /// The hashes that etcd can read, by user. Logs the users that lack one.
-async fn bcrypt_hashes(
-    ctx: &CallContext,
-    rights: &Rights,
-    consistency: Consistency,
-) -> Result<BTreeMap<String, Secret>, CallError> {
-    let mut stored = ctx.admin_client.etcd_passwords(None, consistency).await?.users;
+fn bcrypt_hashes(ctx: &CallContext, rights: &Rights, stored: Vec<EtcdPassword>) -> BTreeMap<String, Secret> {
+    let stored = BTreeMap::from_iter(stored.into_iter().map(|EtcdPassword { id, hash }| (id, hash)));
     let mut hashes = BTreeMap::new();
     let mut lacking = Vec::new();
     for (name, user) in &rights.users {
         let Some(first) = &user.password else { continue };
-        // The password may have changed between the two reads.
-        let second = stored.remove(name).filter(|later| later.since == user.since).and_then(|it| it.password);
+        let second = stored.get(&EtcdPassword::id_of(first)).cloned();
         match second.filter(is_bcrypt).or_else(|| ctx.logins.bcrypt_cache().get(name, first)) {
             Some(hash) => drop(hashes.insert(name.clone(), hash)),
             None => lacking.push(name),
@@ -130,7 +111,7 @@ async fn bcrypt_hashes(
             &lacking[..lacking.len().min(MAX_LOGGED_USERS)]
         );
     }
-    Ok(hashes)
+    hashes
 }
 
 /// The buckets `auth`, `authRoles` and `authUsers`.

@@ -1,0 +1,155 @@
+//! The whole state at one slot, with its keys as a list: what a gateway's snapshot is made of.
+//!
+//! Leases and users change without a revision, so no query can read them as they were when a list
+//! began. A learner's snapshot has them before its first key (I10). So that part of one is fetched,
+//! and the keys are listed at its revision. Unlike the rest of the snapshot, a list can be read
+//! without its values, and can go on at another learner.
+
+use std::collections::BTreeMap;
+
+use synod_client::{CallError, Client, List};
+use synod_protocol::message::{
+    Consistency, KeyRange, Message, QueryKind, QueryReply, QueryResult, RangePage, RangeQuery, ToClient,
+    ToLearner,
+};
+use synod_protocol::rights::{EtcdPassword, Rights};
+use synod_protocol::{ClusterId, LeaseId, Lineage, Revision, Slot};
+use synod_store::{SnapshotError, SnapshotReader};
+
+use super::snapshot_transfer::{ChunkReply, SnapshotTransfer};
+use crate::rpc::{self, Connection, RpcError, STATUS_TIMEOUT, ignore_unrelated};
+
+/// All that a backup restores, but for the keys.
+#[derive(Debug)]
+pub struct StateAtSlot {
+    /// The cluster whose state it is.
+    pub cluster: Option<ClusterId>,
+    /// The slot.
+    pub slot: Slot,
+    /// The revision at that slot.
+    pub revision: Revision,
+    /// Each lease with its time to live in milliseconds.
+    pub leases: BTreeMap<LeaseId, u64>,
+    /// Users and roles.
+    pub rights: Rights,
+    /// The second hashes of their passwords.
+    pub etcd_passwords: Vec<EtcdPassword>,
+    /// The size quota.
+    pub quota_bytes: Option<u64>,
+    /// What the cluster was loaded from.
+    pub lineage: Option<Lineage>,
+}
+
+/// Why a state wasn't read.
+#[derive(Debug, thiserror::Error)]
+pub enum StateFetchError {
+    /// The cluster doesn't serve the client.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The learner doesn't answer.
+    #[error("its learner fails: {0}")]
+    Rpc(#[from] RpcError),
+    /// The learner can't send its state at the moment.
+    #[error("its learner lags, or is busy with other backups")]
+    NoSnapshot,
+    /// What it has sent is no state.
+    #[error(transparent)]
+    Content(#[from] SnapshotError),
+}
+
+/// The transfer of a learner's snapshot, up to its first key.
+#[derive(Debug)]
+pub struct StateFetch {
+    connection: Connection,
+    transfer: SnapshotTransfer,
+    contents: SnapshotReader,
+    /// The first page of all keys, if that has come.
+    page: Option<RangePage>,
+    is_complete: bool,
+}
+
+impl StateFetch {
+    /// Fixes the slot, and returns the list of its keys too. The learner is asked with the rights
+    /// of this process, whomever `client` acts for.
+    pub async fn begin(
+        client: &Client,
+        consistency: Consistency,
+    ) -> Result<(StateFetch, List), StateFetchError> {
+        // A read finds the slot that the state must have reached (S10), and a learner that has.
+        let all_keys = || client.list(KeyRange::all()).with(consistency);
+        let mut probe = all_keys().keys_only().limit(1);
+        probe.next().await?;
+        let (cluster, learner) = client.attachment().await.ok_or(StateFetchError::NoSnapshot)?;
+
+        // Two requests in a row nearly always meet the same state. Then the learner keeps its keys
+        // for the list, which needs no history and outlasts any compaction.
+        let mut connection = rpc::connect(&cluster, learner.into(), STATUS_TIMEOUT).await?;
+        connection.push(&Message::Learner(ToLearner::Look(RangeQuery {
+            id: 0,
+            consistency: Consistency::Stale,
+            revision: None,
+            keys: KeyRange::all(),
+            limit: u64::MAX,
+            want: QueryKind::Records,
+        })));
+        let mut fetch = StateFetch {
+            connection,
+            transfer: SnapshotTransfer::new(probe.slot()),
+            contents: SnapshotReader::new(),
+            page: None,
+            is_complete: false,
+        };
+        match fetch.next_chunk().await? {
+            // Before its first slot a cluster is empty, and has no snapshot to send.
+            ChunkReply::NoSnapshot(Slot::ZERO) if probe.slot() == Slot::ZERO => fetch.is_complete = true,
+            reply => fetch.read(reply)?,
+        }
+
+        let revision = fetch.contents.revision();
+        let list = match fetch.page.take() {
+            Some(page) if page.revision == revision => all_keys().beginning_with(page),
+            Some(_) | None => all_keys().at(revision),
+        };
+        Ok((fetch, list))
+    }
+
+    /// Fetches the rest. That may take long, so the caller keeps the list alive meanwhile.
+    pub async fn finish(mut self) -> Result<StateAtSlot, StateFetchError> {
+        while !self.is_complete {
+            let reply = self.next_chunk().await?;
+            self.read(reply)?;
+        }
+
+        let contents = self.contents;
+        Ok(StateAtSlot {
+            cluster: contents.origin().cluster_id.or(self.connection.cluster()),
+            slot: contents.applied().unwrap_or_default(),
+            revision: contents.revision(),
+            leases: contents.leases(),
+            rights: contents.rights().clone(),
+            etcd_passwords: contents.etcd_passwords(),
+            quota_bytes: contents.quota_bytes(),
+            lineage: contents.lineage(),
+        })
+    }
+
+    async fn next_chunk(&mut self) -> Result<ChunkReply, RpcError> {
+        let request = Message::Learner(ToLearner::SnapshotFetch(self.transfer.request()));
+        let reply = self.connection.call(&request, |reply| match reply {
+            ToClient::SnapshotChunk(_) | ToClient::NoSnapshot(_) => Some(reply),
+            ToClient::Seen(QueryReply { sight: QueryResult::Part(page), .. }) => {
+                self.page = Some(page);
+                None
+            }
+            other => ignore_unrelated(&other),
+        });
+        Ok(self.transfer.on_reply(reply.await?))
+    }
+
+    fn read(&mut self, reply: ChunkReply) -> Result<(), StateFetchError> {
+        let ChunkReply::Chunk(chunk) = reply else { return Err(StateFetchError::NoSnapshot) };
+        let has_keys = !self.contents.read_chunk(&chunk.bytes)?.is_empty();
+        self.is_complete = has_keys || chunk.next.is_none();
+        Ok(())
+    }
+}
