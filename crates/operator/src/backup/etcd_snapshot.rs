@@ -36,6 +36,8 @@ const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 /// No store has reached this revision, and Synod can skip any number after it.
 const MAX_REVISION: u64 = 1 << 61;
+/// The kind of an [`Alarm`] that says that members differ.
+const CORRUPT: i32 = 2;
 
 #[derive(Message)]
 struct KeyValue {
@@ -59,6 +61,12 @@ struct Lease {
     id: u64,
     #[prost(int64, tag = "2")]
     ttl: i64,
+}
+
+#[derive(Message)]
+struct Alarm {
+    #[prost(int32, tag = "2")]
+    kind: i32,
 }
 
 /// Where a [`KeyValue`] lies in the file.
@@ -88,9 +96,33 @@ pub(super) struct EtcdState {
     pub(super) is_bumped: bool,
     /// The revision of the last change of a key that it has.
     changed_at: Revision,
-    /// Present if a gateway has written it. Their rights have moved to the field above.
+    /// Present if a gateway has written it, and no etcd has run on it. They lack their rights.
     pub(super) facts: Option<GatewayFacts>,
     pub(super) etcd_passwords: Vec<EtcdPassword>,
+}
+
+impl EtcdState {
+    /// About how many revisions `etcdutl` has added.
+    pub(super) fn bump(&self) -> u64 {
+        let before = self.facts.as_ref().map_or(self.changed_at, |facts| facts.revision);
+        if self.is_bumped { self.revision.0.saturating_sub(before.0) } else { 0 }
+    }
+
+    /// Takes the same users and roles in Synod's own form, which has hashes that etcd may lack.
+    fn take_own_users(&mut self, own: Rights) {
+        self.rights.roles = own.roles;
+        for (name, user) in std::mem::replace(&mut self.rights.users, own.users) {
+            if let Some(first) = self.rights.users.get(&name).and_then(|it| it.password.as_ref())
+                && let Some(hash) = user.password
+                && *first != hash
+            {
+                self.etcd_passwords.push(EtcdPassword { id: EtcdPassword::id_of(first), hash });
+            }
+        }
+
+        // They have only named the users without a bcrypt hash.
+        self.notes.clear();
+    }
 }
 
 #[derive(Debug)]
@@ -136,6 +168,7 @@ impl EtcdSnapshot {
         };
         snapshot.index_from(&[])?;
         snapshot.read_facts()?;
+        snapshot.note_corruption()?;
         Ok(snapshot)
     }
 
@@ -147,24 +180,27 @@ impl EtcdSnapshot {
             }
             Ok(())
         })?;
-        let state = &mut self.state;
-        let Some(mut facts) = found.filter(|facts| facts.rights.changes == state.rights.changes) else {
-            return Ok(());
-        };
-        let own = Rights { seal: state.rights.seal.clone(), ..std::mem::take(&mut facts.rights) };
-        for (name, user) in std::mem::replace(&mut state.rights, own).users {
-            if let (Some(first), Some(hash)) =
-                (state.rights.users.get(&name).and_then(|it| it.password.as_ref()), user.password)
-                && *first != hash
-            {
-                state.etcd_passwords.push(EtcdPassword { id: EtcdPassword::id_of(first), hash });
+        let Some(mut facts) = found else { return Ok(()) };
+
+        // etcd's auth revision counts each change of a user or role. It doesn't count `auth
+        // enable`, so only etcd's bucket says whether logins are on.
+        let own = std::mem::take(&mut facts.rights);
+        let has_same_users = own.changes == self.state.rights.changes;
+        let has_same_rights = has_same_users && own.login == self.state.rights.login;
+        if has_same_users {
+            self.state.take_own_users(own);
+        }
+
+        if !has_same_rights || self.has_etcd_run_since(facts.revision)? {
+            if let Some(bytes) = facts.quota_bytes {
+                self.state.notes.push(format!(
+                    "etcd has run on this state, so Synod's earlier size limit of {bytes} bytes isn't restored"
+                ));
             }
-        }
-        // They have only named the users without a bcrypt hash.
-        state.notes.clear();
-        if state.changed_at > facts.revision || state.revision > facts.revision && !state.is_bumped {
             return Ok(());
         }
+
+        let state = &mut self.state;
         state
             .leases
             .iter_mut()
@@ -176,6 +212,40 @@ impl EtcdSnapshot {
             );
         }
         state.facts = Some(facts);
+        Ok(())
+    }
+
+    /// Whether an etcd has served from this file since a gateway saved it at this revision.
+    fn has_etcd_run_since(&self, saved: Revision) -> io::Result<bool> {
+        // Leases change without a revision. But etcd's first leader records the cluster's version,
+        // which `etcdutl` neither writes nor removes.
+        let mut has_cluster_version = false;
+        self.database.scan("cluster", |entry| {
+            has_cluster_version |= entry.key == "clusterVersion";
+            Ok(())
+        })?;
+
+        // `etcdutl` writes the first term, and any leader has a later one.
+        let state = &self.state;
+        let has_other_keys = state.changed_at > saved || state.revision > saved && !state.is_bumped;
+        Ok(has_cluster_version || state.term > 1 || has_other_keys)
+    }
+
+    /// Synod's alarms end with their causes, so none is restored. But this one concerns the keys.
+    fn note_corruption(&mut self) -> io::Result<()> {
+        let mut is_corrupt = false;
+        self.database.scan("alarm", |entry| {
+            is_corrupt |= Alarm::decode(entry.key).is_ok_and(|alarm| alarm.kind == CORRUPT);
+            Ok(())
+        })?;
+
+        if is_corrupt {
+            self.state.notes.push(
+                "warning: etcd had raised the alarm CORRUPT, so its members may have had different keys; make sure that \
+                 this file is of a sound one"
+                    .into(),
+            );
+        }
         Ok(())
     }
 

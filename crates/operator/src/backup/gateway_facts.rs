@@ -1,7 +1,7 @@
 //! What a gateway's snapshot has beyond etcd's buckets, so that it is a whole backup.
 //!
 //! etcd ignores the bucket, but keeps it, also in its own later snapshots. So the facts count only
-//! while keys and users are as they were written.
+//! until etcd has run on the file. Users and roles count until it has changed one.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use synod_protocol::{ClusterId, LeaseId, Revision, Slot};
 pub struct GatewayFacts {
     /// The revision of the keys.
     pub revision: Revision,
-    /// The slot at which they were read. Leases and users were read a moment later.
+    /// The slot of the state. Release 0.1.3 has read leases and users a moment later.
     pub slot: Slot,
     /// The cluster.
     pub cluster: Option<ClusterId>,

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use synod_operator::backup::Reader;
 use synod_tests::{Block, Daemons, command, new_folder};
 
 use super::program::Gateway;
@@ -215,6 +216,48 @@ fn etcdctl(arguments: &[&str], file: &Path) -> bool {
             false
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_etcd_changes_without_a_revision_wins_over_synods_own_facts() {
+    let daemons = Daemons::formed("facts", (1, 1, 1)).await;
+    let gateway = Gateway::start(&daemons.file);
+    let lease = synod_client::LeaseId(7.try_into().unwrap());
+    let ttl = std::time::Duration::from_millis(600_500);
+    crate::backups::client(&daemons).grant_as(lease, ttl).await.unwrap();
+    put(&gateway, "k", "v", 0).await;
+
+    let file = daemons.folder.join("db");
+    let call = |server: &str, line: &str, last: &Path| {
+        let line = format!("--command-timeout=30s --dial-timeout=30s --endpoints {server} {line}");
+        etcdctl(&Vec::from_iter(line.split(' ')), last)
+    };
+    if !call(gateway.address(), "user add", "root:r".as_ref()) {
+        return;
+    }
+    call(gateway.address(), "user grant-role root", "root".as_ref());
+    call(gateway.address(), "snapshot save", &file);
+
+    // A restore alone changes nothing.
+    let folder = new_folder("facts-etcd");
+    etcdctl(&["snapshot", "restore", "--data-dir", folder.join("data").to_str().unwrap()], &file);
+    let own = Reader::open(&folder.join("data/member/snap/db")).unwrap();
+    assert!(own.origin().cluster_id.is_some() && own.moment().0.0 > 0 && !own.rights().login);
+    assert_eq!(own.leases()[&lease], 600_500);
+
+    let Some(etcd) = Etcd::start_in(folder) else { return };
+    etcd.ask("lease/revoke", json!({"ID": 7})).await;
+    etcd.ask("lease/grant", json!({"ID": 7, "TTL": 900})).await;
+    call(etcd.address(), "snapshot save", &file);
+    let later = Reader::open(&file).unwrap();
+    assert_eq!(later.leases()[&lease], 900_000);
+    assert!(later.origin().cluster_id.is_none() && later.moment().0.0 == 0, "no slot has this state");
+
+    call(etcd.address(), "auth", "enable".as_ref());
+    call(etcd.address(), "--user=root:r snapshot save", &file);
+    let later = Reader::open(&file).unwrap();
+    assert!(later.rights().login, "A7: logins are off again");
+    assert_eq!(later.rights().users, own.rights().users);
 }
 
 #[tokio::test(flavor = "multi_thread")]
