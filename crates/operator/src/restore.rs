@@ -9,6 +9,7 @@
 //! checksum, and the cluster refuses other backups, so that two are never mixed. Until the restore
 //! has ended, the cluster serves no client.
 
+mod bump;
 mod first_copy;
 mod formation;
 mod lineage;
@@ -30,6 +31,8 @@ use crate::backup::{ReadError, Reader, Verified};
 use crate::bootstrap::FormError;
 pub use crate::compat::restore_aliases::*;
 use crate::waiter::STALL_TIMEOUT;
+#[doc(hidden)]
+pub use bump::later_bump_advice;
 #[doc(hidden)]
 pub use first_copy::FirstCopy;
 #[doc(hidden)]
@@ -229,7 +232,7 @@ pub async fn load(
     }
     reader.notes().iter().for_each(|note| report(note));
     let known_term = reader.etcd_term().max(reader.lineage().map(|it| it.base_round)).unwrap_or(0);
-    let is_bumped = reader.is_bumped();
+    let files_bump = reader.bump();
     let etcd_passwords = reader.etcd_passwords();
     let leases = Vec::from_iter(reader.leases());
     let total_bytes = reader.total_bytes();
@@ -283,11 +286,8 @@ pub async fn load(
             return Ok(Loaded { backup: Verified { summary, checksum, ..verified }, was_finished: true });
         }
     };
-    if lineage.skip == 0 && !is_bumped {
-        progress.report(
-            "warning: no revisions are skipped. If clients have seen later ones than this file has, fencing tokens fall, and \
-             watches may miss changes, as Kubernetes' do: then restore it into empty directories with --bump-revision 1000000000",
-        );
+    for line in bump::advice(lineage.skip.saturating_add(files_bump), lineage.loaded_revision()) {
+        progress.report(&line);
     }
     // The backup's size quota takes the place of the cluster's at the end. It may be too small for
     // the keys, if an earlier run has set it.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use synod_operator::restore::later_bump_advice;
 use synod_operator::text::escape;
 use synod_protocol::command::{Command, Operation, Outcome, Reply, commands};
 use synod_protocol::txn::{Action, FlatTxn};
@@ -181,7 +182,7 @@ pub(crate) fn describe_given_up(strangers: &[&Stranger]) -> String {
     if strangers.iter().any(|it| it.generation.revision.is_some()) {
         return text;
     }
-    let advice = "its revision is unknown, so fencing tokens may fall: to be sure, add --bump-revision with more than it had reached";
+    let advice = "its revision is unknown, so fencing tokens may fall: to be sure, add --bump-revision with the number that its own restore or recovery has named, or with more than it had reached";
     text + &line("warning", advice)
 }
 
@@ -255,6 +256,7 @@ impl Findings {
         if self.skip > REVISION_BUMP {
             text += &line("skips", format!("{} revisions", self.skip));
         }
+        text += &line("later", later_bump_advice(Revision(last.revision.0.saturating_add(self.skip))));
         let keys = line("result", format!("{} keys at {last}", self.keys));
         match &self.earlier {
             Some(earlier) if choice.values.is_empty() && choice.chosen <= *base => return text + earlier,

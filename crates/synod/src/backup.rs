@@ -65,7 +65,8 @@ pub(crate) struct Restore {
     /// live
     #[arg(long)]
     without_leases: bool,
-    /// Skip this many revisions, so that no revision of the old cluster is reused
+    /// Skip this many revisions, so that no revision of the old cluster is reused: 2000000000000,
+    /// or more if a restore, recovery or forced start since the backup has named a larger number
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..1 << 60))]
     bump_revision: u64,
 }

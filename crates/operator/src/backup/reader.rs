@@ -183,9 +183,9 @@ impl<R: Read> Reader<R> {
         self.etcd()?.facts.as_ref()
     }
 
-    /// Whether `etcdutl` has bumped its revision.
-    pub(crate) fn is_bumped(&self) -> bool {
-        self.etcd().is_some_and(|state| state.is_bumped)
+    /// About how many revisions `etcdutl` has added.
+    pub(crate) fn bump(&self) -> u64 {
+        self.etcd().map_or(0, EtcdState::bump)
     }
 
     /// Takes a member's database for whole, since `etcdutl` has just made it of a snapshot.
@@ -268,7 +268,7 @@ impl<R: Read> Reader<R> {
         let mut origin = self.contents.origin();
         origin.lacks_sessions |= self.etcd().is_some();
         // No slot of its cluster has a bumped revision.
-        if let (Some(facts), false) = (self.facts(), self.is_bumped()) {
+        if let (Some(facts), 0) = (self.facts(), self.bump()) {
             origin.cluster_id = facts.cluster;
             origin.cluster = facts.cluster.map(|id| id.0 as u32);
         }

@@ -37,8 +37,8 @@ pub(crate) struct Recover {
     /// as l1, or paths
     #[arg(long, value_name = "NAME|PATH", value_delimiter = ',')]
     without: Vec<String>,
-    /// Skip this many revisions, if that is more than the usual 1000000000000: for a cluster that
-    /// was recovered from the same state before, and of which nothing is left
+    /// Skip this many revisions, if that is more than the usual 1000000000000. If nothing is left
+    /// of a later cluster, give the number that its restore, recovery or forced start has named
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u64).range(..1 << 60))]
     bump_revision: u64,
     /// Don't ask. Without it, and without a terminal, the command only reports

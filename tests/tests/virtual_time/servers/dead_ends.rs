@@ -151,6 +151,33 @@ fn a_forced_start_reports_what_the_member_has_served_and_its_disks_lack() {
 }
 
 #[test]
+fn each_forced_start_names_a_bump_that_lifts_any_earlier_state_above_it() {
+    for_seeds(async || {
+        let all = hosts::<3>();
+        let member = &all[0];
+        found(&all[..1], "").await;
+        for (starts, other) in (1..).zip(&all[1..]) {
+            // The flag counts only beside another member, and after a start without it.
+            member.restart("");
+            member.ready().await;
+            member.put("a", "").await;
+            member.insist("add", json!({"peerURLs": [other.peer_url()], "isLearner": true})).await;
+            sleep(2 * SECOND).await;
+            member.restart(FORCE);
+            member.ready().await;
+
+            let answer = member.call("kv/put", json!({"key": "a"})).await;
+            let seen: u64 = answer["header"]["revision"].as_str().unwrap().parse().unwrap();
+            assert_eq!(seen / synod_recovery::REVISION_BUMP, starts);
+            let log = member.log();
+            let advice = log.rsplit_once("--bump-revision ").expect("no advice").1;
+            let bump: u64 = advice.split(',').next().unwrap().parse().unwrap();
+            assert!(bump > seen + 1_000_000_000, "a bump of {bump} after revision {seen}");
+        }
+    });
+}
+
+#[test]
 fn the_quota_that_all_members_name_is_in_force() {
     for_seeds(async || {
         let all = hosts::<2>();
