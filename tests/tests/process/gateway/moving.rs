@@ -265,7 +265,7 @@ async fn a_snapshot_is_one_of_etcds_own() {
     let _caps = synod_tests::small_caps();
     let daemons = Daemons::formed("snapshot", (1, 1, 1)).await;
     let gateway = Gateway::start(&daemons.file);
-    gateway.ask("lease/grant", json!({"ID": 7, "TTL": 60})).await;
+    gateway.ask("lease/grant", json!({"ID": 7, "TTL": 600})).await;
     // Small and large values, many in one revision, and a deletion at the end.
     let puts = |range: std::ops::Range<u32>| -> Vec<Value> {
         range.map(|number| json!({"request_put": {"key": format!("k{number}"), "value": "v".repeat(number as usize)}})).collect()
@@ -318,7 +318,7 @@ async fn a_snapshot_is_one_of_etcds_own() {
     };
     assert_eq!(revision(&etcd).await, revision(&gateway).await);
     let lease = etcd.ask("lease/timetolive", json!({"ID": 7, "keys": true})).await;
-    assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!("60"), &json!(["long"])));
+    assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!("600"), &json!(["long"])));
 
     // The way back, with changes that etcd itself has filed.
     put(&etcd, "k1", "changed", 7).await;
