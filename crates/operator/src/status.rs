@@ -7,6 +7,7 @@ pub(crate) mod diagnosis;
 mod disks;
 mod health;
 pub(crate) mod hosts;
+mod redial;
 mod table;
 mod tolerance;
 mod unfinished;
@@ -14,12 +15,10 @@ pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use serde::Serialize;
 use synod_protocol::message::{Formation, LearnerStatus, PhaseName, SizeQuota, SnapshotProgress, Status};
 use synod_protocol::{AcceptorId, Cluster, ClusterId, HealthReport, NodeId, Profile, Slot, advice};
-use tokio::time::{Instant, sleep};
 
 pub use crate::compat::status_aliases::*;
 use crate::membership;
@@ -33,9 +32,6 @@ pub(crate) use tolerance::CAUGHT_UP_SLOTS;
 pub use tolerance::{AcceptorTolerance, LaggingAcceptor, LearnerTolerance, format_thousands};
 use tolerance::{LearnerReport, OpenAcceptor, Unopened};
 use unfinished::UnfinishedChange;
-
-/// Time between two questions to a leader that doesn't reach an acceptor.
-const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -173,8 +169,6 @@ struct Answer {
     profile: Option<Profile>,
     /// The address of a duplicate process with its id.
     namesake: Option<SocketAddr>,
-    /// The time since its start.
-    uptime: Duration,
 }
 
 /// Like [`status`], for a cluster whose members are already discovered, and with the diagnosis.
@@ -183,14 +177,6 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let replies = StatusPoller::members_and_observers(&everybody, STATUS_TIMEOUT).once(query_process).await;
     let profiles =
         replies.iter().filter_map(|(node, reply)| Some((*node, reply.as_ref().ok()?.profile.as_ref()?)));
-    // Peers dial a process that has just started only after their backoff.
-    let grace = Duration::from_millis(3 * cluster.tuning.reconnect_max_ms);
-    let starting = Vec::from_iter(
-        replies
-            .iter()
-            .filter(|(_, reply)| reply.as_ref().is_ok_and(|it| it.uptime < grace))
-            .map(|(node, _)| *node),
-    );
     let taken = belonging::taken_addresses(cluster, &Vec::from_iter(profiles));
     let addresses = cluster.nodes().chain(cluster.observers()).map(|(_, address)| address.to_string());
     let (mut answers, mut others, mut mismatches) = (Vec::new(), Vec::new(), 0);
@@ -215,7 +201,9 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
     let (mut answers, strangers): (Vec<_>, Vec<_>) =
         answers.into_iter().partition(|(node, ..)| !belonging.is_foreign(*node));
     let disks = disks::examine(cluster, &mut answers).await;
-    let unreached = unreached_by_leader(cluster, &answers, &mut reports).await;
+    let has_answered = |node| answers.iter().any(|(asked, _, answer)| *asked == node && answer.is_ok());
+    redial::await_links(cluster, &mut reports, |node| has_answered(node) && belonging.is_member(node)).await;
+    let unreached = unreached_by_leader(&answers, &reports);
     answers.extend(strangers);
     let order = Vec::from_iter(cluster.nodes().chain(cluster.observers()).map(|(node, _)| node));
     answers.sort_by_key(|(node, ..)| order.iter().position(|listed| listed == node));
@@ -250,11 +238,6 @@ pub(crate) async fn status_of_members(cluster: &Cluster) -> (ClusterStatus, Diag
         }
     };
     belonging.drop_explained(&mut reports);
-    for (node, report) in &mut reports {
-        report
-            .symptoms
-            .retain(|it| !it.peer().is_some_and(|peer| starting.contains(node) || starting.contains(&peer)));
-    }
     let diagnosis = Diagnosis::new(cluster, &reports, &silent, is_usable);
     (status, diagnosis)
 }
@@ -265,7 +248,6 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     let report = connection.health().await.ok().flatten();
     Ok(Answer {
         status,
-        uptime: Duration::from_micros(counters.now_us),
         health: counters.into(),
         report,
         cluster: connection.cluster(),
@@ -274,12 +256,10 @@ async fn query_process(mut connection: Connection) -> Result<Answer, RpcError> {
     })
 }
 
-/// The open acceptors that answer here, but that the leader doesn't reach. One that has just
-/// started is dialed only after a backoff, so the leader is asked again for a moment.
-async fn unreached_by_leader(
-    cluster: &Cluster,
+/// The open acceptors that answer here, but that the leader doesn't reach.
+fn unreached_by_leader(
     answers: &[(NodeId, String, Result<Status, String>)],
-    reports: &mut BTreeMap<NodeId, HealthReport>,
+    reports: &BTreeMap<NodeId, HealthReport>,
 ) -> Vec<AcceptorId> {
     let leading = answers.iter().filter_map(|(node, _, answer)| match answer {
         Ok(Status::Proposer(status)) if status.phase == PhaseName::Leading => Some((status.ballot, *node)),
@@ -290,20 +270,7 @@ async fn unreached_by_leader(
         let answer = answers.iter().find(|(node, ..)| *node == NodeId::from(*id));
         matches!(answer, Some((.., Ok(Status::Acceptor(status)))) if status.formation.cluster().is_some())
     };
-    let deadline =
-        Instant::now() + Duration::from_millis(2 * cluster.tuning.reconnect_max_ms).min(STATUS_TIMEOUT);
-    loop {
-        let mut unreached = reports.get(&leader).map(unreached_acceptors).unwrap_or_default();
-        unreached.retain(is_open);
-        if unreached.is_empty() || Instant::now() >= deadline {
-            return unreached;
-        }
-        sleep(LINK_POLL_INTERVAL).await;
-        let ask = |mut connection: Connection| async move { connection.health().await };
-        let ends = unreached.into_iter().map(NodeId::from).chain([leader]);
-        let replies = StatusPoller::new(cluster, ends.collect::<Vec<_>>(), STATUS_TIMEOUT).once(ask).await;
-        reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))));
-    }
+    reports.get(&leader).into_iter().flat_map(unreached_acceptors).filter(is_open).collect()
 }
 
 /// Works out the cluster's status from the answers. Pure.

@@ -1,5 +1,7 @@
 //! The operator's commands claim only what they have done, also while members are away.
 
+use std::time::Duration;
+
 use synod::bootstrap::{self, FormError};
 use synod::membership::{self, Edit};
 use synod::{MoveError, UpgradeError, move_leader, upgrade};
@@ -8,6 +10,7 @@ use synod_protocol::command::AdminCommand;
 use synod_protocol::message::ToClient;
 use synod_protocol::{AcceptorId, ClusterVersion, Control, LearnerId, NodeId, ProposerId};
 use synod_tests::DEADLINE;
+use tokio::time::sleep;
 
 use crate::steady::Steady;
 use crate::{Daemons, for_seeds};
@@ -102,5 +105,31 @@ fn s7_a_new_cluster_has_the_newest_version_though_a_learner_is_down() {
         let client = daemons.client();
         client.administer(&AdminCommand::ConfirmVersion(ClusterVersion::NEWEST)).await.unwrap();
         client.limit_total_bytes(0).await.unwrap();
+    });
+}
+
+#[test]
+fn status_calls_a_link_cut_only_if_dialing_does_not_mend_it() {
+    for_seeds(async || {
+        let findings = async |daemons: &Daemons| {
+            let slow = synod::overview(&daemons.cluster).await.diagnosis.slow;
+            Vec::from_iter(slow.into_iter().map(|finding| finding.text))
+        };
+
+        // All have waited for the cluster, so their backoffs are long and end at different times.
+        let mut daemons = Daemons::prepare("dialed", (5, 3, 3), "");
+        for node in daemons.nodes() {
+            daemons.start(node);
+        }
+        sleep(Duration::from_secs(5)).await;
+        daemons.form().await;
+        for _ in 0..20 {
+            assert_eq!(findings(&daemons).await, [""; 0]);
+            sleep(Duration::from_millis(50)).await;
+        }
+
+        daemons.hosts.link(LearnerId(3), AcceptorId(2)).cut();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(findings(&daemons).await, ["link a2-l3: both run, but don't reach each other"]);
     });
 }

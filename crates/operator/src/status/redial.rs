@@ -1,0 +1,59 @@
+//! Tells a link that is cut from one that is about to be dialed.
+//!
+//! After a process has started, a cluster was formed or a partition has healed, a link stays down
+//! until its dialer's backoff ends. So a link counts as cut only if it stays down for longer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use synod_protocol::{Cluster, HealthReport, NodeId, Symptom};
+use tokio::time::{Instant, sleep};
+
+use crate::poller::StatusPoller;
+use crate::rpc::{Connection, STATUS_TIMEOUT};
+
+/// Time between two questions to the ends of a link that is down.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How many of the longest backoffs a link gets: the attempt that is under way may still fail, and
+/// the next one needs time for its handshake.
+const BACKOFFS: u64 = 3;
+
+/// Renews `reports` until all links between the members that are up work, or have had their time.
+pub(super) async fn await_links(
+    cluster: &Cluster,
+    reports: &mut BTreeMap<NodeId, HealthReport>,
+    is_up: impl Fn(NodeId) -> bool,
+) {
+    let patience = Duration::from_millis(BACKOFFS * cluster.tuning.reconnect_max_ms);
+    let deadline = Instant::now() + patience.min(STATUS_TIMEOUT);
+
+    loop {
+        let ends = ends_of_missing_links(reports, &is_up);
+        if ends.is_empty() || Instant::now() >= deadline {
+            return;
+        }
+
+        sleep(POLL_INTERVAL).await;
+        let ask = |mut connection: Connection| async move { connection.health().await };
+        let replies = StatusPoller::new(cluster, Vec::from_iter(ends), STATUS_TIMEOUT).once(ask).await;
+        reports.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()??))));
+    }
+}
+
+fn ends_of_missing_links(
+    reports: &BTreeMap<NodeId, HealthReport>,
+    is_up: impl Fn(NodeId) -> bool,
+) -> BTreeSet<NodeId> {
+    let mut ends = BTreeSet::new();
+    for (&node, report) in reports {
+        for symptom in &report.symptoms {
+            if let Symptom::Unreachable(peer) = *symptom
+                && is_up(node)
+                && is_up(peer)
+            {
+                ends.extend([node, peer]);
+            }
+        }
+    }
+    ends
+}
