@@ -1,5 +1,8 @@
 //! `synod-view`: serves the page or writes it into a folder, and judges students' programs.
 
+#[cfg(all(unix, feature = "live"))]
+mod cluster_choice;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -12,7 +15,7 @@ use synod_view::page::Contents;
 use synod_view::server::{self, Site};
 #[cfg(all(unix, feature = "live"))]
 use {
-    synod_console::cluster::ClusterFlags,
+    cluster_choice::ClusterChoice,
     synod_view::{demo, live::Live},
 };
 
@@ -35,7 +38,7 @@ enum Command {
     #[cfg(all(unix, feature = "live"))]
     Live {
         #[command(flatten)]
-        cluster: ClusterFlags,
+        cluster: ClusterChoice,
         #[command(flatten)]
         port: Port,
     },
@@ -99,7 +102,7 @@ async fn run(Flags { command, lessons }: Flags) -> Result<u8> {
         Command::Play(port) => port.serve(&mut Shutdown::listen()?, contents, |site| site).await?,
         #[cfg(all(unix, feature = "live"))]
         Command::Live { cluster, port } => {
-            let live = Live::new(cluster.or_local()?.load(&[])?, None);
+            let live = Live::new(cluster.find().await?, None);
             port.serve(&mut Shutdown::listen()?, contents, |site| site.watching(live)).await?;
         }
         #[cfg(all(unix, feature = "live"))]

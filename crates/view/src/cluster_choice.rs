@@ -1,0 +1,78 @@
+//! Which cluster `synod-view live` watches. The rules are those of the `synod` command: a flag wins
+//! over a variable, of two variables the addresses win, and the user's local cluster comes last.
+
+use anyhow::{Result, bail};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
+use synod_client::Endpoints;
+use synod_console::cluster::{ClusterFileError, ClusterFlags};
+use synod_console::eprintln;
+use synod_protocol::cluster::Protection;
+use synod_protocol::{Cluster, printable};
+
+/// The flags that name a cluster. Their parser isn't derived, since it must tell a flag from a
+/// variable.
+#[derive(Debug)]
+pub(crate) struct ClusterChoice {
+    flags: ClusterFlags,
+    /// The addresses of members, if these name the cluster.
+    endpoints: Option<String>,
+}
+
+impl ClusterChoice {
+    /// Asks the members or reads the file, and says which cluster that is.
+    pub(crate) async fn find(self) -> Result<Cluster> {
+        let (cluster, source) = if let Some(addresses) = &self.endpoints {
+            let endpoints = Endpoints::from(addresses).protection(self.protection()?);
+            (endpoints.discover().await?, addresses.clone())
+        } else {
+            let flags = self.flags.or_local()?;
+            (flags.load(&[])?, flags.cluster.unwrap_or_default().display().to_string())
+        };
+
+        eprintln!("Watching the cluster {} ({source}).", printable(&cluster.name));
+        Ok(cluster)
+    }
+
+    fn protection(&self) -> Result<Protection> {
+        Ok(match (&self.flags.tls, self.flags.insecure) {
+            (Some(_), true) => bail!(ClusterFileError::Contradiction),
+            (Some(directory), false) => Protection::Tls(directory.clone()),
+            (None, true) => Protection::Insecure,
+            (None, false) => Protection::OwnHost,
+        })
+    }
+}
+
+impl Args for ClusterChoice {
+    fn augment_args(command: Command) -> Command {
+        let help =
+            "Instead of a cluster file: the addresses of one or more members, with commas between them";
+        let endpoints = Arg::new("endpoints").long("endpoints").env("SYNOD_ENDPOINTS");
+        ClusterFlags::augment_args(command).arg(endpoints.value_name("HOST:PORT").help(help))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        ClusterChoice::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ClusterChoice {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ClusterChoice, Error> {
+        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let mut endpoints = matches.get_one::<String>("endpoints").cloned();
+        if !is_flag("endpoints") {
+            endpoints.take_if(|addresses| addresses.is_empty() || is_flag("cluster"));
+        } else if is_flag("cluster") {
+            let why = "--cluster and --endpoints both name a cluster; leave one of them out";
+            return Err(Error::raw(ErrorKind::ArgumentConflict, why));
+        }
+
+        Ok(ClusterChoice { flags: ClusterFlags::from_arg_matches(matches)?, endpoints })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        ClusterChoice::from_arg_matches(matches).map(|choice| *self = choice)
+    }
+}
