@@ -11,6 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use clap::Args;
 use jiff::SignedDuration;
+use serde_json::{Value, json};
 use synod_console::{Output, Shutdown, eprintln, println};
 use synod_operator::archive::{ArchiveError, Moment, Replay, recover_to};
 use synod_operator::backup::{self, BackupInfo, Reader, Target, Verified};
@@ -22,6 +23,7 @@ use synod_protocol::{Revision, Slot};
 use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
+use crate::output::Format;
 
 /// Stands for standard input or output.
 const STDIO: &str = "-";
@@ -43,6 +45,9 @@ pub(crate) struct Backup {
     /// quorum, and may lack the latest writes
     #[arg(long)]
     stale: bool,
+    /// Format of the report, not of the backup
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 /// Restore a backup, or any point in time of an archive, into a new cluster
@@ -69,6 +74,9 @@ pub(crate) struct Restore {
     /// or more if a restore, recovery or forced start since the backup has named a larger number
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..1 << 60))]
     bump_revision: u64,
+    /// Output format
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 /// Verify the integrity of a backup or an archive; needs no cluster
@@ -76,12 +84,21 @@ pub(crate) struct Restore {
 pub(crate) struct VerifyBackup {
     /// The backup, an archive's directory, a snapshot of etcd, or - for standard input
     file: PathBuf,
+    /// Output format
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 impl Backup {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
-        let Backup { file, force, stale } = self;
+        let Backup { file, force, stale, output } = self;
         let made = if file == Path::new(STDIO) {
+            ensure!(
+                output != Format::Json,
+                Usage(
+                    "the backup and JSON can't share standard output: name a file; nothing was done".into()
+                )
+            );
             let is_shown = std::io::stdout().is_terminal();
             ensure!(
                 !is_shown,
@@ -93,6 +110,7 @@ impl Backup {
             let made = Shutdown::listen()?.run_until_requested(make(invocation, target, stale)).await;
             made.context("stopped as asked; no backup was made")??
         };
+        output.receipt(&object(&file, &made));
         let BackupInfo { summary, bytes, checksum } = made;
         eprintln!(
             "backed up to {}: slot {}, {} keys, {bytes} bytes, revision {}, checksum {checksum:016x}",
@@ -106,6 +124,14 @@ impl Backup {
         }
         Ok(Exit::Ok)
     }
+}
+
+/// A backup as JSON.
+fn object(file: &Path, BackupInfo { summary, bytes, checksum }: &BackupInfo) -> Value {
+    json!({
+        "file": file.to_string_lossy(), "bytes": bytes, "checksum": format!("{checksum:016x}"),
+        "slot": summary.applied.0, "keys": summary.keys, "revision": summary.revision.0,
+    })
 }
 
 /// Says how old the state of a slot is that was read without a quorum.
@@ -220,6 +246,7 @@ impl Restore {
         let ended = restore::load(&client, &invocation.cluster.limits, file, wanted, report).await;
         let loaded = ended.with_context(|| format!("{name} wasn't restored"))?;
         let summary = loaded.backup.summary;
+        self.output.receipt(&json!({ "keys": summary.keys, "revision": summary.revision.0 }));
         if loaded.was_finished {
             eprintln!(
                 "{name} was restored already, at revision {}; nothing was changed, and the cluster takes writes",
@@ -238,17 +265,23 @@ impl Restore {
 impl VerifyBackup {
     pub(crate) fn run(self) -> anyhow::Result<Exit> {
         if self.file.is_dir() {
-            return archive::verify(&self.file);
+            return archive::verify(&self.file, self.output);
         }
         let (file, name) = (open(&self.file)?, name(&self.file, "standard input"));
         let mut reader = Reader::of_file(file).with_context(|| name.clone())?;
         while reader.records().with_context(|| name.clone())?.is_some() {}
-        reader.notes().iter().for_each(|note| println!("{name}: {note}"));
+        for note in reader.notes() {
+            match self.output {
+                Format::Json => eprintln!("{name}: {note}"),
+                Format::Table | Format::Raw => println!("{name}: {note}"),
+            }
+        }
         let Verified { summary, bytes, checksum, .. } = reader.finish().with_context(|| name.clone())?;
-        println!(
+        let text = format!(
             "{name}: sound: slot {}, {} keys, {bytes} bytes, revision {}, checksum {checksum:016x}",
             summary.applied, summary.keys, summary.revision
         );
+        self.output.result(&object(&self.file, &BackupInfo { summary, bytes, checksum }), text);
         Ok(Exit::Ok)
     }
 }

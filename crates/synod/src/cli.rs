@@ -1,5 +1,6 @@
 //! The arguments of the `synod` command, and the dispatch to its subcommands.
 
+mod aliases;
 mod examples;
 mod prompt;
 mod tools;
@@ -70,7 +71,8 @@ impl Arguments {
         let apart = |flag: clap::Arg| {
             if flag.is_global_set() { flag.help_heading("Options of all commands") } else { flag }
         };
-        examples::below(examples::with(Arguments::command().mut_args(apart), "synod"), "")
+        let commands = aliases::below(Arguments::command().mut_args(apart));
+        examples::below(examples::with(commands, "synod"), "")
     }
 
     /// Keeps the addresses only if they name the cluster. A flag wins over a variable, and of two

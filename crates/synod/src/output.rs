@@ -48,6 +48,21 @@ impl Format {
         }
     }
 
+    /// Prints a command's result: `object` for programs, or `text` for people.
+    pub(crate) fn result(self, object: &Value, text: impl Display) {
+        match self {
+            Format::Json => print_json(object),
+            Format::Table | Format::Raw => print_report(text),
+        }
+    }
+
+    /// Prints what a command has done, for programs only. People read that on standard error.
+    pub(crate) fn receipt(self, object: &Value) {
+        if self == Format::Json {
+            print_json(object);
+        }
+    }
+
     /// Prints a report that contains no keys or values.
     pub(crate) fn report(self, report: &(impl Serialize + Display)) -> anyhow::Result<()> {
         match self {

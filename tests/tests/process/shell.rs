@@ -25,3 +25,8 @@ fn each_flag_of_what_reads_shows_in_what_is_printed() {
 fn nothing_that_a_lock_has_started_outlives_it() {
     run("shell-locks", include_str!("shell/locks.sh"));
 }
+
+#[test]
+fn habits_from_other_tools_work_or_get_a_tip() {
+    run("shell-habits", include_str!("shell/habits.sh"));
+}

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use synod_console::{Shutdown, duration, eprintln, println};
+use serde_json::json;
+use synod_console::{Shutdown, duration, eprintln};
 use synod_operator::archive::{self, RecoveryWindow, Settings};
 
 use crate::exit::{Exit, Usage};
 use crate::input::recovery_target;
 use crate::invocation::Invocation;
+use crate::output::Format;
 
 /// Archive a backup and all later changes, for point-in-time recovery; runs until Ctrl-C
 ///
@@ -54,16 +56,22 @@ impl Archive {
 }
 
 /// Verifies a whole archive, and prints its recovery windows.
-pub(crate) fn verify(directory: &Path) -> anyhow::Result<Exit> {
+pub(crate) fn verify(directory: &Path, output: Format) -> anyhow::Result<Exit> {
     let name = directory.display();
     let windows = archive::verify(directory).with_context(|| name.to_string())?;
     for RecoveryWindow { base, end } in &windows {
         let Some(base) = base else { continue };
         let [from, to] = [base, end].map(|point| recovery_target::show(point.time_us).unwrap_or("?".into()));
-        println!("{name}: sound: revisions {} to {}, from {from} to {to}", base.revision, end.revision);
+        output.result(
+            &json!({ "first_revision": base.revision.0, "last_revision": end.revision.0, "from": from, "to": to }),
+            format!("{name}: sound: revisions {} to {}, from {from} to {to}", base.revision, end.revision),
+        );
     }
     for RecoveryWindow { end, .. } in &windows[..windows.len() - 1] {
-        println!("{name}: a hole: changes after revision {} are missing", end.revision);
+        output.result(
+            &json!({ "hole_after_revision": end.revision.0 }),
+            format!("{name}: a hole: changes after revision {} are missing", end.revision),
+        );
     }
     Ok(if windows.len() == 1 { Exit::Ok } else { Exit::Failed })
 }

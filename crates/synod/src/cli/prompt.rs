@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 
 use super::Command;
 use super::DeadlineFlag;
-use crate::cli::{examples, typos};
+use crate::cli::{aliases, examples, typos};
 use crate::exit::{Exit, report_exit};
 use crate::input::utf8;
 use crate::invocation::{Invocation, Source};
@@ -103,7 +103,7 @@ pub(super) async fn run(invocation: &mut Invocation) -> anyhow::Result<Exit> {
 }
 
 fn commands() -> clap::Command {
-    examples::below(Line::command(), "")
+    examples::below(aliases::below(Line::command()), "")
 }
 
 fn is_quit(line: &str) -> bool {

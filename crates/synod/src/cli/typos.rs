@@ -13,23 +13,31 @@ const COMMANDS: &[&[&str]] = &[
     &["put", "add", "grant", "set", "write", "create", "insert", "update", "new", "cas"],
     &["get", "read", "cat", "show", "fetch"],
     &["delete", "remove", "revoke", "del", "rm", "unset", "drop"],
-    &["list", "ls", "keys", "scan", "range", "export", "dump"],
+    &["list", "ls", "keys", "scan", "range", "export", "dump", "timetolive"],
     &["incr", "increment", "incrby", "decr", "counter"],
     &["watch", "subscribe", "tail", "follow"],
-    &["status", "health", "info", "ping", "endpoint"],
+    &["status", "health", "info", "ping", "endpoint", "alarm"],
     &["backup", "snapshot", "save"],
     &["log", "history"],
     &["txn", "transaction", "multi"],
     &["lease", "ttl", "expire"],
     &["keep", "keep-alive", "renew"],
-    &["admin", "members", "member"],
+    &["admin members", "members", "member"],
+    &["admin move-leader", "move-leader"],
+    &["user login", "auth"],
 ];
 /// The same for flags.
 const FLAGS: &[&[&str]] = &[
     &["lease", "ttl", "expire", "expires", "ex"],
     &["if-absent", "if-not-exists", "if-missing", "nx"],
     &["prefix", "recurse", "recursive"],
-    &["output", "write-out", "format", "json"],
+    &["output", "write-out", "format", "json", "w", "o"],
+    &["revision", "after", "rev"],
+    &["from", "from-key"],
+    &["reverse", "order", "sort-by"],
+    &["stale", "consistency"],
+    &["deadline-ms", "timeout", "command-timeout", "dial-timeout"],
+    &["tls", "cacert", "cert"],
 ];
 
 /// Parses `words` with `commands`, which `build` has made.
@@ -82,25 +90,44 @@ fn advise(mut error: Error, commands: &Command, words: &[impl AsRef<OsStr>]) -> 
     };
     if error.kind() == ErrorKind::InvalidSubcommand
         && let Some(typed) = text(&error, ContextKind::InvalidSubcommand)
-        && let Some(name) =
-            synonym(COMMANDS, &typed, |name| command_at(&typed).find_subcommand(name).is_some())
+        && let Some(name) = synonym(COMMANDS, &typed, |name| {
+            name.split(' ').try_fold(command_at(&typed), Command::find_subcommand).is_some()
+        })
     {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name.into()));
     }
     if error.kind() == ErrorKind::UnknownArgument
-        && let Some(typed) = text(&error, ContextKind::InvalidArg).filter(|typed| is_flag(typed))
+        && let Some(typed) = text(&error, ContextKind::InvalidArg)
     {
         let command = command_at(&typed);
         let exists = |name: &str| command.get_arguments().any(|flag| flag.get_long() == Some(name));
-        if let Some(name) = synonym(FLAGS, &typed[2..], exists) {
+        if typed.starts_with('-')
+            && let Some(name) = synonym(FLAGS, typed.trim_start_matches('-'), exists)
+        {
+            // Clap's tip is to pass the flag as a value.
+            error.remove(ContextKind::Suggested);
             error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{name}")));
             // Clap's usage line has its own guess.
             error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
         }
-        if command.get_name() == "put" {
-            let tip = "nothing was done; to store a value that looks like a flag, write `put KEY -- VALUE`";
+        if let Some(tip) = tip(command.get_name(), &typed) {
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
     }
     error
+}
+
+/// What to do instead, if `command` doesn't take the word `typed`.
+fn tip(command: &str, typed: &str) -> Option<&'static str> {
+    const RANGES: &str = "`list` reads ranges: `list FROM..TO`, `list --from KEY`, `list PREFIX --reverse`";
+
+    match (command, typed) {
+        ("put", _) if is_flag(typed) => {
+            Some("nothing was done; to store a value that looks like a flag, write `put KEY -- VALUE`")
+        }
+        ("get", "--print-value-only") => Some("`get KEY` prints only the value"),
+        ("get", "--from-key" | "--from" | "--to" | "--order" | "--sort-by" | "--reverse") => Some(RANGES),
+        ("get", _) if !typed.starts_with('-') => Some(RANGES),
+        _ => None,
+    }
 }

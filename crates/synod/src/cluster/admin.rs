@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
+use serde_json::{Value, json};
 use synod_client::{CallError, Failure, Refusal};
-use synod_console::{eprintln, println};
+use synod_console::eprintln;
 use synod_operator::certificates::{self, AUTHORITY_KEY};
-use synod_operator::membership::{self, Edit, MemberAddress, parse_node};
+use synod_operator::membership::{self, Edit, MemberAddress, Membership, parse_node};
 use synod_operator::{bootstrap, status};
 use synod_protocol::membership::redundancy::SpareDisks;
 use synod_protocol::{AcceptorId, Cluster, LearnerId, NodeId};
@@ -17,7 +18,7 @@ use super::recover::Recover;
 use super::sites::{self, MoveLeader, Place};
 use crate::exit::Exit;
 use crate::invocation::Invocation;
-use crate::output::{self, print_report};
+use crate::output::{self, Format, print_report};
 
 /// The error of a step that was given addresses instead of the cluster file.
 pub(crate) const NEEDS_FILE: &str =
@@ -44,6 +45,9 @@ enum Step {
         /// Write the cluster file with the current members to standard output
         #[arg(long)]
         toml: bool,
+        /// Output format
+        #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table, conflicts_with = "toml")]
+        output: Format,
     },
     /// Reconfigure the running cluster: replace, add, remove or move members
     ///
@@ -99,6 +103,9 @@ enum Step {
         /// The limit, such as 5000000, 500MB or 8GiB; 0 or `off` for none
         #[arg(long, value_name = "BYTES", value_parser = size)]
         total_bytes: Option<u64>,
+        /// Output format
+        #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+        output: Format,
     },
     /// Make certificates for all processes and clients, so that connections between hosts are
     /// encrypted
@@ -196,7 +203,7 @@ impl Admin {
     pub(crate) fn needs_file(&self) -> bool {
         matches!(
             self.step,
-            Step::Form | Step::Recover(_) | Step::Members { toml: true } | Step::Certificates { .. }
+            Step::Form | Step::Recover(_) | Step::Members { toml: true, .. } | Step::Certificates { .. }
         )
     }
 
@@ -229,7 +236,7 @@ impl Admin {
                 );
                 Ok(Exit::Ok)
             }
-            Step::Members { toml: true } => {
+            Step::Members { toml: true, .. } => {
                 let file = invocation.file.as_deref().unwrap_or_else(|| Path::new(""));
                 let text = std::fs::read_to_string(file)?;
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
@@ -239,10 +246,13 @@ impl Admin {
                 output::print(format!("{file}\n").as_bytes());
                 Ok(Exit::Ok)
             }
-            Step::Members { toml: false } => {
+            Step::Members { toml: false, output } => {
                 let present = membership::discover(&invocation.cluster, membership::RPC_TIMEOUT).await?;
                 let next_roster = status::status(&present.cluster).await.heir;
-                print_report(membership::describe(&present, next_roster));
+                output.result(
+                    &members_object(&present, next_roster),
+                    membership::describe(&present, next_roster),
+                );
                 Ok(Exit::Ok)
             }
             Step::Recover(recover) => recover.run(invocation).await,
@@ -270,7 +280,7 @@ impl Admin {
             }
             Step::Place(place) => place.run(invocation).await,
             Step::MoveLeader(step) => step.run(invocation).await,
-            Step::Limit { total_bytes } => limit(invocation, total_bytes).await,
+            Step::Limit { total_bytes, output } => limit(invocation, total_bytes, output).await,
             Step::Change(change) => {
                 let report = |line: &str| eprintln!("{line}");
                 // New processes may need a while to start and to catch up.
@@ -327,6 +337,24 @@ impl Admin {
     }
 }
 
+/// The members as JSON. `next` is the number of the next roster, if there is one.
+fn members_object(present: &Membership, next: Option<u64>) -> Value {
+    let roster = &present.rosters.now;
+    let members = roster.nodes().map(|(node, address)| {
+        let disk = if let NodeId::Acceptor(id) = node { roster.disks.get(id) } else { None };
+        json!({ "id": node.to_string(), "address": address, "disk": disk.map(ToString::to_string) })
+    });
+
+    json!({
+        "cluster": present.id.to_string(),
+        "number": roster.number,
+        "next_number": next,
+        "quorums": { "phase1": roster.quorums.phase1(), "phase2": roster.quorums.phase2() },
+        "failures_survived": roster.quorums.failures_survived(),
+        "members": Vec::from_iter(members),
+    })
+}
+
 /// Reports how many disks may be lost. A new cluster has no data, and its learners needn't run yet.
 async fn report_spare_disks(cluster: &Cluster, has_data: bool) {
     let (acceptors, learners) = (cluster.quorums.count(), cluster.learners.len());
@@ -350,7 +378,7 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "write a whole number like 5000000, 500MB or 8GiB, or `off`".into())
 }
 
-async fn limit(invocation: &Invocation, total_bytes: Option<u64>) -> anyhow::Result<Exit> {
+async fn limit(invocation: &Invocation, total_bytes: Option<u64>, output: Format) -> anyhow::Result<Exit> {
     let client = invocation.client();
     let done = match total_bytes {
         Some(bytes) => client.limit_total_bytes(bytes).await,
@@ -364,9 +392,12 @@ async fn limit(invocation: &Invocation, total_bytes: Option<u64>) -> anyhow::Res
         eprintln!("a limit needs cluster version 2 or higher: see `synod status` and `synod admin upgrade`");
     }
     done?;
-    println!(
-        "{}",
-        status::status(&invocation.cluster).await.total.map_or("no limit".into(), status::quota_usage)
-    );
+
+    let quota = status::status(&invocation.cluster).await.total;
+    let object = json!({
+        "limit_bytes": quota.map(|quota| quota.most_bytes),
+        "used_bytes": quota.filter(|quota| quota.is_counted).map(|quota| quota.bytes),
+    });
+    output.result(&object, quota.map_or("no limit".into(), status::quota_usage));
     Ok(Exit::Ok)
 }

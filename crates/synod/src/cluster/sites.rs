@@ -1,6 +1,7 @@
 //! `synod admin place` and `synod admin move-leader`: where members are, and where the leader is.
 
 use clap::Args;
+use serde_json::json;
 use synod_console::{eprintln, println};
 use synod_operator::membership::{self, parse_node};
 use synod_operator::{MoveError, PlaceError, SiteTolerance};
@@ -8,6 +9,7 @@ use synod_protocol::{Cluster, Location, NodeId, Placement, ProposerId, Site, pri
 
 use crate::exit::{Exit, Usage};
 use crate::invocation::Invocation;
+use crate::output::{Format, print_json};
 
 /// The arguments of `synod admin place`.
 #[derive(Debug, Args)]
@@ -25,6 +27,9 @@ pub(super) struct Place {
     /// Undo earlier changes, so that the cluster files count again
     #[arg(long, group = "how", conflicts_with_all = ["site", "priority"])]
     reset: bool,
+    /// Output format
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 impl Place {
@@ -40,15 +45,26 @@ impl Place {
                 placed => placed?,
             },
         };
-        println!("{:<4} {:<8} SITE", "NODE", "PRIORITY");
-        for (node, _) in cluster.nodes().chain(cluster.observers()) {
-            let priority =
-                if let NodeId::Proposer(id) = node { placement.priority(id).to_string() } else { "".into() };
-            let site = placement.site(node).map_or("-".into(), Site::to_string);
-            println!("{node:<4} {priority:<8} {}", printable(&site));
-        }
+        print_placement(&cluster, &placement, self.output);
         report_tolerance(&cluster, &placement);
         Ok(Exit::Ok)
+    }
+}
+
+fn print_placement(cluster: &Cluster, placement: &Placement, output: Format) {
+    if output != Format::Json {
+        println!("{:<4} {:<8} SITE", "NODE", "PRIORITY");
+    }
+
+    for (node, _) in cluster.nodes().chain(cluster.observers()) {
+        let priority = if let NodeId::Proposer(id) = node { Some(placement.priority(id)) } else { None };
+        let site = placement.site(node).map(Site::to_string);
+        if output == Format::Json {
+            print_json(&json!({ "id": node.to_string(), "priority": priority, "site": site }));
+        } else {
+            let priority = priority.map(|priority| priority.to_string()).unwrap_or_default();
+            println!("{node:<4} {priority:<8} {}", printable(site.as_deref().unwrap_or("-")));
+        }
     }
 }
 

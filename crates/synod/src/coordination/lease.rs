@@ -30,6 +30,9 @@ enum Step {
         /// Time to live after each renewal, in seconds or with a unit, such as 5m
         #[arg(value_name = "TTL", value_parser = duration::seconds(1..=4_000_000_000))]
         ttl: u64,
+        /// Output format
+        #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+        output: Format,
     },
     /// Renew a lease until stopped, also through outages. Exit code 1 if it has ended
     Keep {
@@ -66,8 +69,9 @@ impl Lease {
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
         let client = invocation.client();
         match self.step {
-            Step::Grant { ttl } => {
-                println!("{}", client.grant(Duration::from_secs(ttl)).await?);
+            Step::Grant { ttl, output } => {
+                let lease = client.grant(Duration::from_secs(ttl)).await?;
+                output.result(&json!({ "lease": lease.to_string(), "ttl_s": ttl }), lease);
                 eprintln!("granted for {ttl} s");
             }
             Step::Keep { lease } => {

@@ -28,6 +28,11 @@ pub(crate) struct KeyRangeArgs {
 }
 
 impl KeyRangeArgs {
+    /// The arguments `--prefix TYPED`.
+    pub(crate) fn prefix(typed: &str) -> KeyRangeArgs {
+        KeyRangeArgs { keys: Some(typed.into()), prefix: Some(None), from: None, to: None, exact: false }
+    }
+
     /// The intersection of all given bounds; all keys if none is given.
     pub(crate) fn keys(&self) -> anyhow::Result<KeyRange> {
         let typed = self.keys.as_deref().unwrap_or_default();

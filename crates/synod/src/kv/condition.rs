@@ -51,13 +51,14 @@ impl Condition {
     }
 }
 
-/// Changes a key if all predicates hold. Otherwise reports the key's current state.
+/// Changes a key if all predicates hold. Otherwise reports the key's current state. Returns the
+/// revision too, if something has changed.
 pub(crate) async fn change_if(
     client: &Client,
     key: Bytes,
     tests: Vec<Predicate<Bytes>>,
     change: Action<Bytes>,
-) -> anyhow::Result<Exit> {
+) -> anyhow::Result<(Exit, Option<Revision>)> {
     let keys = KeyRange::one(key);
     let txn = tests.iter().fold(Txn::new(), |txn, test| txn.when(keys.clone(), test.clone()));
     let Committed { held, revision, seen } =
@@ -70,7 +71,7 @@ pub(crate) async fn change_if(
         }
         (None, _) => eprintln!("nothing was done: it has another version"),
     }
-    Ok(if held { Exit::Ok } else { Exit::Failed })
+    Ok((if held { Exit::Ok } else { Exit::Failed }, revision))
 }
 
 fn how(found: Option<&KeyValue>, tests: &[Predicate<Bytes>]) -> String {

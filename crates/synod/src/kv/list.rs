@@ -21,31 +21,31 @@ use crate::output::{self, Format};
 #[derive(Debug, Args)]
 pub(crate) struct List {
     #[command(flatten)]
-    keys: KeyRangeArgs,
+    pub(super) keys: KeyRangeArgs,
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
-    limit: Option<u64>,
+    pub(super) limit: Option<u64>,
     /// From the last key to the first. Reads the whole range
     #[arg(long)]
-    reverse: bool,
+    pub(super) reverse: bool,
     /// Print only the keys
     #[arg(long = "keys")]
-    keys_only: bool,
+    pub(super) keys_only: bool,
     /// Print only the keys, unescaped, each followed by a zero byte: for `xargs -0`
     #[arg(long, short = '0', conflicts_with_all = ["count", "output"])]
-    print0: bool,
+    pub(super) print0: bool,
     /// Print only how many there are
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
-    count: bool,
+    pub(super) count: bool,
     /// Read at this revision; in an archive also at a time
     #[arg(long, visible_alias = "at", value_name = "N", value_parser = recovery_target::parse)]
-    revision: Option<Moment>,
+    pub(super) revision: Option<Moment>,
     /// Read a backup, or an archive's directory; needs no cluster
     #[arg(long, value_name = "FILE")]
-    backup: Option<PathBuf>,
+    pub(super) backup: Option<PathBuf>,
     /// Output format
     #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
-    output: Format,
+    pub(super) output: Format,
 }
 
 impl List {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
+use serde_json::json;
 use synod_client::txn::{Action, StepResult, Txn};
 use synod_client::{CallError, Client, Failure, KeyRange, KeyValue, LeaseId, Record};
 use synod_console::{duration, eprintln, println};
@@ -19,9 +20,11 @@ use synod_protocol::metamorphic::Cap;
 
 use crate::backup;
 use crate::exit::{Exit, Usage};
+use crate::input::key_range::KeyRangeArgs;
 use crate::input::recovery_target;
 use crate::invocation::{Invocation, Source};
 use crate::kv::condition::{Condition, change_if};
+use crate::kv::list::List;
 use crate::output::{self, Format};
 
 /// `delete --prefix` removes up to this many keys in one transaction.
@@ -41,6 +44,9 @@ pub(crate) struct Put {
     lease: Option<LeaseId>,
     #[command(flatten)]
     condition: Condition,
+    /// Output format; JSON has the revision
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table, conflicts_with = "explain")]
+    output: Format,
     /// The key
     key: String,
     /// The value; read from standard input, any bytes, if it isn't given. One that looks like a
@@ -54,6 +60,18 @@ pub(crate) struct Put {
 pub(crate) struct Get {
     /// The key
     key: String,
+    /// Print all keys with this prefix and their values, as `list` does
+    #[arg(long, conflicts_with_all = Get::ONE_KEY_FLAGS)]
+    prefix: bool,
+    /// With --prefix: maximum number of keys
+    #[arg(long, value_name = "N", requires = "prefix", conflicts_with_all = Get::ONE_KEY_FLAGS)]
+    limit: Option<u64>,
+    /// With --prefix: print only the keys
+    #[arg(long = "keys", requires = "prefix", conflicts_with_all = Get::ONE_KEY_FLAGS)]
+    keys_only: bool,
+    /// With --prefix: print only how many there are
+    #[arg(long, requires = "prefix", conflicts_with = "keys_only", conflicts_with_all = Get::ONE_KEY_FLAGS)]
+    count: bool,
     /// Stale read from one learner: needs no quorum, may be out of date, and says how old it is
     #[arg(long)]
     stale: bool,
@@ -69,8 +87,8 @@ pub(crate) struct Get {
     /// Wait until the key has this value; without --wait, for as long as it takes
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true, conflicts_with_all = ["stale", "revision"])]
     until: Option<String>,
-    /// Output format; a table includes the key
-    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Raw)]
+    /// Output format; a table includes the key, and is the default with --prefix
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Raw, default_value_if("prefix", "true", "table"))]
     output: Format,
     /// Also print, on standard error, the slot of the reply and the key's revisions and version
     #[arg(long)]
@@ -87,6 +105,9 @@ pub(crate) struct Delete {
     prefix: bool,
     #[command(flatten)]
     condition: Condition,
+    /// Output format; JSON has the number of deleted keys
+    #[arg(long, value_name = "FORM", value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 impl Put {
@@ -101,7 +122,9 @@ impl Put {
         let tests = self.condition.tests()?;
         if !tests.is_empty() {
             let put = Action::Put { key: key.clone(), value, lease: self.lease };
-            return change_if(&client, key, tests, put).await;
+            let (exit, revision) = change_if(&client, key, tests, put).await?;
+            self.output.receipt(&json!({ "revision": revision.map(|revision| revision.0) }));
+            return Ok(exit);
         }
         let answer = match self.lease {
             Some(lease) => client.put_leased(key, value, lease).await,
@@ -109,6 +132,7 @@ impl Put {
         }?;
         let answered_us = watch.elapsed_us();
         eprintln!("ok, slot {}, revision {}", answer.slot, answer.value);
+        self.output.receipt(&json!({ "revision": answer.value.0 }));
         if self.explain {
             // The trace is fetched at once, because under load processes evict events within
             // seconds.
@@ -122,7 +146,14 @@ impl Put {
 }
 
 impl Get {
+    /// The flags that make no sense for a prefix.
+    const ONE_KEY_FLAGS: [&str; 4] = ["stale", "wait", "until", "verbose"];
+
     pub(crate) async fn run(self, invocation: &Invocation) -> anyhow::Result<Exit> {
+        if self.prefix {
+            return self.to_list().run(invocation).await;
+        }
+
         let client = invocation.client();
         let consistency = if self.stale { Consistency::Stale } else { Consistency::Linearizable };
         let key = Bytes::from(text::unescape(&self.key)?);
@@ -149,6 +180,10 @@ impl Get {
 
     /// Reads the key from a backup, if one is named.
     pub(crate) fn run_offline(&self, is_script: bool) -> anyhow::Result<Option<Exit>> {
+        if self.prefix {
+            return self.to_list().run_offline();
+        }
+
         let Some(path) = &self.backup else { return Ok(None) };
         let (key, mut record) = (Bytes::from(text::unescape(&self.key)?), None);
         backup::read(path, self.revision, &KeyRange::one(key.clone()), |found| {
@@ -156,6 +191,21 @@ impl Get {
             Ok(())
         })?;
         self.print(key, record, is_script).map(Some)
+    }
+
+    /// The command that `get --prefix` stands for.
+    fn to_list(&self) -> List {
+        List {
+            keys: KeyRangeArgs::prefix(&self.key),
+            limit: self.limit,
+            reverse: false,
+            keys_only: self.keys_only,
+            print0: false,
+            count: self.count,
+            revision: self.revision,
+            backup: self.backup.clone(),
+            output: self.output,
+        }
     }
 
     fn print(&self, name: Bytes, record: Option<Record>, is_script: bool) -> anyhow::Result<Exit> {
@@ -219,13 +269,17 @@ impl Delete {
         let client = invocation.client();
         let key = text::unescape(&self.key)?;
         if self.prefix {
-            return delete_all(&client, KeyRange::prefix(key)).await;
+            return delete_all(&client, KeyRange::prefix(key), self.output).await;
         }
         let tests = self.condition.tests()?;
         if !tests.is_empty() {
-            return change_if(&client, key.clone().into(), tests, Action::Delete(KeyRange::one(key))).await;
+            let delete = Action::Delete(KeyRange::one(key.clone()));
+            let (exit, revision) = change_if(&client, key.into(), tests, delete).await?;
+            self.output.receipt(&json!({ "deleted": u64::from(revision.is_some()) }));
+            return Ok(exit);
         }
         let answer = client.delete(key).await?;
+        self.output.receipt(&json!({ "deleted": u64::from(answer.value.is_some()) }));
         let Some(revision) = answer.value else {
             eprintln!("it wasn't there, slot {}", answer.slot);
             return Ok(Exit::Failed);
@@ -236,7 +290,7 @@ impl Delete {
 }
 
 /// Removes the keys of a range, in batches if there are many.
-async fn delete_all(client: &Client, mut keys: KeyRange) -> anyhow::Result<Exit> {
+async fn delete_all(client: &Client, mut keys: KeyRange, output: Format) -> anyhow::Result<Exit> {
     let all = client.list(keys.clone()).count().await?;
     let mut deleted = 0;
     let max = if all > MAX_SINGLE_DELETE_KEYS.get() {
@@ -272,6 +326,7 @@ async fn delete_all(client: &Client, mut keys: KeyRange) -> anyhow::Result<Exit>
         keys.first = behind.unwrap_or_default();
     }
     eprintln!("{deleted} deleted");
+    output.receipt(&json!({ "deleted": deleted }));
     Ok(if deleted > 0 { Exit::Ok } else { Exit::Failed })
 }
 

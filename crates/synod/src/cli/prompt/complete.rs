@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::Line;
 use super::words::{self, Words};
+use crate::cli::aliases;
 
 /// How long Tab waits for keys.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl Completer {
 
 /// The commands of a line, each with the flags that all have.
 fn commands() -> Command {
-    let mut commands = Line::command();
+    let mut commands = aliases::below(Line::command());
     commands.build();
     commands
 }
