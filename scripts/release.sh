@@ -56,12 +56,15 @@ for unit in gateway server; do
 done
 cp deploy/systemd/sysusers.conf "$tree/lib/sysusers.d/synod.conf"
 cp -r LICENSE-* deploy/{docs,*.toml,metrics,kubernetes,compose} "$tree/share/synod"
+linked=(--target "$host" "${programs[@]/#/--package=}")
 wasm=$target/wasm32-unknown-unknown/page/synod_view.wasm
 if [ -f "$wasm" ]; then
     install -m 644 "$wasm" "$tree/share/synod"
+    linked+=(--target wasm32-unknown-unknown)
 else
     echo "release.sh: \`synod-view site\` won't work in this release; run scripts/page.sh first" >&2
 fi
+scripts/licences.sh "$tree/share/synod/licenses" "${linked[@]}"
 "$bin/synod" man "$tree/share/man/man1"
 "$bin/synod" completions bash >"$tree/share/bash-completion/completions/synod"
 "$bin/synod" completions zsh >"$tree/share/zsh/site-functions/_synod"
@@ -86,7 +89,7 @@ architecture=${host%%-*}
 architecture=${architecture/x86_64/amd64} architecture=${architecture/aarch64/arm64}
 # Only the image has this name, which on a host would hide a real etcd. It is a hard link, so `docker cp` copies the program.
 ln "$tree/bin/synod-server" "$tree/bin/etcd"
-pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin
+pack -C "$tree" --transform 's,^,usr/local/,' -cf "$image/new" bin share/synod/{LICENSE-APACHE,LICENSE-MIT,licenses}
 # The home and working directory, in which `synod-server`, `etcd` and `synod-supervisor up` keep their clusters.
 mkdir -p "$tree/home/synod"
 pack -C "$tree" --owner=65532 --group=65532 -rf "$image/new" home/synod

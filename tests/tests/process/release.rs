@@ -148,6 +148,24 @@ fn the_services_of_a_release_form_a_cluster_and_say_when_they_are_ready() {
     from_nothing("readme-archive", &format!("ln -s '{}'/*.gz .\n{unpack}", root.display()));
 }
 
+#[test]
+fn a_release_has_the_licences_of_what_it_links() {
+    let licences = unpacked().join("share/synod/licenses");
+    let index = std::fs::read_to_string(licences.join("INDEX")).unwrap();
+    let version_of =
+        |name| index.lines().find_map(|line| line.strip_prefix(&format!("{name} v"))?.split(' ').next());
+
+    for (name, file, words) in [
+        ("tokio", "LICENSE", "Permission is hereby granted"),
+        ("imbl", "LICENCE.md", "Mozilla Public License"),
+        ("aws-lc-sys", "aws-lc/LICENSE", "OpenSSL"),
+    ] {
+        let path = licences.join(format!("{name}-{}/{file}", version_of(name).unwrap()));
+        assert!(std::fs::read_to_string(path).unwrap().contains(words), "{name}");
+    }
+    assert_eq!(version_of("bolero"), None, "only tests link it");
+}
+
 /// The object in `document`, which has no field that Kubernetes doesn't know.
 fn object<T: DeserializeOwned + Serialize>(document: &Value) -> T {
     let object: T = serde_json::from_value(document.clone()).unwrap();
