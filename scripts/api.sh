@@ -38,6 +38,7 @@ if [ ! -d "$released" ]; then
     git -C "$root" archive "$release" | tar -xm -C "$work/source"
     # With the same version, cargo would take the release's packages for those of the working tree.
     sed -i 's/^version = .*/version = "0.0.0"/' "$work/source/Cargo.toml"
+    sed -i '/^synod.* path = /s/, version = "[^"]*"//' "$work"/source/{.,crates/*}/Cargo.toml
     document "$work/source" "$released"
     rm -rf "$work/source"
 fi

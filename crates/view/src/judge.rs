@@ -38,7 +38,7 @@ use rule::Rule;
 use world::Outcome;
 
 /// The page of the manual that explains lines and rules.
-pub const MANUAL: &str = include_str!("../../../deploy/docs/judge.md");
+pub const MANUAL: &str = include_str!(concat!("../", env!("CARGO_PKG_README")));
 
 /// How many of the schedules that break a rule are shrunk. The shortest are taken.
 const CANDIDATES: usize = 8;

@@ -15,7 +15,7 @@ use super::preflight::unavailable_addresses;
 
 /// The path of the example cluster file in a checkout. If it is missing, a built-in copy is used.
 pub const EXAMPLE: &str = "deploy/local.toml";
-const EXAMPLE_TEXT: &str = include_str!("../../../../deploy/local.toml");
+const EXAMPLE_TEXT: &str = include_str!("../../local.toml");
 
 /// The text for a copy of the cluster file `original`, whose ports are claimed in `ports`, which
 /// must be empty. If one of the original ports is in use or claimed, the copy gets other ports.
