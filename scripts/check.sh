@@ -4,6 +4,9 @@
 #   scripts/check.sh                all steps
 #   scripts/check.sh fmt clippy     only these (fmt lint deny clippy doc api test count)
 #   scripts/check.sh page           on request: synod-view for browsers, macOS and Windows, and the test of its site
+#   scripts/check.sh msrv           on request: the oldest supported Rust compiles the workspace, with and without Cargo.lock
+#   scripts/check.sh package        on request: the crates can be packaged, and the packaged client works
+#   scripts/check.sh advisories     on request: no dependency has a known vulnerability; fetches RustSec's database
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
@@ -69,13 +72,25 @@ prepare() {
     done
 }
 
-# Checks what Synod is built from. A missing cargo-deny comes ready from conda-forge if that is at hand, or is compiled.
+# Runs these checks on what Synod is built from. A missing cargo-deny comes ready from conda-forge if that is at hand, or is compiled.
 deny() {
     local PATH=$PATH:$tools/deny/bin
     command -v cargo-deny >/dev/null ||
         { command -v micromamba >/dev/null && micromamba create -qy -p "$tools/deny" -c conda-forge cargo-deny; } ||
         CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --root "$tools" cargo-deny@0.19.0 || return
-    cargo deny --locked check --hide-inclusion-graph --allow duplicate licenses bans sources
+    cargo deny --locked check --hide-inclusion-graph --allow duplicate "$@"
+}
+
+# The minimum supported Rust version comes from conda-forge if that is at hand, or through rustup.
+msrv() {
+    local version rust
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    rust=$tools/rust-$version
+    if [ -x "$rust/bin/cargo" ] || { command -v micromamba >/dev/null && micromamba create -qy -p "$rust" -c conda-forge "rust=$version"; }; then
+        PATH=$rust/bin:$PATH scripts/msrv.sh
+    else
+        rustup toolchain install --profile minimal --no-self-update "$version" && rustup run "$version" scripts/msrv.sh
+    fi
 }
 
 # Fails unless the history has this commit. A shallow clone or a source archive hasn't.
@@ -167,7 +182,10 @@ run() {
     case $1 in
     fmt) step fmt cargo fmt --all --check ;;
     lint) step lint lint ;;
-    deny) step deny deny ;;
+    deny) step deny deny licenses bans sources ;;
+    advisories) step advisories deny advisories ;;
+    msrv) step msrv msrv ;;
+    package) step package scripts/package.sh ;;
     api) step api api ;;
     page) step page page ;;
     count) step count count ;;
@@ -181,7 +199,7 @@ run() {
         finish "${building:-}"
         SYNOD_TORTURE_MINUTES=2 step processes in_copy --part processes
         ;;
-    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page" ;;
+    *) fail "no step called $1; there are fmt, lint, deny, clippy, doc, api, test, count, page, msrv, package, advisories" ;;
     esac
 }
 
