@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures::TryFutureExt;
+use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -65,13 +65,14 @@ impl ConnectOptions {
         // h2 closes a connection whose unread small frames exceed a budget, which grows with this
         // window. The stream's own window keeps a watch's responses within it.
         let target = target.initial_stream_window_size(2 << 20).initial_connection_window_size(256 << 20);
+        // Without the boxes, Rust 1.90 fails to prove that this future is `Send`.
         let channel = match &self.cacert {
             None => {
                 let connect = tower::service_fn(move |_| connect(authority.clone()).map_ok(TokioIo::new));
                 if is_lazy {
                     Ok(target.connect_with_connector_lazy(connect))
                 } else {
-                    target.connect_with_connector(connect).await
+                    target.connect_with_connector(connect).boxed().await
                 }
             }
             Some(ca_file) => {
@@ -83,7 +84,7 @@ impl ConnectOptions {
                 if is_lazy {
                     Ok(target.connect_with_connector_lazy(connect))
                 } else {
-                    target.connect_with_connector(connect).await
+                    target.connect_with_connector(connect).boxed().await
                 }
             }
         };
