@@ -2,7 +2,8 @@
 //! cluster file is named.
 //!
 //! Each is a directory with a cluster file, data and logs. Its supervisor holds a lock on the
-//! directory while it runs.
+//! directory while it runs. In a clone, `up` starts the example file instead, and locks the
+//! directory of that.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -11,6 +12,9 @@ use std::time::Duration;
 
 /// The name of the cluster file in such a directory.
 pub const FILE: &str = "cluster.toml";
+/// The path of the example cluster file in a clone.
+#[doc(hidden)]
+pub const EXAMPLE: &str = "deploy/local.toml";
 
 /// The directory of the cluster of `up`, or of `up --dev`. None for a user without a home.
 pub fn directory(is_dev: bool) -> Option<PathBuf> {
@@ -39,16 +43,19 @@ pub fn claim(directory: &Path) -> io::Result<Option<File>> {
     Ok(claimed.map(|()| directory))
 }
 
-/// The file of the cluster that runs; that of `up --dev` if both do. If none runs, one that exists.
+/// The file of the cluster that runs; that of `up --dev` if several do. If none runs, one that
+/// exists. The example in the current directory counts only while a supervisor runs it.
 pub fn find() -> Option<PathBuf> {
-    let (dev, regular) = (directory(true)?, directory(false)?);
-    let server = server_directory()?;
-    let file = |directory: &PathBuf| Some(directory.join(FILE)).filter(|file| file.is_file());
+    let [dev, regular, server] =
+        [directory(true), directory(false), server_directory()].map(|directory| Some(directory?.join(FILE)));
+    let example = Some(PathBuf::from(EXAMPLE));
+
     // In `synod-supervisor up & synod put ..`, the second command may be the quicker one.
     let running = retry_for_a_second(|| {
-        [&dev, &regular, &server].into_iter().find(|directory| is_running(directory)).and_then(file)
+        let mut files = [&dev, &regular, &server, &example].into_iter().flatten();
+        files.find(|file| file.parent().is_some_and(is_running)).filter(|file| file.is_file()).cloned()
     });
-    running.or_else(|| file(&regular)).or_else(|| file(&dev)).or_else(|| file(&server))
+    running.or_else(|| [regular, dev, server].into_iter().flatten().find(|file| file.is_file()))
 }
 
 fn is_running(directory: &Path) -> bool {
